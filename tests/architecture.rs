@@ -510,7 +510,7 @@ fn core_depends_on_nothing() {
     }
 }
 
-/// Outside crates that one place alone may name, from the table "Who alone knows".
+/// Outside crates that one place alone may name, from the table "Confined dependencies".
 #[test]
 fn outside_crates_are_known_where_they_belong() {
     let mut wrong = Vec::new();
@@ -523,7 +523,7 @@ fn outside_crates_are_known_where_they_belong() {
             (file.display().to_string(), text)
         })
         .collect();
-    for row in table("Who alone knows") {
+    for row in table("Confined dependencies") {
         let places: Vec<String> = row[1]
             .split(',')
             .map(|place| format!("src/{}", place.trim()))
@@ -531,7 +531,7 @@ fn outside_crates_are_known_where_they_belong() {
         for place in &places {
             assert!(
                 root().join(place).exists(),
-                "{place} of the table \"Who alone knows\" is not there"
+                "{place} of the table \"Confined dependencies\" is not there"
             );
         }
         for name in row[0].split(',').map(str::trim) {

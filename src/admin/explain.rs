@@ -406,8 +406,8 @@ fn place(
     let names: Vec<&str> = clusters.iter().map(|cluster| &*cluster.name).collect();
     explanation.result = match &*explanation.placements {
         [only] if names.len() == 1 && only.asked.is_empty() => match now {
-            Some(_) => format!("would go to nobody now: {}", only.why),
-            None if only.operation == "write" => format!("would be sent to whoever leads {}", only.cluster),
+            Some(_) => format!("would go to no endpoint now: {}", only.why),
+            None if only.operation == "write" => format!("would be sent to the leader of {}", only.cluster),
             None => sentence(&names, &explanation.candidates),
         },
         _ => sentence(&names, &explanation.candidates),

@@ -152,11 +152,11 @@ fn may_change(security: &Security, rights: Rights, request: &Request) -> Result<
         return Ok(());
     }
     if security.read_only {
-        return Err(Problem::new(403, "this listener only shows (admin.read_only)"));
+        return Err(Problem::new(403, "this listener is read-only (admin.read_only)"));
     }
     if rights == Rights::Look {
         return Err(
-            Problem::new(403, "this token may only look").help("use the token of admin.auth.bearer_token")
+            Problem::new(403, "this token is read-only").help("use the token of admin.auth.bearer_token")
         );
     }
     if !security.needs_token() && !is_local(request.extensions().get::<PeerInfo>()) {

@@ -271,7 +271,7 @@ fn not_elected(leadership: &Leadership, view: &LeaderKnowledge, now: Moment) -> 
         return None;
     }
     Some(match leadership.group.election.trouble() {
-        Some(trouble) => format!("nobody can be elected: {trouble}"),
+        Some(trouble) => format!("no endpoint can be elected: {trouble}"),
         None => format!(
             "no healthy endpoint holds the lease; one gets it when the last one has run out, after {} at most",
             election.lasts.written()
@@ -309,8 +309,7 @@ fn why(state: &GroupState, view: &LeaderKnowledge, names: &MemberAddresses<'_>, 
                 why_not_yet(waiting, &name(waiting.member), left)
             }
             None => {
-                "nobody says that it leads, or nobody whose word is young enough and of the highest epoch"
-                    .to_owned()
+                "no member claims to lead, or no claim is recent enough and of the highest epoch".to_owned()
             }
         },
         GroupPhase::LeaderUnreachable => {
@@ -320,12 +319,12 @@ fn why(state: &GroupState, view: &LeaderKnowledge, names: &MemberAddresses<'_>, 
                 leads.unwrap_or_default()
             )
         }
-        GroupPhase::Conflict => "several say that they lead in the same epoch".to_owned(),
+        GroupPhase::Conflict => "several members claim to lead in the same epoch".to_owned(),
         GroupPhase::Fenced => {
             let regression = state.regression().map(ToString::to_string);
             format!("{}: accept-epoch ends this", regression.unwrap_or_default())
         }
-        GroupPhase::Isolated => "nobody who could tell who leads answers".to_owned(),
+        GroupPhase::Isolated => "no source that could name the leader responds".to_owned(),
     }
 }
 
@@ -336,7 +335,7 @@ fn why_not_yet(waiting: WaitingLeader, who: &str, left: f64) -> String {
         .map_or_else(String::new, |epoch| format!(" {epoch}"));
     match waiting.why {
         Doubt::Unheard => format!(
-            "{who} has just been named and is asked what it does; without an answer it is believed in {left:.1}s"
+            "{who} has just been named and is being asked for its role; without an answer it is believed in {left:.1}s"
         ),
         Doubt::NotPromoted => {
             format!("{who} has been named and says itself that it does not lead yet")
@@ -348,7 +347,7 @@ fn why_not_yet(waiting: WaitingLeader, who: &str, left: f64) -> String {
             "{who} claims epoch{epoch} and is believed in {left:.1}s, because leaders have changed so often within a \
              minute"
         ),
-        Doubt::Unsaved => format!("{who} claims epoch{epoch}, which is being written down first"),
+        Doubt::Unsaved => format!("{who} claims epoch{epoch}, which is being saved first"),
     }
 }
 
@@ -521,7 +520,7 @@ pub(super) async fn hand_over(
         Ok(Ok(Ok(()))) => leader(State(context), Path(name)).await,
         Ok(Ok(Err(why))) => Err(Problem::new(409, format!("the leader stays: {why}"))),
         Ok(Err(_)) | Err(_) => Err(Problem::new(504, "the registry has not responded")
-            .help("without it the lease runs out, and nobody leads")),
+            .help("without it the lease runs out, and there is no leader")),
     }
 }
 
@@ -548,7 +547,7 @@ pub(super) async fn accept_epoch(
         if !is_disbelieved && leadership.group.with(|state| state.regression().is_none()) {
             return Err(
                 Problem::new(409, format!("nothing is to be accepted for cluster `{name}`")).help(
-                    "only a group waits for this that is `fenced`, or whose only claims to lead are stale",
+                    "this applies only to a group that is `fenced`, or whose claims to lead are all stale",
                 ),
             );
         }

@@ -1,4 +1,4 @@
-//! `GET /v1/leads/{cluster}`: an endpoint asks whether it leads, for work that nobody requests.
+//! `GET /v1/leads/{cluster}`: an endpoint asks whether it leads, for background work.
 //!
 //! The caller is known in the same way as the sender of a heartbeat: by its certificate or its address. `?endpoint=` chooses among
 //! several endpoints with one address.

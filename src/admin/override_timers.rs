@@ -90,7 +90,7 @@ async fn end_after(context: Weak<AdminContext>, key: (String, String), serial: u
         tracing::warn!(
             cluster,
             address,
-            "an override is over, but nobody executes commands any more"
+            "an override has expired, but the proxy no longer executes commands"
         );
     }
     context.kept.overrides.remove_this(&key, serial);

@@ -1,8 +1,8 @@
 //! Placement: where a request would go in a cluster with a leader, and why that keeps what its route promises.
 //!
-//! [`LeaderRouting`] decides here as on the path of a request, so this cannot be wrong about the rules. It is asked twice, as
-//! things are and as if nobody led. Out of a file nothing is known of the members, so only the second
-//! question has an answer.
+//! [`LeaderRouting`] decides here as on the path of a request, so this cannot be wrong about the rules. It runs twice:
+//! on the current state, and as if there were no leader. A configuration file says nothing about the state of the
+//! members, so without a running proxy only the second result exists.
 
 use std::fmt::Write as _;
 
@@ -52,7 +52,7 @@ pub struct MemberState {
     pub address: String,
     /// Role, in the member's own words.
     pub role: String,
-    /// Whether the member claims to lead and is not believed.
+    /// True if the member claims to lead and the claim is not accepted.
     pub mistaken: bool,
     /// The epoch it names.
     pub epoch: Option<String>,
@@ -118,7 +118,7 @@ pub(super) fn placement(
             place(&group.view, None),
         ),
         None => {
-            let why = "who leads is known to a running proxy: --live".to_owned();
+            let why = "only a running proxy knows the leader: --live".to_owned();
             (None, (Set::new(), why))
         }
     };
@@ -226,11 +226,11 @@ impl<'a> GroupReading<'a> {
             RouteTo::Confirm(_) => {
                 let members = view.all().map(|(member, _)| member);
                 let in_service = members.filter(|member| status(*member) == MemberStatus::InService);
-                let why = "one that has come as far as the leader says when the read comes, confirmed by its quorum";
+                let why = "a member that has reached the leader's position at the time of the read, confirmed by its quorum";
                 (in_service.collect(), why.to_owned())
             }
             RouteTo::Wait(_) | RouteTo::Lost(_) => {
-                (Set::new(), "depends on what its session has snapshot".to_owned())
+                (Set::new(), "depends on what its session has seen".to_owned())
             }
         }
     }
@@ -252,7 +252,7 @@ impl<'a> GroupReading<'a> {
             Basis::Proven | Basis::Unproven => kept(level),
             Basis::Degraded(degraded) => {
                 let (wanted, got) = (degraded.wanted.name(), degraded.got.name());
-                format!("nobody keeps `{wanted}`; the answer is labelled `{got}`")
+                format!("no member can provide `{wanted}`; the answer is labelled `{got}`")
             }
         }
     }
@@ -290,7 +290,7 @@ fn kept(level: ConsistencyLevel) -> String {
             format!("{most} positions behind at most")
         }
         ConsistencyLevel::Monotonic | ConsistencyLevel::ReadYourWrites => {
-            "a client without a session has snapshot nothing yet".to_owned()
+            "a client without a session has seen nothing yet".to_owned()
         }
         ConsistencyLevel::Leader => "leads".to_owned(),
         ConsistencyLevel::Strong => "each member asks its quorum before it answers".to_owned(),
@@ -298,7 +298,7 @@ fn kept(level: ConsistencyLevel) -> String {
 }
 
 impl Placement {
-    /// For people, below the line that names the cluster.
+    /// Writes the placement as text, below the line that names the cluster.
     pub(super) fn write(&self, text: &mut String) {
         // Writing into a String cannot fail, here and below.
         _ = writeln!(text, "  {:<8}{}", self.operation, self.because);
@@ -311,7 +311,7 @@ impl Placement {
             .map(|phase| format!("{phase}: "))
             .unwrap_or_default();
         _ = match &*self.asked {
-            [] => writeln!(text, "  goes to nobody; {phase}{}", self.why),
+            [] => writeln!(text, "  goes to no endpoint; {phase}{}", self.why),
             asked => writeln!(text, "  goes to {}; {phase}{}", asked.join(", "), self.why),
         };
         for (index, member) in self.members.iter().enumerate() {
@@ -334,7 +334,7 @@ impl Placement {
         _ = writeln!(text, "  without a leader: {}", self.without_leader);
     }
 
-    /// Whether this endpoint is asked although it is set aside, because nobody else can answer.
+    /// True if this endpoint is used although it is out of rotation, because no other one can respond.
     pub(super) fn insists_on(&self, endpoint: &Endpoint, cluster: &Cluster) -> bool {
         matches!(&*self.asked, [only] if **only == *endpoint.label)
             && endpoint.is_usable_alone(cluster.asks_all())

@@ -70,7 +70,7 @@ pub(super) fn ok(value: &impl Serialize) -> Response {
 
 /// Creates the response for a handler that panicked. The panic hook has written the details to the log.
 pub(super) fn panicked(_payload: Box<dyn Any + Send + 'static>) -> http::Response<Full<Bytes>> {
-    let problem = Problem::new(500, "the proxy made a mistake; its log says more");
+    let problem = Problem::new(500, "internal error; see the log of the proxy");
     let text = serde_json::to_vec(&problem).unwrap_or_default();
     let mut response = http::Response::new(Full::from(text));
     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;

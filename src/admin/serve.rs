@@ -56,7 +56,7 @@ pub async fn serve(
             }
         };
         let Ok(seat) = Arc::clone(&seats).try_acquire_owned() else {
-            tracing::warn!(peer = %peer.peer, "too many operators' connections, closed one");
+            tracing::warn!(peer = %peer.peer, "too many admin connections, closed one");
             continue;
         };
         let (router, tls) = (router.clone(), tls.clone());
@@ -91,7 +91,7 @@ async fn connection(
                 io
             }
             Ok(Err(error)) => {
-                tracing::debug!(%error, peer = %peer.peer, "an operator's TLS handshake failed");
+                tracing::debug!(%error, peer = %peer.peer, "a TLS handshake on the admin listener failed");
                 return;
             }
             Err(_) => return,
@@ -124,6 +124,6 @@ async fn connection(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "an operator's connection ended early");
+        tracing::debug!(%error, "an admin connection ended early");
     }
 }

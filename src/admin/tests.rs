@@ -1,4 +1,4 @@
-//! The operators' listener as operators meet it: real sockets, a real snapshot, a supervisor that notes what it is told.
+//! Tests of the admin listener with real sockets, a real snapshot, and a supervisor that records its commands.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
@@ -47,7 +47,7 @@ clusters:
     endpoints: [127.0.0.1:9001, 127.0.0.1:9002]
 ";
 
-/// A served context and what its supervisor was told.
+/// A served context and the commands that its supervisor received.
 struct Served {
     address: SocketAddr,
     context: Arc<AdminContext>,
@@ -141,7 +141,7 @@ async fn served_as(config: &str, security: Security) -> Served {
     }
 }
 
-/// What the real supervisor would do, as far as it shows here.
+/// Imitates the effects of the real supervisor that these tests can see.
 fn obey(context: &AdminContext, command: OperatorCommand) {
     match command {
         OperatorCommand::Reload { dry_run, answer } => {
@@ -823,8 +823,7 @@ clusters:
     leader: { http: { path: /raft, epoch: /term, position: /at }, hold: 3s }
 ";
 
-/// A group of three that this test speaks for: the first leads in term 4, the second still says so of term 3, the third is
-/// silent.
+/// A scripted group of three: the first member leads in term 4, the second still claims term 3, the third is silent.
 async fn group_of_three() -> Served {
     let served = served_as(LED, Security::default()).await;
     let snapshot = served.context.cell.load();
@@ -883,7 +882,7 @@ async fn why_a_leader_is_believed_is_told_with_everybodys_claim() {
         (&mistaken["stale_claimant"], &mistaken["behind"]),
         (&json!(true), &Value::Null)
     );
-    // What it has written since is another history.
+    // Its later writes belong to another history.
     assert_eq!(mistaken["said"][0]["epoch"], "application;3");
     assert_eq!(
         (&silent["role"], &silent["said"]),
@@ -942,7 +941,7 @@ async fn explain_tells_reads_from_writes_and_what_would_happen_without_a_leader(
     );
     assert!(write.members[1].mistaken && write.members[2].heard_seconds.is_none());
 
-    // Who is mistaken about leading serves no reads while others can.
+    // A stale claimant serves no reads while other members can.
     let read = placed("GET", "/x", "").await;
     assert_eq!((&*read.operation, &*read.consistency), ("read", "eventual"));
     assert_eq!(read.asked, ["127.0.0.1:9003"]);
@@ -974,7 +973,7 @@ fn a_file_knows_the_rules_and_no_leader() {
         ..ExplainedRequest::default()
     };
     let explanation = explain(&compiled.snapshot, &question, None).unwrap();
-    assert_eq!(explanation.result, "would be sent to whoever leads db");
+    assert_eq!(explanation.result, "would be sent to the leader of db");
     let placement = &explanation.placements[0];
     assert_eq!((&placement.phase, placement.asked.len()), (&None, 0));
     assert_eq!(

@@ -151,7 +151,7 @@ fn conclusion(
         HealthChange::Up => (Opinion::Up, reason::CHECK_PASSED),
         HealthChange::Down(failure) => (Opinion::Down, word(failure)),
         HealthChange::Protected => {
-            let evidence = format!("{outcome}; there is nobody else");
+            let evidence = format!("{outcome}; no other endpoint is available");
             cluster.report(index, "up", "up", reason::CHECK_PROTECTED, evidence, witness);
             return;
         }
@@ -202,7 +202,7 @@ pub(super) fn prepare(cluster: &Cluster, witness: EventContext<'_>) {
                 source: OpinionSource::Check,
                 opinion: Opinion::Down,
                 reason: reason::CHECK_PENDING,
-                evidence: "its first check is to come".to_owned(),
+                evidence: "waiting for its first check".to_owned(),
             };
             cluster.say(index, said, witness);
         }

@@ -345,7 +345,7 @@ impl LeaderKeeper {
                     .from
                     .map_or_else(String::new, |member| self.label(leadership, member));
                 let gap = change.gap.as_secs_f64();
-                let evidence = format!("epoch {}, nobody leadership for {gap:.3}s", change.epoch);
+                let evidence = format!("epoch {}, no leader for {gap:.3}s", change.epoch);
                 self.event(&before, &self.label(leadership, change.to), why.word(), evidence);
                 self.voice.with(&self.cluster, |cluster, _| {
                     cluster.metrics.leader_changed(WorkerId::CONTROL, why, change.gap);
@@ -375,7 +375,7 @@ impl LeaderKeeper {
                 let evidence = regression.to_string();
                 tracing::error!(
                     cluster = &*self.cluster,
-                    "what decides who leads has gone back: {evidence}. Nothing is written until somebody accepts that: \
+                    "the epoch has gone back: {evidence}. Writes are refused until an operator accepts it: \
                      POST /api/v1/leaders/{}/accept-epoch",
                     self.cluster
                 );

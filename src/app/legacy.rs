@@ -69,7 +69,7 @@ impl Supervisor {
             let shown = path.clone();
             let written = tokio::task::spawn_blocking(move || epochs::replace(&path, &learned));
             if let Ok(Err(error)) = written.await {
-                tracing::warn!(path = %shown.display(), %error, "what was learned could not be kept");
+                tracing::warn!(path = %shown.display(), %error, "the learned state could not be saved");
             }
         }
     }
@@ -82,7 +82,7 @@ impl Supervisor {
             overrides: override_timers::save(&self.admin),
         };
         legacy.write().unwrap_or_else(|error| {
-            tracing::warn!("what was learned is not handed over: {error}");
+            tracing::warn!("the learned state is not handed over: {error}");
             Vec::new()
         })
     }
@@ -99,7 +99,7 @@ pub(super) fn kept(path: &Path) -> Option<(Vec<u8>, Duration)> {
         Ok(kept) => Some(kept),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "what was learned before cannot be read");
+            tracing::warn!(path = %path.display(), %error, "the saved state cannot be read");
             None
         }
     }
@@ -341,7 +341,7 @@ mod tests {
             (BreakerState::Open, Some(BreakerCause::FailureRate))
         );
         assert_eq!(open.until.since(there).as_secs(), 115);
-        // It did not say since when, so that counts from now.
+        // The saved state has no start time for the failures, so they count from now.
         assert_eq!(of("row").row, (7, Duration::ZERO));
         assert_eq!(of("well").row, (0, Duration::ZERO));
     }
@@ -369,7 +369,7 @@ mod tests {
     }
 
     proptest! {
-        /// A byte here and there, or none of ours at all: refused or recalled, and nobody panics.
+        /// Corrupted or arbitrary bytes are refused or restored, without a panic.
         #[test]
         fn whatever_arrives_is_refused_or_recalled(
             changes in prop::collection::vec((any::<prop::sample::Index>(), prop::sample::select(&b"0123456789-e.\"{}[],:nulltrue "[..])), 0..12),

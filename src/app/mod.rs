@@ -365,7 +365,7 @@ fn open_files(
         .map_err(|error| machine(diagnostics, "the access log cannot be written", &error))?;
     let epochs = plan.runtime.state_file.as_deref().map(Epochs::open);
     let epochs = epochs.transpose().map_err(|error| {
-        let what = "what `runtime.state_file` keeps of leaders cannot be read";
+        let what = "the leader epochs of `runtime.state_file` cannot be read";
         machine(diagnostics, what, &error)
     })?;
     Ok((Arc::new(access), epochs.map(Arc::new)))
@@ -429,7 +429,7 @@ fn recall(state: &[u8], registry: &StateStore, events: &Events, then: Moment) ->
             (Some(legacy), "recalled", evidence)
         }
         Err(error) => {
-            tracing::warn!("what the previous process had learned is not taken over: {error}");
+            tracing::warn!("the state of the previous process is not taken over: {error}");
             (None, "forgotten", error.to_string())
         }
     };

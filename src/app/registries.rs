@@ -177,7 +177,7 @@ impl Registries {
             .unwrap_or(RegistryStatus::Fine);
         if before != standing {
             if standing != RegistryStatus::Fine {
-                tracing::warn!(cluster = &*keeper.cluster, registry = source.name(), %why, "who leads is not known from there");
+                tracing::warn!(cluster = &*keeper.cluster, registry = source.name(), %why, "the leader cannot be read from the registry");
             }
             keeper.event(before.word(), standing.word(), source.name(), why);
         }

@@ -304,7 +304,7 @@ impl Supervisor {
                     tracing::warn!(cluster, source, %detail, "discovery found nobody");
                 }
                 QueryResult::Changed | QueryResult::Unchanged => {
-                    tracing::warn!(cluster, source, %detail, "discovery left out what cannot be used");
+                    tracing::warn!(cluster, source, %detail, "discovery left out invalid entries");
                 }
                 QueryResult::Held => {}
             }

@@ -210,7 +210,7 @@ mod tests {
         assert!(status.success());
     }
 
-    /// Not a test but the other process of the one above.
+    /// Child process of the test above; not a test itself.
     #[test]
     fn takes_sockets() {
         if !is_child("takes_sockets") {
@@ -241,7 +241,7 @@ mod tests {
         assert!(status.success());
     }
 
-    /// Not a test but the other process of the one above.
+    /// Child process of the test above; not a test itself.
     #[test]
     fn refuses_socket() {
         if is_child("refuses_socket") {
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(next(), "STOPPING=1\nSTATUS=draining\n");
     }
 
-    /// Not a test but the other process of the one above.
+    /// Child process of the test above; not a test itself.
     #[test]
     fn sends_notices() {
         if !is_child("sends_notices") {

@@ -614,7 +614,7 @@ mod tests {
         handover
     }
 
-    /// Not a test but the new process of the others, which run it in a process of its own.
+    /// The successor process that the other tests start; not a test itself.
     #[test]
     fn successor() {
         if env::var_os(VARIABLE).is_none() {

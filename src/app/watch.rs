@@ -285,7 +285,7 @@ impl Looks {
     fn warn(&mut self, error: &notify::Error) {
         if !self.warned {
             self.warned = true;
-            warn!(%error, "cannot watch for file changes; files are looked at from time to time instead");
+            warn!(%error, "cannot watch for file changes; files are polled instead");
         }
     }
 }

@@ -145,7 +145,7 @@ fn standing(group: &GroupView) -> String {
         ),
         None => {
             let why = group.waits.as_ref().map_or(&group.phase, |waits| &waits.reason);
-            format!("nobody leads for {} ({why})", span(group.phase_seconds))
+            format!("no leader for {} ({why})", span(group.phase_seconds))
         }
     };
     if group.hold.paused {
@@ -202,9 +202,9 @@ fn text(group: &GroupView) -> String {
         let title = if index == 0 { "history" } else { "" };
         _ = writeln!(
             text,
-            "{title:<10}{} ago  {} -> {}  {}, epoch {}, nobody led for {}",
+            "{title:<10}{} ago  {} -> {}  {}, epoch {}, without a leader for {}",
             span(change.seconds_ago),
-            change.from.as_deref().unwrap_or("nobody"),
+            change.from.as_deref().unwrap_or("none"),
             change.to.as_deref().unwrap_or("one that has left"),
             change.reason,
             change.epoch,

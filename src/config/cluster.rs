@@ -56,15 +56,15 @@ object! {
     Cluster = "cluster" {
         /// exactly one of endpoints, discovery
         endpoints: Option<Sp<List<Endpoint>>> = none;
-        /// where the endpoints come from
+        /// source of the endpoints
         discovery: Option<Sp<Discovery>> = none;
-        /// how an endpoint is chosen
+        /// choice of the endpoint for a request
         load_balancing: Sp<LoadBalancing> = "peak_ewma";
         /// auto: ALPN with tls, else http1; gRPC needs http2
         protocol: Sp<UpstreamProtocol> = "auto";
         /// `true` = verify with system roots, name = host
         tls: Sp<Option<ClusterTls>> = "off";
-        /// sent to endpoints; on connections of our own, as for checks, it says LOCAL (v1: UNKNOWN)
+        /// sent to endpoints; on the proxy's own connections, as for checks, it says LOCAL (v1: UNKNOWN)
         proxy_protocol: Sp<ProxyProtocolOut> = "off";
         /// a string is the path
         health_check: Sp<Option<HealthCheck>> = "off";
@@ -72,7 +72,7 @@ object! {
         heartbeat: Option<Sp<Option<Heartbeat>>> = none as "off; on with `leader`";
         /// ejects endpoints that do worse than the others
         outlier_detection: Sp<Option<OutlierDetection>> = "{}" as "on";
-        /// what happens when too few endpoints are available
+        /// behaviour when too few endpoints are available
         panic: Sp<Option<Panic>> = "{}" as "on, 0%";
         /// gradual start of new and recovered endpoints
         slow_start: Sp<Option<Duration>> = "10s";
@@ -84,9 +84,9 @@ object! {
         limits: Sp<ClusterLimits> = "{}";
         /// a concurrency limit that follows response times
         adaptive_concurrency: Sp<Option<AdaptiveConcurrency>> = "off";
-        /// how many retries are allowed
+        /// limit of retries
         retry_budget: Sp<Option<RetryBudget>> = "{}" as "on";
-        /// how the leader is found; a word is a preset
+        /// leader detection; a word is a preset
         leader: Sp<Option<Leader>> = "off";
     }
 }
@@ -110,7 +110,7 @@ object! {
 }
 
 object! {
-    /// Where endpoints come from: exactly one key.
+    /// Source of endpoints: exactly one key.
     Discovery = "discovery" {
         /// from DNS
         dns: Option<Sp<DiscoveryDns>> = none as "exactly one key";
@@ -132,7 +132,7 @@ object! {
         record: Sp<DnsRecord> = "a";
         /// clamped 1 s … 5 m
         refresh: Sp<WordOr<Ttl, Duration>> = "ttl" in (1, u32::MAX);
-        /// how long the last endpoints are kept after a failure or an empty response
+        /// time for which the last endpoints are kept after a failure or an empty response
         hold: Sp<Duration> = "30s";
     }
 }
@@ -150,7 +150,7 @@ object! {
     DiscoveryHttp = "discovery.http" {
         /// returns a JSON list of endpoints; uses ETag; invalid entries are skipped and logged
         url: Sp<Url> = req;
-        /// how often
+        /// time between requests
         interval: Sp<Duration> = "10s" in (1, u32::MAX);
     }
 }
@@ -160,7 +160,7 @@ object! {
     DiscoveryKubernetes = "discovery.kubernetes" {
         /// EndpointSlices
         service: Sp<String> = req;
-        /// where the service is
+        /// namespace of the service
         namespace: Option<Sp<String>> = none as "own";
         /// name or number
         port: Sp<String> = req;
@@ -168,9 +168,9 @@ object! {
 }
 
 object! {
-    /// How an endpoint is chosen. A bare word is the policy.
+    /// Choice of the endpoint for a request. A bare word is the policy.
     LoadBalancing = "load_balancing", short policy {
-        /// how an endpoint is chosen
+        /// load-balancing algorithm
         policy: Sp<LbPolicy> = "peak_ewma";
         /// required by `ring_hash` and `maglev`; requests without any of these keys are distributed evenly
         hash_on: Option<Sp<Many<RequestKey>>> = none;
@@ -190,11 +190,11 @@ object! {
         grpc_service: Option<Sp<String>> = none;
         /// only opens a connection; exactly one of path, grpc_service, tcp
         tcp: Option<Sp<bool>> = none;
-        /// where to ask
+        /// port for the check
         port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
-        /// how to ask
+        /// request method
         method: Sp<MethodName> = "GET";
-        /// headers of the question
+        /// request headers
         headers: Option<Sp<Map<String>>> = none;
         /// statuses that pass
         expect_status: Sp<Many<StatusRange>> = "[200-299]" as "200-299";
@@ -202,7 +202,7 @@ object! {
         expect_body: Option<Sp<RegexText>> = none;
         /// time between checks, varied by 20 %
         interval: Sp<Duration> = "5s" in (1, u32::MAX);
-        /// to answer
+        /// time limit for the response
         timeout: Sp<Duration> = "2s" in (1, u32::MAX);
         /// successes in a row after which it is healthy
         healthy_threshold: Sp<u32> = "2" in (1, 100);
@@ -214,9 +214,9 @@ object! {
 object! {
     /// Detects endpoints that have gone silent.
     Heartbeat = "heartbeat" {
-        /// what counts as a sign of life
+        /// source of signs of life
         source: Sp<HeartbeatSource> = "any";
-        /// how often
+        /// time between heartbeats
         interval: Sp<Duration> = "1s" in (1, u32::MAX);
         /// takes an endpoint out at this suspicion: 8 = wrong once in 10^8
         phi_threshold: Sp<u32> = "8" in (1, 20);
@@ -258,7 +258,7 @@ object! {
 }
 
 object! {
-    /// What happens when too few endpoints are left.
+    /// Behaviour when too few endpoints are left.
     Panic = "panic" {
         /// panic begins when this share of endpoints or less is available; for writes to a leader only if none is
         threshold: Sp<Percent> = "0%";
@@ -276,7 +276,7 @@ object! {
         max_idle_per_endpoint: Sp<u32> = "64" in (0, 1_000_000);
         /// auto = learned from the endpoint, 4 s at first
         idle_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX);
-        /// then the connection is closed
+        /// requests after which a connection is closed
         max_requests_per_connection: Sp<Option<u32>> = "off" in (1, u32::MAX);
         /// interval of TCP keep-alive probes
         tcp_keepalive: Sp<Option<Duration>> = "30s" in (1, u32::MAX);
@@ -292,19 +292,19 @@ object! {
         max_in_flight_per_endpoint: Sp<Option<u32>> = "off" in (1, u32::MAX);
         /// requests that may wait for their turn
         max_queue: Sp<u32> = "1024" in (0, 1_000_000);
-        /// how long they wait
+        /// longest wait in the queue
         queue_timeout: Sp<Duration> = "1s";
     }
 }
 
 object! {
-    /// A limit that finds itself.
+    /// A concurrency limit that follows response times.
     AdaptiveConcurrency = "adaptive_concurrency" {
         /// observe = metrics only
         mode: Sp<Mode> = "observe";
-        /// never below
+        /// lowest limit
         min: Sp<u32> = "10" in (1, 1_000_000);
-        /// never above
+        /// highest limit
         max: Sp<u32> = "2000" in (1, 1_000_000);
     }
 }

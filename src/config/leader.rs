@@ -77,7 +77,7 @@ words! {
 }
 
 object! {
-    /// How the proxy finds the leader. A bare word is a preset.
+    /// Leader detection. A bare word is a preset.
     Leader = "leader", short preset {
         /// fills `http`; any field of `http` may be overridden
         preset: Option<Sp<Preset>> = none;
@@ -85,15 +85,15 @@ object! {
         http: Option<Sp<LeaderHttp>> = none;
         /// ask every endpoint over gRPC instead; with preset `etcd` `{}` is enough
         grpc: Option<Sp<LeaderGrpc>> = none;
-        /// for preset `etcd` with users: a user with the role `root`, who may read the status
+        /// for preset `etcd` with users: a user with the role `root`, which may read the status
         user: Option<Sp<String>> = none;
-        /// of that user
+        /// password of that user
         password: Option<Sp<Secret>> = none;
         /// endpoints push their role and epoch to `POST /v1/heartbeat`; needs `heartbeat` with `source: push` or `any`
         heartbeat: Option<Sp<bool>> = none;
         /// a name that resolves to the leader
         dns: Option<Sp<LeaderDns>> = none;
-        /// the endpoints elect nobody, so the proxies do, and write the leader to the registry below; how long its lease lasts, unless it is renewed
+        /// for endpoints without an election of their own: the proxies elect the leader and write it to the registry below; the value is the duration of its lease, unless it is renewed
         elect: Option<Sp<Duration>> = none in (2000, 3_600_000);
         /// holderIdentity matches endpoint name or address
         kubernetes_lease: Option<Sp<LeaderLease>> = none;
@@ -103,9 +103,9 @@ object! {
         redis_lease: Option<Sp<LeaderRedisLease>> = none;
         /// `role:` of the endpoints
         fixed @ "static": Option<Sp<bool>> = none;
-        /// what a successful write means: quorum = it survives a failover; async = it may not, so a late success of a former leader is not passed on
+        /// guarantee of a successful write: quorum = it survives a failover; async = it may not, so a late success of a former leader is not passed on
         durability: Option<Sp<Durability>> = none as "by preset, else async";
-        /// how a read asks the leader to answer linearizably; set on `strong` reads
+        /// parameters that ask the leader for a linearizable read; set on `strong` reads
         strong_read: Option<Sp<StrongRead>> = none as "`consul`, `rqlite`: theirs";
         /// the leader asks a quorum before it names its position: `strong` reads then go to any member that has come as far
         position_is_confirmed: Sp<bool> = "false";
@@ -115,9 +115,9 @@ object! {
         from_responses: Option<Sp<FromResponses>> = none;
         /// per endpoint, jittered; 200 ms while no leader is known
         interval: Sp<Duration> = "1s" in (1, u32::MAX);
-        /// to answer
+        /// time limit for the response
         timeout: Sp<Duration> = "500ms" in (1, u32::MAX);
-        /// how long a member is believed to lead without confirming it
+        /// time for which a claim to lead is valid without confirmation
         max_age: Option<Sp<Duration>> = none as "5s; 25s with patroni, where it must be between `loop_wait` and `ttl`" in (1, u32::MAX);
         /// two claims at once; a registry source (etcd_key, kubernetes_lease, redis_lease) always decides first
         on_conflict: Sp<OnConflict> = "highest_epoch" as "highest_epoch; equal epochs: reject_writes";
@@ -133,7 +133,7 @@ object! {
 }
 
 object! {
-    /// How the proxy asks the leader for a linearizable read.
+    /// Parameters that ask the leader for a linearizable read.
     StrongRead = "leader.strong_read" {
         /// query parameters to set, such as `{ level: linearizable }`
         query: Option<Sp<Map<String>>> = none;
@@ -143,11 +143,11 @@ object! {
 }
 
 object! {
-    /// How writes wait for a leader. A bare duration is `max_wait`.
+    /// Limits for writes that wait for a leader. A bare duration is `max_wait`.
     Hold = "leader.hold", short max_wait {
-        /// how long
+        /// longest wait
         max_wait: Sp<Duration> = "10s";
-        /// how many
+        /// number of waiting requests
         max_requests: Sp<u32> = "1000" in (1, 1_000_000);
         /// size of all waiting requests together
         max_bytes: Sp<Size> = "16MiB";
@@ -163,17 +163,17 @@ object! {
 object! {
     /// Asks every endpoint over HTTP.
     LeaderHttp = "leader.http" {
-        /// where to ask
+        /// port for the probe
         port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
-        /// what to ask
+        /// path to request
         path: Option<Sp<String>> = none as "req unless preset";
-        /// how to ask
+        /// request method
         method: Sp<MethodName> = "GET";
-        /// body of the question
+        /// request body
         body: Option<Sp<String>> = none;
-        /// headers of the question
+        /// request headers
         headers: Option<Sp<Map<String>>> = none;
-        /// TLS of the question
+        /// TLS for the probe
         tls: Option<Sp<Option<ClusterTls>>> = none as "cluster's";
         /// condition for the leader; all entries of a list must be met
         leader_when: Option<Sp<Many<Condition>>> = none as "{status: \"200-299\"}";
@@ -189,7 +189,7 @@ object! {
         position: Option<Sp<Many<Pointer>>> = none;
         /// identifies the history of the data, if replicas can lose writes: changes when a replica is promoted
         timeline: Option<Sp<Many<Pointer>>> = none;
-        /// how far it is behind, in milliseconds, if there are no positions
+        /// replication lag in milliseconds, if there are no positions
         lag_ms: Option<Sp<Many<Pointer>>> = none;
     }
 }
@@ -197,15 +197,15 @@ object! {
 object! {
     /// Asks every endpoint with a gRPC call: `health` or `method`. Pointers are paths of field numbers: `/1/3` is field 3 of the message in field 1.
     LeaderGrpc = "leader.grpc" {
-        /// where to ask
+        /// port for the probe
         port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
         /// a service name of `grpc.health.v1`: SERVING = leads, NOT_SERVING = follows
         health: Option<Sp<String>> = none;
         /// any other unary method
         method: Option<Sp<GrpcMethod>> = none;
-        /// its message, in base64
+        /// request message, in base64
         request: Option<Sp<String>> = none as "empty";
-        /// TLS of the question
+        /// TLS for the probe
         tls: Option<Sp<Option<ClusterTls>>> = none as "cluster's";
         /// condition for the leader; all entries of a list must be met
         leader_when: Option<Sp<Many<Condition>>> = none as "the call succeeds";
@@ -261,10 +261,10 @@ object! {
     LeaderLease = "leader.lease" {
         /// name of the lease
         name: Sp<String> = req;
-        /// where it is
+        /// namespace of the lease
         namespace: Option<Sp<String>> = none as "own";
         /// the API server
-        server: Option<Sp<Url>> = none as "that of the cluster we run in";
+        server: Option<Sp<Url>> = none as "that of the proxy's own cluster";
         /// file with the token for it, read again regularly
         token: Option<Sp<FilePath>> = none as "the service account's; none for another `server`";
         /// authorities that sign its certificate
@@ -279,15 +279,15 @@ object! {
         endpoints: Sp<List<String>> = req;
         /// `/service/main/leader`
         key: Sp<String> = req;
-        /// what the value contains: an address, with or without a port, or the label `name` of an endpoint
+        /// content of the value: an address, with or without a port, or the label `name` of an endpoint
         matches @ "match": Sp<KeyMatch> = "address";
         /// `key` is the prefix of the keys of an election, one per candidate; the oldest leads
         election: Sp<bool> = "false";
         /// for addresses that begin with `https://`
         tls: Sp<ClusterTls> = "true" as "system roots";
-        /// user who may read the key, if etcd requires one
+        /// user that may read the key, if etcd requires one
         user: Option<Sp<String>> = none;
-        /// of that user
+        /// password of that user
         password: Option<Sp<Secret>> = none;
     }
 }
@@ -303,11 +303,11 @@ object! {
         key: Sp<String> = req;
         /// counter that the holder increments when it acquires the lease
         fence: Option<Sp<String>> = none as "the key and `:fence`";
-        /// what the value contains, as for `etcd_key`
+        /// content of the value, as for `etcd_key`
         matches @ "match": Sp<KeyMatch> = "address";
-        /// user who may read both keys; needs `password`
+        /// user that may read both keys; needs `password`
         user: Option<Sp<String>> = none as "the default user";
-        /// of that user
+        /// password of that user
         password: Option<Sp<Secret>> = none;
         /// for Sentinels too
         tls: Sp<Option<ClusterTls>> = "off";

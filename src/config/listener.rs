@@ -57,9 +57,9 @@ object! {
         limits: Sp<ListenerLimits> = "{}";
         /// forwards `/a//b` as `/a/b` instead of as it was sent; routes match either way
         merge_slashes: Sp<bool> = "false";
-        /// how much error responses of the proxy reveal
+        /// amount of detail in error responses of the proxy
         error_detail: Sp<ErrorDetail> = "standard";
-        /// whether requests are written to the access log
+        /// writes requests to the access log
         access_log: Sp<bool> = "true";
     }
 }
@@ -67,7 +67,7 @@ object! {
 object! {
     /// A layer-4 listener.
     ListenerTcp = "listener.tcp" {
-        /// where connections go
+        /// cluster that gets the connections
         cluster: Sp<String> = req;
         /// for clusters with a `leader`: write = leader, read = per `consistency`
         operation: Sp<ReadOrWrite> = "write";
@@ -91,7 +91,7 @@ object! {
         body_idle: Sp<Option<Duration>> = "60s" in (1, u32::MAX);
         /// slower uploads are ended after 5s of waiting, until the response begins; not for gRPC. auto = up to 240B/s, and only while capacity is short
         body_rate: Sp<Option<WordOr<Auto, ByteRate>>> = "auto" in (1, u32::MAX);
-        /// how long an idle connection stays open
+        /// time for which an idle connection stays open
         keep_alive: Sp<Duration> = "75s" in (1, u32::MAX);
         /// then the client gets GOAWAY or `Connection: close`, at slightly random times
         max_connection_age: Sp<Option<Duration>> = "off" in (1, u32::MAX);
@@ -113,7 +113,7 @@ object! {
         max_body_size: Sp<Option<Size>> = "off";
         /// concurrent streams of an HTTP/2 connection
         max_concurrent_streams: Sp<u32> = "128" in (1, 1_000_000);
-        /// then the connection is closed
+        /// requests after which a connection is closed
         max_requests_per_connection: Sp<Option<u32>> = "off" in (1, u32::MAX);
     }
 }

@@ -72,7 +72,7 @@ object! {
         profile: Sp<Profile> = "edge";
         /// more files, globs relative to this file
         include: Option<Sp<Many<String>>> = none;
-        /// where we accept, by name
+        /// addresses that accept connections, by name
         listeners: Sp<Map<Listener>> = "{}" as "required";
         /// first match wins
         routes: Sp<List<Route>> = "[]" as "required unless every listener is `tcp`";

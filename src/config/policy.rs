@@ -101,21 +101,21 @@ object! {
         rate_limit: Sp<Option<Many<RateLimit>>> = "off";
         /// sends a copy of a slow request to another endpoint
         hedge: Sp<Option<Hedge>> = "off";
-        /// what to respond when the cluster cannot
+        /// serves requests when the cluster cannot
         fallback: Sp<Option<Fallback>> = "off";
         /// injects delays and errors
         fault: Sp<Option<Fault>> = "off";
-        /// whether a request reads or writes; unknown requests write
+        /// classifies requests as reads or writes; unknown requests write
         operation: Sp<Operation> = "auto";
         /// guarantee for reads, if the cluster has a `leader`
         consistency: Sp<Consistency> = "eventual";
-        /// when the client gets the response to a write: as soon as the leader responds, or when this many replicas have the write too
+        /// delays the response to a write until this many replicas have the write too; off = passed on as soon as the leader responds
         ack: Sp<Option<Ack>> = "off";
-        /// lower priorities are refused first when there is too much
+        /// lower priorities are refused first in an overload
         priority: Sp<Priority> = "normal";
         /// concurrent requests of the route
         max_in_flight: Sp<Option<u32>> = "off" in (1, u32::MAX);
-        /// what counts as a failure for circuit breakers and ejection
+        /// responses that count as failures for circuit breakers and ejection
         failure_when: Sp<FailureWhen> = "{}";
     }
 }
@@ -132,7 +132,7 @@ impl Policy {
 }
 
 object! {
-    /// What counts as a failure.
+    /// Responses that count as failures.
     FailureWhen = "failure_when" {
         /// responses with these statuses
         status: Sp<Many<StatusRange>> = "[500, 502-504]";
@@ -166,7 +166,7 @@ object! {
 }
 
 object! {
-    /// How long to wait before a retry.
+    /// Wait before a retry.
     Backoff = "backoff" {
         /// grows with each retry; the first retry on another endpoint is immediate
         base: Sp<Duration> = "25ms";
@@ -214,7 +214,7 @@ object! {
     RateLimit = "rate_limit" {
         /// requests per time
         rate: Sp<RateText> = req;
-        /// how many at once
+        /// requests that are allowed at once
         burst: Option<Sp<u32>> = none as "one second's worth" in (1, u32::MAX);
         /// requests with the same key share the limit
         key: Sp<Many<RequestKey>> = "[route]" as "route";
@@ -232,19 +232,19 @@ object! {
 object! {
     /// Sends copies of slow requests to another endpoint.
     Hedge = "hedge" {
-        /// when the copy is sent
+        /// time after which the copy is sent
         delay: Sp<WordOr<Quantile, Duration>> = "p95";
         /// copies per request
         max_extra: Sp<u32> = "1" in (1, 3);
         /// share of requests that may be copied
         budget: Sp<Percent> = "5%";
-        /// for which methods
+        /// methods of requests that may be copied
         methods: Sp<Many<MethodSet>> = "[GET, HEAD]";
     }
 }
 
 object! {
-    /// What to respond when the cluster cannot.
+    /// Serves requests when the cluster cannot.
     Fallback = "fallback" {
         /// reason words
         when: Sp<Many<FallbackWhen>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "all of them";
@@ -272,7 +272,7 @@ object! {
     FaultDelay = "fault.delay" {
         /// length of the delay
         duration: Sp<Duration> = req;
-        /// how many
+        /// share of the requests
         percent: Sp<Percent> = "100%";
     }
 }
@@ -280,19 +280,19 @@ object! {
 object! {
     /// Makes requests fail.
     FaultAbort = "fault.abort" {
-        /// with which status
+        /// status of the response
         status: Sp<u32> = "503" in (200, 599);
-        /// how many
+        /// share of the requests
         percent: Sp<Percent> = "100%";
     }
 }
 
 object! {
-    /// Whether a request reads or writes. A bare word is the kind. The first of these that applies decides: `x-bellwether-op: write` from the client, `kind`, `grpc`, the body, the method. Unknown requests write.
+    /// Classifies requests as reads or writes. A bare word is the kind. The first of these that applies decides: `x-bellwether-op: write` from the client, `kind`, `grpc`, the body, the method. Unknown requests write.
     Operation = "operation", short kind {
         /// `auto`: by `grpc`, the body or the method; GET, HEAD, OPTIONS, TRACE and QUERY read, all others and upgrades (WebSocket) write
         kind: Sp<OperationKind> = "auto";
-        /// which gRPC methods read; unknown methods write
+        /// gRPC methods that read; unknown methods write
         grpc: Option<Sp<OperationGrpc>> = none;
         /// GraphQL: a query reads, a mutation writes (and is refused with 405 if it comes with GET); at most one of graphql, jsonrpc, json, sql_http, which look at 64KiB of content
         graphql: Option<Sp<OperationGraphql>> = none;
@@ -308,7 +308,7 @@ object! {
 }
 
 object! {
-    /// What gRPC methods do. A bare value is the descriptor set.
+    /// Classification of gRPC methods. A bare value is the descriptor set.
     OperationGrpc = "operation.grpc", short descriptor_set {
         /// methods that only read: `package.Service/Method`, or `package.Service/*` for all that no list contains
         read_methods: Sp<Many<GrpcMethod>> = "[]";
@@ -320,7 +320,7 @@ object! {
 }
 
 object! {
-    /// How GraphQL is read. `true` is enough.
+    /// Classification of GraphQL requests. `true` is enough.
     OperationGraphql = "operation.graphql", short_true true {
         /// IDs of persisted documents that only read, or prefixes (`read_*`); all others write
         persisted_reads: Sp<Many<String>> = "[]";
@@ -328,7 +328,7 @@ object! {
 }
 
 object! {
-    /// How JSON-RPC is read.
+    /// Classification of JSON-RPC requests.
     OperationJsonrpc = "operation.jsonrpc" {
         /// methods that only read, or prefixes (`eth_get*`); a batch reads if all its calls do
         read_methods: Sp<Many<String>> = req;
@@ -336,9 +336,9 @@ object! {
 }
 
 object! {
-    /// Which JSON content reads.
+    /// Classification by a field of a JSON body.
     OperationJson = "operation.json" {
-        /// where to look
+        /// pointer to the field
         path: Sp<JsonPointer> = req;
         /// values that mean a read; all others write
         equals: Sp<Many<AnyValue>> = req;
@@ -346,7 +346,7 @@ object! {
 }
 
 object! {
-    /// How fresh reads must be. A bare word is the policy.
+    /// Consistency level of reads. A bare word is the policy.
     Consistency = "consistency", short policy {
         /// `leader` = data of the current leader; `strong` = linearizable, refused by `check` where that is not possible
         policy: Sp<ConsistencyPolicy> = "eventual";
@@ -362,9 +362,9 @@ object! {
         token: Sp<Token> = "{}" as "cookie";
         /// if the service reports no positions: how long a session reads from the leader after a write; labelled best-effort
         pin_to_leader: Sp<Duration> = "2s";
-        /// how long a read may wait for a replica to catch up
+        /// longest wait of a read for a replica to catch up
         wait_for_replica: Sp<Option<Duration>> = "300ms";
-        /// what to do if no replica is fresh enough
+        /// action if no replica is fresh enough
         on_stale: Sp<OnStale> = "leader";
         /// if a failover has lost data that the client has seen: reset = continue with what is left, labelled; reject = respond once with 409 `position_lost`
         on_lost: Sp<OnLost> = "reset";
@@ -374,9 +374,9 @@ object! {
 object! {
     /// Holds back the response to a write until replicas have the write. Needs positions. A bare value is `copies`.
     Ack = "ack", short copies {
-        /// how many replicas besides the leader: a number, `majority` (of all, with the leader), `all`
+        /// replicas besides the leader: a number, `majority` (of all, with the leader), `all`
         copies: Sp<WordOr<AckCopies, u32>> = "majority" in (1, 64);
-        /// how long to wait for the replicas
+        /// longest wait for the replicas
         within: Sp<Duration> = "500ms" in (1, u32::MAX);
         /// fail = 504, accept = 202; both with `x-bellwether-outcome: executed-unreplicated`
         on_timeout: Sp<OnAckTimeout> = "fail";
@@ -384,7 +384,7 @@ object! {
 }
 
 object! {
-    /// How a session is recognised.
+    /// The session token.
     Token = "consistency.token" {
         /// response header of the leader with the position after the write; without it `response_json` is used, or the leader is asked after each write
         response_header: Option<Sp<HeaderName>> = none;
@@ -392,7 +392,7 @@ object! {
         response_json: Option<Sp<Pointer>> = none;
         /// request header that tells the service what the client has seen
         request_header: Option<Sp<HeaderName>> = none;
-        /// where the token is kept: by the client (cookie, or header `x-bellwether-session`), by this proxy, or by the fleet
+        /// the token is kept by the client (cookie, or header `x-bellwether-session`), by this proxy, or by the fleet
         store: Sp<TokenStore> = "cookie";
     }
 }

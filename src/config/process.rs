@@ -22,7 +22,7 @@ object! {
         dashboard: Sp<bool> = "true";
         /// refuses requests that change something
         read_only: Sp<bool> = "false";
-        /// who may use it
+        /// access tokens
         auth: Option<Sp<AdminAuth>> = none;
         /// TLS for operators
         tls: Sp<Option<ListenerTls>> = "off";
@@ -30,7 +30,7 @@ object! {
 }
 
 object! {
-    /// Who may use the admin listener.
+    /// Access tokens of the admin listener.
     AdminAuth = "admin.auth" {
         /// use `${file:…}`
         bearer_token: Option<Sp<Secret>> = none;
@@ -46,15 +46,15 @@ object! {
     Runtime = "runtime" {
         /// auto = the CPU quota of the cgroup
         worker_threads: Sp<WordOr<Auto, u32>> = "auto" in (1, 1_024);
-        /// how the process stops
+        /// graceful shutdown
         drain: Sp<Drain> = "{}";
-        /// how changes of the file are applied
+        /// automatic reload of the file
         reload: Sp<Reload> = "{}";
         /// the zone of this proxy, for `load_balancing.zone_aware`
         zone: Option<Sp<String>> = none as "$BELLWETHER_ZONE";
         /// keys for session tokens, the same for all proxies of a service; the first one signs
         session_keys: Option<Sp<Many<Secret>>> = none as "random: tokens of other proxies are not believed";
-        /// what is dropped when the proxy is short of memory, descriptors or CPU
+        /// load shedding when the proxy is short of memory, descriptors or CPU
         overload: Sp<Option<Overload>> = "{}" as "on";
         /// file that keeps learned state over a restart: endpoints, breakers, leaders
         state_file: Option<Sp<OutputPath>> = none;
@@ -62,17 +62,17 @@ object! {
 }
 
 object! {
-    /// What is dropped when the proxy is short of memory, descriptors or CPU.
+    /// Load shedding when the proxy is short of memory, descriptors or CPU.
     Overload = "runtime.overload" {
         /// observe = levels are shown, but nothing is dropped
         mode: Sp<Mode> = "enforce";
-        /// what the process may use
+        /// memory that the process may use
         max_memory: Option<Sp<Size>> = none as "limit of the control group, else physical memory";
     }
 }
 
 object! {
-    /// How the process stops.
+    /// Graceful shutdown.
     Drain = "runtime.drain" {
         /// time in which the proxy is not ready but still accepts connections
         min: Sp<Duration> = "15s" as "5s sidecar, 15s edge";
@@ -84,7 +84,7 @@ object! {
 }
 
 object! {
-    /// How changes of the file are applied.
+    /// Automatic reload of the file.
     Reload = "runtime.reload" {
         /// reloads when the file changes, also through a symbolic link
         watch: Sp<bool> = "true";
@@ -96,7 +96,7 @@ object! {
 object! {
     /// State that proxies share: rate limits with `scope: fleet`, session tokens with `store: fleet`.
     Fleet = "fleet" {
-        /// where it is kept
+        /// store of the shared state
         redis: Sp<FleetRedis> = req;
         /// proxies with the same name share
         name: Sp<String> = "default";
@@ -112,9 +112,9 @@ object! {
         url: Sp<Many<RedisUrl>> = req;
         /// the addresses are Sentinels, which know the primary by this name, such as `mymaster`
         sentinel: Option<Sp<String>> = none;
-        /// user who may run scripts and use all keys that begin with `bellwether:`; needs `password`
+        /// user that may run scripts and use all keys that begin with `bellwether:`; needs `password`
         user: Option<Sp<String>> = none as "the default user";
-        /// of that user
+        /// password of that user
         password: Option<Sp<Secret>> = none;
         /// for `rediss://`, also to Sentinels
         tls: Sp<ClusterTls> = "true" as "system roots";
@@ -128,9 +128,9 @@ object! {
         request: Sp<String> = req;
         /// the listener that receives it
         listener: Option<Sp<String>> = none as "first that fits";
-        /// its headers
+        /// request headers
         headers: Option<Sp<Map<String>>> = none;
-        /// its body, if `operation` depends on it
+        /// request body, if `operation` depends on it
         body: Option<Sp<String>> = none;
         /// the expected result
         expect: Sp<Expect> = req;
@@ -146,11 +146,11 @@ object! {
         cluster: Option<Sp<String>> = none;
         /// direct responses, redirects, 404
         status: Option<Sp<u32>> = none in (100, 599);
-        /// of a redirect
+        /// target of a redirect
         location: Option<Sp<String>> = none;
         /// after rewrite
         path: Option<Sp<String>> = none;
-        /// what the request does to data
+        /// classification as a read or a write
         operation: Option<Sp<ReadOrWrite>> = none;
     }
 }

@@ -46,7 +46,7 @@ object! {
 }
 
 object! {
-    /// Which requests match a route.
+    /// Conditions that a request must meet to take a route.
     RouteMatch = "route.match" {
         /// exact or `"*.example.com"`; port ignored
         host: Option<Sp<Many<HostPatternText>>> = none as "any";

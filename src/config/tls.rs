@@ -40,7 +40,7 @@ object! {
 object! {
     /// Certificates of clients.
     ClientAuth = "tls.client_auth" {
-        /// whether clients must have a certificate
+        /// makes client certificates required or optional
         mode: Sp<ClientAuthMode> = "require";
         /// authorities that sign the certificates of clients, or these certificates themselves if there is no `crl`
         ca: Sp<FilePath> = req;

@@ -509,7 +509,7 @@ impl Scalar for Percent {
                 if ppm > 1_000_000 {
                     return Err(InvalidText::new(
                         "E0303",
-                        format!("`{text}` is more than everything"),
+                        format!("`{text}` is more than 100%"),
                         "write 0% to 100%",
                     ));
                 }

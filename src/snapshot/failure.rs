@@ -96,7 +96,7 @@ mod tests {
         for status in [500, 502, 503, 504] {
             assert_eq!(of(status), FAILED, "{status}");
         }
-        // What is in no class counts as 500.
+        // A status outside all classes counts as 500.
         assert_eq!([of(600), of(999)], [FAILED, FAILED]);
         assert_eq!(of(429), AttemptOutcome::Pushback(None));
         let hint = Some(Duration::from_secs(3));

@@ -463,7 +463,7 @@ mod tests {
                 .unwrap()
                 .success()
         );
-        // Open for reading as well, so that opening does not wait; nobody reads.
+        // Open for reading as well, so that opening does not wait; the pipe is never read.
         let reader = OpenOptions::new().read(true).write(true).open(&path).unwrap();
         let (log, recorder) = log(&path, 2);
         let writer = log.writer(W0);

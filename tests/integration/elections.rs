@@ -399,7 +399,7 @@ async fn without_the_registry_nobody_leads_and_the_reason_is_shown() {
     })
     .await;
     eventually_async("the reason is shown", || async {
-        bellwether(&proxy, &["app"]).contains("nobody can be elected: http://127.0.0.1")
+        bellwether(&proxy, &["app"]).contains("no endpoint can be elected: http://127.0.0.1")
     })
     .await;
     etcd.signal(0, Signal::CONT);

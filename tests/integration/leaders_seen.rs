@@ -165,7 +165,7 @@ async fn the_command_line_says_who_leads_and_holds_writes() {
     let proxy = proxy(&config(&members, "", "")).await;
     let (code, said) = run(&proxy, &["leader", "app"]);
     assert_eq!(code, Some(7), "{said}");
-    assert!(said.contains("nobody leads"), "{said}");
+    assert!(said.contains("no leader for"), "{said}");
     members[1].leads(4);
     leader_is(&proxy, &members[1]).await;
     let leader = members[1].upstream.address().to_string();
@@ -324,7 +324,10 @@ async fn explain_says_what_makes_a_strong_read_strong() {
     members[1].leads(4);
     let route = "    consistency: strong\n";
     for (leader, why) in [
-        ("      position_is_confirmed: true\n", "as far as the leader says"),
+        (
+            "      position_is_confirmed: true\n",
+            "reached the leader's position",
+        ),
         (
             "      strong_read: { query: { q: a } }\n",
             "it is told to ask its quorum",

@@ -355,7 +355,7 @@ async fn what_is_not_understood_ends_no_leader_and_makes_none() {
     let said = |proxy: &Proxy| proxy.stderr().matches("must be strings").count();
     eventually("both say so", || said(&patient) > 0 && said(&impatient) > 0).await;
     assert_eq!(write(&patient).await.text(), "a");
-    let warnings = impatient.stderr().matches("who leads is not known").count();
+    let warnings = impatient.stderr().matches("the leader cannot be read").count();
     assert_eq!(warnings, 1, "{}", impatient.stderr());
     // Nobody is another thing.
     redis.ask(&["DEL", LEASE[0]]);

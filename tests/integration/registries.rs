@@ -212,7 +212,7 @@ async fn etcd_may_ask_who_we_are_from_some_day_on() {
     assert_eq!(put_with(registry, &root, KEY, "pg-b").await.status, 200);
     leads(&early, b).await;
     let said = early.stderr() + &early.stdout();
-    assert!(!said.contains("who leads is not known"), "{said}");
+    assert!(!said.contains("the leader cannot be read"), "{said}");
     leads(&in_front_of(&members, &known).await, b).await;
 }
 

@@ -237,12 +237,12 @@ fn introduction(proxy: SocketAddr, admin: &str, services: &Services, has_keys: b
         ),
         (
             format!("http://{first}/fail/on"),
-            "app-1 now answers 503: it leaves, and nobody who asks the proxy sees that",
+            "app-1 now answers 503: it is taken out, and clients of the proxy see no error",
         ),
         (format!("http://{first}/fail/off"), "and come back"),
         (
             format!("http://{proxy}/ledger -d hello"),
-            "a write: goes to the leader, whoever that is",
+            "a write: goes to the current leader",
         ),
         (
             format!("http://{proxy}/ledger"),
@@ -250,7 +250,7 @@ fn introduction(proxy: SocketAddr, admin: &str, services: &Services, has_keys: b
         ),
         (
             format!("http://{admin}/api/v1/leaders/ledger"),
-            "who leads, and who says so",
+            "the leader, and the sources that name it",
         ),
         (format!("http://{admin}/metrics"), "what Prometheus sees"),
         (format!("http://{admin}/readyz"), "what a probe sees"),

@@ -137,7 +137,7 @@ impl DemoStage {
             let leader = self.ledger.elected(0).await;
             let at = self.strike(leader, condition).await;
             let followed = timeout(PATIENCE, self.follow(leader, at)).await;
-            followed.map_err(|_elapsed| late("nobody has led"))?;
+            followed.map_err(|_elapsed| late("no leader was elected"))?;
             sleep(calm).await;
             self.revive().await;
         }

@@ -40,11 +40,11 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             out.push(
                 Diagnostic::warning(
                     "W0508",
-                    format!("nobody verifies the certificates of cluster `{}`", name.value),
+                    format!("certificates are not verified for cluster `{}`", name.value),
                 )
                 .at(
                     tls.insecure_skip_verify.span,
-                    "whoever answers at an endpoint's address is believed",
+                    "any server at an endpoint's address is trusted",
                 )
                 .help("remove it, and name the authority that signs them: `ca: FILE`"),
             );
@@ -271,7 +271,7 @@ fn hears_beats(name: &str, cluster: &Cluster, beats: Span, out: &mut Diagnostics
     if !listens {
         out.push(
             Diagnostic::error("E0202", format!("cluster `{name}` listens to no heartbeats"))
-                .at(beats, "these would say who leads")
+                .at(beats, "heartbeats would name the leader")
                 .help(format!(
                     "add `heartbeat: {{ source: push }}` to `clusters.{name}`"
                 )),
@@ -323,7 +323,7 @@ fn epochs(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Diagnostics)
                 format!("endpoints of `{name}` name an epoch when they push and none when they are asked"),
             )
             .at(beats.key, "the two cannot be compared")
-            .help("add `epoch:` to the question, or remove one of the two"),
+            .help("add `epoch:` to the probe, or remove one of the two"),
         );
         return;
     }

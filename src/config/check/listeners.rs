@@ -101,7 +101,7 @@ fn bytes_only(name: &str, listener: &Listener, out: &mut Diagnostics) {
         let message = format!("`{what}` means nothing on the TCP listener `{name}`");
         out.push(
             Diagnostic::error("E0514", message)
-                .at(key, "nobody looks for HTTP in these bytes")
+                .at(key, "these bytes are not parsed as HTTP")
                 .help("remove it; `tcp.idle_timeout` ends connections on which nothing moves"),
         );
     }
@@ -143,7 +143,7 @@ pub(super) fn required(config: &Config, written: &[Rc<str>], out: &mut Diagnosti
         };
         out.push(
             Diagnostic::error("E0202", "the configuration has no `routes`")
-                .at(at, "requests arrive here, and nobody takes them")
+                .at(at, "requests arrive here, and no route takes them")
                 .help("add `routes: [{ cluster: app }]`"),
         );
     }
@@ -254,7 +254,7 @@ fn admin(config: &Config, out: &mut Diagnostics) {
         .is_some_and(|auth| out.has_errors_within(auth.span));
     if !admin.address.is_local() && !guarded && !is_broken {
         out.push(
-            Diagnostic::error("E0604", format!("the admin listener on {} can be reached by anybody", admin.address.written()))
+            Diagnostic::error("E0604", format!("the admin listener on {} can be reached without a token", admin.address.written()))
                 .at(admin.address.span, "not a loopback address, no `auth`, not `read_only`")
                 .help("write `auth: { bearer_token: \"${file:/run/secrets/admin}\" }`, or `read_only: true`, or listen on 127.0.0.1")
                 .note("`telemetry.metrics.address` serves /metrics and probes to others without control"),

@@ -121,9 +121,7 @@ fn strong(
                     lease.key,
                     "a lease in Redis is lost with its primary, and two may lead then",
                 )
-                .help(
-                    "write `consistency: leader`, or let `etcd_key` or `kubernetes_lease` decide who leads",
-                ),
+                .help("write `consistency: leader`, or let `etcd_key` or `kubernetes_lease` name the leader"),
         );
         return;
     }
@@ -189,8 +187,8 @@ fn positions(
     out.push(
         Diagnostic::error("E0511", format!("cluster `{name}` cannot promise `{word}`"))
             .at(level.span, "")
-            .also(cluster.leader.key, "nothing here tells how far a member has come")
-            .help(format!("{add}, where each member says how much it has")),
+            .also(cluster.leader.key, "no source reports the positions of members")
+            .help(format!("{add}, where each member reports its position")),
     );
 }
 

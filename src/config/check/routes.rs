@@ -86,7 +86,7 @@ fn action(config: &Config, name: &str, route: &Sp<Route>, out: &mut Diagnostics)
             .map_or(weights.key, |entry| entry.value.span);
         out.push(
             Diagnostic::error("E0507", format!("every cluster of route `{name}` has weight 0"))
-                .at(at, "nobody would get a request")
+                .at(at, "no cluster would get a request")
                 .help("give at least one cluster a weight of 1 or more"),
         );
     }
@@ -234,7 +234,7 @@ fn references(config: &Config, name: &str, route: &Route, out: &mut Diagnostics)
             .and_then(|known| known.tcp.as_ref())
         {
             let message = format!(
-                "route `{name}` listens on `{}`, where nobody asks",
+                "route `{name}` listens on `{}`, which is not an HTTP listener",
                 listener.value
             );
             out.push(
@@ -482,7 +482,7 @@ fn block(config: &Config, policy: &Policy, out: &mut Diagnostics) {
         out.push(
             Diagnostic::error(
                 "E0504",
-                format!("`store: {store}` does not know whose session it is"),
+                format!("`store: {store}` needs a `session` key"),
             )
             .at(consistency.token.store.span, "`session` is missing")
             .help(format!(

@@ -226,7 +226,7 @@ fn refusals(leader: &Leader, preset: Option<Preset>, cx: &mut CompileContext<'_>
     refusals.header = header.and_then(|field| header_name(&field.0, field.span, cx));
     if let Some(statuses) = &written.grpc_status {
         for status in statuses.iter().filter(|status| status.0 == 0) {
-            cx.error("E0309", "a call that succeeds refuses nothing", status.span, "");
+            cx.error("E0309", "a successful call cannot be a refusal", status.span, "");
         }
         refusals.grpc_statuses = statuses.iter().map(|status| status.0).collect();
     }
@@ -245,7 +245,7 @@ fn refusals(leader: &Leader, preset: Option<Preset>, cx: &mut CompileContext<'_>
 fn texts(written: &Many<String>, cx: &mut CompileContext<'_>) -> Vec<Box<str>> {
     let each = written.iter().filter_map(|text| {
         if text.is_empty() {
-            cx.error("E0202", "an empty text stands in every answer", text.span, "");
+            cx.error("E0202", "an empty text matches every response", text.span, "");
             return None;
         }
         Some(text.value.as_str().into())

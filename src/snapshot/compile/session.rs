@@ -69,7 +69,7 @@ fn terms(consistency: &written::Consistency, cx: &mut CompileContext<'_>) -> Opt
         (None, Some(pointer)) => leader::place(pointer, cx),
         (None, None) => None,
         (Some(_), Some(pointer)) => {
-            let message = "a position stands in one place";
+            let message = "a position can have only one source";
             cx.error("E0205", message, pointer.key, "there is `response_header` too");
             return None;
         }
@@ -80,7 +80,7 @@ fn terms(consistency: &written::Consistency, cx: &mut CompileContext<'_>) -> Opt
         TokenStore::Header => Store::Client(Carrier::Header),
         TokenStore::Memory | TokenStore::Fleet if keys.is_empty() => {
             let at = token.store.span;
-            let message = "nobody knows whose session it is";
+            let message = "the session has no key";
             cx.error(
                 "E0202",
                 message,

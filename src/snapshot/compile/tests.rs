@@ -1,4 +1,4 @@
-//! What the compiler makes of whole files.
+//! Tests that compile whole files.
 
 use crate::test_pki as pki;
 use std::sync::Arc;
@@ -448,7 +448,7 @@ fn where_somebody_leads_silence_is_judged_unless_that_is_off() {
     assert_eq!(heartbeat("leader: patroni"), written);
 }
 
-/// What `check` lets a TCP listener promise must not need a question with each read.
+/// `strong` on a TCP listener, where `check` allows it, must not need a parameter in each read.
 #[test]
 fn a_strong_read_rests_on_what_holds_everywhere_before_anything_else() {
     use bellwether_core::group::consistency::Strong;

@@ -111,7 +111,7 @@ pub(super) fn wanted(
                 "E0202",
                 "`tls` has no `key`",
                 alone.key,
-                "a certificate is shown with its key",
+                "a certificate needs its key",
             );
             return None;
         }
@@ -170,7 +170,7 @@ fn warn_of_end(facts: &CertificateFacts, at: Span, cx: &mut CompileContext<'_>) 
         cx.out.push(
             Diagnostic::warning("W0601", "the certificate has expired")
                 .at(at, format!("was valid until {}", date(facts.not_after)))
-                .help("renew it: it is shown all the same, and whoever verifies it refuses the connection"),
+                .help("renew it: it is still presented, and peers that verify it refuse the connection"),
         );
     } else if left < SOON {
         let days = left / 86_400;

@@ -169,7 +169,7 @@ struct World {
     nodes: Vec<RaftNode>,
     /// On their way, with when they arrive.
     letters: Vec<(u64, RaftLetter)>,
-    /// Who hears nothing, and does nothing either if that is said too, until when.
+    /// Isolated nodes: the end of the isolation, and whether the node is frozen too.
     absent: BTreeMap<Id, (u64, bool)>,
     leaders: BTreeMap<u64, Id>,
     committed: Vec<LogEntry>,
