@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # ci/fuzz.sh SECONDS [TARGET...]: runs every fuzz target, or the named ones, for SECONDS each, and stops at the first
 # that finds something. Needs a nightly toolchain and cargo-fuzz. Not part of .ci/run: the sanitised build alone takes
-# minutes. What a target finds stays in fuzz/artifacts/TARGET.
+# minutes. Findings stay in fuzz/artifacts/TARGET.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

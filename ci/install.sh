@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 say() { printf '\n--- %s\n' "$*"; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
-# The packages' own start scripts ask this file whether they may; without it Debian would start nginx and redis as services.
+# The packages' own start scripts ask this file for permission; without it Debian would start nginx and redis as services.
 install_packages() {
     local sudo=()
     if [ "$(id -u)" -ne 0 ]; then
@@ -62,7 +62,7 @@ cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
 rustc --version
 
 say "ruff"
-# New versions have new rules: whoever changes the number mends what they find.
+# Pinned, because new versions add rules. Fix their findings when you change the number.
 ruff=0.17.8
 if [ "$(target/ruff/bin/ruff --version 2>/dev/null)" != "ruff $ruff" ]; then
     rm -rf target/ruff

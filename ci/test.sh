@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 ci/install.sh
-# Where Debian puts servers; not everybody looks there.
+# Where Debian puts servers, which is not in every PATH.
 export PATH="$PATH:/usr/sbin:/sbin"
 
 # Nothing is built twice here, and the incremental caches would be a third of the disk space.

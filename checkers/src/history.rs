@@ -1,6 +1,6 @@
-//! History: what clients did, when, and what they were told; and what the servers say they applied.
+//! History: the operations of clients with their times and outcomes, and the log of writes that the servers applied.
 //!
-//! One line per operation, so that a run that failed can be saved, mailed, cut down in an editor and judged again:
+//! One line per operation, so that a run that failed can be saved, mailed, cut down in an editor and checked again:
 //!
 //! ```text
 //! # session key call..return what -> outcome, then what is known beside it
@@ -11,11 +11,11 @@
 //! applied 57 k1 17
 //! ```
 //!
-//! Times are nanoseconds of one monotonic clock. Judges compare them only with each other, so any origin serves. An
+//! Times are nanoseconds of one monotonic clock. Checkers compare them only with each other, so any origin serves. An
 //! operation without a return was still under way when the run ended. `applied` lines are the log of applied writes: the
 //! position (a revision, an LSN), the key and the value.
 //!
-//! What must stay true: a history that exists makes sense (an answer fits its question, nothing returns before it is
+//! Invariant: every history is well-formed (each outcome fits its operation, nothing returns before it is
 //! called), because [`History::push`] and the parser are the only ways in; and what is written is read back unchanged.
 
 use std::{
@@ -24,31 +24,31 @@ use std::{
     str::FromStr,
 };
 
-/// What a register holds. Clients give every write a value of its own, as `session << 32 | counter`, so that a read
-/// names the write it saw; [`linear`](crate::linear) alone can do without.
+/// Content of a register. Clients give every write a unique value, as `session << 32 | counter`, so that a read names
+/// the write it saw; [`linear`](crate::linear) alone can do without.
 pub type Value = u64;
 
-/// The return of an operation that has none.
+/// Return time of an operation that never returned.
 pub const NEVER: u64 = u64::MAX;
 
-/// What was asked.
+/// Type of an operation, with its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// The value of the register.
+    /// Reads the register.
     Read,
-    /// A new value, whatever was there.
+    /// Writes a value unconditionally.
     Write(Value),
-    /// A new value if the present one is as expected; `None` expects that there is none.
+    /// Writes a value if the current one is as expected; `None` expects an absent key.
     Cas {
-        /// What must be there.
+        /// Value that the register must hold.
         expected: Option<Value>,
-        /// What is there afterwards.
+        /// Value to write.
         new: Value,
     },
 }
 
 impl Kind {
-    /// The value that this may leave behind.
+    /// Value that the operation writes if it takes effect.
     #[must_use]
     pub const fn writes(self) -> Option<Value> {
         match self {
@@ -58,40 +58,40 @@ impl Kind {
     }
 }
 
-/// What the client was told.
+/// Result of an operation, as reported to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// A read saw this; `None`: the key was absent.
+    /// A read returned this value; `None`: the key was absent.
     Saw(Option<Value>),
     /// A write or compare-and-set has been done.
     Done,
-    /// A compare-and-set found something else than it expected.
+    /// A compare-and-set found a value other than the expected one.
     CasFailed,
-    /// Nothing is known: it may have been executed, or may be at any later time. Of a read: no answer.
+    /// The operation may have been executed, or may be at any later time. For a read: no response.
     Unknown,
-    /// `executed-by-stale-leader`: acknowledged by somebody who no longer led. As good as unknown.
+    /// `executed-by-stale-leader`: acknowledged by a former leader. Treated as unknown.
     StaleLeader,
-    /// `executed-unreplicated`: not known to survive. As good as unknown.
+    /// `executed-unreplicated`: not known to survive. Treated as unknown.
     Unreplicated,
-    /// A promise that it never had and never will have an effect.
+    /// A guarantee that the operation never had and never will have an effect.
     NotExecuted,
-    /// The same promise, given by the upstream.
+    /// The same guarantee, given by the upstream.
     Refused,
 }
 
-/// What an outcome lets one conclude about the effect.
+/// Effect of an operation, as far as its outcome proves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// It took place between call and return.
+    /// The operation took effect between call and return.
     Certain,
-    /// It took place at some time after the call, or never.
+    /// The operation took effect at some time after the call, or never.
     Possible,
-    /// There is none, ever.
+    /// The operation never takes effect.
     Excluded,
 }
 
 impl Outcome {
-    /// What this says about the effect.
+    /// Effect that follows from this outcome.
     #[must_use]
     pub const fn effect(self) -> Effect {
         match self {
@@ -105,23 +105,24 @@ impl Outcome {
 /// One request of one client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked. Sessions may have several requests under way.
+    /// Session of the client. Sessions may have several requests under way.
     pub session: u64,
-    /// Which register.
+    /// Key of the register.
     pub key: String,
-    /// What was asked.
+    /// Type and arguments.
     pub kind: Kind,
-    /// When, in nanoseconds.
+    /// Time of the call, in nanoseconds.
     pub call: u64,
-    /// When the answer was there, or when the client gave up; [`NEVER`] for what was under way at the end of the run.
+    /// Time at which the response arrived or the client gave up; [`NEVER`] if the operation was still running at the
+    /// end of the run.
     pub ret: u64,
-    /// What the answer was.
+    /// Result that the client got.
     pub outcome: Outcome,
-    /// For people: who answered, at which level of consistency, and the session token before and after.
+    /// Details for reports: the endpoint, the consistency level, and the session token before and after.
     pub notes: Notes,
 }
 
-/// What is known of an operation and decides nothing.
+/// Details of an operation that no check depends on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Notes {
     /// The endpoint that served it (`at=`).
@@ -135,13 +136,14 @@ pub struct Notes {
 }
 
 impl Operation {
-    /// The value that this certainly left in the register at some time between call and return.
+    /// The value that the operation certainly left in the register at some time between call and return.
     #[must_use]
     pub fn wrote(&self) -> Option<Value> {
         self.kind.writes().filter(|_| self.outcome == Outcome::Done)
     }
 
-    /// What this certainly saw: what a read returned, or what a compare-and-set that succeeded expected.
+    /// The value that the operation certainly saw: the result of a read, or the expected value of a successful
+    /// compare-and-set.
     #[must_use]
     pub const fn saw(&self) -> Option<Option<Value>> {
         match (self.kind, self.outcome) {
@@ -182,7 +184,7 @@ impl Operation {
     }
 }
 
-/// Words are separated by spaces and lines end at a comment, so they may have neither.
+/// Error message if `text` is empty, or has a space or `#`, which would end the word or the line.
 fn bad_word(text: &str) -> Option<String> {
     (text.is_empty() || text.contains(|letter: char| letter.is_whitespace() || letter == '#'))
         .then(|| format!("{text:?} must be one word, not empty, without spaces and `#`"))
@@ -191,15 +193,15 @@ fn bad_word(text: &str) -> Option<String> {
 /// One write that the servers applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// Where in the order of all keys, as the upstream counts. What was applied together shares a position.
+    /// Position in the upstream's order over all keys. Writes that were applied together share a position.
     pub position: u64,
-    /// Which register.
+    /// Key of the register.
     pub key: String,
-    /// What it held from then on.
+    /// Value that was written.
     pub value: Value,
 }
 
-/// A run.
+/// The record of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
     operations: Vec<Operation>,
@@ -207,7 +209,7 @@ pub struct History {
 }
 
 impl History {
-    /// Nothing has happened.
+    /// Creates an empty history.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -216,7 +218,7 @@ impl History {
         }
     }
 
-    /// Adds an operation, in any order, and gives the number by which verdicts will call it.
+    /// Adds an operation, in any order, and returns the number by which reports refer to it.
     pub fn push(&mut self, operation: Operation) -> Result<usize, Malformed> {
         match operation.problem() {
             Some(what) => Err(Malformed { line: None, what }),
@@ -247,19 +249,19 @@ impl History {
         }
     }
 
-    /// What clients did.
+    /// Operations of the clients.
     #[must_use]
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
 
-    /// What servers applied, in order.
+    /// Writes that the servers applied, in order.
     #[must_use]
     pub fn applied(&self) -> &[Applied] {
         &self.applied
     }
 
-    /// Numbers of the operations on each key, by call.
+    /// Numbers of the operations on each key, sorted by call time.
     #[must_use]
     pub fn by_key(&self) -> BTreeMap<&str, Vec<usize>> {
         let mut keys: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
@@ -272,7 +274,7 @@ impl History {
         keys
     }
 
-    /// The operations of these numbers for a person: one line each, by call, with a picture of which overlap.
+    /// Draws the operations with these numbers: one line each, sorted by call time, with bars that show overlaps.
     #[must_use]
     pub fn draw(&self, numbers: &[usize]) -> String {
         let mut shown: Vec<(usize, &Operation)> = numbers
@@ -300,10 +302,10 @@ impl History {
     }
 }
 
-/// Columns of a picture; a wider one says nothing.
+/// Greatest number of columns of a picture; a wider one would be unreadable.
 const WIDEST: usize = 80;
 
-/// The end of the time in which it can have taken effect.
+/// Latest time at which an operation can have taken effect.
 fn end(operation: &Operation) -> u64 {
     match operation.outcome.effect() {
         Effect::Possible if operation.kind != Kind::Read => NEVER,
@@ -311,12 +313,12 @@ fn end(operation: &Operation) -> u64 {
     }
 }
 
-/// What is wrong with an operation or a line.
+/// Error in an operation or a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Malformed {
-    /// Counted from 1, when it was read from a text.
+    /// Line number, counted from 1, if the history was parsed from a text.
     pub line: Option<usize>,
-    /// What is wrong, and what would be right.
+    /// Description of the error and of what was expected.
     pub what: String,
 }
 
@@ -440,7 +442,7 @@ impl FromStr for History {
     }
 }
 
-/// What is left of a line.
+/// Remaining words of a line.
 struct Words<'a>(std::str::SplitWhitespace<'a>);
 
 impl<'a> Words<'a> {

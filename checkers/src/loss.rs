@@ -1,13 +1,14 @@
 //! Loss: writes that were acknowledged and are gone, applied twice, or refused and are there after all.
 //!
-//! Three questions, by what is known of a run. [`effects`] needs only what clients saw: nobody may see a value that
-//! nobody wrote, or one whose write was said to have had no effect. [`against_log`] compares the outcome of every write
-//! with the log of applied writes, which must be complete. [`at_end`] needs only what the registers held when all was
-//! over. Together they test the outcome words: `not-executed` and `refused` promise that there is no effect, `ok` that
-//! there is one, and `unknown`, `executed-by-stale-leader` and `executed-unreplicated` promise nothing.
+//! There are three checks, depending on what is known of a run. [`effects`] needs only what clients saw: no operation
+//! may see a value that was never written, or one whose write was said to have had no effect. [`against_log`] compares
+//! the outcome of every write with the log of applied writes, which must be complete. [`at_end`] needs only what the
+//! registers held when all was over. Together they test the outcome words: `not-executed` and `refused` promise that
+//! there is no effect, `ok` that there is one, and `unknown`, `executed-by-stale-leader` and `executed-unreplicated`
+//! promise nothing.
 //!
-//! What must stay true: every write of a key has a value of its own; where two have the same, that is reported
-//! ([`Anomaly::Reused`]) and neither is judged.
+//! Invariant: every write of a key has a value of its own; where two have the same, that is reported
+//! ([`Anomaly::Reused`]) and neither is checked.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -16,7 +17,7 @@ use std::{
 
 use crate::history::{Content, Effect, History, Value};
 
-/// Something that no honest register would have done. Numbers are those of [`History::push`].
+/// Behaviour that a correct register cannot show. Numbers are those of [`History::push`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Anomaly {
     /// An acknowledged write that the log does not have.
@@ -28,30 +29,30 @@ pub enum Anomaly {
     LostAtEnd {
         /// The write.
         write: usize,
-        /// What the register held.
+        /// Final value of the register.
         held: Option<Value>,
     },
     /// A write that was applied more than once.
     AppliedTwice {
         /// The write.
         write: usize,
-        /// Its first place in the log.
+        /// First position of the write in the log.
         first: u64,
-        /// A later one.
+        /// A later position.
         again: u64,
     },
     /// A write that was said to have no effect is in the log.
     ExcludedYetApplied {
         /// The write.
         write: usize,
-        /// Its place in the log.
+        /// Position of the write in the log.
         position: u64,
     },
     /// A write that was said to have no effect was seen.
     ExcludedYetSeen {
         /// The write.
         write: usize,
-        /// Who saw it.
+        /// The operation that saw the value.
         by: usize,
     },
     /// A write that was said to have no effect is what the register held at the end.
@@ -59,30 +60,30 @@ pub enum Anomaly {
         /// The write.
         write: usize,
     },
-    /// A write was seen by somebody whose answer was there before it was called.
+    /// A write was seen by an operation that returned before the write was called.
     SeenBeforeCall {
         /// The write.
         write: usize,
-        /// Who saw it.
+        /// The operation that saw the value.
         by: usize,
     },
-    /// A value was seen that nobody tried to write.
+    /// A value was seen that no client tried to write.
     Invented {
-        /// Who saw it.
+        /// The operation that saw the value.
         by: usize,
     },
-    /// A value that nobody tried to write is in the log.
+    /// A value that no client tried to write is in the log.
     AppliedFromNowhere {
-        /// Its place in the log.
+        /// Position in the log.
         position: u64,
-        /// Its key.
+        /// Key of the register.
         key: String,
         /// The value.
         value: Value,
     },
-    /// A value that nobody tried to write is what the register held at the end.
+    /// A value that no client tried to write is what the register held at the end.
     HeldFromNowhere {
-        /// Its key.
+        /// Key of the register.
         key: String,
         /// The value.
         value: Value,
@@ -97,7 +98,7 @@ pub enum Anomaly {
 }
 
 impl Anomaly {
-    /// For a person, with the operations.
+    /// The anomaly as text, with its operations.
     #[must_use]
     pub fn explain(&self, history: &History) -> String {
         let mut numbers = Vec::new();
@@ -133,13 +134,13 @@ impl Anomaly {
             }
             Self::Invented { by } => {
                 numbers.push(*by);
-                "saw a value that nobody tried to write".to_owned()
+                "saw a value that no client tried to write".to_owned()
             }
             Self::AppliedFromNowhere { position, key, value } => {
-                format!("the log has {value} for {key} at {position}, which nobody tried to write")
+                format!("the log has {value} for {key} at {position}, which no client tried to write")
             }
             Self::HeldFromNowhere { key, value } => {
-                format!("at the end {key} held {value}, which nobody tried to write")
+                format!("at the end {key} held {value}, which no client tried to write")
             }
             Self::Reused { first, again } => {
                 numbers.extend([*first, *again]);
@@ -150,14 +151,14 @@ impl Anomaly {
     }
 }
 
-/// How many writes of which outcome there were, for a report that says how much was at stake.
+/// Numbers of writes by outcome, for reports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Writes and compare-and-sets that were acknowledged.
     pub acknowledged: usize,
-    /// Those that may have been executed.
+    /// Writes that may have been executed.
     pub possible: usize,
-    /// Those that were promised not to have been.
+    /// Writes that were reported as not executed.
     pub excluded: usize,
 }
 
@@ -194,7 +195,7 @@ impl fmt::Display for Tally {
     }
 }
 
-/// What clients saw, against what was written at all.
+/// Checks the values that clients saw against the writes that were attempted.
 #[must_use]
 pub fn effects(history: &History) -> Vec<Anomaly> {
     let mut anomalies = Vec::new();
@@ -219,7 +220,7 @@ pub fn effects(history: &History) -> Vec<Anomaly> {
     anomalies
 }
 
-/// The outcome of every write, against a complete log of applied writes.
+/// Checks the outcome of every write against a complete log of applied writes.
 #[must_use]
 pub fn against_log(history: &History) -> Vec<Anomaly> {
     let mut anomalies = Vec::new();
@@ -256,9 +257,10 @@ pub fn against_log(history: &History) -> Vec<Anomaly> {
     anomalies
 }
 
-/// Acknowledged writes, against what registers held after the last operation. Keys that are not mentioned are not judged.
+/// Checks acknowledged writes against what registers held after the last operation. Keys that are not mentioned are not
+/// checked.
 ///
-/// What was overwritten is not there, so only this is proof of a loss: the register holds a value whose write had ended
+/// Overwritten values are gone too, so only this is proof of a loss: the register holds a value whose write had ended
 /// before the lost one was called, or nothing at all.
 #[must_use]
 pub fn at_end(history: &History, held: &BTreeMap<String, Option<Value>>) -> Vec<Anomaly> {
@@ -306,7 +308,7 @@ enum Writer {
     Several,
 }
 
-/// Who wrote which value.
+/// The writer of each value, by key and value.
 struct Writers<'a>(HashMap<(&'a str, Value), Writer>);
 
 impl<'a> Writers<'a> {
@@ -364,7 +366,7 @@ mod tests {
         assert_eq!(against_log(&honest), []);
         let held = BTreeMap::from([("k".to_owned(), Some(4))]);
         assert_eq!(at_end(&honest, &held), []);
-        // What a stale leader executed may survive as well.
+        // A write that a stale leader executed may survive as well.
         let survived = history(&format!("{text}applied 4 k 5\n"));
         assert_eq!(against_log(&survived), []);
         let tally = Tally::of(&honest);

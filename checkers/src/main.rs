@@ -1,16 +1,16 @@
-//! Judges a recorded run and prints what a person needs to see why it cannot be.
+//! Checks a recorded run, and prints the evidence for each anomaly.
 //!
 //! ```text
 //! cargo run -p bellwether-checkers --release --bin judge -- run.history
 //! cargo run -p bellwether-checkers --release --bin judge -- linear loss bounded=500 run.history
 //! ```
 //!
-//! The format is that of [`bellwether_checkers::history`]: a line per operation. Without names all judges are asked that the
-//! file has enough for: `linear`; `session` if it has a log of applied writes; `loss`, against that log if there is one.
-//! `bounded=MILLISECONDS` only on demand, because only the run knows its bound.
+//! The format is that of [`bellwether_checkers::history`]: a line per operation. Without names all checkers run for
+//! which the file has enough data: `linear`; `session` if it has a log of applied writes; `loss`, against that log if
+//! there is one. `bounded=MILLISECONDS` only on demand, because only the run knows its bound.
 //!
-//! Each judge begins with one line for programs, `NAME: NUMBER anomalies` or `linear: undecided`, and goes on for people.
-//! Exits with 0 if every judge is content, with 1 if one is not, with 2 if the file cannot be read.
+//! Each checker prints one line for programs, `NAME: NUMBER anomalies` or `linear: undecided`, and then the evidence.
+//! Exits with 0 if every check passes, with 1 if one does not, with 2 if the file cannot be read.
 
 use std::{
     io::{self, Write},
@@ -28,13 +28,13 @@ use bellwether_checkers::{
 const SHOWN: usize = 20;
 const USAGE: &str = "usage: judge [linear] [session] [loss] [bounded=MILLISECONDS] FILE";
 
-/// Somebody who can be asked.
+/// A check that can be named on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Judge {
     Linear,
     Session,
     Loss,
-    /// By so many nanoseconds.
+    /// Bounded staleness, with the bound in nanoseconds.
     Bounded(u64),
 }
 

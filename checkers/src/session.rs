@@ -1,6 +1,6 @@
 //! Session guarantees: what a client may expect of its own past, and how old what it reads may be.
 //!
-//! Terry et al., "Session guarantees for weakly consistent replicated data" (1994), judged against the log of applied
+//! Terry et al., "Session guarantees for weakly consistent replicated data" (1994), checked against the log of applied
 //! writes: every value has a place in the order in which the servers applied them, so a read that returns a value has
 //! shown a place, and guarantees are comparisons of places.
 //!
@@ -13,11 +13,12 @@
 //!
 //! "Has" means that the answer was there before the call: a session may have several requests under way. Only
 //! acknowledged writes count as written; a write of unknown outcome promises nothing to what follows, yet must itself
-//! keep its place. Bounded staleness is the same comparison with everybody's writes, acknowledged long enough before.
+//! keep its place. Bounded staleness is the same comparison with the writes of all sessions, acknowledged long enough
+//! before.
 //!
-//! What must stay true: values are unique per key ([`loss`](crate::loss) says where not), so a value means one write;
+//! Invariant: values are unique per key ([`loss`](crate::loss) says where not), so a value means one write;
 //! one that was applied twice is given the benefit of the doubt. An operation whose value has no place in the log is
-//! listed and not judged. Calls and returns at the same nanosecond overlap.
+//! listed and not checked. Calls and returns at the same nanosecond overlap.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -26,7 +27,7 @@ use std::{
 
 use crate::history::{Effect, History, Operation, Value};
 
-/// What was promised and not kept.
+/// A guarantee that a history can violate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Guarantee {
     /// A read shows what the session has written, or something newer.
@@ -53,49 +54,49 @@ impl fmt::Display for Guarantee {
     }
 }
 
-/// Whose past counts.
+/// Part of a session's past that counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// Only that on the same key. Places of different keys need not be comparable.
+    /// Only operations on the same key. Places of different keys need not be comparable.
     Key,
-    /// All of it: the log has one order over all keys, and a read must show its key as it was at the newest place that the
-    /// session knows of, whichever key that was about.
+    /// Operations on all keys: the log has one order over all keys, and a read must show its key as it was at the
+    /// newest place that the session knows of, whichever key that was about.
     Group,
 }
 
-/// Two operations that cannot both be as they are.
+/// Two operations that together violate a guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Violation {
-    /// What they break.
+    /// The violated guarantee.
     pub guarantee: Guarantee,
-    /// Its answer was there before the later one was called. Numbers are those of [`History::push`].
+    /// The operation that returned before the later one was called. Numbers are those of [`History::push`].
     pub earlier: usize,
-    /// The one that is too old.
+    /// The operation that is too old.
     pub later: usize,
 }
 
-/// What came of all sessions.
+/// Result of the check for all sessions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Reads that were judged.
+    /// Reads that were checked.
     pub reads: usize,
-    /// Writes that were judged.
+    /// Writes that were checked.
     pub writes: usize,
-    /// By the later operation, at most one per guarantee and operation.
+    /// Violations, sorted by the later operation, at most one per guarantee and operation.
     pub violations: Vec<Violation>,
     /// Reads whose value the log does not have. With a complete log these are violations of something worse.
     pub unplaced: Vec<usize>,
 }
 
 impl Report {
-    /// How often a guarantee was broken.
+    /// Number of violations of a guarantee.
     #[must_use]
     pub fn broken(&self, guarantee: Guarantee) -> usize {
         let of = |violation: &&Violation| violation.guarantee == guarantee;
         self.violations.iter().filter(of).count()
     }
 
-    /// For a person: the first `most` violations, each with its two operations.
+    /// The report as text: the first `most` violations, each with its two operations.
     #[must_use]
     pub fn explain(&self, history: &History, most: usize) -> String {
         let mut text = format!("{self}\n");
@@ -126,7 +127,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Judges the four guarantees of every session.
+/// Checks the four guarantees of every session.
 #[must_use]
 pub fn check(history: &History, scope: Scope) -> Report {
     let mut report = Report::default();
@@ -174,7 +175,7 @@ pub fn check(history: &History, scope: Scope) -> Report {
     report
 }
 
-/// Judges that no read shows less than what was acknowledged more than `bound` nanoseconds before its call.
+/// Checks that no read shows less than what was acknowledged more than `bound` nanoseconds before its call.
 #[must_use]
 pub fn bounded(history: &History, bound: u64) -> Report {
     let mut report = Report::default();
@@ -219,7 +220,7 @@ impl Report {
     }
 }
 
-/// The newest place that is known, and who knows it.
+/// The newest known place, and the operation that showed it.
 #[derive(Debug, Default)]
 struct Floor {
     place: u64,
@@ -261,7 +262,7 @@ fn in_time(history: &History, numbers: &[usize], later: u64, mut each: impl FnMu
     }
 }
 
-/// Where a value is in the log: more than one place if it was applied more than once.
+/// Places of a value in the log: more than one if it was applied more than once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Places {
     first: u64,
@@ -455,7 +456,7 @@ applied 3 j 20
 ";
         assert_eq!(broken(text, Scope::Key), []);
         assert_eq!(broken(text, Scope::Group), [(Guarantee::MonotonicReads, 3, 4)]);
-        // What is applied together is seen together.
+        // Writes that are applied together are seen together.
         let text = text.replace("applied 2 k", "applied 3 k");
         assert_eq!(broken(&text, Scope::Group), [(Guarantee::MonotonicReads, 3, 4)]);
         // But not what came after it.

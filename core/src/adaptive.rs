@@ -26,7 +26,7 @@
 //! result counts for so short a time because a trial can be misled: responses also become faster if another program
 //! leaves the machine meanwhile.
 //!
-//! What must stay true: the limit stays between `min` and `max`; it never grows while less than half of it is used, so it
+//! Invariant: the limit stays between `min` and `max`; it never grows while less than half of it is used, so it
 //! is never far above what has been shown to work; recording a sample takes a few relaxed additions.
 
 use std::{collections::VecDeque, sync::TryLockError, time::Duration};

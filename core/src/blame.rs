@@ -5,7 +5,7 @@
 //! which ejection, breakers, retries and the documentation take the meaning of an ending, so that no two of them judge
 //! the same event differently.
 //!
-//! What must stay true: nothing that a client or this proxy did is counted against an endpoint or a route.
+//! Invariant: nothing that a client or this proxy did is counted against an endpoint or a route.
 
 use std::time::Duration;
 

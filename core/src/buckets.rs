@@ -10,7 +10,7 @@
 //!
 //! Keys must be hashes that clients cannot choose; they are not hashed again.
 //!
-//! What must stay true: at most `max_keys` keys, rounded up to a multiple of [`SHARDS`], are remembered; a remembered key
+//! Invariant: at most `max_keys` keys, rounded up to a multiple of [`SHARDS`], are remembered; a remembered key
 //! gets what its rate allows and no more.
 
 use std::collections::HashMap;

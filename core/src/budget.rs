@@ -291,7 +291,7 @@ mod tests {
                 .collect();
             threads.into_iter().map(|thread| thread.join().unwrap_or(0)).sum()
         });
-        // Those that came while three were under way were refused, so there may be fewer.
+        // Retries that came while three were under way were refused, so there may be fewer.
         assert!(granted <= 100, "{granted}");
     }
 }

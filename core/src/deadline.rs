@@ -4,7 +4,7 @@
 //! a header of this proxy for the rest. The value passed on is a little less than what is left here, or the next hop's
 //! report that its deadline has passed would race with this proxy's own.
 //!
-//! What must stay true: a duration written for another hop is never longer than the one left here. Parsing is exact,
+//! Invariant: a duration written for another hop is never longer than the one left here. Parsing is exact,
 //! formatting rounds down.
 
 use std::time::Duration;

@@ -7,7 +7,7 @@
 //! are known. And there is a *budget*: when the whole service becomes slow, every request would want a second copy, which
 //! is the one thing a slow service cannot use.
 //!
-//! What must stay true: hedges never exceed the configured share of first attempts. The budget starts empty and holds
+//! Invariant: hedges never exceed the configured share of first attempts. The budget starts empty and holds
 //! [`PURSE`] hedges at most, so a quiet hour saves up no storm.
 
 use std::time::Duration;

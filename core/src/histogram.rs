@@ -10,7 +10,7 @@
 //! between half of its length and all of it. Two, because a half has to be emptied when its turn comes again, and a ring
 //! of ten would cost five times the memory for a result that is not visibly better.
 //!
-//! What must stay true: a sample is counted once or not at all, and the second happens only to samples that arrive while
+//! Invariant: a sample is counted once or not at all, and the second happens only to samples that arrive while
 //! the same half is being emptied (some hundred stores, once in a half), or that are late by half a window.
 
 use std::time::Duration;

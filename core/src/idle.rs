@@ -7,7 +7,7 @@
 //! all, so a second one of about the same age is needed. Learned values are slowly forgotten again, or one unlucky hour
 //! would last for ever.
 //!
-//! What must stay true: the limit is never below [`LEAST`], and never longer than what the endpoint itself has announced.
+//! Invariant: the limit is never below [`LEAST`], and never longer than what the endpoint itself has announced.
 
 use std::time::Duration;
 

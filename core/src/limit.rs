@@ -14,7 +14,7 @@
 //! requests pay: then the youngest is served first, because its client most probably still waits, and new requests wait
 //! [`TARGET`] at most (the CoDel constants, as "Fail at Scale", ACM Queue 13(8), 2015, uses them for requests).
 //!
-//! What must stay true: the number of places never exceeds the limit they were granted under; every handle that was
+//! Invariant: the number of places never exceeds the limit they were granted under; every handle that was
 //! pushed comes out exactly once, served, late or removed.
 
 use std::{collections::VecDeque, time::Duration};

@@ -6,7 +6,7 @@
 //!
 //! Releasing a place must cost nothing while the line is empty: [`LineLength`] counts the waiting requests outside the lock.
 //!
-//! What must stay true: at most `capacity` requests wait over all classes; the request that is woken is the one that
+//! Invariant: at most `capacity` requests wait over all classes; the request that is woken is the one that
 //! [`Line::next`] returns for as long as none joins or leaves.
 
 use crate::limit::{Queue, Ticket};

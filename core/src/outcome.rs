@@ -4,7 +4,7 @@
 //! they would disagree about the same response. The shell classifies an attempt once, by the rules of the route, and all
 //! of them learn from that one value.
 //!
-//! What must stay true: no endpoint is blamed for what the proxy or the client did. Refusals by the proxy, a client that
+//! Invariant: no endpoint is blamed for what the proxy or the client did. Refusals by the proxy, a client that
 //! disconnected, and a deadline too short to judge are [`AttemptOutcome::Ignored`], and an ignored attempt changes no
 //! estimate.
 

@@ -14,7 +14,7 @@
 //! measured load hold in panic too. The chosen endpoint must still have a place ([`Candidates::take`]): another worker
 //! may have been faster.
 //!
-//! What must stay true: no endpoint that was taken out on purpose ([`panic::is_taken_out`]) is picked, in any role; a probe
+//! Invariant: no endpoint that was taken out on purpose ([`panic::is_taken_out`]) is picked, in any role; a probe
 //! is handed out only with the rights of all policies that wait for one ([`Availability::awaits_probe`]); if there is no
 //! pick, the reason says whether trying elsewhere, waiting, or giving up is right.
 
@@ -694,7 +694,7 @@ mod tests {
             assert_eq!(cluster.pick(&CALM, 60), Ok((1, "usual")), "{source:?}");
             cluster.say(0, source, Opinion::Unknown);
         }
-        // Its breaker would wait for the ejection to end as the ejection does for the breaker.
+        // The endpoint's breaker would wait for the ejection to end as the ejection does for the breaker.
         cluster.say(0, OpinionSource::Breaker, Opinion::Down);
         assert_eq!(cluster.pick(&CALM, 60), Ok((0, "probe")));
     }

@@ -9,7 +9,7 @@
 //! another rate reads as another number of requests: [`Bucket::rescale`] translates it. Without that, it counts as at
 //! most a whole bucket under the new rate.
 //!
-//! What must stay true: in any span of length `s`, at most `burst + s / T` requests of one key pass, however many threads
+//! Invariant: in any span of length `s`, at most `burst + s / T` requests of one key pass, however many threads
 //! ask. Intervals are whole nanoseconds, rounded up, so the limit errs on the strict side.
 
 use std::{num::NonZeroU32, time::Duration};

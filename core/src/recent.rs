@@ -1,11 +1,11 @@
 //! Recent: the last response times of an endpoint, few enough to look at each of them.
 //!
-//! Its *last* responses tell whether an endpoint has become slow. A histogram over half a minute reacts late: a balancer
-//! that avoids slow endpoints sends them so little that the earlier fast responses outweigh the present slow ones until
-//! they leave the window. Here every new sample replaces an old one, so sixty-four responses after a change nothing else
-//! is left, and fifteen are enough to tell.
+//! The *last* responses of an endpoint tell whether it has become slow. A histogram over half a minute reacts late: a
+//! balancer that avoids slow endpoints sends them so little that the earlier fast responses outweigh the present slow
+//! ones until they leave the window. Here every new sample replaces an old one, so sixty-four responses after a change
+//! nothing else is left, and fifteen are enough to tell.
 //!
-//! What must stay true: a sample and its moment are one word, so no reader sees the time of one with the length of
+//! Invariant: a sample and its moment are one word, so no reader sees the time of one with the length of
 //! another; samples older than the window, or from before [`Recent::clear`], do not count.
 
 use std::time::Duration;

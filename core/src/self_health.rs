@@ -5,7 +5,7 @@
 //! that misses responses from all others is probably the sick one. The score stretches all time limits after which an
 //! endpoint is suspected, and from [`Score::SUSPENDING`] on no endpoint is ejected any more.
 //!
-//! What must stay true: without signs of trouble the score falls to zero by itself, so nothing stays suspended.
+//! Invariant: without signs of trouble the score falls to zero by itself, so nothing stays suspended.
 
 use std::time::Duration;
 

@@ -12,7 +12,7 @@
 //! clearly below where it began, by 5 points of memory and descriptors or by half of the lag (lag is noisier than a
 //! gauge).
 //!
-//! What must stay true: critical and high requests are never shed by a level, only by a full limit; whatever a level
+//! Invariant: critical and high requests are never shed by a level, only by a full limit; whatever a level
 //! forbids, every higher one forbids too.
 
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! again. The ramp multiplies the weight by a factor that grows with time. It is relative: when every endpoint of a
 //! cluster is in its ramp the factors cancel out, which is right, because the requests must go somewhere.
 //!
-//! What must stay true: the factor never reaches zero, or a new endpoint could never prove itself under low traffic; and
+//! Invariant: the factor never reaches zero, or a new endpoint could never prove itself under low traffic; and
 //! no endpoint gets more than [`MOST`] times its own share because of the ramps of others ([`floor`]): of three endpoints
 //! of which two have just come back, the third would otherwise get five sixths of everything.
 

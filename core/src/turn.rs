@@ -8,7 +8,7 @@
 //! A client that sends slowly does no harm while there is room, so a least rate applies only while places are short
 //! ([`PlacesInUse`]), and the slower a client is, the sooner it loses its place.
 //!
-//! What must stay true: a service is blamed only for time in which it had everything that had arrived for it.
+//! Invariant: a service is blamed only for time in which it had everything that had arrived for it.
 
 use std::{fmt, time::Duration};
 
@@ -623,7 +623,7 @@ mod tests {
         assert_eq!(trickle(BodyRate::Auto, full, 60), after(240));
         assert_eq!(trickle(BodyRate::Least(240), ROOM, 60), after(240));
         assert_eq!(trickle(BodyRate::Least(3), ROOM, 60), None);
-        // It is noticed when room runs out later.
+        // The slow upload is noticed when capacity runs out later.
         let mut world = World::new(USUAL);
         world.send(20, Upload::Awaited);
         assert_eq!(world.wait(secs(30)), None);

@@ -1,8 +1,8 @@
 //! Addresses: as written by an operator ([`Address`]) and as used by a socket ([`SocketAddress`]).
 //!
-//! They are two types because the first may contain a name that is still to be resolved, or no host at all. An `Address` can be
-//! neither connected to nor bound: it has to be resolved explicitly first. Invariant: `Display` of an `Address` parses back to
-//! the same value.
+//! There are two types because the first may contain a name that is still to be resolved, or no host at all. An
+//! `Address` can be neither connected to nor bound: it has to be resolved explicitly first. Invariant: `Display` of an
+//! `Address` parses back to the same value.
 
 use std::fmt;
 use std::io;

@@ -269,7 +269,7 @@ async fn within<F: Future>(timer: &Timer, future: F) -> Option<F::Output> {
 mod tests {
     use super::*;
 
-    /// What a future returned by `_serve` would take, without calling it.
+    /// Size of the future that `_serve` returns, without calling it.
     fn size<F: Future>(
         _serve: impl FnOnce(Rc<Worker>, World, Arc<Listener>, Box<Accepted>, Rc<Drain>) -> F,
     ) -> usize {

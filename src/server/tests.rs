@@ -1,5 +1,5 @@
-//! Places under limits; and long exchanges through the whole proxy: clients that are connections in memory, endpoints that are
-//! Unix sockets, and a clock that stands still until everybody waits.
+//! Places under limits; and long exchanges through the whole proxy: clients that are connections in memory, endpoints
+//! that are Unix sockets, and a clock that stands still until all tasks wait.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    /// A connection of a client whose address nobody had before it, as far as there are addresses.
+    /// A connection from a client address that was not used before, as long as there are unused ones.
     fn connect(&self) -> Raw {
         let (client, io) = memory::pair(64 * 1024);
         self.clients.set(self.clients.get().wrapping_add(1));

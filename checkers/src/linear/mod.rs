@@ -1,26 +1,27 @@
 //! Linearizability of registers: is there one order that explains every answer?
 //!
-//! A history is linearizable if each operation can be given one instant between its call and its return so that a single
-//! register, doing them in that order, would have answered the same. The search is that of Wing and Gong with Lowe's
-//! memory ("Testing for linearizability", 2017): calls and returns in a linked list; take out an operation that has been
-//! called and fits the state; when a return is met whose operation is still there, go back. Which operations are placed
-//! and what the register holds is remembered, so nothing is tried twice. Registers are judged one by one, because a
-//! history is linearizable exactly if each key's is (Herlihy and Wing, 1990).
+//! A history is linearizable if each operation can be given one instant between its call and its return so that a
+//! single register, doing them in that order, would have answered the same. The search is that of Wing and Gong with
+//! Lowe's memoisation ("Testing for linearizability", 2017): calls and returns in a linked list; take out an operation
+//! that has been called and fits the state; when a return is met whose operation is still there, backtrack. Which
+//! operations are placed and what the register holds is remembered, so nothing is tried twice. Registers are checked one
+//! by one, because a history is linearizable exactly if each key's is (Herlihy and Wing, 1990).
 //!
-//! The question is NP-complete; what makes it quick for what clients really record:
+//! The problem is NP-complete. Four rules make the search fast for real histories:
 //!
-//! * What changes nothing (a read, a failed compare-and-set) is placed as soon as it fits, and never reconsidered:
-//!   placing it earlier cannot hurt the others.
-//! * A value is not left while somebody has yet to see it and nobody will write it again.
-//! * A write with a value of its own has been done before the first answer that shows it, and who shows it began to look
-//!   after the write was called. That gives most unknown writes an end; one whose value nobody ever saw can be left out.
-//!   Not where a compare-and-set failed, for which any value may be the reason; but then one is as good as another.
-//! * A write whose value nobody saw is placed at the first moment when nobody misses the value before it.
+//! * An operation that changes nothing (a read, a failed compare-and-set) is placed as soon as it fits, and never
+//!   reconsidered: placing it earlier cannot hurt the others.
+//! * A value is not overwritten while an operation has yet to see it and none will write it again.
+//! * A write of a unique value took effect before the first response that shows the value, and the operation that saw
+//!   it took effect after the write was called. That gives most unknown writes an end; one whose value was never seen
+//!   can be left out. The exception is a history with a failed compare-and-set, which any value may have caused; but
+//!   then such writes are interchangeable.
+//! * A write whose value was never seen is placed as soon as no operation needs the previous value.
 //!
-//! An operation without a certain effect may take place at any time after its call or never; one that is said to have none
-//! takes no part, so whoever sees its value sees a value that nobody wrote. Calls and returns at the same nanosecond
-//! overlap. What must stay true: "violated" is a proof, "linearizable" is a proof, and when the budget is spent the answer
-//! is that it is not known.
+//! An operation without a certain effect may take place at any time after its call or never; one that is said to have
+//! none takes no part, so its value counts as never written. Calls and returns at the same nanosecond overlap.
+//! Invariant: "violated" is a proof, "linearizable" is a proof, and when the budget is spent the answer is that it
+//! is not known.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -32,14 +33,14 @@ use crate::history::{Effect, History, Kind, NEVER, Operation, Outcome};
 /// Steps per key that decide what real clients record: about a second at most, and about 100 MB.
 pub const STEPS: u64 = 20_000_000;
 
-/// What came of all keys.
+/// Result of the check for all keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// How many registers were judged.
+    /// Number of registers checked.
     pub keys: usize,
-    /// How many operations took part.
+    /// Number of operations that took part.
     pub operations: usize,
-    /// How many steps the searches took; equal histories take equally many.
+    /// Number of search steps, which is the same for equal histories.
     pub steps: u64,
     /// Registers that cannot be explained, each with the proof.
     pub violations: Vec<Violation>,
@@ -47,19 +48,19 @@ pub struct Report {
     pub undecided: Vec<String>,
 }
 
-/// The answer in one word.
+/// Overall result of the check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// An order was found for every key.
     Linearizable,
-    /// There is none for some key.
+    /// At least one key has no valid order.
     Violated,
-    /// None was found to be violated, and for some key the budget did not suffice.
+    /// No violation was found, and for some key the budget did not suffice.
     Unknown,
 }
 
 impl Report {
-    /// The answer in one word.
+    /// Overall result of the check.
     #[must_use]
     pub const fn verdict(&self) -> Verdict {
         if !self.violations.is_empty() {
@@ -71,7 +72,7 @@ impl Report {
         }
     }
 
-    /// The same for a person, with the operations that prove it.
+    /// The report as text, with the operations that prove each violation.
     #[must_use]
     pub fn explain(&self, history: &History) -> String {
         let mut text = format!("{self}\n");
@@ -110,14 +111,14 @@ impl fmt::Display for Report {
 /// The proof that one register's answers have no order. Numbers are those of [`History::push`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which register.
+    /// Key of the register.
     pub key: String,
-    /// An order of the longest part of the run that has one, from its beginning. What need not have happened by then is
-    /// left out, and so is what was under way without having been seen.
+    /// A valid order of the longest prefix of the run that has one. Operations that need not have happened by then are
+    /// left out, and so are running ones whose value had not been seen.
     pub placed: Vec<usize>,
-    /// The operation whose answer ends that part: with it there is no order.
+    /// The operation whose answer ends that prefix: with it there is no order.
     pub stuck: usize,
-    /// Few operations that have no order among themselves. Whoever understands these has understood the violation.
+    /// A small set of operations that have no valid order on their own, and so explain the violation.
     pub window: Vec<usize>,
 }
 
@@ -132,7 +133,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Judges every register of a history, with a budget of steps for each ([`STEPS`] is a good one).
+/// Checks every register of a history, with a budget of steps for each ([`STEPS`] is a good one).
 #[must_use]
 pub fn check(history: &History, steps: u64) -> Report {
     let mut report = Report {
@@ -162,7 +163,7 @@ pub fn check(history: &History, steps: u64) -> Report {
 struct Item {
     number: usize,
     call: u64,
-    /// [`NEVER`]: it need not take place.
+    /// Return time; [`NEVER`] if the operation need not take place.
     ret: u64,
     step: Step,
 }
@@ -176,14 +177,14 @@ enum Step {
 }
 
 impl Item {
-    /// Whether it may be done at any time and serves only to end what was there before.
+    /// True for an optional write whose only use is to overwrite the previous value.
     fn spare(&self, dull: u32) -> bool {
         self.ret == NEVER && self.step == Step::Write(dull)
     }
 }
 
 impl Step {
-    /// The value that it needs to find.
+    /// Value that the register must hold before the step.
     const fn needs(self) -> Option<u32> {
         match self {
             Self::Read(value) | Self::Swap { from: value, .. } => Some(value),
@@ -191,7 +192,7 @@ impl Step {
         }
     }
 
-    /// The value that it leaves.
+    /// Value that the step writes.
     const fn leaves(self) -> Option<u32> {
         match self {
             Self::Write(value) | Self::Swap { to: value, .. } => Some(value),
@@ -204,15 +205,15 @@ impl Step {
 #[derive(Debug)]
 struct Register {
     items: Vec<Item>,
-    /// How many of them must take place.
+    /// Number of items that must take place.
     must: usize,
     values: usize,
-    /// Stands for every value that nobody sees or expects.
+    /// Stands for every value that no operation sees or expects.
     dull: u32,
 }
 
 impl Register {
-    /// The register as it was known at a time: what was called later is left out, what was answered later is open.
+    /// The register as known at `until`: operations called later are left out, those answered later are open.
     fn new(history: &History, numbers: &[usize], until: u64) -> Self {
         let mut ids = BTreeMap::new();
         let mut items: Vec<Item> = numbers
@@ -278,14 +279,14 @@ fn narrow(items: &mut Vec<Item>, values: usize) {
         [writer] => Some(writer),
         _ => None,
     };
-    // What proves a write may itself be proved by another, so each proof is followed up.
+    // An operation that proves a write may itself be proved by another, so each proof is followed up.
     let mut proofs: Vec<usize> = (0..items.len()).filter(|at| items[*at].ret != NEVER).collect();
     while let Some(at) = proofs.pop() {
         let Some(writer) = items[at].step.needs().and_then(only) else {
             continue;
         };
         let (seen, write) = (items[at].ret, items[writer]);
-        // Seen before it was called: the search will find no place for the one who saw it.
+        // Seen before it was called: the search will find no place for the operation that saw it.
         if writer == at || seen < write.call {
             continue;
         }
@@ -298,7 +299,7 @@ fn narrow(items: &mut Vec<Item>, values: usize) {
     if items.iter().any(|item| matches!(item.step, Step::Fails(_))) {
         return;
     }
-    // Somebody needs the value: those that must take place, and what leads to them.
+    // A value is needed by operations that must take place, and by those that lead to them.
     let mut needed = vec![false; values];
     loop {
         let before = needed.iter().filter(|needed| **needed).count();
@@ -315,7 +316,7 @@ fn narrow(items: &mut Vec<Item>, values: usize) {
     items.retain(|item| item.ret != NEVER || item.step.leaves().is_some_and(|value| needed[value as usize]));
 }
 
-/// Gives all values that nobody sees or expects one number, because it does not matter which of them is there.
+/// Gives all values that no operation sees or expects one number, because it does not matter which of them is there.
 fn merge(items: &mut [Item], values: usize) -> u32 {
     let dull = values as u32;
     let mut matters = vec![false; values];
@@ -335,7 +336,7 @@ fn merge(items: &mut [Item], values: usize) -> u32 {
     dull
 }
 
-/// What a search came to.
+/// Result of a search.
 #[derive(Debug)]
 enum Found {
     /// An order, as numbers of operations.
@@ -349,7 +350,7 @@ enum Found {
 struct Placed {
     item: u32,
     before: u32,
-    /// Nothing else had to be tried in its place.
+    /// True if no alternative has to be tried in its place.
     settled: bool,
 }
 
@@ -359,15 +360,17 @@ struct Search<'a> {
     next: Vec<u32>,
     previous: Vec<u32>,
     state: u32,
-    /// Those that must take place and have yet to see a value, or to write one, by value.
+    /// For each value, the number of required operations that have yet to see it; `coming` counts those that can still
+    /// write it.
     wanted: Vec<u32>,
     coming: Vec<u32>,
     /// Values on which some compare-and-set would not have failed.
     refused: Vec<bool>,
-    /// Writes that nobody sees may be settled: nothing depends on what a value is not.
+    /// True if unseen writes may be placed without backtracking: no operation is optional, and no compare-and-set
+    /// failed.
     hasty: bool,
     stack: Vec<Placed>,
-    /// Of `stack`, those that must take place.
+    /// Number of operations on `stack` that must take place.
     done: usize,
     /// One bit per operation: those that must, then in words of their own those that need not.
     placed: Vec<u64>,
@@ -376,7 +379,7 @@ struct Search<'a> {
     seen: HashSet<Box<[u64]>>,
 }
 
-/// What remembering a configuration costs, in steps; visiting one operation costs one.
+/// Cost of remembering a configuration, in steps; visiting one operation costs one.
 const REMEMBER: u64 = 16;
 
 impl<'a> Search<'a> {
@@ -464,7 +467,7 @@ impl<'a> Search<'a> {
         Found::Order(self.stack.iter().map(number).collect())
     }
 
-    /// Places what can be placed without a second thought, and gives the first node that is left.
+    /// Places all operations that need no backtracking, and returns the first remaining node.
     fn settle(&mut self, budget: &mut u64) -> u32 {
         let count = self.register.items.len() as u32;
         let mut node = self.next[0];
@@ -474,7 +477,7 @@ impl<'a> Search<'a> {
             node = match self.fits(item) {
                 Some(after) if self.settled(item) => {
                     self.place(item, after, true);
-                    // What was passed over may fit now.
+                    // A skipped operation may fit now.
                     self.next[0]
                 }
                 _ => self.next[node as usize],
@@ -483,11 +486,11 @@ impl<'a> Search<'a> {
         self.next[0]
     }
 
-    /// What the register holds afterwards, if the operation can be next.
+    /// Value of the register after the operation, if it can be next.
     fn fits(&self, item: u32) -> Option<u32> {
         let at = item as usize;
         let item = &self.register.items[at];
-        // One is as good as another, so they are used in their order, and only where they serve a purpose.
+        // Spare writes are interchangeable, so they are used in their order, and only where they serve a purpose.
         if item.spare(self.register.dull)
             && (!self.refused[self.state as usize] || (at > self.register.must && !self.is_placed(at - 1)))
         {
@@ -503,13 +506,13 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether nobody but so many wants to see what is there, or it will be there again.
+    /// True if at most `but` operations still need the current value, or it can be written again.
     fn may_leave(&self, but: u32) -> bool {
         let state = self.state as usize;
         self.wanted[state] <= but || self.coming[state] > 0
     }
 
-    /// Whether an operation that fits can be placed at once without losing an order.
+    /// True if an operation that fits can be placed at once without losing an order.
     fn settled(&self, item: u32) -> bool {
         match self.register.items[item as usize].step {
             Step::Read(_) | Step::Fails(_) => true,
@@ -550,7 +553,7 @@ impl<'a> Search<'a> {
         Some(placed)
     }
 
-    /// Its nodes in the list: the call, and the return if there is one.
+    /// Nodes of an operation in the list: the call, and the return if there is one.
     fn nodes(&self, item: u32) -> [Option<usize>; 2] {
         let item = item as usize;
         let returns = item < self.register.must;
@@ -583,7 +586,7 @@ impl<'a> Search<'a> {
         self.placed.as_slice()[word] & bit != 0
     }
 
-    /// Turns the bit of an operation over.
+    /// Flips the bit of an operation.
     fn mark(&mut self, item: u32) {
         let (word, bit) = self.bit(item as usize);
         self.placed[word] ^= bit;
@@ -605,7 +608,7 @@ impl<'a> Search<'a> {
         self.register.must.div_ceil(64)
     }
 
-    /// The state and the set of what is placed, without the words at both ends that say nothing.
+    /// The state and the set of placed operations, without the full words at the start and the empty ones at the end.
     fn configuration(&self) -> Box<[u64]> {
         let (must, open) = self.placed.split_at(self.must_words());
         let mut left = self.done - 64 * self.low;
@@ -616,7 +619,7 @@ impl<'a> Search<'a> {
         });
         let mut configuration = vec![(self.low as u64) << 32 | u64::from(self.state)];
         configuration.extend(open);
-        // What can never be done any more is as good as done.
+        // An optional operation that can never fit again counts as placed.
         for (at, item) in self.register.items[self.register.must..].iter().enumerate() {
             if let Step::Swap { from, .. } = item.step
                 && from != self.state
@@ -630,7 +633,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Finds out when it went wrong, and which operations show it.
+/// Finds the first response that breaks linearizability, and the operations that show it.
 fn prove(history: &History, key: &str, numbers: &[usize], steps: u64) -> Violation {
     let operations = history.operations();
     let mut answers: Vec<(u64, usize)> = (numbers.iter().copied())
@@ -638,8 +641,8 @@ fn prove(history: &History, key: &str, numbers: &[usize], steps: u64) -> Violati
         .map(|number| (operations[number].ret, number))
         .collect();
     answers.sort_unstable();
-    // A part of a run that goes from its beginning to some time is linearizable if the run is, so there is one answer
-    // with which it ceases to be. (If the budget is spent on a part, a later one is taken.)
+    // A prefix of a run is linearizable if the run is, so there is one answer with which it ceases to be. (If the
+    // budget is spent on a part, a later one is taken.)
     let search = |until: u64| Register::new(history, numbers, until).search(&mut steps.clone());
     let first = answers.partition_point(|(ret, _)| !matches!(search(*ret), Found::None));
     let (until, stuck) = answers[first.min(answers.len() - 1)];
@@ -655,11 +658,12 @@ fn prove(history: &History, key: &str, numbers: &[usize], steps: u64) -> Violati
     }
 }
 
-/// Leaves out what can be left out so that the rest has still no order.
+/// Shrinks a violation: removes operations as long as the rest still has no valid order.
 ///
 /// A part of a history proves something about the whole only if leaving out preserves orders. Leaving out what changes
-/// nothing does; so does leaving out a value altogether: everybody who writes it or sees it, and with a compare-and-set
-/// that saw it the value that it wrote, as long as no compare-and-set that failed is left, whose reason may have been it.
+/// nothing does; so does leaving out a value altogether: every operation that writes it or sees it, and with a
+/// compare-and-set that saw it the value that it wrote, as long as no compare-and-set that failed is left, whose reason
+/// may have been it.
 fn window(history: &History, numbers: &[usize], until: u64, stuck: usize, steps: u64) -> Vec<usize> {
     let mut budget = steps;
     let mut kept: BTreeSet<usize> = Register::new(history, numbers, until)
@@ -674,7 +678,7 @@ fn window(history: &History, numbers: &[usize], until: u64, stuck: usize, steps:
             let mut idle: Vec<usize> = (kept.iter().copied())
                 .filter(|number| *number != stuck && outcome(operations[*number].outcome))
                 .collect();
-            // What is far from the place where it went wrong is likeliest not to matter.
+            // Operations far from the violation are the least likely to matter.
             idle.sort_by_key(|number| operations[stuck].call.abs_diff(operations[*number].call));
             idle.reverse();
             idle.into_iter().map(|number| vec![number]).collect()
@@ -694,7 +698,8 @@ fn window(history: &History, numbers: &[usize], until: u64, stuck: usize, steps:
             break;
         }
     }
-    // A value that nobody of these wrote is the whole story: its write was called later, or is said to have had no effect.
+    // A value that none of these operations wrote explains the violation: its write was called later, or is said to
+    // have had no effect.
     let mut strange: BTreeSet<u64> = (kept.iter())
         .filter_map(|number| operations[*number].saw().flatten())
         .collect();
@@ -708,7 +713,7 @@ fn window(history: &History, numbers: &[usize], until: u64, stuck: usize, steps:
     kept.into_iter().collect()
 }
 
-/// For each value those who must go with it.
+/// For each value, the operations that must be removed together with it.
 fn values(history: &History, kept: &BTreeSet<usize>) -> Vec<Vec<usize>> {
     let mut touching: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
     for number in kept {
@@ -758,7 +763,7 @@ fn leave_out(
                 continue;
             }
             let register = Register::new(history, &rest, until);
-            // A search for an order that exists can take long; one that is not quick is as good as one that succeeds.
+            // A search for an order that exists can take long; a slow search is treated as a successful one.
             let mut few = (*budget).min(64 * REMEMBER * (rest.len() as u64 + 16));
             let given = few;
             let found = register.search(&mut few);

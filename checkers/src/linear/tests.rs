@@ -1,4 +1,4 @@
-//! Histories whose verdict is known, written by hand.
+//! Small histories whose verdict is known.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn good(text: &str) {
     );
 }
 
-/// Refused, with exactly these operations as the proof.
+/// Asserts a violation, with exactly these operations as the proof.
 #[track_caller]
 fn bad(text: &str, window: &[usize]) {
     let (report, history) = judged(text);
@@ -58,7 +58,7 @@ fn two_readers_agree_on_what_was_first() {
          3 k 10..11 read -> 1\n4 k 12..13 read -> 2",
         &[0, 1, 2, 3],
     );
-    // A new value that one has seen is not unseen by the next.
+    // After one read has seen a new value, a later read cannot see the old one.
     bad(
         "1 k 0..1 write 1 -> ok\n1 k 2..20 write 2 -> ok\n2 k 3..4 read -> 2\n3 k 5..6 read -> 1",
         &[0, 1, 2, 3],
@@ -67,7 +67,7 @@ fn two_readers_agree_on_what_was_first() {
 
 #[test]
 fn a_lost_update_is_refused() {
-    // Both saw 1 and wrote without comparing; nobody sees the first again: that is what a register does.
+    // Both saw 1 and wrote without comparing; the first write is overwritten, which a register allows.
     good("1 k 0..1 write 1 -> ok\n2 k 2..3 write 2 -> ok\n3 k 2..3 write 3 -> ok\n2 k 4..5 read -> 3");
     // An acknowledged write that left no trace.
     bad(
@@ -146,7 +146,7 @@ fn unknown_compare_and_sets_may_follow_each_other() {
 
 #[test]
 fn keys_are_judged_one_by_one() {
-    // Nobody promised that what was written later is not seen earlier, as long as each write is still open.
+    // A later write may be seen before an earlier one, as long as both are still open.
     good(
         "1 x 0..1 write 1 -> unknown\n1 y 2..3 write 2 -> unknown\n\
          2 y 4..5 read -> 2\n2 x 6..7 read -> absent\n2 x 8..9 read -> 1",
@@ -196,7 +196,7 @@ fn the_proof_is_small_in_a_long_history() {
 
 #[test]
 fn a_budget_that_is_spent_is_no_verdict() {
-    // Many writes at once, of few values: what to try first is anybody's guess.
+    // Many writes at once, of few values: the search has no hint what to try first.
     let mut text = String::new();
     for client in 0..30 {
         text.push_str(&format!("{client} k 0..100 write {} -> ok\n", client % 5));

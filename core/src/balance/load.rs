@@ -14,7 +14,7 @@
 //! * *Success*: a count-based average share of successes, from 1.0, which makes fast failures expensive.
 //!
 //! Estimate and time stamp belong together and therefore share one 64-bit word: 32 bits of `f32` seconds and 32 bits of
-//! 1.05 ms ticks. What must stay true: an ignored attempt changes nothing but the counts.
+//! 1.05 ms ticks. Invariant: an ignored attempt changes nothing but the counts.
 
 use std::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering},

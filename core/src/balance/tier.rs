@@ -4,7 +4,7 @@
 //! 0, 1, 2, so that tables stay dense; only the result is translated back.
 //!
 //! Drawing by weight costs one draw whatever the number of members (Walker's alias method in Vose's form). Eligibility is
-//! checked after the draw, because it changes by the second and tables do not. What must stay true: if any member is
+//! checked after the draw, because it changes by the second and tables do not. Invariant: if any member is
 //! eligible, every way of picking ends in one, at worst through [`Tier::any`], which checks all of them.
 
 use super::{Load, MemberSpec, Members};
@@ -205,7 +205,7 @@ fn alias_table(mut weights: Vec<f64>) -> Box<[Alias]> {
             small.push(rich);
         }
     }
-    // What is left over is 1.0 up to rounding and keeps its own column.
+    // Each remaining weight is 1.0 up to rounding and keeps its own column.
     table.into()
 }
 

@@ -130,7 +130,7 @@ mod tests {
         Traits::of(method, path, 1).marks[LEVELS - 1]
     }
 
-    /// Whether the page is another one, and the caller.
+    /// Two flags: the page differs, the caller differs.
     fn unlike(alike: &Alike, traits: Traits) -> [bool; 2] {
         let unlike = alike.unlike(traits);
         [unlike[..LEVELS].contains(&true), unlike[CALLER]]

@@ -17,7 +17,7 @@
 //! Every request meets the closed breaker, so admitting is one load and recording a success a few additions. Everything
 //! else is rare and happens under a short lock, where the rules can be read one after another.
 //!
-//! What must stay true:
+//! Invariants:
 //! * A result counts only for the generation that admitted the call, so a call that began long ago decides nothing. Where
 //!   only outages open the breaker, a good response counts whenever it comes: it proves that the service works.
 //! * A probe's place is held by a [`Permit`] and given back by dropping it, whatever became of the call; a probe without

@@ -28,7 +28,7 @@
 //! An endpoint whose probe is due must stay visible to the picker, and should be preferred once: nothing else brings it
 //! back. [`Ejection::standing`] tells this with one load in the usual case.
 //!
-//! What must stay true:
+//! Invariants:
 //! * a probe that is dropped frees its slot, and one that never ends holds it no longer than
 //!   [`EjectionSettings::probe_timeout`];
 //! * a late result of a probe counts only for the ejection that it belongs to, and only the first result counts;

@@ -4,7 +4,7 @@
 //! waiting, so this also works for unplanned failovers. Limits on number, size and time keep it from becoming a queue
 //! that outlives its use; requests do not wait for a failover that takes too long, or comes too soon after the last.
 //!
-//! When there is a leader again, the requests do not continue all at once: one goes first (the canary), and only if it
+//! Once there is a leader again, the requests do not continue all at once: one goes first (the canary), and only if it
 //! succeeds the others follow, more and more at a time. Requests that arrive while others wait go behind them, so the
 //! growth has no end: a slow leader would otherwise get fewer requests than arrive, and the queue would never become
 //! empty.

@@ -5,16 +5,16 @@
 //! misses what its client has just written, a position that another history gave to other data. This module is what the
 //! proxy knows about such a group and the decisions that follow from it, as values and functions.
 //!
-//! It has three layers. **Words:** [`epoch`] orders leaders, [`position`] orders states of one history, [`lineage`] tells
-//! histories apart, [`observation`] is a report about an endpoint. **Knowledge:** [`state`] makes one picture of all
-//! observations, by rules that have names, and publishes it as a [`view`]; [`staleness`] dates replicas without comparing
-//! clocks. **Decisions** from a view and a request: [`consistency`] chooses the members that may answer, [`routing`] the
-//! members for the next attempt, [`token`] is what a session has seen, [`hold`] keeps requests until there is a leader,
-//! [`fence`] judges responses that come too late.
+//! The module has three layers. **Types:** [`epoch`] orders leaders, [`position`] orders states of one history,
+//! [`lineage`] tells histories apart, [`observation`] is a report about an endpoint. **Knowledge:** [`state`] makes one
+//! picture of all observations, by rules that have names, and publishes it as a [`view`]; [`staleness`] dates replicas
+//! without comparing clocks. **Decisions** from a view and a request: [`consistency`] chooses the members that may
+//! answer, [`routing`] the members for the next attempt, [`token`] is what a session has seen, [`hold`] keeps requests
+//! until there is a leader, [`fence`] judges responses that come too late.
 //!
-//! Where the endpoints elect nobody, [`election`] decides which of them gets a lease.
+//! If the endpoints hold no election themselves, [`election`] decides which of them gets a lease.
 //!
-//! What must stay true: no request is sent to a leader whose claim has expired, whose epoch is not durable, or that
+//! Invariant: no request is sent to a leader whose claim has expired, whose epoch is not durable, or that
 //! another member has outbid; no response is below the promised level without saying so; no write that may have been
 //! executed is sent again. The proxy promotes no member: it believes a claim, or it does not.
 

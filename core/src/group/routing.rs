@@ -6,7 +6,7 @@
 //! decides with all of that. HTTP requests, connections of TCP listeners, `explain` and the simulator of leadership all
 //! use [`LeaderRouting::next`]; they wait, send and count for themselves.
 //!
-//! What must stay true: an attempt that is meant for the leader is sent only while that leader leads
+//! Invariant: an attempt that is meant for the leader is sent only while that leader leads
 //! ([`LeaderRouting::still_holds`]), and a response below the promised level is only accepted as [`Basis::Degraded`].
 
 use std::time::Duration;
@@ -533,12 +533,12 @@ mod tests {
         request(Operation::Read, policy)
     }
 
-    /// Where it goes if all members are in service.
+    /// Destination of the request if all members are in service.
     fn next(request: &mut LeaderRouting, view: &LeaderKnowledge, now: u64) -> RouteTo {
         request.next(&known(view, at(now)), |_| MemberStatus::InService, || true)
     }
 
-    /// Where a read goes with members of this status.
+    /// Destination of a read with members of this status.
     fn next_with(request: &mut LeaderRouting, status: [MemberStatus; 3]) -> RouteTo {
         let view = view(GroupPhase::Steady);
         let status = |member: Member| status[member.index()];

@@ -5,7 +5,7 @@
 //! request. The age of the latest such request limits the age of the replica. One clock is read, the proxy's own; an idle
 //! leader keeps responding, so the limit stays small; a leader that does not respond makes it grow, as it should.
 //!
-//! Where upstreams report no positions, only their own statement is left ([`reported`]), which depends on their clocks;
+//! If upstreams report no positions, only their own statement is left ([`reported`]), which depends on their clocks;
 //! users of that value label it so.
 //!
 //! [`Visibility`] measures the opposite: how long does a write take until each replica has it? That tells an operator

@@ -710,7 +710,7 @@ mod tests {
                 token.see(entry);
             }
             let body = token.body(GroupId([0; 4]));
-            // What had to be given up is another test's.
+            // Tokens that had to be shortened have their own test.
             prop_assume!(body == token.bytes());
             let signed = Token::decode(seal(&body, mac).as_bytes());
             prop_assert_eq!(signed, Ok(Signed { token, body, mac }));

@@ -18,7 +18,7 @@
 //! ([`Standard::Retries`]): there only connections count, and failures in a row whose retries on other endpoints
 //! succeeded.
 //!
-//! What must stay true, whatever the evidence:
+//! Invariants, whatever the evidence:
 //! * never more than [`Cap::size`] of a group are out, and never the last available one;
 //! * the worst go first, so the cap is spent on them;
 //! * when many endpoints have too large a share of failures at once, none is ejected for it: then the cluster is broken,

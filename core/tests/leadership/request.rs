@@ -226,7 +226,7 @@ impl Sim {
             broken: 0,
         };
         self.proxies[p].requests.insert(id, request);
-        // E4: what was signed by one of us is as good as a claim.
+        // A token signed by one of the proxies counts like a claim.
         if let Some(epoch) = epoch
             && self.proxies[p]
                 .view

@@ -30,11 +30,11 @@ pub enum Kind {
 pub enum Rule {
     /// An acknowledgement of a leader that was outbid meanwhile is not passed on.
     StaleAcks,
-    /// E4: the highest epoch outlives the process.
+    /// The highest epoch outlives the process.
     DurableEpochs,
     /// The basis of an attempt is checked again when it is sent.
     LookAgain,
-    /// E8: a claim runs out.
+    /// A claim runs out.
     ClaimsEnd,
     /// An answer is as old as its question.
     AgeOfQuestions,
@@ -46,9 +46,9 @@ pub enum Rule {
     CheckedAnswers,
     /// Only what was asked after the read had come confirms anything for it.
     ConfirmedSince,
-    /// E9: whom a registry has just named is asked before it is written to.
+    /// A member that a registry has just named is asked before it is written to.
     AskedFirst,
-    /// E8: how old a decision is shortens how long its claim holds, and outdates nothing else that is said.
+    /// The age of a decision shortens the validity of its claim, and of nothing else in the report.
     OnlyClaimsAge,
 }
 

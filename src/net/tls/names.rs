@@ -1,8 +1,8 @@
 //! Patterns for allowed names in client certificates.
 //!
-//! A pattern is for URIs or for DNS names, never both: `spiffe://prod/ns/*/sa/api` must not match a host name that anybody could
-//! register. `*` stands for one or more characters inside one segment and never crosses a `/` (URI) or a `.` (DNS), so a pattern
-//! matches only names with the same number of segments.
+//! A pattern is for URIs or for DNS names, never both: `spiffe://prod/ns/*/sa/api` must not match a host name that an
+//! attacker could register. `*` stands for one or more characters inside one segment and never crosses a `/` (URI) or a
+//! `.` (DNS), so a pattern matches only names with the same number of segments.
 
 use super::certificate::CertificateNames;
 

@@ -269,7 +269,7 @@ mod tests {
         CertifiedKey::clone(&read.ok().unwrap().key)
     }
 
-    /// How a client fares with a server that shows this, in TLS 1.2 and 1.3.
+    /// Handshake results of a client with a server that presents this certificate, in TLS 1.2 and 1.3.
     async fn meet(client: &ClientTls, shown: CertifiedKey) -> [Result<(Io, TlsInfo), HandshakeError>; 2] {
         let shown = Arc::new(SingleCertAndKey::from(shown));
         let at = async |version| {

@@ -470,7 +470,7 @@ async fn a_file_that_cannot_be_used_does_not_keep_others_from_being_renewed() {
         handshake(&client, &server, host).await.0.expect(host);
     }
     assert_eq!((server.files(), server.reload().0), (watched, Changed::No));
-    // What comes back is seen.
+    // Files that reappear are loaded.
     fs::write(ca.ca(), trusted).unwrap();
     ca.issue("lost", &["a.test", "d.test"]);
     assert_eq!(server.reload(), (Changed::Yes, vec![]));
@@ -489,7 +489,7 @@ async fn a_chain_may_stand_in_any_order_and_a_bundle_have_holes() {
     let server = ServerTls::load(&serving(&[&issued])).unwrap();
     let client = ClientTls::load(&trusting(&ca)).unwrap();
     handshake(&client, &server, "a.test").await.0.unwrap();
-    // What is ours must be whole, and of authorities at least one must be left.
+    // The server's own chain must be intact, and at least one authority must be left.
     fs::write(&issued.cert, [&own[..], hole].concat()).unwrap();
     assert!(ServerTls::load(&serving(&[&issued])).is_err());
     fs::write(ca.ca(), [&hole[..], strange].concat()).unwrap();
@@ -521,7 +521,7 @@ async fn an_expired_certificate_costs_its_own_hosts_at_most() {
     handshake(&client, &server, "a.test").await.0.unwrap();
 }
 
-/// Its name, and what becomes of a text.
+/// Name of a way to save a text, and the function that encodes it.
 type Way<'a> = (&'a str, &'a dyn Fn(&str) -> Vec<u8>);
 
 #[tokio::test]

@@ -1,10 +1,10 @@
 //! A primary and its replicas, replicated asynchronously: PostgreSQL under Patroni, small enough to be read.
 //!
-//! Every node has an agent beside it. The agent that holds the leader key of a registry (etcd) keeps its node primary and
-//! renews the key before it expires; the others follow, and the most advanced of those that can be asked takes the key
-//! when it is free. A write is acknowledged when the primary has it, so what the replicas had not fetched is lost when one
-//! of them is promoted: a promotion begins a new timeline at the position where the node stands, and whoever stands
-//! further on the old one is rewound to there.
+//! Every node has an agent beside it. The agent that holds the leader key of a registry (etcd) keeps its node primary
+//! and renews the key before it expires; the others follow, and the most advanced of those that can be asked takes the
+//! key when it is free. A write is acknowledged when the primary has it, so what the replicas had not fetched is lost
+//! when one of them is promoted: a promotion begins a new timeline at the position where the node stands, and a node
+//! that is further on the old one is rewound to there.
 //!
 //! The agent can be paused while its node goes on serving, and this is where data are lost: the key expires, another node
 //! is promoted, and both take writes until the agent wakes. What it does then depends on its [`Manner`]: agents of the old
@@ -21,27 +21,27 @@ use crate::{
     model::{Chance, MS, Request, Response, Time},
 };
 
-/// How long the leader key lives without being renewed (`ttl`).
+/// Lifetime of the leader key without a renewal (`ttl`).
 pub const TTL: Time = 30_000 * MS;
-/// How often an agent looks, if nothing wakes it (`loop_wait`).
+/// Time between rounds of an agent, if nothing wakes it (`loop_wait`).
 pub const LOOP: Time = 10_000 * MS;
-/// How long a primary may go without its registry (`retry_timeout`).
+/// Time for which a primary may go without its registry (`retry_timeout`).
 pub const RETRY: Time = 10_000 * MS;
-/// How long a node takes to be rewound and started again.
+/// Time that a node takes to be rewound and started again.
 pub const REWIND: Time = 2_000 * MS;
-/// How long a client waits for a node that does not answer.
+/// Time that a client waits for a node that does not answer.
 pub const TIMEOUT: Time = 7_000 * MS;
 /// Bytes of log for each write: positions count bytes.
 pub const RECORD: u64 = 64;
-/// How often a replica asks for more.
+/// Time between fetches of a replica.
 const FETCH: Time = 50 * MS;
-/// How long it waits for the answer.
+/// Time that a replica waits for the response to a fetch.
 const PATIENCE: Time = 1_000 * MS;
 
-/// Whose answer is meant.
+/// ID that links a response to its request.
 pub type Ticket = u64;
 
-/// How agents renew the key.
+/// Method by which agents renew the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manner {
     /// By what they saw last, without comparing: Patroni 3.0.
@@ -50,7 +50,7 @@ pub enum Manner {
     Compares,
 }
 
-/// What is done to nodes, agents and networks, beside letting time pass.
+/// A fault or repair of nodes, agents or the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// SIGSTOP of a node and its agent: what arrives waits.
@@ -63,13 +63,13 @@ pub enum Fault {
     Kill(usize),
     /// Both start again, as a replica.
     Start(usize),
-    /// What one node sends to another gets lost.
+    /// Messages from one node to another are lost.
     Cut(usize, usize),
     /// An agent does not reach the registry.
     CutRegistry(usize),
-    /// Everybody reaches everybody again.
+    /// All links work again, also those to the registry.
     Heal,
-    /// What a replica fetches comes so much later.
+    /// Records reach a replica with this delay.
     Lag(usize, Time),
     /// An operator makes this node the leader, however far behind it is.
     Promote(usize),
@@ -78,50 +78,50 @@ pub enum Fault {
 /// The leader key, as the registry has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Key {
-    /// Whom it names.
+    /// The node that holds the key.
     pub holder: usize,
-    /// The revision at which it came to be. **Not** a fencing token: it may change hands without it.
+    /// The revision at which the key was created. **Not** a fencing token: it may change hands without it.
     pub create_revision: u64,
     /// The revision at which it was last written; renewals write nothing.
     pub mod_revision: u64,
-    /// The lease that it hangs on: one per holder and term.
+    /// The lease to which the key is attached: one per holder and term.
     pub lease: u64,
-    /// When it expires unless it is renewed.
+    /// Time at which the key expires unless it is renewed.
     pub expires: Time,
 }
 
-/// What a node is.
+/// Role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It takes writes.
+    /// Accepts writes.
     Primary,
-    /// It fetches them from another, or waits for one to appear.
+    /// Fetches writes from a primary, or waits for one to appear.
     Replica,
 }
 
-/// The end of a timeline: what follows on it after this position belongs to nobody.
+/// The end of a timeline: its records after this position are not part of the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fork {
     /// The timeline that ended.
     pub timeline: u64,
-    /// Where.
+    /// Position at which the timeline ended.
     pub position: u64,
 }
 
-/// What an agent says of its node, as `GET /patroni` and `GET /history` do.
+/// An agent's report about its node, as in `GET /patroni` and `GET /history`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// Its role.
+    /// Role of the node.
     pub role: Role,
     /// False while it is rewound and started.
     pub running: bool,
-    /// Its timeline.
+    /// Timeline of the node.
     pub timeline: u64,
     /// `xlog.location` of a primary, `xlog.replayed_location` of a replica.
     pub position: u64,
-    /// When its agent last reached the registry.
+    /// Time at which the agent last reached the registry.
     pub dcs_last_seen: Time,
-    /// Whether that knew no leader.
+    /// True if the registry had no leader at that time.
     pub cluster_unlocked: bool,
     /// The forks on the way to its timeline.
     pub history: Vec<Fork>,
@@ -173,13 +173,13 @@ impl Status {
 #[derive(Debug)]
 pub struct Patroni {
     manner: Manner,
-    /// How long a promotion takes at most. Until it is over its node has the key and takes no writes.
+    /// Longest duration of a promotion. Until it is over its node has the key and takes no writes.
     promotion: Time,
     nodes: Vec<Node>,
     key: Option<Key>,
     revision: u64,
     leases: u64,
-    /// Who held the key last.
+    /// The node that held the key last.
     holder: usize,
     branches: u64,
     /// Messages under way, by arrival and number.
@@ -194,7 +194,7 @@ pub struct Patroni {
 }
 
 impl Patroni {
-    /// So many nodes; the first is primary and holds the key.
+    /// Creates a cluster of `nodes` nodes; the first is primary and holds the key.
     #[must_use]
     pub fn new(nodes: usize, manner: Manner, chance: &mut Chance<'_>) -> Self {
         let mut cluster = Self {
@@ -220,7 +220,7 @@ impl Patroni {
         cluster
     }
 
-    /// Lets promotions take up to so long, as they do where there is much to replay.
+    /// Lets promotions take up to this time, as they do where there is much to replay.
     #[must_use]
     pub const fn promoted_within(mut self, promotion: Time) -> Self {
         self.promotion = promotion;
@@ -243,7 +243,7 @@ impl Patroni {
         ticket
     }
 
-    /// What the agent of a node says; nothing while it is paused or dead.
+    /// Report of a node's agent; none while it is paused or dead.
     #[must_use]
     pub fn status(&self, node: usize) -> Option<Status> {
         let of = &self.nodes[node];
@@ -259,7 +259,7 @@ impl Patroni {
         })
     }
 
-    /// Whether a node takes writes, or would if it ran.
+    /// True if a node takes writes, or would if it ran.
     #[must_use]
     pub fn is_primary(&self, node: usize) -> bool {
         self.nodes[node].role == Role::Primary
@@ -275,26 +275,26 @@ impl Patroni {
             .map_or(0, |segment| segment.branch)
     }
 
-    /// Whether the history of a node goes through a promotion.
+    /// True if the history of a node goes through a promotion.
     #[must_use]
     pub fn descends(&self, node: usize, promotion: u64) -> bool {
         let mut lineage = self.nodes[node].lineage.iter();
         lineage.any(|segment| segment.branch == promotion)
     }
 
-    /// The leader key, for whoever watches the registry.
+    /// The leader key, as a watcher of the registry sees it.
     #[must_use]
     pub const fn key(&self) -> Option<Key> {
         self.key
     }
 
-    /// What has been written and not lost: the log of whoever leads, or led last.
+    /// Writes that were not lost: the log of the current or last leader.
     #[must_use]
     pub fn applied(&self) -> Vec<Applied> {
         self.nodes[self.holder].log.clone()
     }
 
-    /// When something will happen by itself, at the latest: the time for the next [`Patroni::tick`].
+    /// Time of the next scheduled event: the time for the next [`Patroni::tick`].
     #[must_use]
     pub fn next(&self) -> Time {
         let nodes = self.nodes.iter().filter(|node| node.life == Life::Runs);
@@ -315,7 +315,7 @@ impl Patroni {
             .max(self.now)
     }
 
-    /// Plays nemesis.
+    /// Injects a fault.
     pub fn fault(&mut self, fault: Fault, chance: &mut Chance<'_>) {
         match fault {
             Fault::Pause(at) => {
@@ -327,7 +327,7 @@ impl Patroni {
                 let node = &mut self.nodes[at];
                 if node.agent.life == Life::Paused {
                     node.agent.life = Life::Runs;
-                    // It goes on where it stopped: with what it knew then.
+                    // The agent continues with the knowledge that it had before the pause.
                     node.agent.stale = true;
                     node.agent.looks = self.now;
                 }
@@ -370,7 +370,7 @@ impl Patroni {
                 let node = &self.nodes[at];
                 let obeys = node.agent.life == Life::Runs && !self.without_registry.contains(&at);
                 if node.serves() && obeys && node.role == Role::Replica {
-                    // The operator's order takes the key from whoever has it.
+                    // The operator's order takes the key from its holder.
                     self.key = None;
                     self.take(at, chance);
                     self.promote(at, chance);
@@ -379,7 +379,7 @@ impl Patroni {
         }
     }
 
-    /// Lets everything happen that is due, and gives the answers that came of it.
+    /// Runs all events that are due, and returns the resulting responses.
     pub fn tick(&mut self, now: Time, chance: &mut Chance<'_>) -> Vec<(Ticket, Response)> {
         while let Some(first) = self.wire.first_entry().filter(|first| first.key().0 <= now) {
             self.now = self.now.max(first.key().0);
@@ -407,7 +407,7 @@ impl Patroni {
         std::mem::take(&mut self.answers)
     }
 
-    /// A node takes up what has arrived.
+    /// Processes the inbox of a node.
     fn work(&mut self, at: usize, chance: &mut Chance<'_>) {
         while self.nodes[at].life == Life::Runs
             && let Some(message) = self.nodes[at].inbox.pop_front()
@@ -453,7 +453,7 @@ impl Patroni {
         }
         if self.nodes[at].promotes.is_some_and(|when| when <= now) {
             self.nodes[at].promotes = None;
-            // Its agent stops it where the key is somebody else's by now.
+            // The agent cancels the promotion if its node no longer holds the key.
             if self.key.is_some_and(|key| key.holder == at) {
                 self.promoted(at);
             }
@@ -481,7 +481,7 @@ impl Patroni {
         let node = &mut self.nodes[at];
         node.agent.looks = now + LOOP;
         if unreachable {
-            // The key may be somebody else's by the time it expires, and nobody would tell us.
+            // Another node may take the key when it expires, and this agent would not notice.
             node.agent.looks = now + LOOP / 10;
             if node.role == Role::Primary && node.agent.seen_at + RETRY <= now {
                 node.demote(None);
@@ -525,7 +525,7 @@ impl Patroni {
         match &mut self.key {
             Some(key) if key.holder == at => key.expires = self.now + TTL,
             Some(key) => {
-                // It changes hands, and was not created anew.
+                // The key changes its holder without being created again.
                 self.revision += 1;
                 self.leases += 1;
                 key.holder = at;
@@ -555,7 +555,7 @@ impl Patroni {
         self.wake(chance);
     }
 
-    /// Those who watch the key look again, in any order.
+    /// Wakes the agents that watch the key, in random order.
     fn wake(&mut self, chance: &mut Chance<'_>) {
         for node in &mut self.nodes {
             let soon = self.now + MS + Time::from(chance(1_000)) * MS;
@@ -563,7 +563,7 @@ impl Patroni {
         }
     }
 
-    /// Whether nobody that can be asked is further, or still primary.
+    /// True if the node serves, and no reachable node is further ahead or still primary.
     fn is_healthiest(&self, at: usize) -> bool {
         let own = &self.nodes[at];
         let reachable = |other: usize| !self.cut.contains(&(at, other)) && !self.cut.contains(&(other, at));
@@ -678,7 +678,7 @@ enum Message {
         request: Request,
         ticket: Ticket,
     },
-    /// A replica has so many records, on this lineage.
+    /// A replica asks for more records, and reports its position and lineage.
     Fetch {
         by: usize,
         position: usize,
@@ -690,7 +690,7 @@ enum Message {
         records: Vec<Applied>,
         lineage: Vec<Segment>,
     },
-    /// What the replica has, its upstream never had.
+    /// The replica has records that its upstream never had.
     Diverged {
         from: usize,
     },
@@ -715,21 +715,22 @@ impl Life {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Segment {
     timeline: u64,
-    /// Which promotion it came from: timelines are counted anew after one was lost, so two of them may share a number.
+    /// The promotion that began the segment: timelines are counted anew after one was lost, so two of them may share a
+    /// number.
     branch: u64,
-    /// Its first record.
+    /// Index of the first record.
     start: usize,
 }
 
 #[derive(Debug)]
 struct Agent {
     life: Life,
-    /// When it looks next.
+    /// Time of the next round.
     looks: Time,
-    /// Who led when it last reached the registry, and when that was.
+    /// The leader when the agent last reached the registry, at `seen_at`.
     seen: Option<usize>,
     seen_at: Time,
-    /// It has slept since.
+    /// True if the agent has been paused since then.
     stale: bool,
 }
 
@@ -743,9 +744,9 @@ struct Node {
     role: Role,
     registers: BTreeMap<String, Value>,
     upstream: Option<usize>,
-    /// When it will have been rewound and started.
+    /// Time at which the node will have been rewound and started.
     starts: Option<Time>,
-    /// When it will have been promoted.
+    /// Time at which the node will have been promoted.
     promotes: Option<Time>,
     fetches: Time,
     lag: Time,
@@ -836,7 +837,7 @@ impl Node {
         Response::Done { position }
     }
 
-    /// Records of the upstream, if they begin where this log ends.
+    /// Appends records of the upstream, if they begin where this log ends.
     fn receive(&mut self, from: usize, start: usize, records: Vec<Applied>, lineage: &[Segment], now: Time) {
         if self.upstream != Some(from) || self.role != Role::Replica || self.starts.is_some() {
             return;
@@ -861,7 +862,7 @@ impl Node {
         }
     }
 
-    /// It is a replica from now on; whether it has too much, it learns from its upstream.
+    /// Makes the node a replica. Its upstream will tell it if its log has diverged.
     fn demote(&mut self, leader: Option<usize>) {
         self.role = Role::Replica;
         self.promotes = None;
@@ -880,7 +881,7 @@ fn registers(log: &[Applied]) -> BTreeMap<String, Value> {
         .collect()
 }
 
-/// How many records two logs have in common.
+/// Number of records that two logs have in common.
 fn shared(a: &[Segment], a_length: usize, b: &[Segment], b_length: usize) -> usize {
     let common = a.iter().zip(b).take_while(|(a, b)| a.branch == b.branch).count();
     let end = |lineage: &[Segment], length: usize| {

@@ -1,4 +1,4 @@
-//! The model against the judges: what it loses, it loses when the lead changes hands, and only then.
+//! Checks that the model loses writes when the leader changes, and only then.
 
 use super::*;
 use crate::{
@@ -49,18 +49,19 @@ fn primaries(cluster: &Patroni) -> Vec<usize> {
     (0..cluster.nodes.len()).filter(is).collect()
 }
 
-/// What happened to a run besides its history.
+/// A run: its history, and the changes of the cluster.
 struct Run {
     cluster: Patroni,
     history: History,
     /// The key, whenever it changed hands.
     keys: Vec<Key>,
-    /// The timeline of whoever held it, whenever that changed.
+    /// The timeline of the key's holder, whenever it changed.
     timelines: Vec<u64>,
 }
 
-/// Six clients write, and read anywhere, until the end; the faults come at their times. Half of the clients stay where they
-/// are as long as their writes are taken, the others ask each time who leads, as a check of `GET /primary` does.
+/// Six clients write, and read anywhere, until the end; the faults come at their times. Half of the clients stay where
+/// they are as long as their writes are taken, the others look up the leader each time, as a check of `GET /primary`
+/// does.
 fn run(seed: u64, manner: Manner, faults: &[(Time, Fault)], end: Time) -> Run {
     let dice = &mut chance(seed);
     let mut cluster = Patroni::new(3, manner, dice);
@@ -250,7 +251,7 @@ fn the_tail_of_a_replica_that_lags_is_lost_when_it_is_promoted() {
             one.history, three.history,
             "rewound to the fork, and followed from there"
         );
-        // What was acknowledged before the fork survived.
+        // Writes that were acknowledged before the fork survived.
         let fork = three.history[0].position;
         let log = run.cluster.applied();
         assert!(log.iter().any(|applied| applied.position == fork));

@@ -1,4 +1,4 @@
-//! A quorum of nodes that replicate one state: Raft, small enough to be read, with the manners of etcd.
+//! A quorum of nodes that replicate one state: Raft, small enough to be read, with the behaviour of etcd.
 //!
 //! Election with randomised timeouts, log matching, commitment of entries of the own term only, an empty entry at the
 //! beginning of each term, a leader that steps down when it has not heard from a majority (so it claims to lead for at most
@@ -14,30 +14,30 @@ use crate::{
     model::{Chance, MS, Request, Response, Time},
 };
 
-/// How long a request may take; etcd's limit.
+/// Time limit of a request, as in etcd.
 pub const TIMEOUT: Time = 7_000 * MS;
-/// A leader speaks up at least this often.
+/// Longest time between messages of a leader.
 pub const HEARTBEAT: Time = 100 * MS;
 /// A follower waits for so long, and up to twice as long, before it stands for election.
 pub const ELECTION: Time = 1_000 * MS;
 
-/// Whose answer is meant.
+/// ID that links a response to its request.
 pub type Ticket = u64;
 
-/// What a node says of itself when asked, as etcd's maintenance status does.
+/// A node's report about itself, like etcd's maintenance status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Status {
-    /// Who answers.
+    /// The reporting node.
     pub member: usize,
-    /// Whom it takes for the leader; none: "etcdserver: no leader".
+    /// The leader that the node knows; none: "etcdserver: no leader".
     pub leader: Option<usize>,
-    /// Its term; a candidate's may be absurdly high.
+    /// Term of the node; that of a candidate can be far above the leader's.
     pub term: u64,
     /// The revision that it has applied.
     pub revision: u64,
 }
 
-/// What is done to the network and the nodes, beside letting time pass.
+/// A fault or repair of nodes or the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// SIGSTOP: what arrives waits.
@@ -46,13 +46,13 @@ pub enum Fault {
     Resume(usize),
     /// SIGKILL: only what is on disk is left.
     Kill(usize),
-    /// It starts again with what is on disk.
+    /// The node starts again with what is on disk.
     Start(usize),
     /// Messages of one node to another get lost.
     Cut(usize, usize),
     /// No message gets lost any more.
     Heal,
-    /// It stands for election at once (etcd: move-leader).
+    /// The node stands for election at once (etcd: move-leader).
     Campaign(usize),
 }
 
@@ -68,13 +68,13 @@ pub struct Raft {
     answers: Vec<(Ticket, Response)>,
     tickets: Ticket,
     now: Time,
-    /// What the first node to get so far has applied, and how far that is.
+    /// Writes applied by the most advanced node; `furthest` is its index in the log.
     writes: Vec<Applied>,
     furthest: usize,
 }
 
 impl Raft {
-    /// So many nodes, three to five, none of which leads yet.
+    /// Creates a cluster of three to five nodes, none of which leads yet.
     #[must_use]
     pub fn new(nodes: usize, chance: &mut Chance<'_>) -> Self {
         Self {
@@ -110,7 +110,7 @@ impl Raft {
         ticket
     }
 
-    /// What a node says of itself; nothing while it is paused or dead.
+    /// Status of a node; none while it is paused or dead.
     #[must_use]
     pub fn status(&self, node: usize) -> Option<Status> {
         let Node {
@@ -128,13 +128,13 @@ impl Raft {
         })
     }
 
-    /// What the cluster has applied, in its one order.
+    /// Writes that the cluster has applied, in order.
     #[must_use]
     pub fn applied(&self) -> &[Applied] {
         &self.writes
     }
 
-    /// When something will happen by itself, at the latest: the time for the next [`Raft::tick`].
+    /// Time of the next scheduled event: the time for the next [`Raft::tick`].
     #[must_use]
     pub fn next(&self) -> Time {
         let wire = self.wire.keys().next().map(|(at, _)| *at);
@@ -157,13 +157,13 @@ impl Raft {
         next.unwrap_or(Time::MAX).max(self.now + 1)
     }
 
-    /// Plays nemesis.
+    /// Injects a fault.
     pub fn fault(&mut self, fault: Fault, chance: &mut Chance<'_>) {
         match fault {
             Fault::Pause(node) if self.nodes[node].life == Life::Runs => self.nodes[node].life = Life::Paused,
             Fault::Resume(node) if self.nodes[node].life == Life::Paused => {
                 self.nodes[node].life = Life::Runs;
-                // A process that wakes up takes its sockets in whichever order it likes; each keeps its own.
+                // A resumed process reads its sockets in any order; the order within each is kept.
                 if chance(2) == 0 {
                     let inbox = &mut self.nodes[node].inbox;
                     inbox
@@ -204,7 +204,7 @@ impl Raft {
         }
     }
 
-    /// Lets everything happen that is due, and gives the answers that came of it.
+    /// Runs all events that are due, and returns the resulting responses.
     pub fn tick(&mut self, now: Time, chance: &mut Chance<'_>) -> Vec<(Ticket, Response)> {
         while let Some(first) = self.wire.first_entry().filter(|first| first.key().0 <= now) {
             self.now = self.now.max(first.key().0);
@@ -270,7 +270,7 @@ impl Raft {
         }
     }
 
-    /// The next round: tells everybody who leads and what they do not have yet.
+    /// Starts the next round: the leader sends each peer a heartbeat with the entries that it lacks.
     fn broadcast(&mut self, at: usize, chance: &mut Chance<'_>) {
         self.nodes[at].round += 1;
         self.nodes[at].heartbeat = self.now + HEARTBEAT;
@@ -318,7 +318,8 @@ impl Raft {
         } = letter;
         let now = self.now;
         let node = &mut self.nodes[at];
-        // Whoever hears of its leader lets nobody depose it, or one that was cut off would when it comes back.
+        // A node that hears from its leader ignores vote requests; otherwise an isolated node would depose the leader
+        // on its return.
         let loyal = node.role == Role::Leader || node.leader.is_some() && node.election > now + ELECTION / 2;
         if matches!(message, Message::Vote { forced: false, .. }) && loyal {
             return;
@@ -427,7 +428,7 @@ impl Raft {
         }
     }
 
-    /// Applies what is committed; whoever asked is answered by the node that it asked.
+    /// Applies committed entries. A client gets its response from the node that it asked.
     fn apply(&mut self, at: usize, chance: &mut Chance<'_>) {
         let node = &mut self.nodes[at];
         let mut settled = Vec::new();
@@ -483,7 +484,7 @@ impl Raft {
 struct Letter {
     from: usize,
     to: usize,
-    /// The term of who sent it.
+    /// Term of the sender.
     term: u64,
     message: Message,
 }
@@ -498,13 +499,13 @@ struct Waiting {
 #[derive(Debug, Clone)]
 struct Entry {
     term: u64,
-    /// What is to be done, for whom; none at the beginning of a term.
+    /// The request and its ticket; none for the first entry of a term.
     command: Option<(Request, Ticket)>,
 }
 
 #[derive(Debug, Clone)]
 enum Message {
-    /// `forced`: although there is a leader.
+    /// A vote request; `forced`: even if there is a leader.
     Vote {
         last: (u64, usize),
         forced: bool,
@@ -570,7 +571,7 @@ struct Node {
     inbox: VecDeque<Letter>,
 }
 
-/// What a leader knows of another.
+/// A leader's knowledge of another node.
 #[derive(Debug, Clone, Copy, Default)]
 struct Peer {
     next: usize,
@@ -634,7 +635,7 @@ impl Node {
         self.log.push(Entry { term, command });
     }
 
-    /// Takes entries over if what is before them agrees, and says up to where it has them.
+    /// Appends entries if the log before them matches, and returns the index of the last one.
     fn accept(&mut self, before: (u64, usize), entries: Vec<Entry>, commit: usize) -> Option<usize> {
         let (term, mut index) = before;
         if index > self.log.len() || self.term_of(index) != term {
@@ -663,7 +664,7 @@ impl Node {
         }
     }
 
-    /// Whether a majority, this node among them, is as asked.
+    /// True if this node and the peers that meet the condition form a majority.
     fn majority(&self, own: usize, is: impl Fn(&Peer) -> bool) -> bool {
         let others = self.peers.iter().enumerate();
         let count = 1 + others.filter(|(at, peer)| *at != own && is(peer)).count();

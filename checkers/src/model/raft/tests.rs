@@ -1,4 +1,4 @@
-//! The model against the judges: whatever happens to it, it is linearizable, and its followers are not.
+//! Checks that the model is linearizable under all faults, and that local reads of its followers are not.
 
 use super::*;
 use crate::{
@@ -67,7 +67,7 @@ fn read(local: bool) -> Request {
     }
 }
 
-/// Half a minute of six clients and a nemesis.
+/// Half a minute of six clients and random faults.
 fn run(seed: u64, local: bool) -> History {
     let dice = &mut chance(seed);
     let nodes = 3 + 2 * dice(2) as usize;
@@ -191,7 +191,7 @@ fn whatever_happens_it_is_linearizable_and_loses_nothing() {
     assert!(answered > 30 * 100, "{answered} writes acknowledged");
 }
 
-/// The control: what any node has is not linearizable, and the judge says so.
+/// The control: local reads are not linearizable, and the checker reports that.
 #[test]
 fn local_reads_are_not_linearizable() {
     let violated = (0..30)

@@ -11,23 +11,25 @@
 //!
 //! The rules, by the names that comments use:
 //!
-//! - **E1** Only claims to lead raise the highest epoch of their kind; reports of followers and candidates do not. A
-//!   claim without an epoch is below any with one. A member that claims less than the highest is a *stale claimant* until
-//!   there is a newer report about it.
-//! - **E2** A higher claim deposes the leader at once, without waiting for the leader's own report.
-//! - **E3** Two claims of the same epoch are a conflict, unless a registry decides.
-//! - **E4** A higher epoch is durable before it is first acted on ([`Effect::Persist`], [`GroupEvent::Persisted`]), and
-//!   it is learned from authenticated tokens too. Nothing unauthenticated raises it.
-//! - **E5** If the registry or its leader goes back behind the highest epoch, or to another cluster, the group is fenced
-//!   until that is accepted.
-//! - **E6** A registry that does not respond deposes no leader before its grace is over, nor while its leader may
-//!   continue alone.
-//! - **E7** A registry counts before a quorum's claim, and that before a member's own claim. A hint makes no leader; it
-//!   only tells which member to ask.
-//! - **E8** A claim holds for its time to live, counted from the sending of the request. The age of the decision behind
-//!   it shortens that and nothing else: its role and its position a member knows at the time of the request.
-//! - **E9** A member that a registry has just named is asked before it gets writes: it may have to be promoted first.
-//! - **F6** A leader by its own claim alone gets no writes before the claim of the previous leader has expired.
+//! - **Highest epoch.** Only claims to lead raise the highest epoch of their kind; reports of followers and candidates
+//!   do not. A claim without an epoch is below any with one. A member that claims less than the highest is a *stale
+//!   claimant* until there is a newer report about it.
+//! - **Deposition.** A higher claim deposes the leader at once, without waiting for the leader's own report.
+//! - **Conflict.** Two claims of the same epoch are a conflict, unless a registry decides.
+//! - **Durability.** A higher epoch is durable before it is first acted on ([`Effect::Persist`],
+//!   [`GroupEvent::Persisted`]), and it is learned from authenticated tokens too. Nothing unauthenticated raises it.
+//! - **Regression.** If the registry or its leader goes back behind the highest epoch, or to another cluster, the group
+//!   is fenced until that is accepted.
+//! - **Silent registry.** A registry that does not respond deposes no leader before its grace is over, nor while its
+//!   leader may continue alone.
+//! - **Precedence.** A registry counts before a quorum's claim, and that before a member's own claim. A hint makes no
+//!   leader; it only tells which member to ask.
+//! - **Expiry.** A claim holds for its time to live, counted from the sending of the request. The age of the decision
+//!   behind it shortens that and nothing else: its role and its position a member knows at the time of the request.
+//! - **Promotion.** A member that a registry has just named is asked before it gets writes: it may have to be promoted
+//!   first.
+//! - **Earlier claim.** A leader by its own claim alone gets no writes before the claim of the previous leader has
+//!   expired.
 //!
 //! Invariant: an epoch that writes were stamped with is durable, and never followed by a lower one of its kind unless
 //! that was accepted. Memory is bounded: one observation per member and source, one epoch per kind, [`Forks::MOST`]
@@ -627,7 +629,7 @@ impl GroupState {
         if said.is_claim() {
             self.hear_claim(settings, &said, effects);
         }
-        // E7: a hint only tells which member to ask.
+        // A hint only tells which member to ask.
         let hinted = Some(said.member).filter(|_| said.role == Role::Leader && !said.is_claim());
         for hint in [said.leader_hint, hinted].into_iter().flatten() {
             let news = self.leader.is_none_or(|leader| leader.member != hint);
@@ -707,10 +709,11 @@ impl GroupState {
         false
     }
 
-    /// Processes a claim to lead, by the rules E1 and E2.
+    /// Processes a claim to lead: it can raise the highest epoch and depose the leader.
     fn hear_claim(&mut self, settings: &GroupSettings, said: &Observation, effects: &mut Vec<Effect>) {
         if self.is_behind(settings, said) {
-            // Reports of registries are covered by E5. For others there is one event per claimed epoch.
+            // Reports of registries are covered by `look_for_regression`. For others there is one event per claimed
+            // epoch.
             let same = |last: &Observation| last.is_claim() && last.epoch == said.epoch;
             let known = &self.members[said.member.index()];
             if said.authority != Authority::Registry && !known.said.iter().any(same) {
@@ -910,7 +913,7 @@ impl GroupState {
         }
     }
 
-    /// Raises the highest epoch of its kind, by the rules E1 and E4. True if `epoch` is higher than before.
+    /// Raises the highest epoch of its kind. True if `epoch` is higher than before.
     fn raise(&mut self, epoch: Epoch, at: Moment) -> bool {
         let higher = raise(&mut self.high, epoch);
         self.unsaved |= higher;
@@ -1017,7 +1020,7 @@ impl GroupState {
         LeaderFinding::Isolated
     }
 
-    /// E3: the previous leader continues to claim, and routes that prefer availability continue to use it.
+    /// In a conflict the previous leader continues to claim, and routes that prefer availability continue to use it.
     fn keep_incumbent(&mut self, settings: &GroupSettings, now: Moment) {
         let claims = self.claims(settings, now);
         if let Some(leader) = &mut self.leader {
@@ -1052,8 +1055,8 @@ impl GroupState {
         claims
     }
 
-    /// Time until which a report holds, by E8; and by E6, if its registry is silent: for the grace, or for as long as the
-    /// named leader may continue alone.
+    /// Time until which a report holds: for its time to live, or, if its registry is silent, for the grace, or for as
+    /// long as the named leader may continue alone.
     fn until(&self, settings: &GroupSettings, said: &Observation) -> Moment {
         let until = said.usable_until();
         match self.lost.iter().find(|(lost, _)| *lost == said.source) {
@@ -1147,7 +1150,7 @@ impl GroupState {
             .then(|| waits(Doubt::NotPromoted, None))
     }
 
-    /// Candidacy of a new leader, with the time from which it may get writes, by F6.
+    /// Candidacy of a new leader, with the time from which it may get writes (the rule "earlier claim").
     fn candidacy(&mut self, settings: &GroupSettings, claim: Claim, now: Moment) -> PendingLeader {
         let (member, claimed) = (claim.member, claim.epoch);
         let waiting = self
@@ -1296,7 +1299,7 @@ impl GroupState {
         }
     }
 
-    /// E5: fences the group if the registry or its leader confirms less than was seen.
+    /// Fences the group if the registry or its leader confirms less than was seen.
     fn look_for_regression(&mut self, settings: &GroupSettings, now: Moment, effects: &mut Vec<Effect>) {
         // The group stays fenced even if a higher epoch comes: numbers that can be used twice, such as timelines, prove
         // nothing.

@@ -167,7 +167,7 @@ impl Scene {
 // The rules.
 
 #[test]
-fn e3_a_tie_is_the_incumbents_where_that_is_wanted() {
+fn a_tie_is_the_incumbents_where_that_is_wanted() {
     for (on_conflict, phase) in [
         (OnConflict::HighestEpoch, GroupPhase::Conflict),
         (OnConflict::KeepCurrent, GroupPhase::Steady),
@@ -186,7 +186,7 @@ fn e3_a_tie_is_the_incumbents_where_that_is_wanted() {
 }
 
 #[test]
-fn e3_two_claims_of_any_epoch_leave_nobody_where_that_is_wanted() {
+fn two_claims_of_any_epoch_leave_nobody_where_that_is_wanted() {
     for (on_conflict, phase) in [
         (OnConflict::HighestEpoch, GroupPhase::Steady),
         (OnConflict::RejectWrites, GroupPhase::Conflict),
@@ -205,7 +205,7 @@ fn e3_two_claims_of_any_epoch_leave_nobody_where_that_is_wanted() {
 }
 
 #[test]
-fn e1_only_claims_to_lead_move_the_highest_epoch() {
+fn only_claims_to_lead_move_the_highest_epoch() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(5));
     for role in [Role::Follower, Role::Candidate, Role::Learner, Role::Unknown] {
@@ -216,7 +216,7 @@ fn e1_only_claims_to_lead_move_the_highest_epoch() {
 }
 
 #[test]
-fn e1_a_lower_claim_is_stale_until_something_newer_is_heard() {
+fn a_lower_claim_is_stale_until_something_newer_is_heard() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(5));
     scene.effects.clear();
@@ -238,7 +238,7 @@ fn e1_a_lower_claim_is_stale_until_something_newer_is_heard() {
 }
 
 #[test]
-fn e1_no_epoch_is_below_any() {
+fn no_epoch_is_below_any() {
     let mut scene = Scene::new();
     scene.says(A, Role::Leader, term(1));
     scene.says(B, Role::Leader, None);
@@ -247,7 +247,7 @@ fn e1_no_epoch_is_below_any() {
 }
 
 #[test]
-fn e2_a_higher_claim_deposes_the_leader_at_once() {
+fn a_higher_claim_deposes_the_leader_at_once() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(5));
     scene.says_with_quorum(B, Role::Leader, term(6));
@@ -257,7 +257,7 @@ fn e2_a_higher_claim_deposes_the_leader_at_once() {
 }
 
 #[test]
-fn e2_the_deposed_leader_gets_nothing_even_if_nobody_follows_it_yet() {
+fn the_deposed_leader_gets_nothing_even_if_nobody_follows_it_yet() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(5));
     scene.slow_disk = true;
@@ -267,7 +267,7 @@ fn e2_the_deposed_leader_gets_nothing_even_if_nobody_follows_it_yet() {
 }
 
 #[test]
-fn e3_two_claims_of_one_epoch_are_a_conflict_and_the_incumbent_is_kept() {
+fn two_claims_of_one_epoch_are_a_conflict_and_the_incumbent_is_kept() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(5));
     scene.says_with_quorum(B, Role::Leader, term(5));
@@ -283,7 +283,7 @@ fn e3_two_claims_of_one_epoch_are_a_conflict_and_the_incumbent_is_kept() {
 }
 
 #[test]
-fn e3_a_node_number_tells_leaders_of_one_term_apart() {
+fn a_node_number_tells_leaders_of_one_term_apart() {
     let mut scene = Scene::quorum();
     let of = |node| Some(Epoch::with_tie(EpochKind::RaftTerm, 5, node));
     scene.says_with_quorum(A, Role::Leader, of(1));
@@ -292,7 +292,7 @@ fn e3_a_node_number_tells_leaders_of_one_term_apart() {
 }
 
 #[test]
-fn e3_a_registry_decides_a_tie() {
+fn a_registry_decides_a_tie() {
     let mut scene = Scene::registry();
     scene.registry_says(B, key(9));
     scene.says(A, Role::Leader, timeline(5));
@@ -302,7 +302,7 @@ fn e3_a_registry_decides_a_tie() {
 }
 
 #[test]
-fn e3_two_leaders_without_epochs_are_a_conflict() {
+fn two_leaders_without_epochs_are_a_conflict() {
     let mut scene = Scene::new();
     scene.says(A, Role::Leader, None);
     scene.says(B, Role::Leader, None);
@@ -310,7 +310,7 @@ fn e3_two_leaders_without_epochs_are_a_conflict() {
 }
 
 #[test]
-fn e4_a_higher_epoch_is_durable_before_it_is_used() {
+fn a_higher_epoch_is_durable_before_it_is_used() {
     let mut scene = Scene::quorum();
     scene.slow_disk = true;
     scene.says_with_quorum(A, Role::Leader, term(5));
@@ -326,7 +326,7 @@ fn e4_a_higher_epoch_is_durable_before_it_is_used() {
 }
 
 #[test]
-fn e4_an_acknowledgement_of_something_earlier_is_not_one() {
+fn an_acknowledgement_of_something_earlier_is_not_one() {
     let mut scene = Scene::quorum();
     scene.slow_disk = true;
     scene.says_with_quorum(A, Role::Leader, term(5));
@@ -338,7 +338,7 @@ fn e4_an_acknowledgement_of_something_earlier_is_not_one() {
 }
 
 #[test]
-fn e4_a_restarted_proxy_refuses_the_old_leader() {
+fn a_restarted_proxy_refuses_the_old_leader() {
     let mut scene = Scene::quorum();
     scene.step(GroupEvent::Restored(Durable {
         epochs: vec![Epoch::new(EpochKind::RaftTerm, 6)],
@@ -354,7 +354,7 @@ fn e4_a_restarted_proxy_refuses_the_old_leader() {
 }
 
 #[test]
-fn e4_a_token_of_another_proxy_deposes_a_leader_that_is_over() {
+fn a_token_of_another_proxy_deposes_a_leader_that_is_over() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(5));
     scene.effects.clear();
@@ -367,7 +367,7 @@ fn e4_a_token_of_another_proxy_deposes_a_leader_that_is_over() {
 }
 
 #[test]
-fn e4_a_hint_raises_nothing() {
+fn a_hint_raises_nothing() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(5));
     let mut hint = scene.observation(B, Role::Leader, term(99));
@@ -378,7 +378,7 @@ fn e4_a_hint_raises_nothing() {
 }
 
 #[test]
-fn e5_a_registry_that_goes_back_fences_until_it_is_accepted() {
+fn a_registry_that_goes_back_fences_until_it_is_accepted() {
     let mut scene = Scene::registry();
     scene.registry_says(A, key(50));
     scene.registry_says(B, key(40));
@@ -403,7 +403,7 @@ fn e5_a_registry_that_goes_back_fences_until_it_is_accepted() {
 }
 
 #[test]
-fn e5_with_availability_before_consistency_it_is_accepted_after_a_grace() {
+fn with_availability_before_consistency_it_is_accepted_after_a_grace() {
     let mut scene = Scene::registry();
     scene.settings.acceptance = Acceptance::After(secs(3));
     scene.registry_says(A, key(50));
@@ -416,7 +416,7 @@ fn e5_with_availability_before_consistency_it_is_accepted_after_a_grace() {
 }
 
 #[test]
-fn e5_the_own_word_of_whom_the_registry_names_counts_too() {
+fn the_own_word_of_whom_the_registry_names_counts_too() {
     // The key goes to the old leader, whose timeline is the one before.
     let mut scene = Scene::registry();
     scene.registry_says(A, key(10));
@@ -430,7 +430,7 @@ fn e5_the_own_word_of_whom_the_registry_names_counts_too() {
 }
 
 #[test]
-fn e5_what_the_new_holder_said_before_it_held_is_no_regression() {
+fn what_the_new_holder_said_before_it_held_is_no_regression() {
     let mut scene = Scene::registry();
     scene.registry_says(A, key(10));
     scene.says(A, Role::Leader, timeline(1));
@@ -445,7 +445,7 @@ fn e5_what_the_new_holder_said_before_it_held_is_no_regression() {
 }
 
 #[test]
-fn e5_without_a_registry_a_lower_claim_is_only_stale() {
+fn without_a_registry_a_lower_claim_is_only_stale() {
     let mut scene = Scene::new();
     scene.says(A, Role::Leader, timeline(2));
     scene.says(B, Role::Leader, timeline(1));
@@ -453,7 +453,7 @@ fn e5_without_a_registry_a_lower_claim_is_only_stale() {
 }
 
 #[test]
-fn e5_an_operator_may_accept_that_everything_known_is_over() {
+fn an_operator_may_accept_that_everything_known_is_over() {
     let mut scene = Scene::quorum();
     scene.step(GroupEvent::Restored(Durable {
         epochs: vec![Epoch::new(EpochKind::RaftTerm, 900)],
@@ -466,7 +466,7 @@ fn e5_an_operator_may_accept_that_everything_known_is_over() {
 }
 
 #[test]
-fn e5_of_two_sources_the_higher_epoch_is_accepted() {
+fn of_two_sources_the_higher_epoch_is_accepted() {
     let mut scene = Scene::quorum();
     scene.step(GroupEvent::Restored(Durable {
         epochs: vec![Epoch::new(EpochKind::RaftTerm, 900)],
@@ -487,7 +487,7 @@ fn e5_of_two_sources_the_higher_epoch_is_accepted() {
 }
 
 #[test]
-fn e5_what_is_accepted_is_durable_first() {
+fn what_is_accepted_is_durable_first() {
     let mut scene = Scene::registry();
     scene.registry_says(A, key(50));
     scene.registry_says(B, key(40));
@@ -504,7 +504,7 @@ fn e5_what_is_accepted_is_durable_first() {
 }
 
 #[test]
-fn e5_a_new_leader_that_is_heard_of_before_its_registry_is_no_regression() {
+fn a_new_leader_that_is_heard_of_before_its_registry_is_no_regression() {
     let mut scene = Scene::registry();
     scene.registry_says(A, key(10));
     scene.says(A, Role::Leader, timeline(1));
@@ -525,7 +525,7 @@ fn e5_a_new_leader_that_is_heard_of_before_its_registry_is_no_regression() {
 }
 
 #[test]
-fn e5_tokens_of_an_epoch_that_was_given_up_depose_nobody() {
+fn tokens_of_an_epoch_that_was_given_up_depose_nobody() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(9));
     scene.wait(secs(10));
@@ -547,7 +547,7 @@ fn e5_tokens_of_an_epoch_that_was_given_up_depose_nobody() {
 }
 
 #[test]
-fn e5_another_cluster_behind_the_registry_is_a_regression() {
+fn another_cluster_behind_the_registry_is_a_regression() {
     let mut scene = Scene::registry();
     scene.settings.cluster_id = Some("one".into());
     scene.registry_says(A, key(10));
@@ -564,7 +564,7 @@ fn e5_another_cluster_behind_the_registry_is_a_regression() {
 }
 
 #[test]
-fn e6_a_silent_registry_deposes_nobody_before_its_grace() {
+fn a_silent_registry_deposes_nobody_before_its_grace() {
     let mut scene = Scene::registry();
     scene.registry_says(A, key(10));
     scene.step(GroupEvent::ProviderLost(ObservationSource::Etcd));
@@ -579,7 +579,7 @@ fn e6_a_silent_registry_deposes_nobody_before_its_grace() {
 }
 
 #[test]
-fn e6_whoever_may_lead_without_its_registry_is_not_deposed_by_its_silence() {
+fn whoever_may_lead_without_its_registry_is_not_deposed_by_its_silence() {
     for is_alone in [true, false] {
         let mut scene = Scene::registry();
         scene.registry_says(A, key(10));
@@ -597,7 +597,7 @@ fn e6_whoever_may_lead_without_its_registry_is_not_deposed_by_its_silence() {
 }
 
 #[test]
-fn e6_a_grace_revives_no_claim_that_had_run_out() {
+fn a_grace_revives_no_claim_that_had_run_out() {
     let mut scene = Scene::registry();
     scene.registry_says(A, key(10));
     scene.wait(secs(6));
@@ -607,7 +607,7 @@ fn e6_a_grace_revives_no_claim_that_had_run_out() {
 }
 
 #[test]
-fn e7_a_registry_is_believed_before_any_member() {
+fn a_registry_is_believed_before_any_member() {
     let mut scene = Scene::registry();
     scene.says_with_quorum(A, Role::Leader, term(5));
     assert_eq!(scene.leader(), None, "the registry has not spoken");
@@ -616,7 +616,7 @@ fn e7_a_registry_is_believed_before_any_member() {
 }
 
 #[test]
-fn e7_a_quorum_is_believed_before_an_own_word() {
+fn a_quorum_is_believed_before_an_own_word() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(5));
     scene.says(B, Role::Leader, timeline(9));
@@ -625,7 +625,7 @@ fn e7_a_quorum_is_believed_before_an_own_word() {
 }
 
 #[test]
-fn e7_a_hint_makes_no_leader_and_says_where_to_ask() {
+fn a_hint_makes_no_leader_and_says_where_to_ask() {
     let mut scene = Scene::new();
     let mut hint = scene.observation(B, Role::Leader, None);
     (hint.source, hint.authority) = (ObservationSource::Responses, Authority::Hint);
@@ -639,7 +639,7 @@ fn e7_a_hint_makes_no_leader_and_says_where_to_ask() {
 }
 
 #[test]
-fn e8_a_claim_holds_from_the_sending_of_its_question() {
+fn a_claim_holds_from_the_sending_of_its_question() {
     let mut scene = Scene::new();
     let mut said = scene.observation(A, Role::Leader, term(1));
     said.ttl = secs(2);
@@ -652,7 +652,7 @@ fn e8_a_claim_holds_from_the_sending_of_its_question() {
 }
 
 #[test]
-fn e8_a_claim_out_of_a_cache_that_is_too_old_makes_no_leader() {
+fn a_claim_out_of_a_cache_that_is_too_old_makes_no_leader() {
     let mut scene = Scene::new();
     let mut said = scene.observation(A, Role::Leader, term(1));
     said.age = secs(6);
@@ -661,7 +661,7 @@ fn e8_a_claim_out_of_a_cache_that_is_too_old_makes_no_leader() {
 }
 
 #[test]
-fn f6_a_leader_of_its_own_word_waits_until_the_word_before_has_run_out() {
+fn a_leader_of_its_own_word_waits_until_the_word_before_has_run_out() {
     let mut scene = Scene::new();
     scene.says(A, Role::Leader, timeline(1));
     scene.wait(secs(2));
@@ -682,7 +682,7 @@ fn f6_a_leader_of_its_own_word_waits_until_the_word_before_has_run_out() {
 }
 
 #[test]
-fn f6_who_has_resigned_is_not_waited_for() {
+fn who_has_resigned_is_not_waited_for() {
     let mut scene = Scene::new();
     scene.says(A, Role::Leader, timeline(1));
     scene.says(A, Role::Follower, timeline(1));
@@ -691,7 +691,7 @@ fn f6_who_has_resigned_is_not_waited_for() {
 }
 
 #[test]
-fn f6_a_delay_may_be_given() {
+fn a_delay_may_be_given() {
     let mut scene = Scene::new();
     scene.settings.takeover_delay = Some(secs(1));
     scene.says(A, Role::Leader, timeline(1));
@@ -702,7 +702,7 @@ fn f6_a_delay_may_be_given() {
 }
 
 #[test]
-fn f6_neither_a_registry_nor_a_consensus_is_waited_for() {
+fn neither_a_registry_nor_a_consensus_is_waited_for() {
     let mut scene = Scene::registry();
     scene.registry_says(A, key(1));
     scene.registry_says(B, key(2));
@@ -896,7 +896,7 @@ fn whom_the_registry_names_must_be_ready_too() {
 }
 
 #[test]
-fn e8_how_old_the_decision_is_that_a_member_heard_of_does_not_age_its_denial() {
+fn how_old_the_decision_is_that_a_member_heard_of_does_not_age_its_denial() {
     let mut scene = Scene::registry();
     scene.wait(secs(5));
     scene.registry_says(B, key(2));
@@ -907,7 +907,7 @@ fn e8_how_old_the_decision_is_that_a_member_heard_of_does_not_age_its_denial() {
 }
 
 #[test]
-fn e8_a_member_that_refused_leads_again_when_it_says_so() {
+fn a_member_that_refused_leads_again_when_it_says_so() {
     let mut scene = Scene::new();
     scene.settings.claim_ttl = secs(20);
     let claim = |scene: &Scene| {
@@ -930,7 +930,7 @@ fn e8_a_member_that_refused_leads_again_when_it_says_so() {
 }
 
 #[test]
-fn e9_whom_a_registry_has_just_named_is_asked_before_it_is_written_to() {
+fn whom_a_registry_has_just_named_is_asked_before_it_is_written_to() {
     let mut scene = Scene::registry();
     scene.settings.answers_within = Some(secs(3));
     scene.says(A, Role::Leader, timeline(1));
@@ -960,7 +960,7 @@ fn e9_whom_a_registry_has_just_named_is_asked_before_it_is_written_to() {
 }
 
 #[test]
-fn e9_whoever_does_not_answer_is_believed_to_be_what_its_registry_says() {
+fn whoever_does_not_answer_is_believed_to_be_what_its_registry_says() {
     let mut scene = Scene::registry();
     scene.settings.answers_within = Some(secs(3));
     scene.registry_says(A, key(1));
