@@ -769,7 +769,7 @@ mod tests {
 
     /// Positions of one type that has a join.
     fn two_positions() -> impl Strategy<Value = (Position, Position)> {
-        (0usize..7).prop_flat_map(|kind| (any_of(PositionType::ALL[kind]), any_of(PositionType::ALL[kind])))
+        any_type().prop_flat_map(|kind| (any_of(kind), any_of(kind)))
     }
 
     const FIXED: &str = "AQEDk4cAYWJjZGVmAcK6qHObbmgIBikAMZOhC4yhCwcHBwcHBwcHBwcHBwcHBwc";
