@@ -312,7 +312,7 @@ fn crates_depend_on_lower_layers_only() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Module paths that a file imports, as written between `use` and `;`, one for each name.
+/// Module paths that a file imports, as written between `use` and `;` (one for each name) or in its code.
 fn imported(code: &str) -> Vec<String> {
     fn expand(prefix: &str, tree: &str, out: &mut Vec<String>) {
         let (mut level, mut begin) = (0, 0);
@@ -341,6 +341,8 @@ fn imported(code: &str) -> Vec<String> {
             .rfind("use ")
             .filter(|at| !ends_in_word(&statement[..*at]))
         else {
+            let words = statement.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
+            out.extend(words.filter(|word| word.contains("::")).map(str::to_owned));
             continue;
         };
         expand("", &statement[at + "use ".len()..], &mut out);
@@ -427,6 +429,20 @@ fn files_of_the_request_path_do_not_import_each_other_in_a_circle() {
     assert!(graph["proxy::attempts"].contains("proxy::attempt"), "{graph:?}");
     assert!(graph["proxy"].contains("proxy::worker"), "{graph:?}");
     has_no_circle(&graph);
+}
+
+#[test]
+fn files_of_clusters_and_of_the_admin_listener_do_not_import_each_other_in_a_circle() {
+    let cluster = imports_of_files("src/cluster");
+    // This one is named by a path in the code, without `use`.
+    assert!(
+        cluster["cluster::discovery"].contains("cluster::discovery::dns"),
+        "{cluster:?}"
+    );
+    has_no_circle(&cluster);
+    let admin = imports_of_files("src/admin");
+    assert!(admin["admin::operate"].contains("admin::context"), "{admin:?}");
+    has_no_circle(&admin);
 }
 
 /// The order of the files in `core`, from the table "Core": each may name those above it.

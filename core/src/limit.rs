@@ -81,12 +81,6 @@ impl Default for Limit {
     }
 }
 
-impl AsRef<Self> for Limit {
-    fn as_ref(&self) -> &Self {
-        self
-    }
-}
-
 /// Expected time for which an exchange holds its place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestClass {
@@ -125,24 +119,79 @@ impl Places {
     }
 }
 
-/// A place under a limit; dropping it gives the place back. `H` is the reference to the limit: `&Limit`, `Arc<Limit>`.
-#[derive(Debug)]
-#[must_use = "dropping a seat gives the place back at once"]
-pub struct Seat<H: AsRef<Limit>> {
-    held: H,
+/// Owner of places: a route, a cluster or an endpoint.
+pub trait PlaceOwner {
+    /// Places under the limit of the owner.
+    fn places(&self) -> &Places;
+
+    /// Called after a place has become free, to wake a waiting request.
+    fn freed(&self) {}
 }
 
-impl<H: AsRef<Limit>> Seat<H> {
-    /// Takes a place of `of` if fewer than `limit` are taken.
-    pub fn take(of: H, limit: u32) -> Option<Self> {
-        // The seat is made only if there is a place, because dropping it gives one back.
-        of.as_ref().try_acquire(limit).then(|| Self { held: of })
+impl PlaceOwner for Places {
+    fn places(&self) -> &Places {
+        self
     }
 }
 
-impl<H: AsRef<Limit>> Drop for Seat<H> {
+impl<T: PlaceOwner> PlaceOwner for std::sync::Arc<T> {
+    fn places(&self) -> &Places {
+        T::places(self)
+    }
+
+    fn freed(&self) {
+        T::freed(self);
+    }
+}
+
+/// A place under a limit; dropping it gives the place back.
+#[derive(Debug)]
+#[must_use = "dropping a seat gives the place back at once"]
+pub struct Seat<H: PlaceOwner> {
+    owner: H,
+    class: RequestClass,
+    limit: u32,
+    wakes: bool,
+}
+
+impl<H: PlaceOwner> Seat<H> {
+    /// Takes a place if fewer than `limit` of this class are taken.
+    pub fn take(owner: H, class: RequestClass, limit: u32) -> Option<Self> {
+        // The seat is made only if there is a place, because dropping it gives one back.
+        owner.places().of(class).try_acquire(limit).then(|| Self {
+            owner,
+            class,
+            limit,
+            wakes: true,
+        })
+    }
+
+    /// True if no further place is free.
+    pub fn is_last(&self) -> bool {
+        self.owner.places().of(self.class).in_flight() >= self.limit
+    }
+
+    /// Counts the exchange as long-lasting from now on (a tunnel or an endless stream), which frees its place among the brief
+    /// ones.
+    pub fn lasts(&mut self) {
+        if self.class == RequestClass::Brief && self.owner.places().move_to_lasting(self.limit) {
+            self.class = RequestClass::Lasting;
+            self.owner.freed();
+        }
+    }
+
+    /// Gives the place back without waking a waiter: for a place that the next waiter itself took and cannot use.
+    pub fn give_back_quietly(mut self) {
+        self.wakes = false;
+    }
+}
+
+impl<H: PlaceOwner> Drop for Seat<H> {
     fn drop(&mut self) {
-        self.held.as_ref().release();
+        self.owner.places().of(self.class).release();
+        if self.wakes {
+            self.owner.freed();
+        }
     }
 }
 
@@ -355,38 +404,42 @@ mod tests {
         (served.map(|(who, _)| who), late)
     }
 
+    fn take(places: &Arc<Places>, limit: u32) -> Option<Seat<Arc<Places>>> {
+        Seat::take(Arc::clone(places), RequestClass::Brief, limit)
+    }
+
     #[test]
     fn as_many_as_the_limit_says_and_no_more() {
-        let limit = Limit::new();
-        let seats: Vec<_> = (0..3).filter_map(|_| Seat::take(&limit, 2)).collect();
-        assert_eq!((seats.len(), limit.in_flight()), (2, 2));
+        let limit = Arc::new(Places::default());
+        let seats: Vec<_> = (0..3).filter_map(|_| take(&limit, 2)).collect();
+        assert_eq!((seats.len(), limit.brief.in_flight()), (2, 2));
         drop(seats);
-        assert_eq!(limit.in_flight(), 0);
-        assert!(Seat::take(&limit, 0).is_none());
+        assert_eq!(limit.brief.in_flight(), 0);
+        assert!(take(&limit, 0).is_none());
     }
 
     #[test]
     fn a_lowered_limit_lets_nobody_in_until_enough_have_left() {
-        let limit = Arc::new(Limit::new());
-        let first = Seat::take(Arc::clone(&limit), 3);
-        let second = Seat::take(Arc::clone(&limit), 3);
-        assert!(Seat::take(Arc::clone(&limit), 1).is_none());
+        let limit = Arc::new(Places::default());
+        let first = take(&limit, 3);
+        let second = take(&limit, 3);
+        assert!(take(&limit, 1).is_none());
         drop(first);
-        assert!(Seat::take(Arc::clone(&limit), 1).is_none());
+        assert!(take(&limit, 1).is_none());
         drop(second);
-        assert!(Seat::take(limit, 1).is_some());
+        assert!(take(&limit, 1).is_some());
     }
 
     #[test]
     fn scenario_45_threads_never_exceed_the_limit_together() {
-        let limit = Limit::new();
+        let limit = Arc::new(Places::default());
         let inside = std::sync::atomic::AtomicU32::new(0);
         let granted = std::sync::atomic::AtomicU32::new(0);
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
                     for _ in 0..50_000 {
-                        if let Some(seat) = Seat::take(&limit, 3) {
+                        if let Some(seat) = take(&limit, 3) {
                             let with_me = inside.fetch_add(1, Ordering::SeqCst) + 1;
                             assert!(with_me <= 3, "{with_me} inside");
                             inside.fetch_sub(1, Ordering::SeqCst);
@@ -397,7 +450,7 @@ mod tests {
                 });
             }
         });
-        assert_eq!(limit.in_flight(), 0);
+        assert_eq!(limit.brief.in_flight(), 0);
         assert!(granted.into_inner() >= 50_000);
     }
 

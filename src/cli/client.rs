@@ -17,12 +17,12 @@ use bellwether_core::text;
 use bytes::Bytes;
 use clap::Args;
 use http::{Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
 use tokio::time::timeout;
 
 use super::check;
 use bellwether_admin::guard::ADMIN_HEADER;
+use bellwether_cluster::http_client::HttpClient;
 use bellwether_config::ConfigReader;
 use bellwether_net::tcp::{self, ConnectOptions};
 use bellwether_net::tls::{ClientSettings, ClientTls, MinVersion};
@@ -232,8 +232,7 @@ impl AdminClient {
         path: &str,
         content: Option<&serde_json::Value>,
     ) -> Result<AdminResponse, Box<dyn std::error::Error + Send + Sync>> {
-        let io = self.connect().await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
+        let mut client = HttpClient::new(self.connect().await?).await?;
         let host = match &self.address {
             Address::Unix(_) => "localhost".to_owned(),
             // An address for all interfaces is not a host name, and the request goes to the loopback interface.
@@ -257,27 +256,11 @@ impl AdminClient {
             .map(|content| Bytes::from(content.to_string()))
             .unwrap_or_default();
         let request = request.body(Full::new(content))?;
-        let answer = async {
-            let response = sender.send_request(request).await?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_ANSWER)
-                .collect()
-                .await?
-                .to_bytes();
-            Ok(AdminResponse {
-                status,
-                json: serde_json::from_slice(&body).unwrap_or_default(),
-            })
-        };
-        tokio::pin!(answer);
-        // The connection must be polled too; the result is that of the response.
-        tokio::select! {
-            answer = &mut answer => answer,
-            ended = connection => {
-                ended?;
-                answer.await
-            }
-        }
+        let response = client.fetch(request, MAX_ANSWER).await?;
+        Ok(AdminResponse {
+            status: response.status(),
+            json: serde_json::from_slice(response.body()).unwrap_or_default(),
+        })
     }
 
     fn is_unspecified(&self) -> bool {

@@ -8,9 +8,8 @@ use std::time::Duration;
 use bellwether_core::{Moment, Reason};
 use tokio::io::AsyncWriteExt;
 
-use super::exchange::ExchangeError;
-use super::pool::Speaks;
-use super::{Cluster, Endpoint, Protocol};
+use super::settings::Protocol;
+use super::{Cluster, Endpoint};
 use bellwether_net::tls::{Alpn, HandshakeError, HandshakeFailure, TlsInfo};
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Io, PeerInfo, Proxied, proxy_protocol, tcp};
@@ -153,30 +152,14 @@ async fn in_time<T>(
         () = wheel.sleep_until(deadline) => Err(ConnectError::Timeout),
     };
     if let Err(ConnectError::Tls(error)) = &opened {
-        tell(cluster, endpoint, error, wheel.now());
+        log_tls_failure(cluster, endpoint, error, wheel.now());
     }
     opened
 }
 
-/// Recognizes a refused client certificate. In TLS 1.3 the endpoint checks it when the request is already on its way, so that its
-/// alert arrives in place of a response; it concerns the connection and not the request.
-pub fn refused_late(
-    cluster: &Cluster,
-    endpoint: &Endpoint,
-    error: &ExchangeError,
-    now: Moment,
-) -> Option<ConnectError> {
-    let ExchangeError::Lost(error) = error else {
-        return None;
-    };
-    let error = HandshakeError::late(error)?;
-    tell(cluster, endpoint, &error, now);
-    Some(ConnectError::Tls(error))
-}
-
 /// Logs why TLS fails, at most once an hour per endpoint, because it fails for every connection alike. Clients learn no more than
 /// `tls_failed`.
-fn tell(cluster: &Cluster, endpoint: &Endpoint, error: &HandshakeError, now: Moment) {
+pub(super) fn log_tls_failure(cluster: &Cluster, endpoint: &Endpoint, error: &HandshakeError, now: Moment) {
     let mut next = endpoint.state.tls_told_again.lock();
     if now < *next {
         return;
@@ -291,6 +274,15 @@ pub fn tls_result(handshake: &Result<(Io, TlsInfo), HandshakeError>) -> TlsResul
         | HandshakeFailure::Alpn
         | HandshakeFailure::Protocol => TlsResult::Protocol,
     }
+}
+
+/// Protocol of the connections in a pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Speaks {
+    /// The protocol of the cluster; where that is left to TLS, the one that the endpoint prefers.
+    Preferred,
+    /// HTTP/1.1, whatever the endpoint prefers.
+    Http1,
 }
 
 #[cfg(test)]

@@ -22,8 +22,7 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 
 use super::guarded::Guarded;
-use super::health::reason;
-use super::heartbeat::Watched;
+use super::liveness::Watched;
 use bellwether_net::SocketAddress;
 use bellwether_telemetry::EndpointMetrics;
 
@@ -333,4 +332,59 @@ impl EndpointState {
     pub(super) fn is_room_wanted(&self) -> bool {
         self.room_wanted.load(Ordering::Relaxed) > 0
     }
+}
+
+/// Reasons of opinions, as they appear in events. Each belongs to one source, so that an event does not have to name the source
+/// separately.
+pub mod reason {
+    /// Discovery lists the endpoint.
+    pub const LISTED: &str = "listed";
+    /// Discovery lists the endpoint with the weight 0.
+    pub const WEIGHT_ZERO: &str = "weight_zero";
+    /// Discovery or the configuration no longer lists the endpoint.
+    pub const NOT_LISTED: &str = "not_listed";
+    /// An operator drained the endpoint.
+    pub const DRAINED: &str = "drained";
+    /// An operator restored the endpoint, or the override ended.
+    pub const RESTORED: &str = "restored";
+    /// Active checks pass.
+    pub const CHECK_PASSED: &str = "check_passed";
+    /// Active checks get an answer that is not as expected.
+    pub const CHECK_FAILED: &str = "check_failed";
+    /// Active checks get no connection, or one that breaks.
+    pub const CHECK_REFUSED: &str = "check_refused";
+    /// Active checks get no answer in time.
+    pub const CHECK_TIMEOUT: &str = "check_timeout";
+    /// The endpoint is new and will be used after its first passed check.
+    pub const CHECK_PENDING: &str = "check_pending";
+    /// Active checks time out, but no other endpoint is available.
+    pub const CHECK_PROTECTED: &str = "check_protected";
+    /// The endpoint reports nothing about itself, or its report has expired.
+    pub const AGENT_SILENT: &str = "agent_silent";
+    /// The endpoint reports that it is healthy.
+    pub const AGENT_UP: &str = "agent_up";
+    /// The endpoint reports that it is shutting down.
+    pub const AGENT_DRAIN: &str = "agent_drain";
+    /// The endpoint reports that it cannot serve.
+    pub const AGENT_DOWN: &str = "agent_down";
+    /// No sign of life was ever received.
+    pub const HEARTBEAT_NONE: &str = "heartbeat_none";
+    /// Signs of life arrive as expected.
+    pub const HEARTBEAT_FINE: &str = "heartbeat_fine";
+    /// The next sign of life is late.
+    pub const HEARTBEAT_LATE: &str = "heartbeat_late";
+    /// Signs of life have stopped.
+    pub const HEARTBEAT_LOST: &str = "heartbeat_lost";
+    /// Signs of life have stopped, but as many endpoints as allowed are out already.
+    pub const HEARTBEAT_KEPT: &str = "heartbeat_kept";
+    /// Signs of life have stopped, but this process is itself too starved of CPU or memory to judge.
+    pub const HEARTBEAT_UNSURE: &str = "heartbeat_unsure";
+    /// Heartbeats are no longer monitored.
+    pub const HEARTBEAT_OFF: &str = "heartbeat_off";
+    /// The endpoint's breaker is open: routes that use it avoid the endpoint.
+    pub const BREAKER_OPEN: &str = "breaker_open";
+    /// The endpoint's breaker is closed.
+    pub const BREAKER_CLOSED: &str = "breaker_closed";
+    /// Active checks are off.
+    pub const CHECK_OFF: &str = "check_off";
 }

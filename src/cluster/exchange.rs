@@ -6,18 +6,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bellwether_core::turn;
+use bellwether_core::{Moment, turn};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, Version, header, response};
 use http_body::{Frame, SizeHint};
 
-use super::connect::ConnectError;
-use super::pool::{Freshness, OpenConnection, PoolTicket, PooledConnection, Pools, Speaks};
-use super::{Cluster, Protocol};
+use super::connect::{ConnectError, Speaks, log_tls_failure};
+use super::pool::{Freshness, OpenConnection, PoolTicket, PooledConnection, Pools};
+use super::settings::Protocol;
+use super::{Cluster, Endpoint};
 use bellwether_message::hygiene::WEBSOCKET;
 use bellwether_message::replay::ReplayUpload;
 use bellwether_net::PeerInfo;
+use bellwether_net::tls::HandshakeError;
 use bellwether_telemetry::CloseReason;
 use bellwether_wire::http1::target::encoded;
 use bellwether_wire::{BodyError, Tunnel, http1, http2};
@@ -454,6 +456,22 @@ fn keep_alive_timeout(headers: &HeaderMap) -> Option<u64> {
     let text = headers.get(&KEEP_ALIVE)?.to_str().ok()?;
     text.split(',')
         .find_map(|part| part.trim().strip_prefix("timeout=")?.parse().ok())
+}
+
+/// Recognizes a refused client certificate. In TLS 1.3 the endpoint checks it when the request is already on its way, so that its
+/// alert arrives in place of a response; it concerns the connection and not the request.
+pub fn refused_late(
+    cluster: &Cluster,
+    endpoint: &Endpoint,
+    error: &ExchangeError,
+    now: Moment,
+) -> Option<ConnectError> {
+    let ExchangeError::Lost(error) = error else {
+        return None;
+    };
+    let error = HandshakeError::late(error)?;
+    log_tls_failure(cluster, endpoint, &error, now);
+    Some(ConnectError::Tls(error))
 }
 
 #[cfg(test)]

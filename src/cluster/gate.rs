@@ -13,13 +13,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bellwether_core::Moment;
-use bellwether_core::limit::{Places, RequestClass};
 use bellwether_core::line::{Line, LineLength, Spot};
 use bellwether_core::shed::Priority;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{ClusterState, EndpointState};
 use bellwether_net::clock::Clock;
 use bellwether_net::wheel::Wheel;
 
@@ -124,7 +122,7 @@ impl RequestQueue {
     }
 
     /// Wakes the next waiter after a release.
-    fn freed(&self) {
+    pub(super) fn freed(&self) {
         if self.waiting.any_after_release() {
             self.tell();
         }
@@ -195,88 +193,5 @@ impl Drop for QueueEntry<'_> {
         self.gate.waiting.leave();
         // A notification that this waiter did not use is for the next one, and there may be room for two.
         self.gate.tell();
-    }
-}
-
-/// A place under a limit of a cluster, or of one of its endpoints; dropping it gives the place back.
-#[derive(Debug)]
-#[must_use = "dropping a seat gives the place back at once"]
-pub struct ClusterSeat {
-    cluster: Arc<ClusterState>,
-    /// Endpoint to which the place belongs; `None` for a place of the cluster itself.
-    endpoint: Option<Arc<EndpointState>>,
-    stay: RequestClass,
-    limit: u32,
-    then: Then,
-}
-
-/// Action when a place is given back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Then {
-    Tell,
-    Nothing,
-}
-
-impl ClusterSeat {
-    /// Takes a place at the cluster, if fewer than `limit` are taken.
-    pub(super) fn of_cluster(cluster: &Arc<ClusterState>, stay: RequestClass, limit: u32) -> Option<Self> {
-        cluster.places.of(stay).try_acquire(limit).then(|| Self {
-            cluster: Arc::clone(cluster),
-            endpoint: None,
-            stay,
-            limit,
-            then: Then::Tell,
-        })
-    }
-
-    /// Takes a place at an endpoint, if fewer than `limit` are taken.
-    pub(super) fn of_endpoint(
-        cluster: &Arc<ClusterState>,
-        endpoint: &Arc<EndpointState>,
-        stay: RequestClass,
-        limit: u32,
-    ) -> Option<Self> {
-        endpoint.places.of(stay).try_acquire(limit).then(|| Self {
-            cluster: Arc::clone(cluster),
-            endpoint: Some(Arc::clone(endpoint)),
-            stay,
-            limit,
-            then: Then::Tell,
-        })
-    }
-
-    fn places(&self) -> &Places {
-        match &self.endpoint {
-            Some(endpoint) => &endpoint.places,
-            None => &self.cluster.places,
-        }
-    }
-
-    /// True if no further place is free.
-    pub fn is_last(&self) -> bool {
-        self.places().of(self.stay).in_flight() >= self.limit
-    }
-
-    /// Counts the exchange as long-lasting from now on (a tunnel or an endless stream), which frees its place among the brief
-    /// ones.
-    pub fn lasts(&mut self) {
-        if self.stay == RequestClass::Brief && self.places().move_to_lasting(self.limit) {
-            self.stay = RequestClass::Lasting;
-            self.cluster.gate.freed();
-        }
-    }
-
-    /// Gives the place back without waking a waiter: for a place that the next waiter itself took and cannot use.
-    pub(super) fn give_back_quietly(mut self) {
-        self.then = Then::Nothing;
-    }
-}
-
-impl Drop for ClusterSeat {
-    fn drop(&mut self) {
-        self.places().of(self.stay).release();
-        if self.then == Then::Tell {
-            self.cluster.gate.freed();
-        }
     }
 }

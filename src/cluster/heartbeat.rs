@@ -13,63 +13,14 @@ use bellwether_core::Moment;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use bellwether_core::heartbeat::{self, Beat, Received, ReportedState, Sender};
 use bellwether_core::outlier::Cap;
-use bellwether_core::phi::{self, Detector, Liveness, Suspicion};
+use bellwether_core::phi::{Liveness, Suspicion};
 
 use super::Cluster;
-use super::health::{SourceOpinion, reason};
+use super::endpoint::reason;
+use super::health::SourceOpinion;
+pub use super::liveness::{HeartbeatSettings, SignsOfLife, Watched};
 use super::outliers::EventContext;
 use bellwether_telemetry::HeartbeatResult;
-
-/// Settings for the detection of silent endpoints.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct HeartbeatSettings {
-    /// Events that count as signs of life.
-    pub signs: SignsOfLife,
-    /// Thresholds of the detector.
-    pub phi: phi::PhiSettings,
-    /// Greatest share of members that may be out for their silence, in percent.
-    pub max_percent: f64,
-}
-
-/// Events that count as signs of life.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SignsOfLife {
-    /// All of the following.
-    Any,
-    /// Answers to the proxy's own probes.
-    Probe,
-    /// Beats that the endpoint pushes.
-    Push,
-    /// Answers to requests.
-    Traffic,
-}
-
-impl SignsOfLife {
-    /// True if answers to requests count.
-    pub const fn hears_traffic(self) -> bool {
-        matches!(self, Self::Any | Self::Traffic)
-    }
-
-    /// True if pushed beats count.
-    pub const fn hears_beats(self) -> bool {
-        matches!(self, Self::Any | Self::Push)
-    }
-
-    /// True if answers to probes and to active checks count.
-    pub const fn hears_probes(self) -> bool {
-        matches!(self, Self::Any | Self::Probe)
-    }
-}
-
-/// Signs of life of one endpoint.
-#[derive(Debug, Default)]
-pub struct Watched {
-    detector: Detector,
-    /// Time of the last answer to a request, as of the last evaluation.
-    answered: Option<Moment>,
-    /// Number of attempts begun, as of the last evaluation.
-    picks: u64,
-}
 
 impl Cluster {
     /// True if an endpoint that has been silent for an interval gets a probe. This includes endpoints that are out and usually

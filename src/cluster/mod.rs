@@ -7,6 +7,7 @@
 pub mod connect;
 pub mod discovery;
 pub mod endpoint;
+mod endpoint_breakers;
 pub mod exchange;
 pub mod fleet;
 pub mod gate;
@@ -14,115 +15,48 @@ pub mod group;
 pub mod guarded;
 pub mod health;
 pub mod heartbeat;
+pub mod http_client;
+mod liveness;
 pub mod outliers;
 pub mod pool;
 pub mod probe;
 pub mod redis;
+mod remote;
+mod seat;
+mod settings;
+mod state;
 #[cfg(test)]
 mod testing;
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use bellwether_core::adaptive::{Adaptive, LimitSample, Range, Readings};
+use bellwether_core::adaptive::{Adaptive, LimitSample, Readings};
 use bellwether_core::arbiter::Availability;
 use bellwether_core::balance::{Balancer, Load};
-use bellwether_core::breaker::{BreakerPair, Passage};
-use bellwether_core::budget::{self, Budget};
+use bellwether_core::breaker::Passage;
+use bellwether_core::budget::Budget;
 use bellwether_core::ejection::Probe;
 use bellwether_core::group::{Member, Set};
-use bellwether_core::limit::{Places, RequestClass};
-use bellwether_core::outlier::{self, OutlierDetector};
-use bellwether_core::panic::{self, Panic};
+use bellwether_core::limit::RequestClass;
+use bellwether_core::panic;
 pub use bellwether_core::pick::NoPick;
 use bellwether_core::pick::{self, AttemptNeeds, PickReason};
 use bellwether_core::pulse::LastResponse;
 use bellwether_core::shed::Priority;
-use bellwether_core::shelf::Shelf;
 use bellwether_core::slow_start::{self, SlowStart};
 use bellwether_core::{Dice, Mode, Moment};
 use smallvec::SmallVec;
 
-use bellwether_net::proxy_protocol;
+pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
+use self::group::Leadership;
+pub use self::seat::{ClusterPlaces, ClusterSeat};
+pub use self::settings::{AdaptiveLimit, ClusterSettings, Protocol};
+pub use self::state::ClusterState;
 use bellwether_net::tls::ClientTls;
-use bellwether_route::HashKey;
 use bellwether_telemetry::ClusterMetrics;
 pub use endpoint::{Endpoint, EndpointState};
-pub use gate::{ClusterSeat, QueueOptions, QueueRejection, RequestQueue};
-use group::{Group, Leadership};
 use guarded::GuardPlan;
-
-/// Protocol spoken to endpoints.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Protocol {
-    /// The protocol that ALPN selects over TLS, HTTP/1.1 otherwise.
-    Auto,
-    /// HTTP/1.1.
-    Http1,
-    /// HTTP/2, over plain TCP with prior knowledge.
-    Http2,
-}
-
-/// Settings of a cluster.
-#[derive(Debug, Clone)]
-pub struct ClusterSettings {
-    /// Protocol towards endpoints.
-    pub protocol: Protocol,
-    /// Time limit for the TCP, TLS and HTTP/2 handshakes together.
-    pub connect_timeout: Duration,
-    /// Interval of the kernel's TCP keep-alive probes.
-    pub tcp_keepalive: Option<Duration>,
-    /// Version of the PROXY header sent first on every connection.
-    pub proxy_protocol: Option<proxy_protocol::ProxyVersion>,
-    /// Greatest number of connections to one endpoint, over all workers.
-    pub max_connections: Option<u32>,
-    /// Greatest number of idle connections to one endpoint, per worker.
-    pub max_idle: usize,
-    /// Time after which an idle connection is closed. `None` derives it from what the endpoint announces or shows.
-    pub idle_timeout: Option<Duration>,
-    /// Number of exchanges after which a connection is closed.
-    pub max_requests: Option<u32>,
-    /// Greatest number of requests in flight in the whole cluster.
-    pub max_in_flight: Option<u32>,
-    /// Greatest number of requests in flight at one endpoint.
-    pub max_in_flight_per_endpoint: Option<u32>,
-    /// Greatest number of requests that wait for a place.
-    pub max_queue: u32,
-    /// Longest time that a request waits for a place.
-    pub queue_timeout: Duration,
-    /// Limit that follows response times; `None` when off.
-    pub adaptive: Option<AdaptiveLimit>,
-    /// Time in which a new endpoint grows to its full share of the traffic.
-    pub slow_start: Option<Duration>,
-    /// True if an endpoint can take itself out of service with a response header ([`bellwether_message::fail`]). Only with health
-    /// checks or heartbeats, because nothing else would notice that it is back.
-    pub heeds_answers: bool,
-    /// Detection of silent endpoints; `None` when off.
-    pub heartbeat: Option<heartbeat::HeartbeatSettings>,
-    /// Outlier detection: conditions and durations of ejections; `None` when off.
-    pub outlier: Option<outlier::OutlierSettings>,
-    /// True if ejected endpoints get copies of requests, to find out early that they work again.
-    pub rehearsals: bool,
-    /// Threshold of available endpoints below which the cluster panics, and the behaviour then; `None` when off.
-    pub panic: Option<panic::PanicSettings>,
-    /// Limit on retries as a share of the requests; `None` for no limit.
-    pub retry_budget: Option<budget::BudgetSettings>,
-    /// Zone of this proxy, if it is known and zone-aware routing is on: requests stay in it as far as its endpoints can bear
-    /// them.
-    pub zone: Option<Arc<str>>,
-    /// Parts of the request that hashing policies hash.
-    pub hash_on: Vec<HashKey>,
-}
-
-/// Settings of a limit that follows response times.
-#[derive(Debug, Clone, Copy)]
-pub struct AdaptiveLimit {
-    /// Enforcing limits refuse requests; others are only reported.
-    pub mode: Mode,
-    /// Bounds of the limit.
-    pub range: Range,
-}
 
 /// A named set of equivalent endpoints, in one snapshot.
 #[derive(Debug)]
@@ -149,83 +83,6 @@ pub struct Cluster {
     pub leadership: Option<Arc<Leadership>>,
     /// Metrics of the cluster.
     pub metrics: Arc<ClusterMetrics>,
-}
-
-/// State of a cluster that is kept over reloads.
-#[derive(Debug, Default)]
-pub struct ClusterState {
-    places: Places,
-    gate: RequestQueue,
-    adaptive: OnceLock<Adaptive>,
-    referee: OutlierDetector,
-    /// Panic state, entered when too few endpoints are available.
-    panic: Panic,
-    /// `f32` bits: the greatest multiple of its weight, above 1, that an endpoint has asked for; 0 if none has.
-    greatest: AtomicU32,
-    /// `f32` bits: lower bound of the slow-start factor of all endpoints.
-    least_start: AtomicU32,
-    /// Number of lines that ejections have written to the log lately.
-    lines: outliers::LogLineCount,
-    /// True if any endpoint may be ejected.
-    any_out: AtomicBool,
-    /// True if the breaker of any endpoint may refuse.
-    any_shut: AtomicBool,
-    /// Time in nanoseconds at which an endpoint last joined or recovered.
-    alive: AtomicU64,
-    /// Circuit breakers that all routes to the cluster share.
-    pub breakers: BreakerPair,
-    budgets: Shelf<Budget>,
-    group: OnceLock<Arc<Group>>,
-}
-
-impl ClusterState {
-    /// State of the group and its leader, created at the first call.
-    pub fn group(&self, now: Moment) -> Arc<Group> {
-        Arc::clone(self.group.get_or_init(|| Arc::new(Group::new(now))))
-    }
-
-    /// State of the group and its leader, if the cluster has ever had a group.
-    pub fn known_group(&self) -> Option<&Arc<Group>> {
-        self.group.get()
-    }
-
-    /// Queue of the requests that wait for a place.
-    pub const fn gate(&self) -> &RequestQueue {
-        &self.gate
-    }
-
-    /// Divisor of all shares: when an endpoint asks for twice its weight, all others are picked half as often.
-    fn greatest_share(&self) -> f32 {
-        // Ordering: Relaxed; a lone value.
-        f32::from_bits(self.greatest.load(Ordering::Relaxed)).max(1.0)
-    }
-
-    fn set_greatest_share(&self, share: f32) {
-        // Ordering: Relaxed, as above.
-        self.greatest.store(share.to_bits(), Ordering::Relaxed);
-    }
-
-    /// Lower bound of the slow-start factor, so that the remaining endpoints are not overrun.
-    fn least_start(&self) -> f32 {
-        // Ordering: Relaxed; a lone value.
-        f32::from_bits(self.least_start.load(Ordering::Relaxed))
-    }
-
-    /// Retry budget that all routes to the cluster share.
-    pub fn budget(&self, settings: &budget::BudgetSettings) -> Arc<Budget> {
-        self.budgets
-            .take(|budget| budget.fits(settings), |_| Budget::new(settings.window))
-    }
-
-    /// Latest retry budget, whatever its settings.
-    pub fn last_budget(&self) -> Option<Arc<Budget>> {
-        self.budgets.last()
-    }
-
-    /// Continues with the retry budget of the previous process.
-    pub fn recall_budget(&self, budget: Budget) {
-        self.budgets.put(budget);
-    }
 }
 
 /// Endpoints that a request has tried already.
@@ -338,7 +195,7 @@ impl Cluster {
         let Some(limit) = self.limit(stay) else {
             return Ok(None);
         };
-        let seat = ClusterSeat::of_cluster(&self.state, stay, priority.share(limit));
+        let seat = ClusterSeat::take(ClusterPlaces::new(&self.state, None), stay, priority.share(limit));
         seat.map(Some).ok_or(NoPick::AtLimit)
     }
 
@@ -380,7 +237,8 @@ impl Cluster {
             return Some(None);
         };
         let endpoint = &self.endpoints[index].state;
-        ClusterSeat::of_endpoint(&self.state, endpoint, ask.stay, ask.priority.share(limit)).map(Some)
+        let places = ClusterPlaces::new(&self.state, Some(endpoint));
+        ClusterSeat::take(places, ask.stay, ask.priority.share(limit)).map(Some)
     }
 
     /// Picks the endpoint for the next attempt. An ejected endpoint whose probe is due comes first if the attempt may fail

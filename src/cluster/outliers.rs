@@ -4,7 +4,7 @@
 //! worker on which an endpoint begins to fail, and once a second from the control plane. Each ejection and each return gets a
 //! line in the log, up to `LINES` a minute, and an event in any case.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bellwether_core::arbiter::{Opinion, OpinionSource};
@@ -17,6 +17,7 @@ use bellwether_core::self_health::Score;
 use bellwether_core::{AttemptOutcome, Dice, Moment, Origin};
 
 use super::connect::{self, ConnectError};
+use super::state::LINES;
 use super::{Cluster, Endpoint};
 use bellwether_telemetry::{
     Detector, EjectionResult, EventDetails, EventKind, Events, UpstreamFailure, WorkerId,
@@ -475,27 +476,6 @@ impl Cluster {
 
 /// Smallest difference in latency for which an endpoint is considered slow.
 const LEAST_EXCESS: Duration = Duration::from_millis(50);
-
-/// Greatest number of log lines about ejections per cluster and minute.
-const LINES: u64 = 20;
-
-/// Number of log lines of the current minute: the minute in the upper half, the count in the lower.
-#[derive(Debug, Default)]
-pub(super) struct LogLineCount(AtomicU64);
-
-impl LogLineCount {
-    /// Counts a line; returns the number of earlier ones in the same minute.
-    fn count(&self, now: Moment) -> u64 {
-        let minute = (now.as_nanos() / 60_000_000_000) << 32;
-        // Ordering: Relaxed; a lone value.
-        let before = self.0.load(Ordering::Relaxed);
-        let of_this_minute = if before & !LOW == minute { before & LOW } else { 0 };
-        self.0.store(minute | (of_this_minute + 1), Ordering::Relaxed);
-        of_this_minute
-    }
-}
-
-const LOW: u64 = 0xffff_ffff;
 
 fn until(ejected: &Ejected, now: Moment) -> String {
     match ejected.cause {

@@ -21,8 +21,9 @@ use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, idle};
 use tokio::sync::{Notify, oneshot};
 
-use super::connect::{self, ConnectError, Opened};
-use super::{Cluster, Endpoint, EndpointState, Protocol};
+use super::connect::{self, ConnectError, Opened, Speaks};
+use super::settings::Protocol;
+use super::{Cluster, Endpoint, EndpointState};
 use bellwether_net::{Io, PeerInfo};
 use bellwether_telemetry::{CloseReason, ClusterMetrics, ConnectResult, ConnectionState, WorkerId};
 use bellwether_wire::{Toolbox, http1, http2};
@@ -57,15 +58,6 @@ struct PoolKey {
     /// every request on the connection.
     client: Option<(SocketAddr, SocketAddr)>,
     speaks: Speaks,
-}
-
-/// Protocol of the connections in a pool.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Speaks {
-    /// The protocol of the cluster; where that is left to TLS, the one that the endpoint prefers.
-    Preferred,
-    /// HTTP/1.1, whatever the endpoint prefers.
-    Http1,
 }
 
 /// Connections of one endpoint on one worker.

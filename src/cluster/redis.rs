@@ -15,7 +15,7 @@ use redis::{AsyncConnectionConfig, RedisConnectionInfo, RedisError, Value};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinSet;
 
-use super::group::registry::{PAUSE, Password, dial};
+use super::remote::{PAUSE, Password, dial};
 use bellwether_net::tls::{ClientTls, HandshakeFailure};
 use bellwether_net::{Address, Io};
 

@@ -5,7 +5,8 @@
 //! ("trailers-only"). Sources: gRPC over HTTP/2 (PROTOCOL-HTTP2), "HTTP to gRPC status code mapping", "Status codes and their
 //! use".
 
-use bellwether_core::group::bytes::from_base64url;
+use base64::Engine as _;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
@@ -161,15 +162,11 @@ pub fn decode_message(value: &HeaderValue) -> String {
 
 /// Decodes the value of a `-bin` field: base64, with or without padding (PROTOCOL-HTTP2, "Custom-Metadata").
 pub fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
-    let digits = text.strip_suffix(b"==").or_else(|| text.strip_suffix(b"="));
-    let digits = digits.unwrap_or(text).iter().map(|byte| match byte {
-        b'+' => b'-',
-        b'/' => b'_',
-        // Digits of the URL-safe alphabet are invalid here.
-        b'-' | b'_' => b'=',
-        other => *other,
-    });
-    from_base64url(&digits.collect::<Vec<u8>>()).ok()
+    const ANY_PADDING: GeneralPurpose = GeneralPurpose::new(
+        &base64::alphabet::STANDARD,
+        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+    );
+    ANY_PADDING.decode(text).ok()
 }
 
 #[cfg(test)]

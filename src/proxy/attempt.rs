@@ -18,8 +18,10 @@ use super::cx::{RequestCx, Timings};
 use super::expect;
 use super::request_head::UpstreamRequest;
 use super::upgrade::{self, Translated};
-use bellwether_cluster::connect::{ConnectError, refused_late};
-use bellwether_cluster::exchange::{Checkout, Exchange, ExchangeError, OutgoingRequest, ReceivedHead};
+use bellwether_cluster::connect::ConnectError;
+use bellwether_cluster::exchange::{
+    Checkout, Exchange, ExchangeError, OutgoingRequest, ReceivedHead, refused_late,
+};
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Cluster, Endpoint, Picked};
 use bellwether_message::forwarded::Trust;

@@ -201,7 +201,7 @@ impl GroupRequest {
         let (leadership, fallback) = (&self.leadership, &mut self.fallback);
         let status = |member| snapshot.status(cluster, member, now);
         self.routing.next(&input, status, || {
-            leadership.may_fall_back(cluster, now, fallback)
+            leadership.may_fall_back(&cluster.metrics, now, fallback)
         })
     }
 

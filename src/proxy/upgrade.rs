@@ -6,7 +6,7 @@
 use std::task::Context;
 use std::time::Duration;
 
-use bellwether_core::group::bytes::to_base64url;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bellwether_core::{Phase, Reason};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, response};
@@ -67,7 +67,7 @@ pub(super) fn translate(request: &UpstreamRequest<'_>, http2: bool, worker: &Wor
             let mut dice = worker.dice.borrow_mut();
             nonce[..8].copy_from_slice(&dice.next_u64().to_be_bytes());
             nonce[8..].copy_from_slice(&dice.next_u64().to_be_bytes());
-            if let Ok(key) = HeaderValue::from_str(&base64(&nonce)) {
+            if let Ok(key) = HeaderValue::from_str(&BASE64_STANDARD.encode(nonce)) {
                 headers.insert(header::SEC_WEBSOCKET_KEY, key);
             }
             headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
@@ -207,16 +207,7 @@ fn accept_value(key: &[u8]) -> String {
     let mut context = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA1_FOR_LEGACY_USE_ONLY);
     context.update(key);
     context.update(GUID);
-    base64(context.finish().as_ref())
-}
-
-/// Base64 with padding (RFC 4648 §4).
-fn base64(bytes: &[u8]) -> String {
-    let mut text = to_base64url(bytes).replace('-', "+").replace('_', "/");
-    while !text.len().is_multiple_of(4) {
-        text.push('=');
-    }
-    text
+    BASE64_STANDARD.encode(context.finish().as_ref())
 }
 
 #[cfg(test)]
@@ -229,18 +220,5 @@ mod tests {
             accept_value(b"dGhlIHNhbXBsZSBub25jZQ=="),
             "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
         );
-    }
-
-    #[test]
-    fn base64_pads_as_the_rfc_says() {
-        for (bytes, text) in [
-            ("", ""),
-            ("f", "Zg=="),
-            ("fo", "Zm8="),
-            ("foo", "Zm9v"),
-            ("foobar", "Zm9vYmFy"),
-        ] {
-            assert_eq!(base64(bytes.as_bytes()), text);
-        }
     }
 }

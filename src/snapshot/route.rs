@@ -9,7 +9,7 @@ use bellwether_core::breaker::{self, Breaker, BreakerPair};
 use bellwether_core::buckets::Buckets;
 use bellwether_core::budget::{self, Budget};
 use bellwether_core::hedge::{self, Hedge};
-use bellwether_core::limit::{Places, RequestClass};
+use bellwether_core::limit::{PlaceOwner, Places, RequestClass, Seat};
 use bellwether_core::retry::RetryPolicy;
 use bellwether_core::shed::Priority;
 use bellwether_core::shelf::Shelf;
@@ -315,11 +315,12 @@ impl RouteState {
 }
 
 /// Place of a request under the limit of a route. Dropping it returns the place.
-#[derive(Debug)]
-pub struct RouteSeat {
-    state: Arc<RouteState>,
-    stay: RequestClass,
-    limit: u32,
+pub type RouteSeat = Seat<Arc<RouteState>>;
+
+impl PlaceOwner for RouteState {
+    fn places(&self) -> &Places {
+        &self.places
+    }
 }
 
 impl Route {
@@ -329,43 +330,14 @@ impl Route {
         let Some(limit) = self.max_in_flight else {
             return Some(None);
         };
-        let limit = priority.share(limit);
-        self.state.places.of(stay).try_acquire(limit).then(|| {
-            Some(RouteSeat {
-                state: Arc::clone(&self.state),
-                stay,
-                limit,
-            })
-        })
+        Seat::take(Arc::clone(&self.state), stay, priority.share(limit)).map(Some)
     }
-}
 
-impl Route {
     /// True if the fallback can send requests to another cluster.
     pub const fn falls_back_to_cluster(&self) -> bool {
         match &self.fallback {
             Some(fallback) => matches!(fallback.to, FallbackTo::Cluster(_)),
             None => false,
         }
-    }
-}
-
-impl RouteSeat {
-    /// True if no further place is available.
-    pub fn is_last(&self) -> bool {
-        self.state.places.of(self.stay).in_flight() >= self.limit
-    }
-
-    /// Counts the exchange as a lasting one from now on.
-    pub fn lasts(&mut self) {
-        if self.stay == RequestClass::Brief && self.state.places.move_to_lasting(self.limit) {
-            self.stay = RequestClass::Lasting;
-        }
-    }
-}
-
-impl Drop for RouteSeat {
-    fn drop(&mut self) {
-        self.state.places.of(self.stay).release();
     }
 }

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -95,7 +95,7 @@ async fn a_rate_holds_over_all_proxies_in_every_span() {
         one_of(&redis, route, &upstream).await,
         one_of(&redis, route, &upstream).await,
     ];
-    let began = Instant::now();
+    let began = tokio::time::Instant::now();
     let flood = async |proxy: &Proxy| {
         let (mut client, mut passed) = (Client::connect(proxy.web()).await, 0);
         while began.elapsed() < Duration::from_secs(2) {

@@ -100,7 +100,7 @@ impl Registry {
         };
         let is_same = held.holder == *holder && held.epoch == epoch;
         let is_current = self.ends_leases || self.version == version;
-        if !is_blind && !(is_same && is_current) {
+        if !(is_blind || (is_same && is_current)) {
             return false;
         }
         held.ends = now.plus(self.lasts);

@@ -13,16 +13,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderName, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::ledger::{NODE, POSITION};
+use bellwether_cluster::http_client::HttpClient;
 use bellwether_message::reply::REJECTED;
+use bellwether_net::SocketAddress;
+use bellwether_net::tcp::{self, ConnectOptions};
 
 /// Time between two requests.
 const PACE: Duration = Duration::from_millis(25);
@@ -250,9 +250,8 @@ impl DemoClients {
         method: Method,
         entry: &str,
     ) -> Result<Result<(u64, String), String>, Box<dyn Error + Send + Sync>> {
-        let stream = TcpStream::connect(self.proxy).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let _driver = AbortOnDropHandle::new(tokio::spawn(connection));
+        let io = tcp::connect(&SocketAddress::Ip(self.proxy), &ConnectOptions::default()).await?;
+        let mut client = HttpClient::new(io).await?;
         let mut request = Request::builder()
             .method(&method)
             .uri("/ledger")
@@ -261,7 +260,7 @@ impl DemoClients {
             request = request.header("idempotency-key", entry);
         }
         let content = Full::new(Bytes::copy_from_slice(entry.as_bytes()));
-        let answer = sender.send_request(request.body(content)?).await?;
+        let answer = client.send(request.body(content)?).await?;
         let (head, content) = answer.into_parts();
         content.collect().await?;
         let field = |name: HeaderName| head.headers.get(&name).and_then(|value| value.to_str().ok());

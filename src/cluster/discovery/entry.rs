@@ -15,7 +15,7 @@ use serde_json::Value;
 use bellwether_config::yaml;
 use bellwether_net::{Address, SocketAddress};
 
-use super::{DiscoveredEndpoint, MAX_MEMBERS, normalize};
+use super::event::{DiscoveredEndpoint, MAX_MEMBERS, normalize};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::entry::{self, EndpointList};
-use super::{DiscoveredEndpoint, DiscoveryEvent, QueryResult, SourceKind, Task};
+use super::event::{DiscoveredEndpoint, DiscoveryEvent, QueryResult, SourceKind, Task};
 
 /// Yields whenever watched files have changed; the paths are ignored.
 pub type ChangeNotices = mpsc::Receiver<BTreeSet<PathBuf>>;

@@ -13,7 +13,8 @@ use tokio::task::JoinSet;
 use bellwether_net::{Address, SocketAddress};
 
 use super::dns::{self, DnsQuestion, Resolver};
-use super::{DiscoveredEndpoint, DiscoveryEvent, QueryResult, SourceKind, Task, keep, normalize};
+use super::event::{DiscoveredEndpoint, DiscoveryEvent, QueryResult, SourceKind, Task, normalize};
+use super::keep;
 
 /// Location of a configured endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,17 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::Dice;
-use bytes::Bytes;
 use http::header::{ACCEPT, CONNECTION, ETAG, HOST, IF_NONE_MATCH, USER_AGENT};
 use http::{HeaderValue, Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use http_body_util::Full;
 use tokio::time::Instant;
 
 use super::entry::{self, EndpointList};
+use super::event::{DiscoveryEvent, SourceKind, Task};
 use super::keep::{self, MemberKeeper, QueryInterval, SourceAnswer};
-use super::{DiscoveryEvent, SourceKind, Task};
+use crate::http_client::HttpClient;
+use crate::remote::dial;
+use bellwether_net::Address;
 
 /// Greatest length of a list in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -125,56 +125,28 @@ async fn ask(settings: &HttpSourceSettings, known: &mut Option<KnownList>) -> Re
     if let Some(known) = known.as_ref() {
         request = request.header(IF_NONE_MATCH, known.tag.clone());
     }
-    let request = request
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| error.to_string())?;
-    let stream = TcpStream::connect((&*settings.host, settings.port))
+    let request = request.body(Full::default()).map_err(|error| error.to_string())?;
+    let address = Address::Tcp {
+        host: settings.host.to_string(),
+        port: settings.port,
+    };
+    let io = dial(&address)
         .await
         .map_err(|error| format!("connecting to {}: {error}", settings.authority))?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    let exchange = async {
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(|error| error.to_string())?;
-        let status = response.status();
-        if status == StatusCode::NOT_MODIFIED {
-            return match known.as_ref() {
-                // Counts like the list itself, also as the confirmation of a removal.
-                Some(known) => Ok(known.list.clone()),
-                None => Err("answered 304 to a request without an ETag".into()),
-            };
-        }
-        if status != StatusCode::OK {
-            return Err(format!("answered {status}"));
-        }
-        let tag = response.headers().get(ETAG).cloned();
-        let body = Limited::new(response.into_body(), MAX_BYTES).collect().await;
-        let body = body
-            .map_err(|error| format!("reading the list: {error}"))?
-            .to_bytes();
-        let list = entry::read(&body)?;
-        *known = tag.map(|tag| KnownList {
-            tag,
-            list: list.clone(),
-        });
-        Ok(list)
-    };
-    // The connection is driven right here, so that nothing outlives the request.
-    tokio::pin!(connection, exchange);
-    tokio::select! {
-        result = &mut exchange => result,
-        ended = &mut connection => {
-            // The exchange may still have bytes to read; if the connection ended too early, it fails.
-            let result = exchange.await;
-            match (result, ended) {
-                (Err(_), Err(error)) => Err(error.to_string()),
-                (result, _) => result,
-            }
-        }
+    let response = HttpClient::new(io).await?.fetch(request, MAX_BYTES).await?;
+    match (response.status(), known.as_ref()) {
+        (StatusCode::OK, _) => {}
+        // Counts like the list itself, also as the confirmation of a removal.
+        (StatusCode::NOT_MODIFIED, Some(known)) => return Ok(known.list.clone()),
+        (StatusCode::NOT_MODIFIED, None) => return Err("answered 304 to a request without an ETag".into()),
+        (status, _) => return Err(format!("answered {status}")),
     }
+    let list = entry::read(response.body())?;
+    *known = response.headers().get(ETAG).map(|tag| KnownList {
+        tag: tag.clone(),
+        list: list.clone(),
+    });
+    Ok(list)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bellwether_core::backoff::exponential;
 use tokio::time::Instant;
 
-use super::{DiscoveredEndpoint, QueryResult, jittered, normalize};
+use super::event::{DiscoveredEndpoint, QueryResult, normalize};
 
 /// Interval between queries after good answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -243,6 +243,16 @@ pub const RETRY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration
 pub const MASS_PERCENT: usize = 70;
 /// TTL of answers without one.
 const WITHOUT_TTL: Duration = Duration::from_secs(30);
+
+/// `base` times a factor drawn evenly from `1 - share ..= 1 + share`, where `share` is in percent (at most 100).
+pub(crate) fn jittered(base: Duration, share: u32, draw: u64) -> Duration {
+    let share = u64::from(share.min(100));
+    // In millionths, so that the arithmetic stays exact and within u128.
+    let low = 1_000_000 - share * 10_000;
+    let factor = low + draw % (share * 20_000 + 1);
+    let nanos = base.as_nanos().saturating_mul(u128::from(factor)) / 1_000_000;
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+}
 
 #[cfg(test)]
 mod tests {
@@ -506,5 +516,25 @@ mod tests {
                 now += step.next;
             }
         }
+    }
+
+    #[test]
+    fn jitter_stays_within_its_share() {
+        let mut dice = bellwether_core::Dice::new(1);
+        let (mut least, mut most) = (Duration::MAX, Duration::ZERO);
+        for _ in 0..10_000 {
+            let wait = jittered(Duration::from_secs(10), 10, dice.next_u64());
+            least = least.min(wait);
+            most = most.max(wait);
+        }
+        assert!(
+            least >= Duration::from_secs(9) && least < Duration::from_millis(9_100),
+            "{least:?}"
+        );
+        assert!(
+            most <= Duration::from_secs(11) && most > Duration::from_millis(10_900),
+            "{most:?}"
+        );
+        assert_eq!(jittered(Duration::from_secs(10), 0, 77), Duration::from_secs(10));
     }
 }

@@ -22,9 +22,9 @@ use redis::{Pipeline, Value};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::{FleetStore, SharedBucket, take};
-use crate::group::registry::PAUSE;
+use super::store::{FleetStore, SharedBucket, take};
 use crate::redis::{HUNG_UP, RedisClient, refusal, text};
+use crate::remote::PAUSE;
 use bellwether_net::Address;
 use bellwether_telemetry::{
     EventDetails, EventKind, Events, FleetQuestion, FleetResult, ProcessMetrics, WorkerId,
@@ -312,7 +312,7 @@ impl LinkKeeper {
         match now {
             LinkStanding::Lost => tracing::warn!(evidence, "the store of the fleet is out of reach"),
             LinkStanding::New | LinkStanding::Open => {
-                tracing::info!(evidence, "the store of the fleet is back")
+                tracing::info!(evidence, "the store of the fleet is back");
             }
         }
         self.reporter.events.push(EventDetails {

@@ -7,56 +7,17 @@
 //! sent, and no client can choose values that lead to the key of another one.
 
 pub mod link;
-
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+pub(crate) mod store;
 
 use aws_lc_rs::digest::{Context, SHA256};
-use bellwether_core::Mode;
-use bellwether_core::rate::Rate;
-use redis::{Pipeline, Value};
+use redis::Value;
 
 use self::link::{FleetLink, OpenLink, StoreLost};
-use super::redis::RedisAccess;
+use self::store::take;
+pub use self::store::{FleetSettings, FleetStore, SharedBucket};
 use bellwether_message::session::MAX_AGE;
 use bellwether_route::{HashKey, KeySource, key_parts};
 use bellwether_telemetry::FleetQuestion;
-
-/// Settings of the store.
-#[derive(Debug, Clone, PartialEq)]
-pub struct FleetSettings {
-    /// Servers.
-    pub access: RedisAccess,
-    /// Name of the fleet: proxies with the same name share.
-    pub name: Arc<str>,
-    /// True if requests are refused while the store is out of reach; otherwise each proxy goes on alone.
-    pub refuses: bool,
-}
-
-/// Store that the proxies of a fleet share. Outlives a reload that does not change it.
-#[derive(Debug)]
-pub struct FleetStore {
-    /// Settings, which never change.
-    pub settings: FleetSettings,
-    /// Number of workers that cannot reach the store.
-    lost: AtomicUsize,
-}
-
-impl FleetStore {
-    /// A store to which nobody is connected yet.
-    pub const fn new(settings: FleetSettings) -> Self {
-        Self {
-            settings,
-            lost: AtomicUsize::new(0),
-        }
-    }
-
-    /// Start of the keys of one kind, such as `bellwether:edge:rate:login:client_ip:`.
-    pub fn keys(&self, kind: &str, of: &[&str]) -> Box<str> {
-        let of = of.join(":");
-        format!("bellwether:{}:{kind}:{of}:", self.settings.name).into()
-    }
-}
 
 /// Key for the client of a request.
 pub fn client_key(start: &str, keys: &[HashKey], source: &KeySource<'_>) -> String {
@@ -65,17 +26,6 @@ pub fn client_key(start: &str, keys: &[HashKey], source: &KeySource<'_>) -> Stri
     let mut short = [0; 16];
     short.copy_from_slice(&digest.finish().as_ref()[..16]);
     format!("{start}{:032x}", u128::from_be_bytes(short))
-}
-
-/// Shared bucket of a rate limit.
-#[derive(Debug, Clone, Copy)]
-pub struct SharedBucket<'a> {
-    /// Key in the store.
-    pub key: &'a str,
-    /// Rate of the limit.
-    pub rate: &'a Rate,
-    /// Enforce, or only observe.
-    pub mode: Mode,
 }
 
 impl FleetLink {
@@ -135,20 +85,6 @@ impl FleetLink {
         };
         self.ask(FleetQuestion::StoreSession, question).await.map(drop)
     }
-}
-
-/// Call of the script that takes requests.
-fn take(script: &str, buckets: &[SharedBucket<'_>]) -> Pipeline {
-    let mut question = redis::pipe();
-    question.cmd("EVALSHA").arg(script).arg(buckets.len());
-    for bucket in buckets {
-        question.arg(bucket.key);
-    }
-    for bucket in buckets {
-        question.arg(bucket.rate.interval()).arg(bucket.rate.tolerance());
-        question.arg(u8::from(!bucket.mode.enforces()));
-    }
-    question
 }
 
 fn number(value: &Value) -> Option<u64> {

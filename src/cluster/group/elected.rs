@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::group::election::LeasePromise;
-use bellwether_core::group::{GroupEvent, ObservationSource};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::Leadership;
-use crate::probe::CheckSettings;
+use crate::probe::settings::CheckSettings;
 
 /// Settings of the elections of a cluster.
 #[derive(Debug, Clone)]
@@ -81,25 +79,6 @@ impl ElectionState {
                 return orders;
             }
             self.ordered.notified().await;
-        }
-    }
-}
-
-impl Leadership {
-    /// Tells an elected group that an endpoint is out of service. If the endpoint leads, requests wait for the next leader from
-    /// now on, instead of being refused.
-    pub fn is_out(&self, id: u64, now: Moment) {
-        let snapshot = self.group.snapshot();
-        let leads = snapshot
-            .view
-            .incumbent
-            .and_then(|leader| snapshot.id(leader.member));
-        if self.election.is_none() || leads != Some(id) {
-            return;
-        }
-        for registry in &self.sources.registries {
-            let source: ObservationSource = registry.source();
-            self.apply(GroupEvent::Vacant(source, now), now);
         }
     }
 }

@@ -16,23 +16,11 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::question::{FactLocation, Language, MemberAnswer, Question};
+pub use super::user::Login;
 use bellwether_message::protobuf;
 
 /// Least time between two logins.
 pub const PAUSE: Duration = Duration::from_secs(5);
-
-/// User of etcd.
-pub struct Login {
-    name: Box<str>,
-    password: Box<str>,
-    state: Mutex<LoginState>,
-}
-
-#[derive(Default)]
-struct LoginState {
-    token: Option<HeaderValue>,
-    last: Option<Moment>,
-}
 
 /// Reaction to a refused question.
 #[derive(Debug)]

@@ -6,7 +6,7 @@
 use bellwether_core::Moment;
 use bellwether_core::group::{Member, MemberStatus, Set};
 
-use super::{GroupSnapshot, member};
+use super::shared::{GroupSnapshot, member};
 use crate::{Cluster, Endpoint};
 
 impl GroupSnapshot {

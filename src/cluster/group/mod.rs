@@ -12,6 +12,7 @@ pub mod beats;
 pub mod elected;
 pub mod login;
 mod members;
+mod metrics;
 pub mod presets;
 pub mod question;
 pub mod queue;
@@ -19,33 +20,24 @@ pub mod record;
 pub mod refusals;
 pub mod registry;
 pub mod sessions;
+mod shared;
 pub mod sources;
 pub mod strong_read;
+mod user;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bellwether_core::Moment;
-use bellwether_core::budget::{self, Budget, Spent};
+use bellwether_core::budget::{self, Spent};
 use bellwether_core::group::consistency::{ReadPolicy, Strong};
 use bellwether_core::group::hold::HoldLimits;
-use bellwether_core::group::observation::{Member, Observation, Role};
 use bellwether_core::group::position::PositionType;
-use bellwether_core::group::state::Durable;
-use bellwether_core::group::state::tenure::RegistryCount;
-use bellwether_core::group::view::Staleness;
-use bellwether_core::group::{
-    self, Effect, Epoch, GroupEvent, GroupSettings, GroupState, Leader, LeaderKnowledge, Lineage, Position,
-};
+use bellwether_core::group::{GroupEvent, GroupSettings, ObservationSource};
 use http::HeaderName;
-use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
 
-use super::Cluster;
-use bellwether_net::wheel::Wheel;
-use bellwether_telemetry::LeaderSeen;
+pub use self::shared::{FALLBACK_WINDOW, FastPolling, Group, GroupSnapshot, Replicated};
+use bellwether_telemetry::ClusterMetrics;
 use question::FactLocation;
 use refusals::Refusals;
 use sources::LeaderSources;
@@ -80,65 +72,6 @@ pub struct Leadership {
     pub sources: LeaderSources,
     /// Settings of the elections that the proxies hold; none if the endpoints or another system decide.
     pub election: Option<elected::ElectionSettings>,
-}
-
-/// State of a cluster with a leader. Outlives configuration snapshots.
-#[derive(Debug)]
-pub struct Group {
-    /// Requests that wait for a leader.
-    pub queue: Arc<queue::LeaderQueue>,
-    /// Positions that sessions have seen, for clients without a token.
-    pub sessions: sessions::Remembered,
-    /// Budget for reads that the leader answers instead of a replica.
-    pub fallbacks: Arc<Budget>,
-    /// State of the elections that the proxies hold.
-    pub election: elected::ElectionState,
-    state: Mutex<GroupKnowledge>,
-    /// Epoch for which an endpoint last refused a write as outdated, and when.
-    refused_for: Mutex<Option<(Epoch, Moment)>>,
-    snapshot: ArcSwap<GroupSnapshot>,
-    /// Number of changes. Subscribers are woken by each.
-    changes: watch::Sender<u64>,
-    /// Effects that the keeper of the group has not performed yet.
-    pending: Mutex<Vec<Effect>>,
-    wake_keeper: Notify,
-    /// Number of requests that wait for the next answer of a member.
-    fast_polls: AtomicU32,
-}
-
-/// Window of the budget for reads that fall back to the leader.
-pub const FALLBACK_WINDOW: Duration = Duration::from_secs(10);
-
-/// Fast polling of the members, for a request that waits for their next answer. Ends when it is dropped.
-#[derive(Debug)]
-#[must_use = "members are polled fast only as long as it lives"]
-pub struct FastPolling<'a>(&'a Group);
-
-/// Result of waiting for the replicas of a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Replicated {
-    /// Enough members have the write.
-    Yes,
-    /// Too few had it in time.
-    Late,
-    /// Another member leads by now, and may not have the write.
-    Outbid,
-}
-
-#[derive(Debug)]
-struct GroupKnowledge {
-    core: GroupState,
-    ids: Arc<[u64]>,
-    generation: u32,
-}
-
-/// State of a group at one moment, as requests see it.
-#[derive(Debug)]
-pub struct GroupSnapshot {
-    /// State by member.
-    pub view: Arc<LeaderKnowledge>,
-    /// [`EndpointState::id`](super::EndpointState) of each member.
-    ids: Arc<[u64]>,
 }
 
 impl Leadership {
@@ -181,11 +114,11 @@ impl Leadership {
     }
 
     /// Asks whether the leader may answer one more read that replicas should have answered, and pays for it.
-    pub fn may_fall_back(&self, cluster: &Cluster, now: Moment, paid: &mut Option<Spent>) -> bool {
+    pub fn may_fall_back(&self, metrics: &ClusterMetrics, now: Moment, paid: &mut Option<Spent>) -> bool {
         let Some(settings) = &self.fallback else {
             return true;
         };
-        let active = u32::try_from(cluster.metrics.in_flight()).unwrap_or(u32::MAX);
+        let active = u32::try_from(metrics.in_flight()).unwrap_or(u32::MAX);
         *paid = self.group.fallbacks.spend(settings, active, now).ok();
         paid.is_some()
     }
@@ -201,293 +134,29 @@ impl Leadership {
     pub fn max_wait(&self) -> Duration {
         self.hold.map_or(Duration::ZERO, |limits| limits.max_wait)
     }
-}
 
-impl Group {
-    /// Creates the state of a group without members.
-    pub fn new(now: Moment) -> Self {
-        let state = GroupKnowledge {
-            core: GroupState::new(0, now),
-            ids: Arc::default(),
-            generation: 0,
-        };
-        let snapshot = GroupSnapshot {
-            view: Arc::new(state.core.view()),
-            ids: Arc::default(),
-        };
-        Self {
-            queue: Arc::default(),
-            sessions: sessions::Remembered::default(),
-            fallbacks: Arc::new(Budget::new(FALLBACK_WINDOW)),
-            election: elected::ElectionState::default(),
-            state: Mutex::new(state),
-            refused_for: Mutex::default(),
-            snapshot: ArcSwap::from_pointee(snapshot),
-            changes: watch::Sender::new(0),
-            pending: Mutex::default(),
-            wake_keeper: Notify::new(),
-            fast_polls: AtomicU32::new(0),
-        }
-    }
-
-    /// Polls the members fast as long as the result lives.
-    pub fn poll_fast(&self) -> FastPolling<'_> {
-        // Ordering: Relaxed; a count that the keeper looks at after it was woken.
-        self.fast_polls.fetch_add(1, Ordering::Relaxed);
-        self.wake();
-        FastPolling(self)
-    }
-
-    /// Whether a request waits for the next answer of a member.
-    pub fn is_polled_fast(&self) -> bool {
-        // Ordering: Relaxed, as above.
-        self.fast_polls.load(Ordering::Relaxed) > 0
-    }
-
-    /// Waits for the position of a member, as of a probe that was sent after `since`; none if there is none by `until`.
-    pub async fn position_after(
-        &self,
-        member: Member,
-        since: Moment,
-        until: Moment,
-        wheel: &Wheel,
-    ) -> Option<(Lineage, Position)> {
-        let _asked_often = self.poll_fast();
-        let mut changes = self.subscribe();
-        loop {
-            let found = self.with(|state| {
-                let (lineage, position, asked) = state.position(member)?;
-                (asked >= since).then(|| (lineage, position.clone()))
-            });
-            if found.is_some() || wheel.now() >= until {
-                return found;
-            }
-            tokio::select! {
-                biased;
-                _ = changes.changed() => {}
-                () = wheel.sleep_until(until) => {}
-            }
-        }
-    }
-
-    /// Waits until `copies` members besides the leader have a write.
-    pub async fn replicated(
-        &self,
-        leader: &Leader,
-        (lineage, position): (Lineage, &Position),
-        copies: usize,
-        until: Moment,
-        wheel: &Wheel,
-    ) -> Replicated {
-        let _asked_often = self.poll_fast();
-        let mut changes = self.subscribe();
-        loop {
-            let snapshot = self.snapshot();
-            let view = &snapshot.view;
-            if view
-                .highest_like(leader.epoch)
-                .is_some_and(|highest| highest > leader.epoch)
-            {
-                return Replicated::Outbid;
-            }
-            let has_it = |member: &Member| {
-                *member != leader.member
-                    && view.satisfies(*member, lineage, position) == group::Coverage::Covered
-            };
-            if view.trusted().iter().filter(has_it).count() >= copies {
-                return Replicated::Yes;
-            }
-            if wheel.now() >= until {
-                return Replicated::Late;
-            }
-            tokio::select! {
-                biased;
-                _ = changes.changed() => {}
-                () = wheel.sleep_until(until) => {}
-            }
-        }
-    }
-
-    /// Takes the effects that have to be performed. [`effects_ready`](Self::effects_ready) waits for them.
-    pub fn take_effects(&self) -> Vec<Effect> {
-        std::mem::take(&mut *self.pending.lock())
-    }
-
-    /// Waits until there are effects, or the keeper is woken.
-    pub async fn effects_ready(&self) {
-        self.wake_keeper.notified().await;
-    }
-
-    /// Wakes the keeper of the group, which looks at everything again.
-    pub fn wake(&self) {
-        self.wake_keeper.notify_one();
-    }
-
-    /// Leaves effects to the keeper of the group.
-    pub fn queue_effects(&self, effects: Vec<Effect>) {
-        if effects.is_empty() {
+    /// Tells an elected group that an endpoint is out of service. If the endpoint leads, requests wait for the next leader from
+    /// now on, instead of being refused.
+    pub fn is_out(&self, id: u64, now: Moment) {
+        let snapshot = self.group.snapshot();
+        let leads = snapshot
+            .view
+            .incumbent
+            .and_then(|leader| snapshot.id(leader.member));
+        if self.election.is_none() || leads != Some(id) {
             return;
         }
-        let mut pending = self.pending.lock();
-        for effect in effects {
-            // A thousand failed requests ask for one probe.
-            if !(matches!(effect, Effect::Probe(_)) && pending.contains(&effect)) {
-                pending.push(effect);
-            }
+        for registry in &self.sources.registries {
+            let source: ObservationSource = registry.source();
+            self.apply(GroupEvent::Vacant(source, now), now);
         }
-        drop(pending);
-        self.wake_keeper.notify_one();
     }
-
-    /// Present state.
-    pub fn snapshot(&self) -> Arc<GroupSnapshot> {
-        self.snapshot.load_full()
-    }
-
-    /// Subscribes to changes of the state.
-    pub fn subscribe(&self) -> watch::Receiver<u64> {
-        self.changes.subscribe()
-    }
-
-    /// Sets the members. The state of those that stay is kept.
-    pub fn set_members(&self, settings: &GroupSettings, ids: &[u64], now: Moment) -> Vec<Effect> {
-        let mut state = self.state.lock();
-        if *state.ids == *ids {
-            return Vec::new();
-        }
-        let place = |id: &u64| state.ids.iter().position(|known| known == id).map(member);
-        let before = ids.iter().map(place).collect();
-        state.ids = ids.into();
-        state.generation += 1;
-        let generation = state.generation;
-        let effects = state
-            .core
-            .step(settings, GroupEvent::Members { generation, before }, now);
-        self.publish(&state);
-        effects
-    }
-
-    /// Member number of the endpoint with this ID, and the generation of the list of members that it belongs to.
-    pub fn place(&self, id: u64) -> Option<(Member, u32)> {
-        let state = self.state.lock();
-        let place = state.ids.iter().position(|known| *known == id)?;
-        Some((member(place), state.generation))
-    }
-
-    /// Applies an event and returns its effects.
-    pub fn step(&self, settings: &GroupSettings, event: GroupEvent, now: Moment) -> Vec<Effect> {
-        let is_awaited = self.is_polled_fast() && matches!(event, GroupEvent::Observed(_));
-        let mut state = self.state.lock();
-        let effects = state.core.step(settings, event, now);
-        self.publish(&state);
-        if is_awaited {
-            // Waiting requests are woken even if nothing has changed: they wait for this answer.
-            self.changes.send_modify(|count| *count += 1);
-        }
-        effects
-    }
-
-    /// Time of the next [`GroupEvent::Tick`].
-    pub fn next_tick(&self) -> Moment {
-        self.state.lock().core.wake()
-    }
-
-    /// Reads the complete state, for explanations.
-    pub fn with<T>(&self, look: impl FnOnce(&GroupState) -> T) -> T {
-        look(&self.state.lock().core)
-    }
-
-    /// Notes that an endpoint has refused a write because it has seen this epoch. By itself that proves nothing, so it counts
-    /// only if a registry names the same leadership afterwards.
-    pub fn refused_for(&self, epoch: Epoch, now: Moment) {
-        *self.refused_for.lock() = Some((epoch, now));
-    }
-
-    /// Epoch of the leadership that a registry counts as `said`, as of a query at `asked_at`.
-    pub fn number(&self, said: Epoch, count: RegistryCount, asked_at: Moment) -> Epoch {
-        let refused_for = *self.refused_for.lock();
-        self.with(|state| state.number(said, count, asked_at, refused_for))
-    }
-
-    /// Restores the saved state of another process. To be called first.
-    pub fn restore(&self, durable: Durable, now: Moment) {
-        // The settings do not matter yet: there are no members.
-        self.step(&GroupSettings::default(), GroupEvent::Restored(durable), now);
-    }
-
-    /// State that has to survive the process.
-    pub fn durable(&self) -> Durable {
-        self.state.lock().core.to_save()
-    }
-
-    /// Last observation of a member by each source.
-    pub fn said(&self, member: Member) -> Vec<Observation> {
-        self.state.lock().core.said(member).to_vec()
-    }
-
-    /// Publishes the state. Called under its lock, so that snapshots appear in order.
-    fn publish(&self, state: &GroupKnowledge) {
-        let view = state.core.view();
-        let before = self.snapshot.load();
-        if *before.view == view && Arc::ptr_eq(&before.ids, &state.ids) {
-            return;
-        }
-        let ids = Arc::clone(&state.ids);
-        self.snapshot.store(Arc::new(GroupSnapshot {
-            view: Arc::new(view),
-            ids,
-        }));
-        self.changes.send_modify(|count| *count += 1);
-    }
-}
-
-impl Drop for FastPolling<'_> {
-    fn drop(&mut self) {
-        // Ordering: Relaxed, as where it was counted.
-        self.0.fast_polls.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl Cluster {
-    /// Updates the metrics about the leader.
-    pub fn show_leader(&self, leadership: &Leadership, now: Moment) {
-        let snapshot = leadership.group.snapshot();
-        let view = &snapshot.view;
-        let leader = view.leader_at(now);
-        let claims = view.all().filter(|(_, known)| known.role == Role::Leader).count();
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let endpoint = leader.and_then(|leader| snapshot.endpoint(&self.endpoints, leader.member));
-        let before = self.metrics.leader_seen();
-        let replicas = view
-            .all()
-            .filter(|(member, _)| leader.is_none_or(|leader| leader.member != *member));
-        let staleness = replicas.filter_map(|(member, _)| {
-            let Staleness::Proven(age) = view.staleness(member, now, leadership.sources.interval)? else {
-                return None;
-            };
-            let index = snapshot.endpoint(&self.endpoints, member)?;
-            Some((Arc::clone(&self.endpoints[index].label), age))
-        });
-        self.metrics.show_leader(Some(LeaderSeen {
-            leader: endpoint.map(|index| Arc::clone(&self.endpoints[index].label)),
-            epoch: view.incumbent.map_or(0, |leader| leader.epoch.term),
-            claims,
-            confirmed: match leader {
-                Some(_) => since_epoch.as_secs(),
-                None => before.map_or(0, |before| before.confirmed),
-            },
-            waiting: leadership.group.queue.standing(now).waiting,
-            staleness: staleness.collect(),
-        }));
-    }
-}
-
-fn member(place: usize) -> Member {
-    Member(u16::try_from(place).unwrap_or(u16::MAX))
 }
 
 #[cfg(test)]
 mod tests {
+    use bellwether_core::group::Effect;
+    use bellwether_core::group::observation::{Member, Observation};
     use std::time::Duration;
 
     use bellwether_core::group::observation::{ObservationSource, Role};

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
 use serde_json::Value;
 
-use super::login::Login;
+use super::user::Login;
 use bellwether_message::grpc::GrpcCode;
 use bellwether_message::protobuf;
 use bellwether_net::tls::ClientTls;

@@ -14,7 +14,7 @@ use bellwether_core::group::Epoch;
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use serde_json::{Map, Value};
 
-use crate::Endpoint;
+use crate::endpoint::Endpoint;
 use bellwether_message::grpc::{self, GRPC_MESSAGE, GrpcCode};
 use bellwether_net::SocketAddress;
 

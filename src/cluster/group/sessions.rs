@@ -16,7 +16,7 @@ use http::HeaderName;
 use parking_lot::Mutex;
 
 use super::question::FactLocation;
-use crate::fleet::FleetStore;
+use crate::fleet::store::FleetStore;
 use bellwether_message::session::Carrier;
 use bellwether_route::HashKey;
 

@@ -7,7 +7,8 @@ use bellwether_core::group::EpochKind;
 use bellwether_core::group::position::PositionType;
 
 use super::question::Question;
-use super::registry::{Registry, RegistryTiming};
+use super::registry::Registry;
+use super::registry::report::{HURRIED, RegistryTiming};
 
 /// Sources that are asked who leads.
 #[derive(Debug)]
@@ -57,6 +58,3 @@ impl LeaderSources {
         }
     }
 }
-
-/// As often as costs nothing and is felt by nobody who waits.
-pub(super) const HURRIED: Duration = Duration::from_millis(200);

@@ -11,7 +11,8 @@ use h2::client::SendRequest;
 use http::header::{CONTENT_TYPE, TE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version};
 
-use super::{CheckOutcome, Checked, MAX_BODY};
+use super::outcome::{CheckOutcome, Checked};
+use super::settings::MAX_BODY;
 use bellwether_message::grpc::GrpcCode;
 use bellwether_message::protobuf::{self, ProtobufValue};
 use bellwether_net::Io;

@@ -7,83 +7,29 @@
 //! Invariant: at most [`MAX_BODY`] bytes of a response body are held.
 
 mod grpc;
+mod outcome;
+pub(crate) mod settings;
 
-use std::fmt;
 use std::net::SocketAddr;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::health::{self, CheckFailure, CheckResult};
 use bellwether_core::heartbeat::ReportedState;
 use bytes::{Bytes, BytesMut};
 use http::header::{CONNECTION, HOST, USER_AGENT};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt, Empty, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http::{HeaderValue, Request, Response};
+use http_body_util::{BodyExt, Full};
 
+pub use self::outcome::{CheckOutcome, Checked};
+pub use self::settings::{CheckKind, CheckSettings, HttpCheck, MAX_BODY};
 use super::connect::announce;
+use super::http_client::{HttpClient, Incoming};
 use super::{Cluster, Endpoint};
 use bellwether_message::fail;
 use bellwether_net::tcp::{self, ConnectOptions};
 use bellwether_net::tls::{Alpn, ClientTls};
 use bellwether_net::{Address, Io, SocketAddress, proxy_protocol};
 pub use grpc::{Call, GrpcReply, HEALTH};
-
-/// Number of bytes of a response body that are examined.
-pub const MAX_BODY: usize = 4 << 10;
-
-/// Settings of a health check.
-#[derive(Clone, Debug)]
-pub struct CheckSettings {
-    /// Request, and the condition to pass.
-    pub kind: CheckKind,
-    /// Port to use instead of the endpoint's; ignored for Unix sockets.
-    pub port: Option<u16>,
-    /// TLS settings, also for [`CheckKind::Tcp`]; ALPN offers only the protocol of the check.
-    pub tls: Option<Arc<ClientTls>>,
-    /// Intervals and thresholds.
-    pub pace: health::HealthSettings,
-}
-
-/// Kind of a health check.
-#[derive(Clone, Debug)]
-pub enum CheckKind {
-    /// Passes if a connection is accepted.
-    Tcp,
-    /// Passes if a request gets the expected response.
-    Http(Box<HttpCheck>),
-    /// Passes if the gRPC health protocol reports this service as serving; the empty name stands for the whole server.
-    Grpc(Arc<str>),
-}
-
-/// Request of a health check, and the expected response.
-#[derive(Clone, Debug)]
-pub struct HttpCheck {
-    /// Method, usually GET.
-    pub method: Method,
-    /// Path and query.
-    pub path: Uri,
-    /// Fields sent with every check. A `host` here overrides that of the [`CheckTarget`].
-    pub headers: HeaderMap,
-    /// Status codes that pass.
-    pub expect_status: Vec<RangeInclusive<u16>>,
-    /// Pattern that must occur in the first [`MAX_BODY`] bytes.
-    pub expect_body: Option<regex::bytes::Regex>,
-}
-
-impl HttpCheck {
-    /// Check with `GET path` that passes for the status codes 200 to 299.
-    pub fn new(path: Uri) -> Self {
-        Self {
-            method: Method::GET,
-            path,
-            headers: HeaderMap::new(),
-            expect_status: vec![200..=299],
-            expect_body: None,
-        }
-    }
-}
 
 /// Destination of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,58 +53,6 @@ impl CheckTarget {
     }
 }
 
-/// Result of one check.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CheckOutcome {
-    /// The check passed.
-    Pass,
-    /// The response was not as expected; with its description.
-    Unexpected(Arc<str>),
-    /// No connection: refused, unreachable, or no such socket.
-    Refused(Arc<str>),
-    /// The connection broke, or did not speak the protocol.
-    Broken(Arc<str>),
-    /// No result within the timeout.
-    Timeout,
-}
-
-impl CheckOutcome {
-    /// Consequence for the endpoint's health.
-    pub const fn result(&self) -> CheckResult {
-        match self {
-            Self::Pass => CheckResult::Passed,
-            Self::Unexpected(_) => CheckResult::Failed(CheckFailure::Unfit),
-            Self::Refused(_) | Self::Broken(_) => CheckResult::Failed(CheckFailure::Refused),
-            Self::Timeout => CheckResult::Failed(CheckFailure::TimedOut),
-        }
-    }
-}
-
-/// Result of one check, with the endpoint's own report.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Checked {
-    /// Result of the check.
-    pub outcome: CheckOutcome,
-    /// State that the endpoint reported in a response header; `None` without a response that could have had one.
-    pub word: Option<ReportedState>,
-}
-
-impl From<CheckOutcome> for Checked {
-    fn from(outcome: CheckOutcome) -> Self {
-        Self { outcome, word: None }
-    }
-}
-
-impl fmt::Display for CheckOutcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Pass => f.write_str("passed"),
-            Self::Unexpected(what) | Self::Broken(what) | Self::Refused(what) => f.write_str(what),
-            Self::Timeout => f.write_str("timeout"),
-        }
-    }
-}
-
 /// Tests whether a connection can be opened within `timeout`.
 pub async fn connect(target: &CheckTarget, timeout: Duration) -> CheckOutcome {
     match tokio::time::timeout(timeout, open(target, None)).await {
@@ -178,7 +72,7 @@ pub async fn check(target: &CheckTarget, settings: &CheckSettings, timeout: Dura
         };
         match &settings.kind {
             CheckKind::Tcp => CheckOutcome::Pass.into(),
-            CheckKind::Http(check) => ask(io, &host, check).await,
+            CheckKind::Http(check) => ask(io, &host, check).await.unwrap_or_else(Checked::from),
             CheckKind::Grpc(service) => grpc::ask(io, &host, settings.tls.is_some(), service).await,
         }
     };
@@ -199,25 +93,11 @@ pub async fn fetch(
     most: usize,
     timeout: Duration,
 ) -> Result<Response<Bytes>, CheckOutcome> {
-    let broken = |error: hyper::Error| CheckOutcome::Broken(error.to_string().into());
     let fetching = async {
         let (io, host) = dial(target, port, tls, &[Alpn::Http1]).await?;
         let request = dressed(request, &host)?;
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(io)).await;
-        let (mut sender, connection) = handshake.map_err(broken)?;
-        let exchange = async {
-            let response = sender.send_request(request).await.map_err(broken)?;
-            let (head, body) = response.into_parts();
-            match Limited::new(body, most).collect().await {
-                Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
-                Err(error) => Err(CheckOutcome::Broken(error.to_string().into())),
-            }
-        };
-        tokio::pin!(connection, exchange);
-        tokio::select! {
-            answer = &mut exchange => answer,
-            _ended = &mut connection => exchange.await,
-        }
+        let mut client = HttpClient::new(io).await.map_err(broken)?;
+        client.fetch(request, most).await.map_err(broken)
     };
     tokio::time::timeout(timeout, fetching)
         .await
@@ -337,89 +217,48 @@ fn dressed<B>(mut request: Request<B>, host: &str) -> Result<Request<B>, CheckOu
     Ok(request)
 }
 
-impl CheckKind {
-    /// Protocols offered by ALPN.
-    pub const fn alpn(&self) -> &'static [Alpn] {
-        match self {
-            Self::Tcp | Self::Http(_) => &[Alpn::Http1],
-            Self::Grpc(_) => &[Alpn::Http2],
-        }
-    }
-}
-
-async fn ask(stream: Io, host: &str, check: &HttpCheck) -> Checked {
-    let broken = |error: hyper::Error| Checked::from(CheckOutcome::Broken(error.to_string().into()));
-    let mut request = Request::new(Empty::<Bytes>::new());
+async fn ask(io: Io, host: &str, check: &HttpCheck) -> Result<Checked, CheckOutcome> {
+    let mut request = Request::new(Full::default());
     *request.method_mut() = check.method.clone();
     *request.uri_mut() = check.path.clone();
     request.headers_mut().clone_from(&check.headers);
-    let request = match dressed(request, host) {
-        Ok(request) => request,
-        Err(outcome) => return outcome.into(),
+    let mut client = HttpClient::new(io).await.map_err(broken)?;
+    let response = client.send(dressed(request, host)?).await.map_err(broken)?;
+    let word = Some(fail::said(response.headers()).unwrap_or(ReportedState::Up));
+    let status = response.status();
+    let outcome = if !check.expects(status) {
+        CheckOutcome::Unexpected(format!("status {}", status.as_u16()).into())
+    } else if let Some(expected) = &check.expect_body
+        && !expected.is_match(&beginning(response.into_body()).await?)
+    {
+        CheckOutcome::Unexpected(format!("status {}, but the body does not match", status.as_u16()).into())
+    } else {
+        CheckOutcome::Pass
     };
-    let (mut sender, connection) = match hyper::client::conn::http1::handshake(TokioIo::new(stream)).await {
-        Ok(pair) => pair,
-        Err(error) => return broken(error),
-    };
-    let exchange = async {
-        let response = match sender.send_request(request).await {
-            Ok(response) => response,
-            Err(error) => return broken(error),
-        };
-        let word = Some(fail::said(response.headers()).unwrap_or(ReportedState::Up));
-        let status = response.status();
-        let unexpected = |what: String| Checked {
-            outcome: CheckOutcome::Unexpected(what.into()),
-            word,
-        };
-        let passed = Checked {
-            outcome: CheckOutcome::Pass,
-            word,
-        };
-        if !check.expects(status) {
-            return unexpected(format!("status {}", status.as_u16()));
-        }
-        let Some(expected) = &check.expect_body else {
-            // The body is not needed: the connection ends here.
-            return passed;
-        };
-        let mut seen = BytesMut::new();
-        let mut body = response.into_body();
-        while seen.len() < MAX_BODY {
-            match body.frame().await {
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        seen.extend_from_slice(&data[..data.len().min(MAX_BODY - seen.len())]);
-                    }
-                }
-                Some(Err(error)) => return broken(error),
-                None => break,
-            }
-        }
-        if expected.is_match(&seen) {
-            passed
-        } else {
-            unexpected(format!("status {}, but the body does not match", status.as_u16()))
-        }
-    };
-    // The connection is driven right here, so that nothing outlives the check.
-    tokio::pin!(connection, exchange);
-    tokio::select! {
-        outcome = &mut exchange => outcome,
-        _ended = &mut connection => exchange.await,
-    }
+    Ok(Checked { outcome, word })
 }
 
-impl HttpCheck {
-    fn expects(&self, status: StatusCode) -> bool {
-        self.expect_status
-            .iter()
-            .any(|range| range.contains(&status.as_u16()))
+/// Reads up to [`MAX_BODY`] bytes of a body.
+async fn beginning(mut body: Incoming) -> Result<BytesMut, CheckOutcome> {
+    let mut read = BytesMut::new();
+    while read.len() < MAX_BODY
+        && let Some(frame) = body.frame().await
+    {
+        if let Ok(data) = frame.map_err(|error| broken(error.to_string()))?.into_data() {
+            read.extend_from_slice(&data[..data.len().min(MAX_BODY - read.len())]);
+        }
     }
+    Ok(read)
+}
+
+fn broken(why: String) -> CheckOutcome {
+    CheckOutcome::Broken(why.into())
 }
 
 #[cfg(test)]
 mod tests {
+    use bellwether_core::health;
+    use http::{Method, Uri};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, UnixListener};
     use tokio::sync::mpsc;

@@ -209,11 +209,11 @@ impl ServerMaterial {
         };
         let sessions = match before {
             Some(before) if before.trust == trust => Sessions::of(&before.config),
-            Some(_) | None => Sessions::new().map_err(refused)?,
+            Some(_) | None => Sessions::new().map_err(|error| refused(&error))?,
         };
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(settings.min_version.protocol_versions())
-            .map_err(refused)?
+            .map_err(|error| refused(&error))?
             .with_client_cert_verifier(Arc::clone(&verifier))
             .with_cert_resolver(Arc::new(loaded.served()));
         config.alpn_protocols = alpn_on_the_wire(&settings.alpn);
@@ -322,7 +322,7 @@ fn trusted_issuers(
 }
 
 /// Problem of settings that the TLS library refuses, which belongs to no file.
-fn refused(error: rustls::Error) -> Vec<TlsProblem> {
+fn refused(error: &rustls::Error) -> Vec<TlsProblem> {
     vec![TlsProblem {
         file: PathBuf::new(),
         material: Material::Certificate,

@@ -73,7 +73,7 @@ impl ConnectionCx {
                 now,
             };
             let mut fallback = None;
-            let may_fall_back = || leadership.may_fall_back(cluster, now, &mut fallback);
+            let may_fall_back = || leadership.may_fall_back(&cluster.metrics, now, &mut fallback);
             match routing.next(
                 &known,
                 |member| snapshot.status(cluster, member, now),

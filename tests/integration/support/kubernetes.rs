@@ -31,7 +31,7 @@ fn write(leases: &watch::Sender<(u64, Option<Value>)>, request: &Received) -> (u
         json!({ "kind": "Status", "message": "the object has been modified" }),
     );
     leases.send_if_modified(|(version, lease)| {
-        let is_current = object["metadata"]["resourceVersion"] == version.to_string();
+        let is_current = object["metadata"]["resourceVersion"] == version.to_string().as_str();
         let fits = if is_new {
             lease.is_none()
         } else {

@@ -22,7 +22,7 @@ use bellwether_core::ejection::{Ejection, Probe};
 use bellwether_core::health::{CheckResult, Checks, Initial, Others, Traffic};
 use bellwether_core::heartbeat::{self, Beat, Beats, Received, Sender};
 use bellwether_core::hedge::Hedge;
-use bellwether_core::limit::{Limit, Seat};
+use bellwether_core::limit::{Places, Seat};
 use bellwether_core::outlier::{
     EjectionDecision, EndpointTally, FailureStage, JudgedEndpoint, OutlierDetector, OutlierVerdict,
 };
@@ -60,7 +60,7 @@ pub struct Sim {
     panic: Panic,
     breaker: Option<Watched>,
     budget: Option<(Arc<Budget>, Ledger)>,
-    seats: Arc<Limit>,
+    seats: Arc<Places>,
     hedge: Hedge,
     begun: u64,
     hedged: u64,
@@ -132,7 +132,7 @@ struct Request {
     deadline: Moment,
     hurried: bool,
     permit: Option<Held>,
-    seat: Option<Seat<Arc<Limit>>>,
+    seat: Option<Seat<Arc<Places>>>,
     retries: RetryState<'static>,
     /// Endpoint of the next attempt, if that is a retry.
     target: Option<RetryTarget>,

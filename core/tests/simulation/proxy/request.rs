@@ -7,7 +7,7 @@ use bellwether_core::arbiter::OpinionSource;
 use bellwether_core::blame::{Ending, blame};
 use bellwether_core::ejection::{Conclusion, EjectionCause};
 use bellwether_core::hedge::HedgeShare;
-use bellwether_core::limit::Seat;
+use bellwether_core::limit::{RequestClass, Seat};
 use bellwether_core::outlier::FailureStage;
 use bellwether_core::panic;
 use bellwether_core::pick::{self, AttemptNeeds, NoPick, PickReason, PickedMember};
@@ -77,11 +77,14 @@ impl Sim {
             ledger.offer(self.now);
         }
         if let Some(most) = self.settings.max_in_flight {
-            match Seat::take(Arc::clone(&self.seats), most) {
+            match Seat::take(Arc::clone(&self.seats), RequestClass::Brief, most) {
                 Some(seat) => request.seat = Some(seat),
                 None => return self.end(id, request, "overflow"),
             }
-            assert!(self.seats.in_flight() <= most, "no more seats than there are");
+            assert!(
+                self.seats.of(RequestClass::Brief).in_flight() <= most,
+                "no more seats than there are"
+            );
         }
         self.schedule(length, Event::Deadline(id));
         if let Some(leaves) = order.leaves {

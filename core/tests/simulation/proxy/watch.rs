@@ -5,6 +5,7 @@ use std::time::Duration;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::ejection::EjectionStatus;
+use bellwether_core::limit::RequestClass;
 use bellwether_core::pick::{NoPick, PickReason, PickedMember};
 use bellwether_core::retry::RetryVeto;
 use bellwether_core::{Mode, Moment, panic};
@@ -291,7 +292,7 @@ impl Sim {
                 "no retry leaks from the budget"
             );
         }
-        assert_eq!(self.seats.in_flight(), 0, "no seat leaks");
+        assert_eq!(self.seats.of(RequestClass::Brief).in_flight(), 0, "no seat leaks");
         assert_eq!(self.panic.since(), None, "panic ends by itself");
     }
 }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use super::{LookupResult, PARTIAL};
+use super::resolver::LookupResult;
 
 #[derive(Debug, Default)]
 pub(super) struct KnownAddresses {
@@ -80,3 +80,6 @@ pub(super) fn usable(host: &str, addresses: Vec<IpAddr>) -> Vec<IpAddr> {
         reachable
     }
 }
+
+/// Longest interval after an answer with a part missing.
+pub(super) const PARTIAL: Duration = Duration::from_secs(10);

@@ -18,8 +18,8 @@ use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 
+use super::resolver::{LookupResult, Resolver, ServiceRecord};
 use super::system::{Conf, LookupName, in_hosts};
-use super::{LookupResult, Resolver, ServiceRecord};
 
 /// Context of one query: the system's files as they are now, and the servers that did not answer.
 pub(super) struct Lookups {

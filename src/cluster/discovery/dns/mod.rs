@@ -12,6 +12,7 @@ mod known;
 mod lookups;
 #[cfg(not(feature = "dns"))]
 mod plain;
+mod resolver;
 #[cfg(test)]
 #[cfg(feature = "dns")]
 mod same_as_glibc;
@@ -23,7 +24,6 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,34 +34,15 @@ use tokio::time::Instant;
 
 use bellwether_net::SocketAddress;
 
-use self::known::{KnownAddresses, usable};
+use self::known::{KnownAddresses, PARTIAL, usable};
 #[cfg(feature = "dns")]
 use self::lookups::Lookups;
 #[cfg(not(feature = "dns"))]
 use self::plain::Lookups;
+pub use self::resolver::Resolver;
+use self::resolver::{LookupResult, ServiceRecord};
+use super::event::{DiscoveredEndpoint, DiscoveryEvent, MAX_MEMBERS, SourceKind, Task};
 use super::keep::{self, AnswerEffect, MemberKeeper, QueryInterval, SourceAnswer};
-use super::{DiscoveredEndpoint, DiscoveryEvent, MAX_MEMBERS, SourceKind, Task};
-
-/// Settings for the resolution of names.
-#[derive(Clone, Debug)]
-pub struct Resolver {
-    /// Name servers to ask (UDP, then TCP for truncated answers) instead of the system's.
-    pub servers: Option<Vec<SocketAddr>>,
-    /// Path of the hosts file, read for every query; `None` ignores it.
-    pub hosts: Option<PathBuf>,
-    /// Time limit for one query with all its parts and retries; longer where the system's settings allow more.
-    pub timeout: Duration,
-}
-
-impl Default for Resolver {
-    fn default() -> Self {
-        Self {
-            servers: None,
-            hosts: Some("/etc/hosts".into()),
-            timeout: Duration::from_secs(10),
-        }
-    }
-}
 
 /// Query of a DNS source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -143,14 +124,6 @@ pub(super) async fn follow<K: Clone>(
 #[derive(Debug, Default)]
 pub struct KnownHosts {
     hosts: BTreeMap<Arc<str>, KnownAddresses>,
-}
-
-/// Result of one lookup, before it becomes an [`SourceAnswer`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum LookupResult<T> {
-    Found(Vec<T>, Option<Duration>),
-    Nothing(Arc<str>),
-    Failed(Arc<str>),
 }
 
 impl Resolver {
@@ -304,18 +277,6 @@ fn too_many(found: usize) -> SourceAnswer {
     SourceAnswer::Failed(format!("{found} members, at most {MAX_MEMBERS} are accepted").into())
 }
 
-/// An SRV record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct ServiceRecord {
-    /// Target without the final dot, as in certificates; empty for the root.
-    target: Arc<str>,
-    port: u16,
-    weight: u16,
-    priority: u16,
-}
-
-/// Longest interval after an answer with a part missing.
-const PARTIAL: Duration = Duration::from_secs(10);
 /// Number of SRV targets that are looked up concurrently.
 const TARGETS_AT_ONCE: usize = 16;
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{LookupResult, Resolver, ServiceRecord};
+use super::resolver::{LookupResult, Resolver, ServiceRecord};
 
 pub(super) struct Lookups;
 

@@ -8,8 +8,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket as TokioUdpSocket};
 use tokio_util::sync::CancellationToken;
 
-use super::super::{DiscoverySource, QueryResult, run as run_source};
 use super::*;
+use crate::discovery::event::QueryResult;
+use crate::discovery::{DiscoverySource, run as run_source};
 
 #[derive(Clone)]
 pub(super) enum Reply {

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::names::By;
-use super::{NamedLeader, PAUSE, RegistryMessage, RegistryReports, RegistryTiming};
+use super::report::{NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
 use crate::discovery::dns::{DnsQuestion, KnownHosts, Resolver};
 use crate::discovery::keep::{SourceAnswer, TTL_BOUNDS};
+use crate::remote::PAUSE;
 
 /// Settings of a DNS registry.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -18,8 +18,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bellwether_core::Moment;
-use bellwether_core::group::bytes::{from_base64url, to_base64url};
 use bellwether_core::group::state::tenure::RegistryCount;
 use bellwether_core::group::{Epoch, EpochKind};
 use http::header::AUTHORIZATION;
@@ -29,7 +29,9 @@ use serde_json::{Value, json};
 
 use super::http::{RegistryConnection, RegistryServer, ResponseLines};
 use super::names::By;
-use super::{NamedLeader, PAUSE, Password, RegistryMessage, RegistryReports, RegistryTiming, Watches};
+use super::report::{NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
+use super::watches::Watches;
+use crate::remote::{PAUSE, Password};
 
 /// Settings of an etcd registry.
 #[derive(Debug, Clone, PartialEq)]
@@ -501,18 +503,13 @@ fn after_all(prefix: &[u8]) -> Vec<u8> {
     vec![0]
 }
 
-/// Encodes as RFC 4648 section 4: the URL-safe alphabet with two letters replaced, and with padding.
+/// Encodes a key or a value for the JSON gateway.
 pub(super) fn base64(bytes: &[u8]) -> String {
-    let mut text = to_base64url(bytes).replace('-', "+").replace('_', "/");
-    while !text.len().is_multiple_of(4) {
-        text.push('=');
-    }
-    text
+    BASE64_STANDARD.encode(bytes)
 }
 
 fn from_base64(text: &str) -> Vec<u8> {
-    let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
-    from_base64url(text.as_bytes()).unwrap_or_default()
+    BASE64_STANDARD.decode(text).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -11,13 +11,10 @@ use bytes::{Bytes, BytesMut};
 use http::header::{HOST, USER_AGENT};
 use http::uri::Authority;
 use http::{HeaderValue, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1::SendRequest;
-use hyper_util::rt::TokioIo;
-use tokio::task::JoinSet;
+use http_body_util::{BodyExt, Full};
 
-use super::dial;
+use crate::http_client::{HttpClient, Incoming};
+use crate::remote::dial;
 use bellwether_net::Address;
 use bellwether_net::tls::ClientTls;
 
@@ -114,17 +111,9 @@ impl RegistryServer {
                 Err(error) => return Err(error.to_string()),
             },
         };
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(io)).await;
-        let (sender, connection) = handshake.map_err(|error| error.to_string())?;
-        let mut running = JoinSet::new();
-        running.spawn(async move {
-            // The result is ignored, because a failed connection also ends the request that waits for its response.
-            let _ended = connection.await.is_err();
-        });
         Ok(RegistryConnection {
-            sender,
+            client: HttpClient::new(io).await?,
             authority: self.authority.clone(),
-            running,
         })
     }
 }
@@ -152,9 +141,8 @@ impl fmt::Display for RegistryServer {
 /// Connection to a registry.
 #[derive(Debug)]
 pub struct RegistryConnection {
-    sender: SendRequest<Full<Bytes>>,
+    client: HttpClient,
     authority: HeaderValue,
-    running: JoinSet<()>,
 }
 
 impl RegistryConnection {
@@ -163,10 +151,7 @@ impl RegistryConnection {
     /// # Errors
     /// Description of the error.
     pub async fn ask(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
-        let (head, body) = self.send(request).await?.into_parts();
-        let body = Limited::new(body, MOST).collect().await;
-        let body = body.map_err(|error| format!("reading the answer: {error}"))?;
-        Ok(Response::from_parts(head, body.to_bytes()))
+        self.client.fetch(self.addressed(request), MOST).await
     }
 
     /// Sends a request whose response arrives in lines, for as long as both sides keep it open.
@@ -174,25 +159,23 @@ impl RegistryConnection {
     /// # Errors
     /// Description of the error, also for a response with another status than 200.
     pub async fn listen(mut self, request: Request<Full<Bytes>>) -> Result<ResponseLines, String> {
-        let response = self.send(request).await?;
+        let response = self.client.send(self.addressed(request)).await?;
         match response.status() {
             StatusCode::OK => Ok(ResponseLines {
                 body: response.into_body(),
                 read: BytesMut::new(),
                 searched: 0,
-                _running: self.running,
+                _client: self.client,
             }),
             status => Err(format!("a watch was answered with {status}")),
         }
     }
 
-    async fn send(&mut self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, String> {
+    fn addressed(&self, mut request: Request<Full<Bytes>>) -> Request<Full<Bytes>> {
         let fields = request.headers_mut();
         fields.insert(HOST, self.authority.clone());
         fields.insert(USER_AGENT, HeaderValue::from_static("bellwether"));
-        self.sender.ready().await.map_err(|error| error.to_string())?;
-        let sent = self.sender.send_request(request).await;
-        sent.map_err(|error| error.to_string())
+        request
     }
 }
 
@@ -203,7 +186,7 @@ pub struct ResponseLines {
     read: BytesMut,
     /// Length of the part of `read` that has no line end.
     searched: usize,
-    _running: JoinSet<()>,
+    _client: HttpClient,
 }
 
 impl ResponseLines {

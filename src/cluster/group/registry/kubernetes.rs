@@ -27,7 +27,9 @@ use serde_json::Value;
 
 use super::http::{RegistryServer, ResponseLines, WrittenServer};
 use super::names::By;
-use super::{NamedLeader, PAUSE, RegistryMessage, RegistryReports, RegistryTiming, Watches};
+use super::report::{NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
+use super::watches::Watches;
+use crate::remote::PAUSE;
 use bellwether_net::tls::{Alpn, ClientSettings, ClientTls, MinVersion};
 
 /// Settings of a Kubernetes registry.

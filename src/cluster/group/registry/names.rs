@@ -8,7 +8,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::Endpoint;
+use crate::endpoint::Endpoint;
 use bellwether_net::SocketAddress;
 
 /// Property of an endpoint with which a name is compared.

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::super::etcd::{EtcdClient, EtcdSettings, KeyState, base64, entry, number};
 use super::super::http::RegistryConnection;
-use super::{Granted, LeaseTiming};
+use super::grant::{Granted, LeaseTiming};
 
 /// Key with a lease in etcd.
 pub struct EtcdLeases<'a> {

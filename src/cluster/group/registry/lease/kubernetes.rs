@@ -12,7 +12,7 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::super::kubernetes::{ApiAccess, KubernetesLease, KubernetesSettings, access, lease};
-use super::{Granted, LeaseTiming};
+use super::grant::{Granted, LeaseTiming};
 
 /// Lease object of the API server.
 pub struct KubernetesLeases<'a> {

@@ -7,18 +7,18 @@
 //! Invariants: the returned times are those at which requests were sent; an order whose answer was lost is no success.
 
 mod etcd;
+pub(super) mod grant;
 mod kubernetes;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::group::election::ElectedLease;
 
+pub use self::grant::{Granted, LeaseTiming};
+use super::Registry;
 use super::names::By;
 use super::redis::lease::RedisLeases;
-use super::{Registry, RegistryTiming};
-use bellwether_net::clock::Clock;
 use etcd::EtcdLeases;
 use kubernetes::KubernetesLeases;
 
@@ -31,20 +31,6 @@ pub enum LeaseStore<'a> {
     /// Lease object in Kubernetes.
     Kubernetes(KubernetesLeases<'a>),
 }
-
-/// Settings of all stores.
-#[derive(Debug, Clone, Copy)]
-pub struct LeaseTiming {
-    /// Duration of a lease.
-    pub lasts: Duration,
-    /// Timing of requests.
-    pub pace: RegistryTiming,
-    /// Clock of the process.
-    pub clock: Clock,
-}
-
-/// Lease that was acquired or renewed, and the time at which the order was sent; `None` if it belongs to somebody else.
-pub type Granted = Option<(Moment, ElectedLease)>;
 
 impl<'a> LeaseStore<'a> {
     /// Store in this registry; `None` if nothing can be written there.

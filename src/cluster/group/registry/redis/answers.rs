@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redis::{RedisError, Value};
 
-use super::RedisSettings;
+use super::settings::RedisSettings;
 use crate::redis::{not_understood, refusal, short, text};
 use bellwether_net::Address;
 

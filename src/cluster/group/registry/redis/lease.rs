@@ -10,9 +10,10 @@ use bellwether_core::group::election::{ElectedLease, LeaseTerm};
 use bellwether_core::group::{Epoch, EpochKind};
 use redis::{Cmd, Value};
 
-use super::super::lease::{Granted, LeaseTiming};
 use super::answers::{self, LeaseServer, SENTINEL, TRANSACTION, Trouble};
-use super::{MOST, REDIRECTS, RedisSettings};
+use super::settings::RedisSettings;
+use super::{MOST, REDIRECTS};
+use crate::group::registry::lease::grant::{Granted, LeaseTiming};
 use crate::redis::{REPLICA, RedisClient, RedisConnection};
 
 /// Key in Redis with a lease.

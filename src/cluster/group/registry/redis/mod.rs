@@ -13,32 +13,20 @@
 
 mod answers;
 pub mod lease;
+mod settings;
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::group::{Epoch, EpochKind};
 use redis::Value;
 
 use self::answers::{LeaseServer, SENTINEL, TRANSACTION, Trouble};
-use super::names::By;
-use super::{HURRIED, NamedLeader, PAUSE, RegistryMessage, RegistryReports, RegistryTiming};
-use crate::redis::{HUNG_UP, REPLICA, RedisAccess, RedisClient};
+pub use self::settings::RedisSettings;
+use super::report::{HURRIED, NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
+use crate::redis::{HUNG_UP, REPLICA, RedisClient};
+use crate::remote::PAUSE;
 use bellwether_net::Address;
-
-/// Settings of a Redis registry.
-#[derive(Debug, Clone, PartialEq)]
-pub struct RedisSettings {
-    /// Servers with the lease.
-    pub access: RedisAccess,
-    /// Key of the lease.
-    pub key: Arc<str>,
-    /// Key of the counter, which grows with every holder.
-    pub fence: Arc<str>,
-    /// Kind of name in the value of the lease.
-    pub by: By,
-}
 
 /// Follows the lease for ever, at one address after the other.
 pub(super) async fn follow(settings: &RedisSettings, pace: RegistryTiming, report: &RegistryReports) {

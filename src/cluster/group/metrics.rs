@@ -1,0 +1,46 @@
+//! Metrics about the leader of a group.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bellwether_core::Moment;
+use bellwether_core::group::observation::Role;
+use bellwether_core::group::view::Staleness;
+
+use super::Leadership;
+use crate::Cluster;
+use bellwether_telemetry::LeaderSeen;
+
+impl Cluster {
+    /// Updates the metrics about the leader.
+    pub fn show_leader(&self, leadership: &Leadership, now: Moment) {
+        let snapshot = leadership.group.snapshot();
+        let view = &snapshot.view;
+        let leader = view.leader_at(now);
+        let claims = view.all().filter(|(_, known)| known.role == Role::Leader).count();
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let endpoint = leader.and_then(|leader| snapshot.endpoint(&self.endpoints, leader.member));
+        let before = self.metrics.leader_seen();
+        let replicas = view
+            .all()
+            .filter(|(member, _)| leader.is_none_or(|leader| leader.member != *member));
+        let staleness = replicas.filter_map(|(member, _)| {
+            let Staleness::Proven(age) = view.staleness(member, now, leadership.sources.interval)? else {
+                return None;
+            };
+            let index = snapshot.endpoint(&self.endpoints, member)?;
+            Some((Arc::clone(&self.endpoints[index].label), age))
+        });
+        self.metrics.show_leader(Some(LeaderSeen {
+            leader: endpoint.map(|index| Arc::clone(&self.endpoints[index].label)),
+            epoch: view.incumbent.map_or(0, |leader| leader.epoch.term),
+            claims,
+            confirmed: match leader {
+                Some(_) => since_epoch.as_secs(),
+                None => before.map_or(0, |before| before.confirmed),
+            },
+            waiting: leadership.group.queue.standing(now).waiting,
+            staleness: staleness.collect(),
+        }));
+    }
+}

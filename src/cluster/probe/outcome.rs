@@ -1,0 +1,59 @@
+//! Results of health checks.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bellwether_core::health::{CheckFailure, CheckResult};
+use bellwether_core::heartbeat::ReportedState;
+
+/// Result of one check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckOutcome {
+    /// The check passed.
+    Pass,
+    /// The response was not as expected; with its description.
+    Unexpected(Arc<str>),
+    /// No connection: refused, unreachable, or no such socket.
+    Refused(Arc<str>),
+    /// The connection broke, or did not speak the protocol.
+    Broken(Arc<str>),
+    /// No result within the timeout.
+    Timeout,
+}
+
+impl CheckOutcome {
+    /// Consequence for the endpoint's health.
+    pub const fn result(&self) -> CheckResult {
+        match self {
+            Self::Pass => CheckResult::Passed,
+            Self::Unexpected(_) => CheckResult::Failed(CheckFailure::Unfit),
+            Self::Refused(_) | Self::Broken(_) => CheckResult::Failed(CheckFailure::Refused),
+            Self::Timeout => CheckResult::Failed(CheckFailure::TimedOut),
+        }
+    }
+}
+
+impl fmt::Display for CheckOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Pass => f.write_str("passed"),
+            Self::Unexpected(what) | Self::Broken(what) | Self::Refused(what) => f.write_str(what),
+            Self::Timeout => f.write_str("timeout"),
+        }
+    }
+}
+
+/// Result of one check, with the endpoint's own report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Checked {
+    /// Result of the check.
+    pub outcome: CheckOutcome,
+    /// State that the endpoint reported in a response header; `None` without a response that could have had one.
+    pub word: Option<ReportedState>,
+}
+
+impl From<CheckOutcome> for Checked {
+    fn from(outcome: CheckOutcome) -> Self {
+        Self { outcome, word: None }
+    }
+}

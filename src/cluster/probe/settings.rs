@@ -1,0 +1,82 @@
+//! Settings of health checks.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bellwether_core::health;
+use http::{HeaderMap, Method, StatusCode, Uri};
+
+use bellwether_net::tls::{Alpn, ClientTls};
+
+/// Number of bytes of a response body that are examined.
+pub const MAX_BODY: usize = 4 << 10;
+
+/// Settings of a health check.
+#[derive(Clone, Debug)]
+pub struct CheckSettings {
+    /// Request, and the condition to pass.
+    pub kind: CheckKind,
+    /// Port to use instead of the endpoint's; ignored for Unix sockets.
+    pub port: Option<u16>,
+    /// TLS settings, also for [`CheckKind::Tcp`]; ALPN offers only the protocol of the check.
+    pub tls: Option<Arc<ClientTls>>,
+    /// Intervals and thresholds.
+    pub pace: health::HealthSettings,
+}
+
+/// Kind of a health check.
+#[derive(Clone, Debug)]
+pub enum CheckKind {
+    /// Passes if a connection is accepted.
+    Tcp,
+    /// Passes if a request gets the expected response.
+    Http(Box<HttpCheck>),
+    /// Passes if the gRPC health protocol reports this service as serving; the empty name stands for the whole server.
+    Grpc(Arc<str>),
+}
+
+impl CheckKind {
+    /// Protocols offered by ALPN.
+    pub const fn alpn(&self) -> &'static [Alpn] {
+        match self {
+            Self::Tcp | Self::Http(_) => &[Alpn::Http1],
+            Self::Grpc(_) => &[Alpn::Http2],
+        }
+    }
+}
+
+/// Request of a health check, and the expected response.
+#[derive(Clone, Debug)]
+pub struct HttpCheck {
+    /// Method, usually GET.
+    pub method: Method,
+    /// Path and query.
+    pub path: Uri,
+    /// Fields sent with every check. A `host` here overrides that of the [`CheckTarget`].
+    pub headers: HeaderMap,
+    /// Status codes that pass.
+    pub expect_status: Vec<RangeInclusive<u16>>,
+    /// Pattern that must occur in the first [`MAX_BODY`] bytes.
+    pub expect_body: Option<regex::bytes::Regex>,
+}
+
+impl HttpCheck {
+    /// Check with `GET path` that passes for the status codes 200 to 299.
+    pub fn new(path: Uri) -> Self {
+        Self {
+            method: Method::GET,
+            path,
+            headers: HeaderMap::new(),
+            expect_status: vec![200..=299],
+            expect_body: None,
+        }
+    }
+}
+
+impl HttpCheck {
+    pub(super) fn expects(&self, status: StatusCode) -> bool {
+        self.expect_status
+            .iter()
+            .any(|range| range.contains(&status.as_u16()))
+    }
+}

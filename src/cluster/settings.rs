@@ -1,0 +1,82 @@
+//! Settings of a cluster in one snapshot.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::adaptive::Range;
+use bellwether_core::{Mode, budget, outlier, panic};
+
+use super::liveness;
+use bellwether_net::proxy_protocol;
+use bellwether_route::HashKey;
+
+/// Protocol spoken to endpoints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Protocol {
+    /// The protocol that ALPN selects over TLS, HTTP/1.1 otherwise.
+    Auto,
+    /// HTTP/1.1.
+    Http1,
+    /// HTTP/2, over plain TCP with prior knowledge.
+    Http2,
+}
+
+/// Settings of a cluster.
+#[derive(Debug, Clone)]
+pub struct ClusterSettings {
+    /// Protocol towards endpoints.
+    pub protocol: Protocol,
+    /// Time limit for the TCP, TLS and HTTP/2 handshakes together.
+    pub connect_timeout: Duration,
+    /// Interval of the kernel's TCP keep-alive probes.
+    pub tcp_keepalive: Option<Duration>,
+    /// Version of the PROXY header sent first on every connection.
+    pub proxy_protocol: Option<proxy_protocol::ProxyVersion>,
+    /// Greatest number of connections to one endpoint, over all workers.
+    pub max_connections: Option<u32>,
+    /// Greatest number of idle connections to one endpoint, per worker.
+    pub max_idle: usize,
+    /// Time after which an idle connection is closed. `None` derives it from what the endpoint announces or shows.
+    pub idle_timeout: Option<Duration>,
+    /// Number of exchanges after which a connection is closed.
+    pub max_requests: Option<u32>,
+    /// Greatest number of requests in flight in the whole cluster.
+    pub max_in_flight: Option<u32>,
+    /// Greatest number of requests in flight at one endpoint.
+    pub max_in_flight_per_endpoint: Option<u32>,
+    /// Greatest number of requests that wait for a place.
+    pub max_queue: u32,
+    /// Longest time that a request waits for a place.
+    pub queue_timeout: Duration,
+    /// Limit that follows response times; `None` when off.
+    pub adaptive: Option<AdaptiveLimit>,
+    /// Time in which a new endpoint grows to its full share of the traffic.
+    pub slow_start: Option<Duration>,
+    /// True if an endpoint can take itself out of service with a response header ([`bellwether_message::fail`]). Only with health
+    /// checks or heartbeats, because nothing else would notice that it is back.
+    pub heeds_answers: bool,
+    /// Detection of silent endpoints; `None` when off.
+    pub heartbeat: Option<liveness::HeartbeatSettings>,
+    /// Outlier detection: conditions and durations of ejections; `None` when off.
+    pub outlier: Option<outlier::OutlierSettings>,
+    /// True if ejected endpoints get copies of requests, to find out early that they work again.
+    pub rehearsals: bool,
+    /// Threshold of available endpoints below which the cluster panics, and the behaviour then; `None` when off.
+    pub panic: Option<panic::PanicSettings>,
+    /// Limit on retries as a share of the requests; `None` for no limit.
+    pub retry_budget: Option<budget::BudgetSettings>,
+    /// Zone of this proxy, if it is known and zone-aware routing is on: requests stay in it as far as its endpoints can bear
+    /// them.
+    pub zone: Option<Arc<str>>,
+    /// Parts of the request that hashing policies hash.
+    pub hash_on: Vec<HashKey>,
+}
+
+/// Settings of a limit that follows response times.
+#[derive(Debug, Clone, Copy)]
+pub struct AdaptiveLimit {
+    /// Enforcing limits refuse requests; others are only reported.
+    pub mode: Mode,
+    /// Bounds of the limit.
+    pub range: Range,
+}

@@ -1,0 +1,114 @@
+//! State of a cluster that is kept over reloads.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bellwether_core::Moment;
+use bellwether_core::adaptive::Adaptive;
+use bellwether_core::breaker::BreakerPair;
+use bellwether_core::budget::{self, Budget};
+use bellwether_core::limit::Places;
+use bellwether_core::outlier::OutlierDetector;
+use bellwether_core::panic::Panic;
+use bellwether_core::shelf::Shelf;
+
+use super::gate::RequestQueue;
+use super::group::Group;
+
+/// State of a cluster that is kept over reloads.
+#[derive(Debug, Default)]
+pub struct ClusterState {
+    pub(super) places: Places,
+    pub(super) gate: RequestQueue,
+    pub(super) adaptive: OnceLock<Adaptive>,
+    pub(super) referee: OutlierDetector,
+    /// Panic state, entered when too few endpoints are available.
+    pub(super) panic: Panic,
+    /// `f32` bits: the greatest multiple of its weight, above 1, that an endpoint has asked for; 0 if none has.
+    pub(super) greatest: AtomicU32,
+    /// `f32` bits: lower bound of the slow-start factor of all endpoints.
+    pub(super) least_start: AtomicU32,
+    /// Number of lines that ejections have written to the log lately.
+    pub(super) lines: LogLineCount,
+    /// True if any endpoint may be ejected.
+    pub(super) any_out: AtomicBool,
+    /// True if the breaker of any endpoint may refuse.
+    pub(super) any_shut: AtomicBool,
+    /// Time in nanoseconds at which an endpoint last joined or recovered.
+    pub(super) alive: AtomicU64,
+    /// Circuit breakers that all routes to the cluster share.
+    pub breakers: BreakerPair,
+    pub(super) budgets: Shelf<Budget>,
+    pub(super) group: OnceLock<Arc<Group>>,
+}
+
+impl ClusterState {
+    /// State of the group and its leader, created at the first call.
+    pub fn group(&self, now: Moment) -> Arc<Group> {
+        Arc::clone(self.group.get_or_init(|| Arc::new(Group::new(now))))
+    }
+
+    /// State of the group and its leader, if the cluster has ever had a group.
+    pub fn known_group(&self) -> Option<&Arc<Group>> {
+        self.group.get()
+    }
+
+    /// Queue of the requests that wait for a place.
+    pub const fn gate(&self) -> &RequestQueue {
+        &self.gate
+    }
+
+    /// Divisor of all shares: when an endpoint asks for twice its weight, all others are picked half as often.
+    pub(super) fn greatest_share(&self) -> f32 {
+        // Ordering: Relaxed; a lone value.
+        f32::from_bits(self.greatest.load(Ordering::Relaxed)).max(1.0)
+    }
+
+    pub(super) fn set_greatest_share(&self, share: f32) {
+        // Ordering: Relaxed, as above.
+        self.greatest.store(share.to_bits(), Ordering::Relaxed);
+    }
+
+    /// Lower bound of the slow-start factor, so that the remaining endpoints are not overrun.
+    pub(super) fn least_start(&self) -> f32 {
+        // Ordering: Relaxed; a lone value.
+        f32::from_bits(self.least_start.load(Ordering::Relaxed))
+    }
+
+    /// Retry budget that all routes to the cluster share.
+    pub fn budget(&self, settings: &budget::BudgetSettings) -> Arc<Budget> {
+        self.budgets
+            .take(|budget| budget.fits(settings), |_| Budget::new(settings.window))
+    }
+
+    /// Latest retry budget, whatever its settings.
+    pub fn last_budget(&self) -> Option<Arc<Budget>> {
+        self.budgets.last()
+    }
+
+    /// Continues with the retry budget of the previous process.
+    pub fn recall_budget(&self, budget: Budget) {
+        self.budgets.put(budget);
+    }
+}
+
+/// Number of log lines of the current minute: the minute in the upper half, the count in the lower.
+#[derive(Debug, Default)]
+pub(super) struct LogLineCount(AtomicU64);
+
+impl LogLineCount {
+    /// Counts a line; returns the number of earlier ones in the same minute.
+    pub(super) fn count(&self, now: Moment) -> u64 {
+        let minute = (now.as_nanos() / 60_000_000_000) << 32;
+        // Ordering: Relaxed; a lone value.
+        let before = self.0.load(Ordering::Relaxed);
+        let of_this_minute = if before & !LOW == minute { before & LOW } else { 0 };
+        self.0.store(minute | (of_this_minute + 1), Ordering::Relaxed);
+        of_this_minute
+    }
+}
+
+/// Greatest number of log lines about ejections per cluster and minute.
+pub(super) const LINES: u64 = 20;
+
+const LOW: u64 = 0xffff_ffff;
