@@ -519,7 +519,7 @@ mod tests {
             world.run(200, 120);
             let before = world.limit();
             world.base *= factor;
-            // As many a second, which are more at once.
+            // The same rate, which now means more concurrent requests.
             world.run((200.0 * factor) as u32, 5);
             assert!(world.limit() >= before, "{factor}: {}", world.limit());
             let normal = world.adaptive.readings(RANGE).long.as_secs_f64();

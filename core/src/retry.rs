@@ -252,7 +252,7 @@ impl From<Denied> for RetryVeto {
 /// The word of an endpoint about another attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pushback {
-    /// Not before so long.
+    /// Not before this time has passed.
     After(Duration),
     /// Not at all.
     Never,
@@ -391,7 +391,7 @@ impl<'p> RetryState<'p> {
             PerTry::Off => None,
             PerTry::After(timeout) => Some(timeout),
             PerTry::Auto => {
-                // Only worth its while if what it cuts off would be tried again.
+                // The limit is useful only if an attempt that it ends would be retried.
                 let retries = self.retries_left();
                 let is_useful = policy.on.per_try_timeout && self.is_repeatable && retries > 0;
                 is_useful.then(left)?.map(|left| left / (retries + 1))

@@ -81,7 +81,7 @@ impl World {
         Self::of(1, tools, listener, route, cluster)
     }
 
-    /// With so many endpoints.
+    /// With the given number of endpoints.
     fn of(endpoints: usize, tools: &Toolbox, listener: &str, route: &str, cluster: &str) -> Self {
         let folder = TempDir::new().expect("a folder");
         let paths: Vec<_> = (0..endpoints)

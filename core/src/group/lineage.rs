@@ -131,7 +131,7 @@ impl Forks {
         &self.known
     }
 
-    /// Adds a fork. True if it is news: an exact point replaces an estimated one between the same lineages, and an exact
+    /// Adds a fork. True if it is new: an exact point replaces an estimated one between the same lineages, and an exact
     /// one is never replaced.
     pub fn record(&mut self, fork: Fork) -> bool {
         if fork.parent == fork.child {

@@ -430,8 +430,8 @@ impl LeaderRouting {
         matches!(self.basis, Basis::Proven | Basis::Unproven)
     }
 
-    /// Records that a member refused the request because it does not lead. True if that is news for the group. From a
-    /// replica it is none, and the leader has to answer.
+    /// Records that a member refused the request because it does not lead. True if that is new information for the
+    /// group. A refusal by a replica is not, and the leader has to answer.
     #[must_use]
     pub fn refused(&mut self, by: Option<Member>, view: &LeaderKnowledge, now: Moment) -> bool {
         self.refusals += 1;

@@ -155,7 +155,7 @@ pub(super) enum ReadDecision {
     /// Send the read to one of these members, and check the position of the response before it is passed on; if it is too
     /// old, ask again.
     Verify(Set),
-    /// Ask again when there is news, and at this time at the latest.
+    /// Ask again when the view changes, and at this time at the latest.
     Wait(Moment),
     /// Send the read to the leader.
     Leader(Leader),
