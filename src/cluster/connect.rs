@@ -321,7 +321,7 @@ mod tests {
             assert!(matches!(opened, Ok(Opened::Http1(_))));
             let (said, _) = world.accept().await.receive().await;
             assert_eq!(said, "PROXY TCP4 192.0.2.1 192.0.2.2 1000 443\r\n");
-            // A check of our own is nobody's connection.
+            // A health check has no client connection.
             drop(
                 open(
                     &world.cluster,
@@ -374,7 +374,7 @@ mod tests {
             });
             Arc::get_mut(&mut world.cluster).unwrap().tls = Some(Arc::new(tls.unwrap()));
             let before = tools.wheel.now();
-            // It accepts the connection and then says nothing.
+            // The endpoint accepts the connection and then says nothing.
             let failed = open(
                 &world.cluster,
                 world.endpoint(),

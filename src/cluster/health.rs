@@ -1,9 +1,9 @@
 //! Health of endpoints: how opinions are stated, counted and reported.
 //!
-//! Whether an endpoint is used is decided by its [`Arbiter`](bellwether_core::arbiter::Arbiter) alone. Discovery, operators,
-//! checks, heartbeats, the endpoint itself, its ejection and its breaker each have an opinion there and change no other.
-//! [`Cluster::say`] is the only way to state one, so that every change has an event and a count. Ejection has events of its own
-//! and is only counted here.
+//! The use of an endpoint is decided by its [`Arbiter`](bellwether_core::arbiter::Arbiter) alone. Discovery, operators,
+//! checks, heartbeats, the endpoint itself, its ejection and its breaker each have an opinion there and change no
+//! other. [`Cluster::say`] is the only way to state one, so that every change has an event and a count. Ejection has
+//! events of its own and is only counted here.
 
 use std::collections::HashSet;
 

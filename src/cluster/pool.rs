@@ -742,7 +742,7 @@ mod tests {
             };
             let (_, _tasks) = world.numbered();
             drop(finish(world.get().await).await);
-            // Nothing is known yet: less than anybody's default.
+            // Nothing is known yet: less than any server's default.
             assert_eq!((idle_for(3).await, idle_for(3).await), (1, 0));
             endpoint.idle.says(21);
             drop(finish(world.get().await).await);
@@ -771,7 +771,7 @@ mod tests {
             // Closed while it was idle.
             drop(exchange().await);
             noticed().await;
-            // Something was said that nobody had asked for.
+            // The endpoint sent bytes without a request.
             let mut chatty = exchange().await;
             chatty.send("HTTP/1.1 408 ").await;
             noticed().await;
@@ -818,7 +818,7 @@ mod tests {
             // One may be idle; the first to come back was the first to stay.
             assert_eq!((world.open(), world.pools.connections()), (1, 1));
             assert_eq!(finish(world.get().await).await, "0");
-            // Its second request was its last.
+            // The connection's second request was its last.
             assert_eq!(world.open(), 0);
             assert_eq!(finish(world.get().await).await, "3");
             assert_eq!(connections.get(), 4);
@@ -880,7 +880,7 @@ mod tests {
                 assert_eq!(asked.await.unwrap(), "hello");
             }
             assert_eq!((drains.borrow().len(), world.open()), (1, 1));
-            // Who has said GOAWAY is asked no more, and what is asked then has a connection of its own.
+            // A connection gets no requests after its GOAWAY; later ones use a new connection.
             drains.borrow()[0].begin();
             sleep(secs(1)).await;
             assert_eq!(finish(world.get().await).await, "hello");
@@ -912,7 +912,7 @@ mod tests {
     fn those_who_wait_for_a_handshake_that_fails_do_not_wait_in_turn() {
         run(|tools| async move {
             let world = Rc::new(World::new(&tools, http2()));
-            // It accepts, and says nothing: the settings are assumed. So it must not even accept.
+            // If the endpoint accepted and stayed silent, its settings would be assumed. So it must not even accept.
             drop(std::fs::remove_file(match &world.endpoint().address {
                 bellwether_net::SocketAddress::Unix(path) => path,
                 bellwether_net::SocketAddress::Ip(_) => panic!("a Unix socket"),

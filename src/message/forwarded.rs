@@ -775,7 +775,7 @@ mod tests {
                     "8443",
                 ],
             ),
-            // What stands left of the client was written by the client.
+            // Entries left of the client's address were written by the client.
             (
                 &[
                     "for=127.0.0.1;proto=https;host=evil",
@@ -783,7 +783,7 @@ mod tests {
                 ],
                 ["127.0.0.1, 203.0.113.7, 10.0.0.1", "http", "inside:8080", "8080"],
             ),
-            // A proxy need not tell whom it speaks for.
+            // A proxy may hide the address of its client.
             (
                 &["for=_hidden;proto=https"],
                 ["unknown, 10.0.0.1", "https", "inside:8080", "8080"],

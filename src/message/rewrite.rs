@@ -326,7 +326,7 @@ mod tests {
             regex.target(image, None, None).unwrap().unwrap(),
             "/300/x/https://a/%C3%A9"
         );
-        // What follows two slashes at the start is a host to some.
+        // Some parsers read the text after two leading slashes as a host.
         let hidden = sent("/img/host/admin", "/img//host/admin");
         assert_eq!(
             prefix.target(hidden, None, Some("/img")).unwrap().unwrap(),

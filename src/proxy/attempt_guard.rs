@@ -421,7 +421,8 @@ impl AttemptGuard {
             return;
         };
         let outcome = match self.ending {
-            // Its rules are absolute: every broken response counts, however long it lasted and however many broke with it.
+            // The breaker's rules are absolute: every broken response counts, however long it lasted and however many
+            // broke with it.
             Ending::BrokeWithOthers | Ending::BrokeOff | Ending::BrokeOffLate => {
                 AttemptOutcome::Failure(Origin::Local)
             }

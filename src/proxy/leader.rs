@@ -33,7 +33,7 @@ use bellwether_route::combined_hash;
 use bellwether_snapshot::{self as snapshot, Route};
 use bellwether_telemetry::{LeaderWait, SessionToken};
 
-/// The client's word about what a request does.
+/// Header by which a client classifies its request as a read or a write.
 const OPERATION: HeaderName = HeaderName::from_static("x-bellwether-op");
 /// Consistency: of a request, what the client asks for; of a response, how far the promise was kept.
 pub(super) const CONSISTENCY: HeaderName = HeaderName::from_static("x-bellwether-consistency");
@@ -55,7 +55,7 @@ pub(super) struct GroupRequest {
     probes: Set,
     /// The session begins anew, because what it had seen is lost.
     pub(super) is_reset: bool,
-    /// The client asked for linearizable reads, which nobody here can prove to be.
+    /// The client asked for linearizable reads, which this cluster cannot guarantee.
     pub(super) is_short: bool,
     /// The right to a response of the leader instead of a replica's.
     fallback: Option<Spent>,
@@ -145,7 +145,7 @@ impl GroupRequest {
         }))
     }
 
-    /// Whether the request may change something.
+    /// True if the request may change something.
     pub(super) fn is_write(&self) -> bool {
         self.routing.operation == Operation::Write
     }
@@ -245,8 +245,8 @@ impl GroupRequest {
         }
     }
 
-    /// Has the leader confirm its position. A question that was sent before the read came proves nothing for it; one that is
-    /// sent after it serves all who wait (Ongaro's thesis on Raft, section 6.4).
+    /// Has the leader confirm its position. A question that was sent before the read came proves nothing for it; one
+    /// that is sent after it serves all waiting reads (Ongaro's thesis on Raft, section 6.4).
     async fn wait_for_position(&mut self, cx: &RequestCx, leader: &Leader) {
         cx.phase.set(Phase::Queue);
         let wheel = &cx.worker.tools.wheel;
@@ -302,7 +302,7 @@ impl GroupRequest {
         }
     }
 
-    /// Whether an attempt at this endpoint may still be sent. To be asked right before.
+    /// True if an attempt at this endpoint may still be sent. Call it right before sending.
     pub(super) fn holds(&mut self, index: usize, wheel: &Wheel) -> bool {
         if self
             .probes
@@ -326,7 +326,7 @@ impl GroupRequest {
         Some(worker.leases.join(&cluster.name, claim))
     }
 
-    /// Whether a client whose session has lost what it had seen is refused once, and not just told.
+    /// True if a client whose session has lost what it had seen is refused once, and not just told.
     pub(super) fn is_strict(&self) -> bool {
         self.session.as_ref().is_some_and(RequestSession::is_strict)
     }
@@ -341,7 +341,7 @@ impl GroupRequest {
         Reason::PositionLost
     }
 
-    /// Begins the session anew: what it had seen is lost to everybody.
+    /// Begins the session anew: what it had seen is lost on every member.
     fn lose(&mut self, cx: &RequestCx, cluster: &Cluster) {
         if let Some(session) = &mut self.session {
             session.reset(&self.leadership);

@@ -1,9 +1,9 @@
 //! Leader leases: connections that last only while their leader leads.
 //!
-//! A connection that was made to the leader of a cluster goes on when another one leads, and what is written on it then is
-//! written to the past. Nothing in its bytes says so. So such a connection holds a lease of its leader, and ends with it: at
-//! once when another member leads or nobody does, and by itself when the claim to lead has run out and was not renewed, which
-//! is what a process finds that was stopped during an election.
+//! A connection to the leader of a cluster stays open after a failover, and its writes then reach a former leader; its
+//! bytes do not show that. So such a connection holds a lease of its leader, and ends with it: at once when another
+//! member leads or none does, and by itself when the claim to lead expires without a renewal, as in a process that was
+//! stopped during an election.
 //!
 //! Invariant: at most one lease of a cluster is valid at a time.
 
@@ -94,7 +94,7 @@ impl LeaderLeases {
         });
     }
 
-    /// Sets the leader of a cluster; none while nobody leads. The same leader with a later end renews the lease.
+    /// Sets the leader of a cluster; none while there is no leader. The same leader with a later end renews the lease.
     pub fn set_leader(&self, cluster: &Arc<str>, claim: Option<LeaderClaim>) {
         match claim {
             Some(claim) => {
@@ -142,7 +142,7 @@ impl LeaderLeases {
 }
 
 impl LeaseGuard {
-    /// Whether the lease has ended at `now`; if not, the task is woken when somebody ends it.
+    /// True if the lease has ended at `now`; otherwise the task is woken when the lease is revoked.
     pub fn poll_ended(&self, now: Moment, cx: &Context<'_>) -> bool {
         self.ended.poll_draining(cx) || now >= self.until.get()
     }
@@ -227,7 +227,7 @@ mod tests {
         assert!(!has_ended(&held, 9) && has_ended(&held, 10));
         leases.set_leader(&cluster, Some(claim(1, 20)));
         assert!(!has_ended(&held, 19) && has_ended(&held, 20));
-        // What was known before does not take it back.
+        // An older claim does not shorten the lease.
         leases.set_leader(&cluster, Some(claim(1, 15)));
         assert!(!has_ended(&held, 19));
     }

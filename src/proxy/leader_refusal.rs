@@ -1,7 +1,7 @@
 //! Attempts that an endpoint did not execute: it could not be reached, does not lead, or is behind.
 //!
-//! A refusal proves that nothing was executed, so the request may go to another member. What the attempt has shown is told to
-//! the group, which asks its members who leads.
+//! A refusal proves that nothing was executed, so the request may go to another member. The result of the attempt is
+//! reported to the group, which then probes its members.
 
 use bellwether_core::Moment;
 use bellwether_core::group::GroupEvent;
@@ -14,7 +14,7 @@ use bellwether_cluster::group::refusals::{self, MemberRefusal, Needs};
 use bellwether_snapshot::Route;
 
 impl GroupRequest {
-    /// Takes in that no connection to an endpoint came about, for an attempt begun at this moment.
+    /// Records a failed connection to an endpoint, for an attempt begun at this moment.
     pub(super) fn unreachable(&mut self, cx: &RequestCx, cluster: &Cluster, index: usize, at: Moment) {
         self.pass = None;
         let snapshot = self.leadership.group.snapshot();
@@ -26,7 +26,7 @@ impl GroupRequest {
             .apply(GroupEvent::ConnectFailed(member, at), cx.worker.tools.wheel.now());
     }
 
-    /// Whether a response can refuse the request at all.
+    /// True if a response can refuse the request at all.
     pub(super) fn may_be_refused(&self, response: &UpstreamResponse) -> bool {
         let head = &response.head;
         self.routing.leader().is_some() || self.leadership.refusals.may_be(head.status, &head.headers)
@@ -70,7 +70,7 @@ impl GroupRequest {
         is_followed.then_some(refusal)
     }
 
-    /// Takes in that an endpoint refused an attempt that was sent at this moment.
+    /// Records that an endpoint refused an attempt that was sent at this moment.
     pub(super) fn refused(
         &mut self,
         cx: &RequestCx,

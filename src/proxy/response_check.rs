@@ -1,8 +1,8 @@
-//! What a response of a cluster with a leader proves, and whether it may be passed on.
+//! Checks that decide whether a response of a cluster with a leader may be passed on.
 //!
-//! A read was promised a state: if nobody knew that the endpoint has it, its response must say so, or another one is asked. A
-//! write was acknowledged: by a leader that still is one, or whose word a quorum has; by enough replicas, where the route
-//! asks for them. What a session has seen is written down on the way.
+//! A read needs a certain state: unless the endpoint was known to have it, its response must prove that, or another
+//! endpoint is asked. A write must be acknowledged by a leader that still leads or that commits on a quorum, and by
+//! enough replicas if the route requires them. The session is updated on the way.
 //!
 //! The position behind a response is named by the response itself where the system does that; else the endpoint is asked
 //! after it has responded, which can only be later.
@@ -41,7 +41,7 @@ pub(super) enum ResponseCheck {
 }
 
 impl GroupRequest {
-    /// Whether a response has anything to prove or to tell: to a read of any state it has not.
+    /// True if the response must be checked or recorded; false for a read that accepts any state.
     pub(super) fn has_promised(&self) -> bool {
         self.is_write()
             || self.session.is_some()
@@ -69,7 +69,7 @@ impl GroupRequest {
             (Operation::Write, Some(leader)) if status.is_success() => {
                 self.check_write(cx, cluster, leader, response).await
             }
-            // What a refused write tells of the state is the leader's word.
+            // The response to a failed write shows the leader's state, so it needs no check.
             (Operation::Write, _) => ResponseCheck::Pass,
             (Operation::Read, _) => self.check_read(cx, cluster, index, response).await,
         };
@@ -118,7 +118,7 @@ impl GroupRequest {
                     return ResponseCheck::Fail(Reason::Unreplicated, Some(outcome));
                 }
             }
-            // It has waited.
+            // The leader may have changed during the wait.
             if let Some(lost) = self.lost_with(&leader) {
                 return lost;
             }
@@ -148,7 +148,7 @@ impl GroupRequest {
         leader: &Leader,
         at: Option<&(Lineage, Position)>,
     ) -> Replicated {
-        // Without a position nobody can say which replicas have the write.
+        // Without a position it is unknown which replicas have the write.
         let Some((lineage, position)) = at else {
             return Replicated::Late;
         };
@@ -216,7 +216,7 @@ impl GroupRequest {
         ResponseCheck::Pass
     }
 
-    /// Whether a state has what the read needs.
+    /// True if a state has what the read needs.
     fn is_covered(&self, snapshot: &GroupSnapshot, at: Option<(Lineage, &Position)>) -> bool {
         match (self.routing.need(needed(self.session.as_ref())), at) {
             (Need::Nothing, _) => true,

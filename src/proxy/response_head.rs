@@ -157,7 +157,7 @@ fn record(cx: &mut RequestCx, head: &response::Parts, rest: &mut Streaming) {
 /// Tells clients and trusted proxies whether repeating a failed request makes sense.
 fn say_what_became_of_it(cx: &RequestCx, head: &mut response::Parts, has_retried: bool) {
     if head.status.as_u16() >= 500 {
-        // Meant for a Bellwether in front of this one; nobody else gets it.
+        // Meant for a Bellwether in front of this one; other clients do not get it.
         match cx.view.hop.trust() {
             Trust::Trusted if has_retried => {
                 head.headers.insert(NO_RETRY, HeaderValue::from_static("1"));

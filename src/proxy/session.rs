@@ -1,11 +1,11 @@
-//! What a client has seen of a cluster with a leader, and what that asks of its next read.
+//! Sessions: the state that a client has seen in a cluster with a leader, and that its next read must include.
 //!
 //! The client brings its token ([`bellwether_message::session`]), this proxy adds what it remembers, and reads go only where
 //! all of it is known to be, or is proved by the answer ([`super::leader`]). What an answer has shown is added, and the
 //! client gets a new token if that is more than it had.
 //!
-//! What must stay true: a token that is not believed is never taken for "has seen nothing". Somebody who brings one has seen
-//! something, so only the leader will do.
+//! Invariant: a rejected token is never treated as an empty session. A client that sends one has seen something, so its
+//! read goes to the leader.
 
 use std::sync::Arc;
 
@@ -26,9 +26,9 @@ use bellwether_telemetry::SessionToken;
 pub(super) struct RequestSession {
     terms: Arc<SessionTerms>,
     group: GroupId,
-    /// With everything that is known of it.
+    /// Token with everything that is known of the session.
     token: Token,
-    /// Under which number this proxy remembers it.
+    /// Number under which this proxy remembers the session.
     number: u64,
     need: Needed,
     /// The session has seen more than the client's token says.
@@ -51,7 +51,8 @@ enum Needed {
 }
 
 impl RequestSession {
-    /// The session of a request. `hash` is of who the client is, for those who keep no token; `stored` is where all proxies find it.
+    /// Opens the session of a request. `hash` identifies a client that keeps no token; `stored` is the session in the
+    /// store that all proxies share.
     pub(super) fn open(
         cx: &RequestCx,
         terms: &Arc<SessionTerms>,
@@ -86,7 +87,7 @@ impl RequestSession {
         let entry = token.of(group);
         // The store did not get it, or was emptied.
         let has_news = known.is_some_and(|known| known.as_ref() != entry);
-        // E4: what an authenticated token has seen counts, also for a proxy that has seen less.
+        // The epoch of an authenticated token counts, also for a proxy that has seen less.
         if let Some(epoch) = entry.and_then(|entry| entry.epoch) {
             learn(leadership, epoch, cx);
         }
@@ -128,17 +129,17 @@ impl RequestSession {
         }
     }
 
-    /// Whether a read is served as well as can be, and nobody can say how well that is.
+    /// True if reads are best effort, because their freshness cannot be proven.
     pub(super) fn is_unprovable(&self) -> bool {
         self.need == Needed::Unprovable
     }
 
-    /// Whether another proxy may not know what the session has seen.
+    /// True if another proxy may not know what the session has seen.
     pub(super) const fn is_unstored(&self) -> bool {
         self.is_unstored
     }
 
-    /// Whether it wants to hear that its past is lost before it goes on.
+    /// True if the client is refused once when data that it has seen is lost.
     pub(super) fn is_strict(&self) -> bool {
         self.terms.is_strict
     }
@@ -152,7 +153,7 @@ impl RequestSession {
                     headers.insert(name.clone(), value);
                 }
             }
-            // What the client says about it is not its to say.
+            // Clients may not set this header themselves.
             Needed::Nothing | Needed::Leader | Needed::Unprovable => drop(headers.remove(name)),
         }
     }
@@ -206,7 +207,7 @@ impl RequestSession {
             Some((_, position)) => set(&mut seen, position),
             None => seen.pinned = true,
         }
-        // Where the leader has answered because nobody else would do, what it has covers what nobody had named.
+        // If only the leader could answer, its position covers the session's data of unknown position.
         let is_settled = !seen.pinned && self.need == Needed::Leader;
         if is_settled {
             leadership.group.sessions.forget(self.number);
@@ -261,7 +262,7 @@ fn join_tokens(cx: &RequestCx, cluster: &Cluster, tokens: &[HeaderValue], now: u
                     None => known,
                 });
             }
-            // So long after what it tells of, every replica has it or is out.
+            // The token is so old that every replica has its data or is out of rotation.
             Err(Unbelieved::Expired) => count(SessionToken::Expired),
             Err(Unbelieved::Foreign) => {
                 count(SessionToken::Foreign);

@@ -320,7 +320,7 @@ mod tests {
     use crate::testing::{Raw, run, secs, sleep};
     use bellwether_net::memory;
 
-    /// What a socket holds for somebody who does not read.
+    /// Bytes that a socket buffers for a peer that does not read.
     const CAPACITY: usize = 4 * 1024;
 
     struct Ends {

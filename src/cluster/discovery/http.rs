@@ -249,7 +249,7 @@ mod tests {
             let error = ask_once(answer.clone()).await.unwrap_err();
             assert!(error.contains(expected), "{answer:.40}: {error}");
         }
-        // A port where nobody listens.
+        // A port without a listener.
         let port = TcpListener::bind("127.0.0.1:0")
             .await
             .unwrap()

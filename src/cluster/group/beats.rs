@@ -1,10 +1,10 @@
-//! Beats: what an endpoint that pushes says about who leads.
+//! Leader claims in the heartbeats that endpoints push.
 //!
-//! Its word is as old as its arrival and holds for as long as the beat does, `max_age` at most, so silence ends every claim.
-//! Whether the sender is the endpoint has been settled before anything is read here ([`bellwether_core::heartbeat`]).
+//! A report dates from its arrival and holds for as long as the beat does, `max_age` at most, so silence ends every
+//! claim. The sender has been authenticated before anything is read here ([`bellwether_core::heartbeat`]).
 //!
-//! What must stay true: who claims to lead names an epoch. It is what tells two leaders apart, and nothing else does where
-//! each speaks for itself.
+//! Invariant: a claim to lead names an epoch. Nothing else tells two leaders apart where each endpoint reports only on
+//! itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::question::HIGHEST_EPOCH;
 pub struct GroupBeat {
     /// Role.
     pub role: Role,
-    /// In which epoch.
+    /// Epoch of the report.
     pub epoch: Option<u64>,
     /// Position.
     pub position: Option<String>,
@@ -39,7 +39,7 @@ pub enum InvalidGroupBeat {
     /// The endpoint claims to lead, without an epoch.
     #[error("who leads names its `epoch`, a number that grows with every election")]
     NoEpoch,
-    /// No election is the one of this number.
+    /// The number is not a valid epoch.
     #[error("{0} is no epoch")]
     BadEpoch(u64),
     /// The positions of this cluster are written in another way.
@@ -48,8 +48,8 @@ pub enum InvalidGroupBeat {
 }
 
 impl Leadership {
-    /// Reads the observation in a heartbeat of the endpoint with this ID, which is valid for `ttl`; none where heartbeats do
-    /// not decide who leads, or if the endpoint is no member yet.
+    /// Reads the observation in a heartbeat of the endpoint with this ID, which is valid for `ttl`; none where
+    /// heartbeats do not determine the leader, or if the endpoint is no member yet.
     ///
     /// # Errors
     /// The heartbeat makes no sense here.

@@ -155,7 +155,7 @@ mod tests {
             login.next(&question, None, at(1)),
             LoginReaction::Again(_)
         ));
-        // It has run out.
+        // The token has expired.
         assert!(matches!(
             login.next(&question, token.as_ref(), at(1)),
             LoginReaction::Nothing

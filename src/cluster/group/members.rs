@@ -50,7 +50,7 @@ impl GroupSnapshot {
         members.collect()
     }
 
-    /// Whether a member takes requests.
+    /// Availability of a member for requests.
     pub fn status(&self, cluster: &Cluster, member: Member, now: Moment) -> MemberStatus {
         let index = self.endpoint(&cluster.endpoints, member);
         index.map_or(MemberStatus::Out, |index| {
@@ -60,7 +60,7 @@ impl GroupSnapshot {
 }
 
 impl Endpoint {
-    /// Whether it takes requests as a member of a group.
+    /// Availability of the endpoint for requests, as a member of a group.
     pub fn status(&self, cluster: &Cluster, now: Moment) -> MemberStatus {
         if self.is_usable() {
             MemberStatus::InService

@@ -1,8 +1,8 @@
-//! Groups: clusters whose endpoints replicate one state, and what is known about who leads them.
+//! Groups: clusters whose endpoints replicate one state, and what is known about their leader.
 //!
-//! What is known, and what follows from it, is [`bellwether_core::group`]'s. Here it lives between snapshots, in one place
-//! that the control runtime changes and all workers read: a change locks the state, makes a new view and publishes it; a
-//! request takes whichever view is there and asks it at dispatch whether it still holds.
+//! [`bellwether_core::group`] defines the state and its rules. Here the state is kept across snapshots, in one place
+//! that the control runtime changes and all workers read: a change locks the state, makes a new view and publishes it;
+//! a request takes whichever view is there and asks it at dispatch whether it still holds.
 //!
 //! Members are known by the identity of their endpoint ([`EndpointState::id`](super::EndpointState)), because a view and a
 //! snapshot may be of different moments: a worker that has a newer list of members than the view, or an older one, finds
@@ -62,13 +62,13 @@ pub struct Leadership {
     pub epoch_header: Option<HeaderName>,
     /// Responses by which an endpoint says that it does not lead.
     pub refusals: Refusals,
-    /// Whether requests that still run on a former leader are aborted.
+    /// True if requests that still run on a former leader are aborted.
     pub aborts: bool,
     /// Share of the reads meant for replicas that the leader may answer; none for all.
     pub fallback: Option<budget::BudgetSettings>,
     /// Place in responses that names the position of the state behind them.
     pub answers: Option<FactLocation>,
-    /// Sources that are asked who leads.
+    /// Sources that name the leader.
     pub sources: LeaderSources,
     /// Settings of the elections that the proxies hold; none if the endpoints or another system decide.
     pub election: Option<elected::ElectionSettings>,
@@ -100,7 +100,7 @@ impl Leadership {
         }
     }
 
-    /// Whether responses or probes name the positions of members.
+    /// True if responses or probes name the positions of members.
     pub fn tells_positions(&self) -> bool {
         let asked = self.sources.question.as_ref();
         self.answers.is_some() || asked.is_some_and(|question| question.reading.position.is_some())

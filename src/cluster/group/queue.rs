@@ -21,7 +21,7 @@ use bellwether_net::wheel::Wheel;
 /// Requests that wait for a leader.
 #[derive(Debug, Default)]
 pub struct LeaderQueue {
-    /// Whether new requests have to ask: others wait, or there is no leader.
+    /// True if new requests have to ask: others wait, or there is no leader.
     is_busy: AtomicBool,
     inner: Mutex<LeaderQueueState>,
 }
@@ -60,13 +60,13 @@ pub struct QueueStatus {
     pub bytes: u64,
     /// Number of requests that have ever waited.
     pub held: u64,
-    /// Whether an operator has paused the group.
+    /// True if an operator has paused the group.
     pub paused: bool,
 }
 
 impl LeaderQueue {
-    /// Whether a request has to [`wait`](Self::wait) although there is a leader: others wait before it, or an operator has
-    /// paused the group.
+    /// True if a request has to [`wait`](Self::wait) although there is a leader: others wait before it, or an operator
+    /// has paused the group.
     pub fn is_busy(&self) -> bool {
         // Ordering: Relaxed; a request that just misses the first of the queue overtakes it, as if it had come earlier.
         self.is_busy.load(Ordering::Relaxed)
@@ -96,7 +96,7 @@ impl LeaderQueue {
         self.set_leader(has_leader, limits, now);
     }
 
-    /// Whether an operator has paused the group.
+    /// True if an operator has paused the group.
     pub fn is_paused(&self, now: Moment) -> bool {
         self.is_busy() && self.inner.lock().hold.is_paused(now)
     }

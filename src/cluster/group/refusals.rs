@@ -408,7 +408,7 @@ mod tests {
         fields.collect()
     }
 
-    /// What the first member refuses with this answer.
+    /// Reads this response of the first member as a refusal.
     fn read(
         refusals: &Refusals,
         status: u16,
@@ -438,7 +438,7 @@ mod tests {
             ("http://[2001:0db8:0:0::3]:8080/x", Some(2)),
             ("http://[2001:db8::3]/x", Some(2)),
             ("http://10.0.0.1:8081/x", Some(3)),
-            // Which of the two?
+            // Ambiguous: two members have this host.
             ("http://10.0.0.1/x", None),
             // Another service of the same machine.
             ("http://10.0.0.2:9090/x", None),
@@ -457,7 +457,7 @@ mod tests {
         let cases = [
             ("10.0.0.2:8080", Some(1)),
             ("10.0.0.2", Some(1)),
-            // How the members reach each other.
+            // Addresses that the members use among themselves.
             ("10.0.0.2:2380", Some(1)),
             ("http://10.0.0.2:2380/raft", Some(1)),
             ("db-1", Some(1)),
@@ -633,7 +633,7 @@ mod tests {
                 read(&refusals, 500, &[], r#"{"errors":["internal error"]}"#),
                 None
             );
-            // What clients have stored may look like that.
+            // Data that clients have stored may look like that.
             assert_eq!(read(&refusals, 200, &[], content), None);
             let headers = fields(&[("content-length", "70")]);
             assert_eq!(refusals.needs(StatusCode::OK, &headers), Needs::Nothing);

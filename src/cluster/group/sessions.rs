@@ -33,7 +33,7 @@ pub struct SessionTerms {
     pub fleet: Option<Arc<FleetStore>>,
     /// Time for which reads go to the leader after a write without a known position.
     pub pin: std::time::Duration,
-    /// Whether a client whose past is lost is refused once before it goes on.
+    /// True if a client whose session has lost data is refused once before it continues.
     pub is_strict: bool,
 }
 
@@ -53,7 +53,7 @@ pub struct Remembered {
     generations: Mutex<[HashMap<u64, TokenEntry>; 2]>,
 }
 
-/// So many sessions come before the older ones are forgotten.
+/// Number of sessions after which the older generation is forgotten.
 pub const GENERATION: usize = 32_768;
 
 impl Remembered {
@@ -69,7 +69,7 @@ impl Remembered {
         Some(entry)
     }
 
-    /// Adds what it has seen now, and says what it has seen in all, as far as histories are connected.
+    /// Adds a new entry to a session, and returns the combined one, as far as histories are connected.
     pub fn note(&self, session: u64, seen: &TokenEntry, forks: &Forks) -> TokenEntry {
         let mut generations = self.generations.lock();
         let before = {

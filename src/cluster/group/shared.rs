@@ -78,7 +78,7 @@ impl Group {
         FastPolling(self)
     }
 
-    /// Whether a request waits for the next answer of a member.
+    /// True if a request waits for the next answer of a member.
     pub fn is_polled_fast(&self) -> bool {
         // Ordering: Relaxed, as above.
         self.fast_polls.load(Ordering::Relaxed) > 0

@@ -1,4 +1,4 @@
-//! Sources: who is asked about who leads a cluster. Several may be, and what they say is merged by what their word is worth.
+//! Sources that name the leader of a cluster. The reports of several sources are merged by their authority.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use super::question::Question;
 use super::registry::Registry;
 use super::registry::report::{HURRIED, RegistryTiming};
 
-/// Sources that are asked who leads.
+/// Sources that name the leader.
 #[derive(Debug)]
 pub struct LeaderSources {
     /// Query to every endpoint.
     pub question: Option<Question>,
-    /// Whether endpoints push who leads; see [`beats`](super::beats).
+    /// True if endpoints push their role; see [`beats`](super::beats).
     pub hears_beats: bool,
     /// The address of the endpoint that the configuration names as the leader.
     pub fixed: Option<Arc<str>>,
@@ -30,14 +30,14 @@ pub struct LeaderSources {
 }
 
 impl LeaderSources {
-    /// Of which kind the epochs are that members name.
+    /// Kind of the epochs that members report.
     pub fn epochs(&self) -> EpochKind {
         let reading = self.question.as_ref().map(|question| &question.reading);
         let asked = reading.and_then(|reading| reading.epoch.as_ref());
         asked.map_or(EpochKind::Application, |(kind, _)| *kind)
     }
 
-    /// Of which kind their positions are.
+    /// Type of the positions that members report.
     pub fn positions(&self) -> PositionType {
         let reading = self.question.as_ref().map(|question| &question.reading);
         let asked = reading.and_then(|reading| reading.position.as_ref());

@@ -1,9 +1,9 @@
 //! GraphQL: finds the operation of a document that will be executed, and its type.
 //!
-//! This is a scanner, not a parser: it knows the exact tokens (names, punctuation, numbers, strings, block strings, comments),
-//! the heads of definitions, and that brackets are balanced. That is sufficient, because the type of an operation is its first
-//! word. The result is correct for valid documents; for invalid ones it does not matter, since no service executes them. Source:
-//! the GraphQL specification of September 2025, sections 2 and 6.1.
+//! A scanner, not a parser: it knows the exact tokens (names, punctuation, numbers, strings, block strings, comments),
+//! the heads of definitions, and that brackets are balanced. That is sufficient, because the type of an operation is
+//! its first word. The result is correct for valid documents; for invalid ones it does not matter, since no service
+//! executes them. Source: the GraphQL specification of September 2025, sections 2 and 6.1.
 //!
 //! Requests have the forms of "GraphQL over HTTP": JSON with `query` and `operationName`, a batch of them, the bare document as
 //! `application/graphql`, or URL parameters. A persisted document is known by its id alone.

@@ -1,4 +1,4 @@
-//! What every kind of request is taken for: scenario 25 of leadership, and every doubt that must end as a write.
+//! Classification of every kind of request, including the unclear ones, which must count as writes.
 
 use proptest::prelude::*;
 
@@ -425,7 +425,7 @@ fn content_in_a_form_that_is_not_read_is_a_write() {
         json().with("content-encoding", "Identity").does(&graphql()),
         (Read, ClassifiedBy::ContentReads)
     );
-    // Both may be understood by the service, and which of them is executed is anybody's guess.
+    // Both may be understood by the service, and which of them is executed is unknown.
     let both = request("POST /graphql?query=mutation+%7Ba%7D").json(query);
     assert_eq!(both.does(&graphql()), unclear);
     assert_eq!(

@@ -1,9 +1,9 @@
-//! Which endpoints may take a connection, where one of them leads.
+//! Choice of endpoints for a TCP connection to a cluster with a leader.
 //!
-//! A connection is routed once, when it is opened: what is said on it later is not read. So it is a write or a read as a
-//! whole, by its listener's word, and a promise that would have to be kept with every answer (a position, a bound on staleness)
-//! is kept for the moment of its opening. What no byte stream can carry is not promised: a position that the leader has
-//! confirmed cannot be sent along, so a read that needs one is refused.
+//! A connection is routed once, when it is opened: what is said on it later is not read. So it is a write or a read as
+//! a whole, as its listener is configured, and a promise that would have to be kept with every answer (a position, a
+//! bound on staleness) is kept for the moment of its opening. What no byte stream can carry is not promised: a position
+//! that the leader has confirmed cannot be sent along, so a read that needs one is refused.
 //!
 //! Invariant: a connection that may write goes to the leader whose claim holds now, or nowhere.
 

@@ -1,11 +1,11 @@
 //! One connection of a TCP listener, from its first byte to its last.
 //!
-//! It is the story of a request with everything left out that needs a protocol: find an endpoint, connect, try another one as
-//! long as nothing of the client's has been passed on, then let bytes go both ways until both sides have finished. What an
-//! endpoint is judged by is whether it takes connections; what happens on them later may have been asked for.
+//! The steps are those of a request, without the ones that need a protocol: find an endpoint, connect, try another one
+//! as long as nothing of the client's has been passed on, then let bytes go both ways until both sides have finished.
+//! An endpoint is judged only by whether it accepts connections; a later reset may be intended.
 //!
-//! A byte stream has no way to say "no". So whatever ends a connection before its end resets both sides (`Leg`): nobody
-//! takes a part for the whole, or a refusal for an empty answer.
+//! A byte stream cannot carry an error. So a connection that ends early is reset on both sides (`Leg`), so that no peer
+//! takes truncated data for complete, or a refusal for an empty response.
 //!
 //! Invariants: nothing of the client's is read before there is an endpoint to take it; a connection is counted and logged
 //! once, however it ends; it holds no snapshot while it lasts.
@@ -45,7 +45,7 @@ use bellwether_snapshot::{Listener, Snapshot, Tcp};
 use bellwether_telemetry::{AccessRecord, Direction, ShedReason, ShedScope};
 use bellwether_wire::tunnel::{self, Carried, Side, Tunnel, TunnelDecision, TunnelEnd, TunnelObserver};
 
-/// Endpoints that are tried at most: each that refuses costs little, and one client must not knock at all of them.
+/// Endpoints that are tried at most: each that refuses costs little, and one client must not try all of them.
 const TRIES: u32 = 6;
 /// Hash key of connections, unless the cluster is configured with one that connections have.
 const OF_CLIENT: &[HashKey] = &[HashKey::ClientIp];
@@ -97,13 +97,13 @@ impl Drop for Leg {
     }
 }
 
-/// A connection to an endpoint, and what is owed for it.
+/// A connection to an endpoint, and the guards that it holds.
 struct Connected {
     leg: Leg,
     cluster: Arc<Cluster>,
     held: Held,
     lease: Option<LeaseGuard>,
-    /// The right to the leader of one that a replica should have taken.
+    /// Permission to use the leader instead of a replica.
     _fallback: Option<Spent>,
     /// Until the connection ends the endpoint has it in flight.
     _attempt: Attempt,
@@ -140,7 +140,7 @@ impl ConnectionCx {
             asked: None,
             connect: None,
             carried: Cell::default(),
-            // Until it is known better: whoever drops the connection ends it.
+            // The reason if the connection is dropped before another one is known.
             reason: Some(Reason::Draining),
             worker,
             listener,
@@ -151,7 +151,7 @@ impl ConnectionCx {
 
     async fn run(&mut self, world: World, client: &mut Leg) -> Result<(), Reason> {
         let connected = self.connect(&world).await?;
-        // What is in force may change many times while a connection lasts.
+        // The snapshot may change many times while a connection lasts.
         drop(world);
         self.carry(client, connected).await
     }
@@ -178,7 +178,7 @@ impl ConnectionCx {
                 tried: &tried,
                 among: destination.among.as_ref(),
                 hash,
-                // One that does not take it is tried elsewhere, and the client never knows.
+                // A failed probe is retried on another endpoint, and the client does not notice.
                 may_probe: true,
                 is_copy: false,
                 priority: Priority::Normal,
@@ -196,7 +196,7 @@ impl ConnectionCx {
             };
             let picked = match (picked, last) {
                 (Ok(picked), _) => picked,
-                // What the last try led to says more.
+                // The error of the last attempt is more informative.
                 (Err(_), Some(last)) => {
                     self.phase = Phase::Connect;
                     return Err(last);
@@ -239,7 +239,7 @@ impl ConnectionCx {
         Err(last.unwrap_or(Reason::NoEndpoint))
     }
 
-    /// Whether the process can afford one more.
+    /// Checks that the process can afford one more connection.
     fn admit(&self) -> Result<(), Reason> {
         let worker = &self.worker;
         let danger = worker.tools.overload.danger();
@@ -285,12 +285,12 @@ impl ConnectionCx {
         combined_hash(keys, &source).or_else(|| combined_hash(OF_CLIENT, &source))
     }
 
-    /// A place in the cluster and an endpoint, after waiting for both if there is a line to wait in.
+    /// A place in the cluster and an endpoint, after waiting for both if there is a queue.
     async fn enter(&self, cluster: &Cluster, ask: &Ask<'_>) -> Result<(Option<ClusterSeat>, Picked), Reason> {
         let worker = &self.worker;
         let wheel = &worker.tools.wheel;
         let enter = || cluster.enter(ask, wheel.recent(), &mut worker.dice.borrow_mut());
-        // Nobody overtakes those who wait.
+        // New connections do not overtake waiting ones.
         let crowded = cluster.is_limited() && cluster.state.gate().waiting() > 0;
         if !crowded {
             match enter() {
@@ -438,7 +438,7 @@ impl TunnelObserver for ConnectionObserver<'_> {
         let Some(lease) = self.lease else {
             return TunnelDecision::GoOn;
         };
-        // The clock is read anew: a worker that has slept must not take its last look for now.
+        // The clock is read again, because the cached time of a worker that has slept is old.
         if lease.poll_ended(self.worker.tools.wheel.now(), task) {
             TunnelDecision::End
         } else {

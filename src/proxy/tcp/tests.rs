@@ -1,5 +1,5 @@
-//! Connections to a group, with a leader that is moved by hand: two endpoints that are Unix sockets, and a clock that stands
-//! still until everybody waits.
+//! Connections to a group, with a leader that is moved by hand: two endpoints that are Unix sockets, and a clock that
+//! stands still until all tasks wait.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -108,7 +108,7 @@ impl Group {
         }
     }
 
-    /// From now on this one leads, or nobody does.
+    /// Makes this member the leader, or leaves the group without one.
     fn leads(&self, member: Option<u16>) {
         let cluster = &self.world.clusters[0];
         let leadership = cluster.leadership.as_ref().expect("it has a leader");
@@ -191,7 +191,7 @@ fn writes_go_to_the_leader_and_their_connections_end_with_its_tenure() {
         let mut client = group.connect();
         let mut leader = group.accept(1).await;
         speak(&mut client, &mut leader, "insert").await;
-        // It is confirmed, which changes nothing.
+        // The leader is confirmed, which changes nothing.
         group.leads(Some(1));
         speak(&mut leader, &mut client, "done").await;
         group.leads(Some(0));
@@ -273,7 +273,7 @@ fn a_claim_that_runs_out_unnoticed_carries_nothing_more() {
         let mut client = group.connect();
         let mut leader = group.accept(1).await;
         speak(&mut client, &mut leader, "insert").await;
-        // As a process that was stopped finds it: nobody has told it anything.
+        // As in a process that was stopped: no report has arrived meanwhile.
         for _ in 0..9 {
             tokio::time::sleep(secs(1_000)).await;
             speak(&mut client, &mut leader, "insert").await;

@@ -1536,7 +1536,7 @@ mod tests {
 
     #[test]
     fn slow_input_is_searched_once() {
-        // What the parser remembers points behind everything seen, so nothing is searched again.
+        // The parser's offset points behind everything seen, so nothing is searched again.
         let mut buf = BytesMut::new();
         let mut scanned = 0;
         let head = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -1613,7 +1613,7 @@ mod tests {
             response("HTTP/1.1 999 Request denied\r\n\r\n").unwrap().status,
             999
         );
-        // What follows the head stays as it is, wherever it was cut.
+        // Bytes after the head stay unchanged, wherever the input was cut.
         let plain = b"HTTP/1.1 200 OK\nX: a\r\nContent-Length: 3\nContent-Length: 3\n\na\nb";
         for cut in 0..plain.len() - 3 {
             let (mut buf, mut scanned) = (BytesMut::from(&plain[..cut]), 0);

@@ -820,7 +820,7 @@ fn a_connection_is_reused_only_after_a_flawless_answer() {
                 "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n",
                 true,
             ),
-            // Bytes that nobody asked for.
+            // Bytes after the end of the response.
             (
                 "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhiHTTP/1.1 200 OK\r\n",
                 false,
@@ -951,7 +951,7 @@ fn an_answer_that_ends_with_its_connection_is_whole_only_if_that_ended_in_order(
 #[test]
 fn an_early_answer_counts_although_the_upload_fails_or_is_not_wanted() {
     run(|tools| async move {
-        // It answers and closes while more is being sent than fits into the pipe.
+        // The server answers and closes while more is being sent than fits into the pipe.
         let (near, mut far) = memory::pair(1024);
         far.write_all(b"HTTP/1.1 413 Content Too Large\r\ncontent-length: 2\r\n\r\nno")
             .await
@@ -967,7 +967,7 @@ fn an_early_answer_counts_although_the_upload_fails_or_is_not_wanted() {
         assert_eq!(content(&mut exchange).await.unwrap(), b"no");
         assert!(exchange.into_connection().is_none());
 
-        // It answers in full and the upload never ends: the connection is not clean.
+        // The server answers in full and the upload never ends: the connection is not clean.
         let (near, mut far) = memory::pair(1024);
         far.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
             .await

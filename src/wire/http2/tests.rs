@@ -287,7 +287,7 @@ fn a_reset_cancels_the_request_also_while_its_content_is_awaited() {
         sleep(secs(1)).await;
         assert_eq!(ended.get(), 1);
 
-        // The window was shut once, which is what used to lose the waker.
+        // The waker must survive a window that was closed once.
         let (response, mut stream) = send.send_request(get(Method::GET, "/"), true).unwrap();
         let mut body = response.await.unwrap().into_body();
         body.data().await.unwrap().unwrap();
@@ -437,7 +437,7 @@ async fn attack(served: Served, bytes: impl Fn(u32) -> Vec<u8>) -> (Http2End, u3
 #[test]
 fn rapid_resets_end_the_connection_and_few_requests_reach_the_service() {
     run(|tools| async move {
-        // In one write, so that the reset is there before anybody looks.
+        // In one write, so that the reset is there before the server reads.
         let calls = Rc::new(Cell::new(0));
         let mut served = serve(&tools, &counting(&calls));
         hello(&mut served).await;
@@ -621,7 +621,7 @@ fn a_head_that_drips_is_given_up_and_heads_in_pieces_are_not() {
             assert!(matches!(ended.unwrap().unwrap(), Http2End::HeadTimeout));
         }
 
-        // Another head has begun whenever somebody looks; each of them is complete in time.
+        // Another head has begun whenever the server checks; each of them is complete in time.
         let calls = Rc::new(Cell::new(0));
         let mut served = serve(&tools, &counting(&calls));
         hello(&mut served).await;
@@ -712,7 +712,7 @@ fn a_client_that_takes_goaway_is_served_to_the_end() {
         assert!(connection.has_room());
         served.drain.begin();
         sleep(secs(1)).await;
-        // It can be asked before a request is lost to it.
+        // The GOAWAY is visible before a request is sent and lost.
         assert!(!connection.has_room());
         assert_eq!(collect(&mut Content(&mut exchange)).await.unwrap(), "x");
         drop(exchange);

@@ -306,7 +306,7 @@ async fn compare(folder: &Path) {
         [2, 2],
         "`rotate` asks both"
     );
-    // What neither hosts file nor DNS knows, other sources of the C library may.
+    // Other sources of the C library may know a name that is in neither the hosts file nor DNS.
     std::fs::write(folder.join("hosts"), "127.0.0.9 elsewhere\n").unwrap();
     let without_hosts = Resolver {
         hosts: None,

@@ -213,7 +213,7 @@ fn patroni_has_more_roles_than_two() {
     assert_eq!(role(&tagged("nofailover")), Ok(Role::Follower));
     let standby = replica.replace(r#""role":"replica""#, r#""role":"standby_leader""#);
     assert_eq!(role(&standby), Ok(Role::Follower));
-    // What the agent says when it has no answer from its database.
+    // The agent's response when it has no answer from its database.
     let short = |state, role| format!(r#"{{"state":"{state}","role":"{role}","dcs_last_seen":1764122400}}"#);
     for idle in [
         short("stopping", "primary"),
@@ -331,7 +331,7 @@ fn rqlite_says_it_in_its_store() {
         let node = |state| said(Preset::Rqlite, 200, &version.replace("STATE", state));
         assert_eq!(node("Leader"), raft(Role::Leader, 2, 8));
         assert_eq!(node("Follower"), raft(Role::Follower, 2, 8));
-        // It claims nothing, and what it claimed before is over.
+        // A candidate claims nothing, and its earlier claim ends.
         assert_eq!(
             node("Candidate"),
             Ok((Role::Candidate, raft(Role::Candidate, 2, 8).unwrap().1, None))

@@ -555,7 +555,7 @@ mod tests {
         // However much is left of it.
         assert_eq!(since(&written_again(1)), Some(5));
         assert_eq!(since(&written_again(1)[2..]), Some(5));
-        // Without a lease it may have been somebody else's.
+        // Without a lease the key may have had another holder in between.
         assert_eq!(since(&written_again(0)), Some(30));
         assert_eq!(since(&written_again(0)[2..]), Some(40));
     }

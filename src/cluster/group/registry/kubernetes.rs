@@ -435,8 +435,8 @@ mod tests {
         max_age: Duration::from_secs(5),
     };
 
-    /// What is said of leases, one after the other: each with when it is found, by the clock of everybody else too. None
-    /// where nobody leads.
+    /// Reports for a series of leases, each given with the time at which it is found, on the wall clock too. None where
+    /// there is no leader.
     async fn said(found: &[(u64, Value)]) -> Vec<Option<(String, Epoch)>> {
         let clock = Clock::start();
         let began = clock.now();
@@ -524,7 +524,7 @@ mod tests {
         ];
         let heard: Vec<_> = said(&found).await.iter().map(holder).collect();
         assert_eq!(heard, [Some("a".to_owned()), Some("a".to_owned()), None]);
-        // What changes while we look was written now, whatever is written.
+        // A lease that changes during the watch was written just now, whatever time it contains.
         let found = [(100, Value::Null), (102, dead)];
         let heard: Vec<_> = said(&found).await.iter().map(holder).collect();
         assert_eq!(heard, [None, Some("a".to_owned())]);

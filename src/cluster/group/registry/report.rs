@@ -80,5 +80,5 @@ impl RegistryReports {
     }
 }
 
-/// As often as costs nothing and is felt by nobody who waits.
+/// Probe interval without a leader: long enough to be cheap, short enough not to delay waiting requests.
 pub(crate) const HURRIED: Duration = Duration::from_millis(200);

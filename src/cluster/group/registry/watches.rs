@@ -53,7 +53,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 mod tests {
     use super::*;
 
-    /// How often a watch is opened within a minute, if each lives so long.
+    /// Number of watches opened within a minute, if each lasts for `lives`.
     fn opened(lives: Duration) -> u32 {
         let written = http::WrittenServer::parse("10.0.0.1:2379", None).unwrap();
         let server = http::RegistryServer::new(&written, None);

@@ -192,7 +192,7 @@ mod tests {
         Address::Tcp { host, port }
     }
 
-    /// What is understood of a transaction, as Redis writes it.
+    /// Parses the replies of Redis to a transaction.
     fn read(key: &str, answers: &[&str]) -> Result<Option<RedisLease>, Trouble> {
         let answers = answers
             .iter()
@@ -204,7 +204,7 @@ mod tests {
         )
     }
 
-    /// What `EXEC` has found.
+    /// Parses the result of `EXEC`.
     fn found(values: &str) -> Result<Option<RedisLease>, Trouble> {
         read(
             "leader",
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(found("*3\r\n$3\r\npg1\r\n:-1\r\n$1\r\n7\r\n"), lease(None, 7));
         assert_eq!(found("*3\r\n$3\r\npg1\r\n:-1\r\n$-1\r\n"), lease(None, 0));
         assert_eq!(found("*3\r\n$-1\r\n:-2\r\n$1\r\n7\r\n"), Ok(None));
-        // It ended while it was read.
+        // The lease expired while it was read.
         assert_eq!(found("*3\r\n$3\r\npg1\r\n:-2\r\n$1\r\n7\r\n"), Ok(None));
     }
 

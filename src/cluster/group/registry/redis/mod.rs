@@ -3,9 +3,9 @@
 //! The key, its remaining time and the counter are read in one transaction, so that they are consistent. The remaining time
 //! counts from the sending of the query, so the lease ends here no later than in Redis.
 //!
-//! This module finds the server with the lease: Sentinels name the primary, members of a cluster the one that has the key, and a
-//! replica its primary. A primary is left when it becomes a replica, and when a Sentinel names another one, because the old
-//! primary may not know that.
+//! Finds the server with the lease: Sentinels name the primary, members of a cluster the one that has the key, and a
+//! replica its primary. A primary is left when it becomes a replica, and when a Sentinel names another one, because the
+//! old primary may not know that.
 //!
 //! **A lease in Redis is no guarantee.** A primary that fails loses its last writes, and with them a lease whose holder still
 //! relies on it. Then the counter goes back, which fences the group. Strong reads are not possible with such a lease, and the
