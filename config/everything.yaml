@@ -286,6 +286,9 @@ runtime:
 
 fleet:
   redis: { url: "redis://state.internal:6379/0" }
+  raft:
+    peers: { a: "10.0.0.11:9700", b: "10.0.0.12:9700", c: "10.0.0.13:9700" }
+    tls: { ca: /etc/bellwether/tls/ca.crt, cert: /etc/bellwether/tls/me.crt, key: /etc/bellwether/tls/me.key }
   name: edge-eu
   on_loss: local
 

@@ -11,6 +11,7 @@ pub use bellwether_config as config;
 pub use bellwether_message as message;
 pub use bellwether_net as net;
 pub use bellwether_proxy as proxy;
+pub use bellwether_raft as raft;
 pub use bellwether_route as route;
 pub use bellwether_server as server;
 pub use bellwether_snapshot as snapshot;

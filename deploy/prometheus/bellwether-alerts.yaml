@@ -136,6 +136,13 @@ groups:
         annotations:
           summary: "The members of cluster {{ $labels.cluster }} are out of date"
           description: Its source gives no usable answer to {{ $labels.instance }}; the last good one stays in use.
+      - alert: BellwetherVoterDown
+        expr: bellwether_fleet_voter_up == 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The Raft voter of {{ $labels.instance }} takes no part in elections"
+          description: Without a majority of the voters no endpoint leads. The command bellwether fleet shows the reason.
       - alert: BellwetherFleetAlone
         expr: sum by (job, instance) (rate(bellwether_fleet_questions_total{result!="answered"}[5m])) > 0
         for: 5m

@@ -37,6 +37,8 @@ const PATHS: &[&str] = &[
     "PUT, DELETE /api/v1/clusters/{cluster}/endpoints/{address}/override",
     "GET /api/v1/breakers",
     "GET, PUT, DELETE /api/v1/breakers/{breaker}",
+    "GET /api/v1/fleet",
+    "POST /api/v1/fleet/replace",
     "GET /api/v1/config",
     "GET /api/v1/events",
     "POST /api/v1/explain",

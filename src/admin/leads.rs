@@ -41,6 +41,9 @@ enum LeadsView {
         leads: bool,
         /// Endpoint that leads, if one does.
         leader: Option<Arc<str>>,
+        /// Reason why this proxy cannot hold an election.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        why: Option<Arc<str>>,
     },
 }
 
@@ -84,6 +87,7 @@ pub(super) async fn leads(
         let view = LeadsView::Follows {
             leads: false,
             leader: leaders::leader_of(cluster, leadership, now),
+            why: leadership.group.election.trouble(),
         };
         Ok(problem::json(StatusCode::CONFLICT, "application/json", &view))
     })

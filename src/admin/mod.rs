@@ -16,6 +16,7 @@ mod content;
 mod context;
 mod events;
 mod explain;
+mod fleet;
 pub mod guard;
 mod heartbeat;
 mod inspect;
@@ -48,6 +49,7 @@ pub use explain::{
     EndpointChoice, ExplainedRequest, Explanation, HeaderValues, MatchedRoute, Near, QuestionError, Skipped,
     explain,
 };
+pub use fleet::{FleetRedisView, FleetView};
 pub use inspect::{ActionView, ClusterShare};
 pub use leaders::{GroupMemberView, GroupView, Leaders};
 pub use placement::{MemberState, Placement};
@@ -85,6 +87,8 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/leaders/{cluster}/resume", post(leaders::resume))
         .route("/leaders/{cluster}/move", post(leaders::hand_over))
         .route("/leaders/{cluster}/accept-epoch", post(leaders::accept_epoch))
+        .route("/fleet", get(fleet::show))
+        .route("/fleet/replace", post(fleet::replace))
         .route("/config", get(inspect::config))
         .route("/events", get(events::events))
         .route("/explain", post(operate::explain))

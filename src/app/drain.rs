@@ -274,6 +274,8 @@ impl Supervisor {
                 self.tell_of_replacement("replaced", format!("process {pid} serves"));
                 // The new process has the sockets of the admin listener too.
                 self.operators.cancel();
+                // The voter of the new process waits for the file.
+                self.voter = None;
                 let ended = self.drain(Leaving::Replaced).await;
                 for serving in self.serving_operators.drain(..) {
                     // These tasks have their own time limit, and one that has panicked has no responses left.

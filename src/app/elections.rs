@@ -13,10 +13,11 @@ use std::time::Duration;
 use bellwether_core::Moment;
 use bellwether_core::arbiter::OpinionSource;
 use bellwether_core::group::election::{
-    ElectedLease, Election, ElectionAction, ElectionCandidate, LeasePromise,
+    ElectedLease, Election, ElectionAction, ElectionCandidate, LeasePromise, LeaseTerm,
 };
 use bellwether_core::group::state::tenure::RegistryCount;
 use bellwether_core::group::{Epoch, EpochKind};
+use parking_lot::Mutex;
 
 use super::voice::ControlContext;
 use bellwether_cluster::group::elected::{ElectionSettings, HandOverOrder, PromisedEndpoint};
@@ -37,7 +38,11 @@ pub(super) struct ElectionTask {
     pub(super) report: RegistryReports,
     /// Duration of a lease.
     pub(super) lasts: Duration,
+    pub(super) last_elected: LastElected,
 }
+
+/// Last lease of a cluster and its registry. It outlives the task, so that the next one notices a change of the registry.
+pub(super) type LastElected = Arc<Mutex<Option<(Registry, ElectedLease)>>>;
 
 /// Endpoints of the cluster, as candidates and for checks, in the same order.
 #[derive(Default)]
@@ -65,6 +70,7 @@ impl ElectionTask {
         let Some(mut store) = LeaseStore::new(&self.registry, timing) else {
             return;
         };
+        Box::pin(self.await_former_registry(&mut store, timing)).await;
         let mut election = Election::default();
         let state = &self.report.group.election;
         loop {
@@ -81,6 +87,43 @@ impl ElectionTask {
             tokio::select! {
                 () = tokio::time::sleep(next.since(now).max(LEAST_PAUSE)) => {}
                 orders = state.orders() => self.hand_over(&mut store, orders).await,
+            }
+        }
+    }
+
+    /// After a reload that names another registry, waits until the former one has had no leader for a whole lease. Proxies that
+    /// were not reloaded yet still elect there, and an election here would give a second leader.
+    async fn await_former_registry(&self, store: &mut LeaseStore<'_>, timing: LeaseTiming) {
+        let last = self.last_elected.lock().clone();
+        let Some((former, mut known)) = last.filter(|(registry, _)| *registry != self.registry) else {
+            return;
+        };
+        let Some(mut former_store) = LeaseStore::new(&former, timing) else {
+            return;
+        };
+        let why: Arc<str> = format!(
+            "the registry has changed, and the lease in the former one ({}) must run out first: give all proxies the same registry",
+            former.source().name()
+        )
+        .into();
+        let mut free_at = self.voice.now().plus(known.lasts * 2);
+        while self.voice.now() < free_at {
+            // The same lease shows that only the way to the registry has changed, such as a password or an address.
+            if let Ok((_, Some(lease))) = store.read().await
+                && (&lease.holder, lease.epoch) == (&known.holder, known.epoch)
+            {
+                return;
+            }
+            self.report.group.election.report(Some(Arc::clone(&why)));
+            self.report.say(RegistryMessage::Silent(Arc::clone(&why))).await;
+            tokio::time::sleep(self.lasts.min(known.lasts) / 8).await;
+            if let Ok((_, Some(lease))) = former_store.read().await {
+                free_at = match lease.term {
+                    LeaseTerm::Left(left) => free_at.max(self.voice.now().plus(left + lease.lasts)),
+                    LeaseTerm::Renewed(_) if lease.term == known.term => free_at,
+                    LeaseTerm::Renewed(_) => self.voice.now().plus(lease.lasts * 2),
+                };
+                known = lease;
             }
         }
     }
@@ -103,7 +146,10 @@ impl ElectionTask {
         let name = &electorate.candidates[place].name;
         let granted = match &lease {
             Some(lease) => store.renew(lease).await?,
-            None => store.acquire(name).await?,
+            None => {
+                let highest = self.report.group.snapshot().view.highest.to_vec();
+                store.acquire(name, &highest).await?
+            }
         };
         let Some((sent_at, granted)) = granted else {
             self.count(ElectionResult::Lost);
@@ -182,6 +228,7 @@ impl ElectionTask {
             self.report.say(RegistryMessage::Nobody(sent_at)).await;
             return;
         };
+        *self.last_elected.lock() = Some((self.registry.clone(), lease.clone()));
         let epoch = self.epoch(lease, sent_at);
         let promise = election
             .promise(now)
@@ -226,6 +273,10 @@ impl ElectionTask {
 
     /// Marks the lease, so that no proxy renews it and another endpoint follows.
     async fn hand_over(&self, store: &mut LeaseStore<'_>, orders: Vec<HandOverOrder>) {
+        // An order whose operator has been told of a timeout must not take effect later.
+        if orders.iter().all(HandOverOrder::is_closed) {
+            return;
+        }
         let result = match store.read().await {
             Ok((_, Some(lease))) => store.hand_over(&lease).await.map(|()| lease.holder),
             Ok((_, None)) => Err("nobody leads".to_owned()),

@@ -21,6 +21,7 @@ pub mod systemd;
 pub mod upgrade;
 mod upkeep;
 mod voice;
+mod voter;
 pub mod watch;
 pub mod worker;
 
@@ -158,6 +159,7 @@ struct OpenedResources {
     dice: Dice,
     admin: Arc<AdminContext>,
     commands: mpsc::Receiver<admin::OperatorCommand>,
+    voter: Option<bellwether_raft::Voter>,
     operators: Vec<Operators>,
 }
 
@@ -205,6 +207,7 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
         replacement: None,
         signalled: false,
         epochs: opened.epochs,
+        voter: opened.voter,
         watchdog: watchdog(),
     };
     if let Some(legacy) = legacy {
@@ -286,7 +289,9 @@ fn open(
         control,
     ));
     let operators = open_operators(&plan, &admin, sockets, document, diagnostics).ok_or(MACHINE_REFUSES)?;
+    let voter = voter::open(&plan, sockets, &parts, document, diagnostics).or(Err(MACHINE_REFUSES))?;
     Ok(OpenedResources {
+        voter,
         plan,
         fresh,
         epochs,

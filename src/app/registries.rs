@@ -15,7 +15,7 @@ use bellwether_core::group::observation::{Observation, ObservationSource, Role};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::elections::ElectionTask;
+use super::elections::{ElectionTask, LastElected};
 use super::leaders::LeaderKeeper;
 use bellwether_cluster::group::Leadership;
 use bellwether_cluster::group::registry::names::{self, Meant};
@@ -30,6 +30,7 @@ pub(super) struct Registries {
     pace: Option<RegistryTiming>,
     /// Duration of leases, if they are written too.
     elects: Option<Duration>,
+    last_elected: LastElected,
     words: mpsc::Receiver<(ObservationSource, RegistryMessage)>,
     /// Tasks that follow the registries. They end when this value is dropped.
     _tasks: JoinSet<()>,
@@ -54,6 +55,7 @@ impl Registries {
             followed: Vec::new(),
             pace: None,
             elects: None,
+            last_elected: LastElected::default(),
             words: mpsc::channel(1).1,
             _tasks: JoinSet::new(),
             standing: BTreeMap::new(),
@@ -98,6 +100,7 @@ impl Registries {
                         pace,
                         report,
                         lasts,
+                        last_elected: Arc::clone(&self.last_elected),
                     }
                     .run(),
                 ),
@@ -107,6 +110,7 @@ impl Registries {
             followed: wanted.clone(),
             pace: Some(pace),
             elects,
+            last_elected: Arc::clone(&self.last_elected),
             words: heard,
             _tasks: tasks,
             standing: BTreeMap::new(),

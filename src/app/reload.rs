@@ -198,6 +198,9 @@ impl Supervisor {
         self.reconcile_heartbeats(&snapshot);
         self.reconcile_leaders(&snapshot);
         self.reconcile_watches();
+        if let (Some(voter), Some(settings)) = (&self.voter, &self.plan.voter) {
+            voter.update(settings.clone());
+        }
         if let Some(admin) = &self.plan.admin {
             self.admin.security.store(Arc::new(Security::of(admin)));
         }

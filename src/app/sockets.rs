@@ -119,6 +119,11 @@ impl Sockets {
     /// # Errors
     /// The error of the kernel.
     pub fn operators(&mut self, role: &str, address: &Address) -> io::Result<tcp::WorkerListener> {
+        tcp::WorkerListener::new(self.single(role, address)?, tcp::ConnectOptions::default())
+    }
+
+    /// Opens a socket that no worker serves, or takes over that of the previous process.
+    pub(super) fn single(&mut self, role: &str, address: &Address) -> io::Result<BoundSocket> {
         // The key cannot be equal to that of a normal listener.
         let key = format!("{role} {address}");
         let inherited = self.inherited.as_mut().and_then(|inherited| inherited.take(&key));
@@ -128,7 +133,7 @@ impl Sockets {
         };
         let socket = bound.into_iter().next().ok_or(io::ErrorKind::NotConnected)?;
         self.operators.push((key, socket.try_clone()?));
-        tcp::WorkerListener::new(socket, tcp::ConnectOptions::default())
+        Ok(socket)
     }
 
     /// All sockets with their keys, for a handover.

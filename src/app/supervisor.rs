@@ -81,6 +81,8 @@ pub struct Supervisor {
     pub(super) signalled: bool,
     /// Stored epochs; none if they are not kept after the process ends.
     pub(super) epochs: Option<Arc<Epochs>>,
+    /// Raft voter; none if this proxy does not vote, or has handed over to a new process.
+    pub(super) voter: Option<bellwether_raft::Voter>,
     /// Timer for messages to the watchdog of systemd; none if there is no watchdog.
     pub(super) watchdog: Option<Interval>,
 }

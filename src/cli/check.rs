@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 
+use bellwether_config::check::same_registries;
 use bellwether_config::render::{self, Look};
 use bellwether_config::{ConfigReader, Diagnostic, Diagnostics, Document, Severity};
 
@@ -18,6 +19,9 @@ pub struct CheckArgs {
     /// Configuration file; `-` reads standard input
     #[arg(short, long, env = "BELLWETHER_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Configuration of another proxy, which must elect leaders in the same registries; may be repeated
+    #[arg(long, value_name = "FILE")]
+    with: Vec<PathBuf>,
     /// Fail on warnings too
     #[arg(long)]
     strict: bool,
@@ -56,6 +60,12 @@ pub fn run(args: &CheckArgs, compile: impl FnOnce(&Document, &mut Diagnostics) -
     };
     let mut diagnostics = document.diagnostics.clone();
     let tests = compile(&document, &mut diagnostics);
+    for other in &args.with {
+        match load(Some(other)) {
+            Ok((other, file)) => same_registries(&document.config, &other.config, &file, &mut diagnostics),
+            Err(failure) => return failure.report(args.output, look),
+        }
+    }
     let refused = diagnostics.has_errors() || (args.strict && diagnostics.count(Severity::Warning) > 0);
     if refused {
         return RefusedConfig {

@@ -6,6 +6,7 @@ pub mod config;
 pub mod demo;
 pub mod drain;
 pub mod explain;
+pub mod fleet;
 pub mod leader;
 pub mod loglevel;
 pub mod reload;
@@ -41,6 +42,8 @@ enum Job {
     Explain(explain::ExplainArgs),
     /// Show the leader of a cluster and the evidence for it; pause writes for a switchover
     Leader(leader::LeaderArgs),
+    /// Show the Raft voters of the fleet, or replace one
+    Fleet(fleet::FleetArgs),
     /// Print the JSON Schema of the configuration
     Schema(schema::SchemaArgs),
     /// Apply the configuration file now, and print the changes or the errors
@@ -81,6 +84,7 @@ pub fn main() -> ExitCode {
         Some(Job::Schema(args)) => schema::run(&args),
         Some(Job::Explain(args)) => explain::run(&args),
         Some(Job::Leader(args)) => leader::run(&args),
+        Some(Job::Fleet(args)) => fleet::run(&args),
         Some(Job::Reload(args)) => reload::run(&args),
         Some(Job::Drain(args)) => drain::drain(&args),
         Some(Job::Undrain(args)) => drain::undrain(&args),

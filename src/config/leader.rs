@@ -93,7 +93,7 @@ object! {
         heartbeat: Option<Sp<bool>> = none;
         /// a name that resolves to the leader
         dns: Option<Sp<LeaderDns>> = none;
-        /// for endpoints without an election of their own: the proxies elect the leader and write it to the registry below; the value is the duration of its lease, unless it is renewed
+        /// the proxies elect the leader, for a lease of this duration; it is kept in the registry below, or else by `fleet.raft`
         elect: Option<Sp<Duration>> = none in (2000, 3_600_000);
         /// holderIdentity matches endpoint name or address
         kubernetes_lease: Option<Sp<LeaderLease>> = none;
@@ -335,5 +335,16 @@ object! {
         behind_status: Option<Sp<Many<StatusRange>>> = none as "`vault`: 412";
         /// `fly-replay` is a refusal, unless it names another app
         fly_replay: Sp<bool> = "true";
+    }
+}
+
+impl Leader {
+    /// True if the proxies elect the leader and no registry is named, so that `fleet.raft` keeps the lease.
+    #[must_use]
+    pub const fn is_elected_by_fleet(&self) -> bool {
+        self.elect.is_some()
+            && self.kubernetes_lease.is_none()
+            && self.etcd_key.is_none()
+            && self.redis_lease.is_none()
     }
 }

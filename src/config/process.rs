@@ -6,7 +6,7 @@ use super::listener::ReadOrWrite;
 use super::policy::Mode;
 use super::table::{Many, Map, Sp, object, words};
 use super::tls::{ClusterTls, ListenerTls};
-use super::units::{Auto, ConfigAddress, OutputPath, RedisUrl, Secret, Size, WordOr};
+use super::units::{Auto, ConfigAddress, FilePath, OutputPath, RedisUrl, Secret, Size, WordOr};
 
 words! {
     /// Reaction if the shared store cannot be reached.
@@ -94,10 +94,12 @@ object! {
 }
 
 object! {
-    /// State that proxies share: rate limits with `scope: fleet`, session tokens with `store: fleet`.
+    /// State that proxies share.
     Fleet = "fleet" {
-        /// store of the shared state
-        redis: Sp<FleetRedis> = req;
+        /// keeps rate limits with `scope: fleet` and session tokens with `store: fleet`
+        redis: Option<Sp<FleetRedis>> = none;
+        /// the proxies themselves keep the leases of clusters with `leader.elect` that name no registry
+        raft: Option<Sp<FleetRaft>> = none;
         /// proxies with the same name share
         name: Sp<String> = "default";
         /// if Redis does not answer within 20 ms: local = each proxy goes on alone, reject = 503 `fleet_unavailable`
@@ -118,6 +120,44 @@ object! {
         password: Option<Sp<Secret>> = none;
         /// for `rediss://`, also to Sentinels
         tls: Sp<ClusterTls> = "true" as "system roots";
+    }
+}
+
+object! {
+    /// Three or five proxies that vote. Further proxies leave out `name`, `address` and `file`, and ask the voters.
+    FleetRaft = "fleet.raft" {
+        /// name of this voter; a change needs a restart
+        name: Option<Sp<String>> = none;
+        /// address at which this voter listens and the others reach it; a change needs a restart
+        address: Option<Sp<ConfigAddress>> = none;
+        /// file for its vote and log, created at the first start; a change needs a restart
+        file: Option<Sp<OutputPath>> = none;
+        /// addresses of the other voters, by name
+        peers: Sp<Map<ConfigAddress>> = req;
+        /// mutual TLS between the proxies
+        tls: Sp<FleetTls> = req;
+    }
+}
+
+impl FleetRaft {
+    /// Names and addresses of all voters, including this proxy if it votes.
+    pub fn voters(&self) -> impl Iterator<Item = (&Sp<String>, &Sp<ConfigAddress>)> {
+        let own = self.name.as_ref().zip(self.address.as_ref());
+        own.into_iter().chain(self.peers.iter())
+    }
+}
+
+object! {
+    /// Mutual TLS between proxies. The files are watched, and reloaded on change.
+    FleetTls = "fleet.raft.tls" {
+        /// authorities that sign the certificates of the proxies, or these certificates themselves
+        ca: Sp<FilePath> = req;
+        /// certificate of this proxy, as a server and as a client
+        cert: Sp<FilePath> = req;
+        /// key of the certificate
+        key: Sp<FilePath> = req;
+        /// DNS name that the certificates of all proxies must have; needed if `ca` signs for others too
+        name: Option<Sp<String>> = none as "voters: the host of their address; clients: any";
     }
 }
 

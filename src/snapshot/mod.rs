@@ -69,6 +69,8 @@ pub struct Snapshot {
     pub overload: Option<OverloadSettings>,
     /// Store that the proxies of the fleet share; none if they share nothing.
     pub fleet: Option<Arc<FleetStore>>,
+    /// Client of the voters of `fleet.raft`, if there are any.
+    pub raft: Option<Arc<bellwether_raft::RaftClient>>,
     /// Keys for signing session tokens.
     pub session_keys: Arc<Keyring>,
     /// Metrics of requests that match no route.

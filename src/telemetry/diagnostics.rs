@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal};
 
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::SetGlobalDefaultError;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
@@ -27,6 +28,13 @@ pub enum LogLevel {
 }
 
 impl LogLevel {
+    /// Filter without `openraft`, which logs an error for each heartbeat to a voter that is down. The voter logs its state itself.
+    fn targets(self) -> Targets {
+        Targets::new()
+            .with_default(self.filter())
+            .with_target("openraft", LevelFilter::OFF)
+    }
+
     const fn filter(self) -> LevelFilter {
         match self {
             Self::Error => LevelFilter::ERROR,
@@ -70,19 +78,19 @@ pub enum LogFormat {
 /// Changes the level of a running log.
 #[derive(Clone, Debug)]
 pub struct LogControl {
-    handle: reload::Handle<LevelFilter, Registry>,
+    handle: reload::Handle<Targets, Registry>,
 }
 
 impl LogControl {
     /// Changes the level from now on. Has no effect when the subscriber has been dropped.
     pub fn set_level(&self, level: LogLevel) {
         // An error only means that the subscriber has been dropped.
-        _ = self.handle.reload(level.filter());
+        _ = self.handle.reload(level.targets());
     }
 
     /// Current level.
     pub fn level(&self) -> LogLevel {
-        let filter = self.handle.clone_current();
+        let filter = self.handle.with_current(Targets::default_level).ok().flatten();
         let levels = [LogLevel::Error, LogLevel::Warn, LogLevel::Info, LogLevel::Debug];
         levels
             .into_iter()
@@ -119,7 +127,7 @@ pub fn subscriber<W>(
 where
     W: for<'w> fmt::MakeWriter<'w> + Send + Sync + 'static,
 {
-    let (filter, handle) = reload::Layer::new(level.filter());
+    let (filter, handle) = reload::Layer::new(level.targets());
     let lines = match format {
         LogFormat::Json => fmt::layer()
             .json()

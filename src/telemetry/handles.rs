@@ -888,6 +888,8 @@ pub struct ProcessMetrics {
     pub(crate) seldom: parking_lot::Mutex<Seldom>,
     /// True if proxies share a store, so that its series are exported.
     pub(crate) has_fleet: AtomicBool,
+    /// True if the voter is part of a working majority; none if this proxy does not vote.
+    pub(crate) voter_up: parking_lot::Mutex<Option<bool>>,
 }
 
 /// Values that change so seldom that a mutex is the simplest solution.
@@ -951,6 +953,7 @@ impl ProcessMetrics {
                 ..Seldom::default()
             }),
             has_fleet: AtomicBool::new(false),
+            voter_up: parking_lot::Mutex::default(),
         }
     }
 
@@ -992,6 +995,11 @@ impl ProcessMetrics {
     /// Sets whether proxies share a store.
     pub fn set_fleet(&self, has_fleet: bool) {
         self.has_fleet.store(has_fleet, Ordering::Relaxed);
+    }
+
+    /// Sets whether the Raft voter of this proxy is part of a working majority.
+    pub fn set_voter_up(&self, is_up: bool) {
+        *self.voter_up.lock() = Some(is_up);
     }
 
     /// Counts lines of the access log that were lost because the writer was too slow or failed.

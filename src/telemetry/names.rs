@@ -142,6 +142,8 @@ register! {
             "Questions to the store that proxies share, by result; without an answer in time the proxy goes on alone";
         FLEET_CONNECTIONS = Gauge "bellwether_fleet_connections" Count []
             "Workers that are connected to the store that proxies share";
+        FLEET_VOTER_UP = Gauge "bellwether_fleet_voter_up" Count []
+            "1 if the Raft voter of this proxy leads a majority or follows a leader, otherwise 0; only on voters";
     }
     "Shedding" {
         SHED = Counter "bellwether_shed_total" Count ["scope", "priority", "reason"]

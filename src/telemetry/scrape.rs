@@ -646,6 +646,10 @@ impl Scrape {
                 }
             }
         }
+        let voter_up = *process.voter_up.lock();
+        if let Some(is_up) = voter_up {
+            self.gauge(names::FLEET_VOTER_UP, &[], f64::from(is_up));
+        }
         if process.has_fleet.load(Ordering::Relaxed) {
             for question in FleetQuestion::ALL {
                 for result in FleetResult::ALL {

@@ -105,6 +105,8 @@ fn example_root() -> tempfile::TempDir {
         "etc/bellwether/tls/ca.crt",
         "etc/bellwether/tls/me.crt",
         "etc/bellwether/tls/me.key",
+        "etc/bellwether/tls/fleet.crt",
+        "etc/bellwether/tls/fleet.key",
         "etc/bellwether/tls/admin.crt",
         "etc/bellwether/tls/admin.key",
         "etc/bellwether/pages/busy.html",
@@ -122,7 +124,7 @@ fn example_root() -> tempfile::TempDir {
     root
 }
 
-const EXAMPLES: [&str; 9] = [
+const EXAMPLES: [&str; 13] = [
     "quickstart",
     "edge-tls",
     "sidecar",
@@ -131,6 +133,10 @@ const EXAMPLES: [&str; 9] = [
     "etcd",
     "sessions",
     "fleet",
+    "election-consumer",
+    "election-cron",
+    "election-failover",
+    "election-raft",
     "everything",
 ];
 

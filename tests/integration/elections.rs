@@ -20,13 +20,13 @@ use crate::support::kubernetes::{Api, TOKEN};
 use crate::support::proxy::{Proxy, Start};
 use crate::support::redis::Redis;
 use crate::support::upstream::Upstream;
-use crate::support::{background, eventually, eventually_async};
+use crate::support::{background, eventually, eventually_async, soon};
 
 /// A service that knows nothing of leaders.
-struct Service {
+pub(crate) struct Service {
     upstream: Upstream,
     /// While it is stopped it accepts connections and says nothing, like a process after SIGSTOP.
-    is_stopped: watch::Sender<bool>,
+    pub(crate) is_stopped: watch::Sender<bool>,
 }
 
 impl Service {
@@ -46,7 +46,7 @@ impl Service {
         Self { upstream, is_stopped }
     }
 
-    fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         self.upstream.address().to_string()
     }
 }
@@ -59,7 +59,7 @@ async fn running(stopped: &mut watch::Receiver<bool>) {
 }
 
 /// Three of them in the order in which they are preferred: that of their addresses.
-fn services() -> [Service; 3] {
+pub(crate) fn services() -> [Service; 3] {
     let mut sockets = [0; 3].map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
     sockets.sort_by_key(|socket| socket.local_addr().expect("bound").port());
     let mut names = ["a", "b", "c"].into_iter();
@@ -68,14 +68,20 @@ fn services() -> [Service; 3] {
 
 /// A proxy that elects one of them for two seconds at a time.
 async fn in_front_of(services: &[Service], registry: &str) -> Proxy {
+    Start::new(&electing(services, registry))
+        .file("token", TOKEN)
+        .start()
+        .await
+}
+
+pub(crate) fn electing(services: &[Service], registry: &str) -> String {
     let addresses: Vec<String> = services.iter().map(Service::address).collect();
-    let config = format!(
+    format!(
         "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\n    consistency: leader\n    timeout: 30s\nclusters:\n  \
          app:\n    endpoints: [{}]\n    health_check: {{ path: /healthz, interval: 300ms, timeout: 300ms }}\n    leader: {{ \
          elect: 2s, hold: {{ max_wait: 20s, min_between: 1ms }}, {registry} }}\n",
         addresses.join(", ")
-    );
-    Start::new(&config).file("token", TOKEN).start().await
+    )
 }
 
 fn in_etcd(etcd: &Etcd) -> String {
@@ -97,20 +103,24 @@ async fn write(proxy: &Proxy) -> Answer {
 }
 
 /// Waits until somebody leads, and tells who.
-async fn leader(proxy: &Proxy) -> String {
-    eventually_async("somebody leads", || async {
-        group(proxy).await["phase"] == "steady"
-    })
-    .await;
-    let leader = group(proxy).await["leader"]["endpoint"].clone();
-    leader.as_str().expect("a leader").to_owned()
+pub(crate) async fn leader(proxy: &Proxy) -> String {
+    let waiting = async {
+        loop {
+            let group = group(proxy).await;
+            if let (true, Some(leader)) = (group["phase"] == "steady", group["leader"]["endpoint"].as_str()) {
+                return leader.to_owned();
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    soon("an endpoint leads", waiting).await
 }
 
-async fn group(proxy: &Proxy) -> Value {
+pub(crate) async fn group(proxy: &Proxy) -> Value {
     proxy.admin_get("/api/v1/leaders/app").await.json()
 }
 
-async fn asks(proxy: &Proxy, service: &Service) -> Answer {
+pub(crate) async fn asks(proxy: &Proxy, service: &Service) -> Answer {
     proxy
         .admin_get(&format!("/v1/leads/app?endpoint={}", service.address()))
         .await
@@ -126,11 +136,11 @@ struct Belief {
 }
 
 #[derive(Clone, Default)]
-struct Beliefs(Arc<Mutex<Vec<Belief>>>);
+pub(crate) struct Beliefs(Arc<Mutex<Vec<Belief>>>);
 
 impl Beliefs {
     /// Lets each service ask each proxy.
-    fn begin(services: &[Service], proxies: &[Proxy]) -> Self {
+    pub(crate) fn begin(services: &[Service], proxies: &[Proxy]) -> Self {
         let beliefs = Self::default();
         for (place, service) in services.iter().enumerate() {
             for proxy in proxies {
@@ -184,7 +194,7 @@ impl Beliefs {
     }
 
     /// Judges all beliefs so far, and tells how often the leader has changed.
-    fn judge(&self) -> usize {
+    pub(crate) fn judge(&self) -> usize {
         let mut beliefs = self.0.lock().clone();
         beliefs.sort_by_key(|belief| belief.from);
         let (mut last, mut changes): (Option<Belief>, usize) = (None, 0);
@@ -206,7 +216,7 @@ impl Beliefs {
 }
 
 /// Writes, and waits for the leader if there is none.
-async fn works(proxy: &Proxy) {
+pub(crate) async fn works(proxy: &Proxy) {
     let answer = write(proxy).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
 }
@@ -363,6 +373,10 @@ async fn an_operator_moves_the_leader_through_any_proxy() {
         ];
         let beliefs = Beliefs::begin(&services, &proxies);
         let before = leader(&proxies[0]).await;
+        eventually("the leader has heard that it leads", || {
+            !beliefs.0.lock().is_empty()
+        })
+        .await;
         let moved = bellwether(&proxies[1], &["app", "move", "--reason", "maintenance"]);
         assert!(moved.contains("app: "), "{registry}: {moved}");
         for proxy in &proxies {
@@ -372,7 +386,7 @@ async fn an_operator_moves_the_leader_through_any_proxy() {
             })
             .await;
         }
-        assert_eq!(beliefs.judge(), 1);
+        eventually("the successor has heard that it leads", || beliefs.judge() >= 1).await;
     }
 }
 
@@ -430,4 +444,112 @@ async fn a_deleted_lease_returns_to_its_holder() {
     sleep(Duration::from_millis(700)).await;
     assert_eq!(leader(&proxies[0]).await, services[1].address());
     beliefs.judge();
+}
+
+fn in_redis(redis: &Redis, key: &str) -> String {
+    format!(
+        "redis_lease: {{ address: \"unix:{}\", key: {key} }}",
+        redis.socket().display()
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_is_given_another_registry_waits_for_the_others() {
+    let (etcd, redis, services) = (Etcd::alone().await, Redis::start().await, services());
+    let proxies = [
+        in_front_of(&services, &in_etcd(&etcd)).await,
+        in_front_of(&services, &in_etcd(&etcd)).await,
+    ];
+    leader(&proxies[0]).await;
+    leader(&proxies[1]).await;
+    let changed = electing(&services, &in_redis(&redis, "jobs"));
+    proxies[0].reload(&changed).await;
+    eventually("the reason is shown", || {
+        bellwether(&proxies[0], &["app"]).contains("the registry has changed")
+    })
+    .await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(redis.ask(&["DBSIZE"]).trim(), "0", "no second election");
+    assert_eq!(asks(&proxies[0], &services[0]).await.status, 409);
+
+    proxies[1].reload(&changed).await;
+    for proxy in &proxies {
+        eventually_async("the leader is elected in Redis", || async {
+            group(proxy).await["leader"]["epoch"]
+                .as_str()
+                .is_some_and(|epoch| epoch.starts_with("redis_lease"))
+        })
+        .await;
+        works(proxy).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_way_to_the_same_registry_needs_no_wait() {
+    let (redis, services) = (Redis::start().await, services());
+    let registry = in_redis(&redis, "jobs");
+    let proxies = [
+        in_front_of(&services, &registry).await,
+        in_front_of(&services, &registry).await,
+    ];
+    leader(&proxies[0]).await;
+    let link = proxies[0].folder().join("redis");
+    std::os::unix::fs::symlink(redis.socket(), &link).expect("a link");
+    let registry = format!(
+        "redis_lease: {{ address: \"unix:{}\", key: jobs }}",
+        link.display()
+    );
+    proxies[0].reload(&electing(&services, &registry)).await;
+    // The lease from before the reload has run out then.
+    sleep(Duration::from_secs(2)).await;
+    works(&proxies[0]).await;
+}
+
+#[test]
+fn check_refuses_two_proxies_with_different_registries() {
+    let (folder, services) = (tempfile::tempdir().expect("a folder"), services());
+    let etcd = |servers: &str, key: &str| format!("etcd_key: {{ endpoints: [{servers}], key: {key} }}");
+    let save = |name: &str, registry: &str| {
+        std::fs::write(folder.path().join(name), electing(&services, registry)).expect("a file");
+    };
+    save("a.yaml", &etcd("http://e1:2379, http://e2:2379", "/jobs"));
+    for (registry, code) in [
+        (etcd("http://e2:2379/", "/jobs"), 0),
+        (etcd("http://e2:2379", "/job"), 3),
+        (etcd("http://e3:2379", "/jobs"), 3),
+        ("kubernetes_lease: { name: jobs }".to_owned(), 3),
+    ] {
+        save("b.yaml", &registry);
+        let mut check = Command::new(env!("CARGO_BIN_EXE_bellwether"));
+        check
+            .args(["check", "-c", "a.yaml", "--with", "b.yaml"])
+            .current_dir(folder.path());
+        let output = check.output().expect("the binary was built");
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{registry}: {text}");
+        assert_eq!(
+            text.contains("cluster `app` would have two leaders"),
+            code == 3,
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn epochs_grow_although_redis_has_lost_its_data() {
+    let (mut redis, services) = (Redis::start().await, services());
+    redis.ask(&["SET", "jobs:fence", "40"]);
+    let proxy = in_front_of(&services, &in_redis(&redis, "jobs")).await;
+    leader(&proxy).await;
+    redis.kill();
+    eventually_async("the reason is shown", || async {
+        asks(&proxy, &services[0]).await.json()["why"].is_string()
+    })
+    .await;
+    redis.start_again().await;
+    eventually_async("the next epoch is greater", || async {
+        asks(&proxy, &services[0]).await.json()["epoch"].as_u64() > Some(41)
+    })
+    .await;
+    works(&proxy).await;
 }

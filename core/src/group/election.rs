@@ -173,8 +173,13 @@ impl Election {
             let last = self.last.as_ref();
             last.is_some_and(|last| last.lease.is_moving && last.lease.holder == candidate.name)
         };
+        // Other proxies go first, because with heartbeats each proxy may know only of the endpoint on its own machine.
+        let others_go_first = self
+            .last
+            .as_ref()
+            .is_some_and(|last| now < last.ends.plus(last.lease.lasts / 2));
         // L2
-        fit.filter(|(_, candidate)| is_free(candidate))
+        fit.filter(|(_, candidate)| is_free(candidate) && !(was_moved(candidate) && others_go_first))
             .min_by_key(|(place, candidate)| (was_moved(candidate), candidate.priority, *place))
             .map_or(ElectionAction::Wait, |(place, _)| ElectionAction::Acquire(place))
     }
@@ -346,13 +351,17 @@ mod tests {
         election.hear(Some(moving), at(0), at(1));
         assert_eq!(election.next(&candidates(ALL), at(1)), ElectionAction::Wait);
         assert!(election.promise(at(1)).is_some(), "what was promised holds");
+        // The registry may end the lease a moment before this proxy expects it.
+        election.hear(None, at(999), at(1000));
+        assert_eq!(election.next(&candidates(ALL), at(1000)), ElectionAction::Wait);
         election.hear(None, at(1100), at(1101));
         assert_eq!(
             election.next(&candidates(ALL), at(1101)),
             ElectionAction::Acquire(2)
         );
         let alone = candidates([false, true, false]);
-        assert_eq!(election.next(&alone, at(1101)), ElectionAction::Acquire(1));
+        assert_eq!(election.next(&alone, at(1101)), ElectionAction::Wait);
+        assert_eq!(election.next(&alone, at(3501)), ElectionAction::Acquire(1));
     }
 
     #[test]

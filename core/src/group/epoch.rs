@@ -43,6 +43,8 @@ pub enum EpochKind {
     Static = 10,
     /// The proxy's own count of the leaders it has seen.
     Proxy = 11,
+    /// The index of the entry in the proxies' own Raft log that gave the lease.
+    FleetLease = 12,
 }
 
 /// Guarantee of an order of leaders, the weakest first.
@@ -73,7 +75,7 @@ pub struct Epoch {
 
 impl EpochKind {
     /// Every kind.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::EtcdElection,
         Self::EtcdKey,
         Self::K8sLease,
@@ -85,6 +87,7 @@ impl EpochKind {
         Self::Application,
         Self::Static,
         Self::Proxy,
+        Self::FleetLease,
     ];
 
     /// Name in headers, files and explanations. Part of the public contract.
@@ -102,6 +105,7 @@ impl EpochKind {
             Self::Application => "application",
             Self::Static => "static",
             Self::Proxy => "proxy",
+            Self::FleetLease => "fleet_lease",
         }
     }
 
@@ -115,9 +119,12 @@ impl EpochKind {
     #[must_use]
     pub const fn trust(self) -> EpochGuarantee {
         match self {
-            Self::EtcdElection | Self::EtcdKey | Self::ConsulLock | Self::Zookeeper | Self::RaftTerm => {
-                EpochGuarantee::Strong
-            }
+            Self::EtcdElection
+            | Self::EtcdKey
+            | Self::ConsulLock
+            | Self::Zookeeper
+            | Self::RaftTerm
+            | Self::FleetLease => EpochGuarantee::Strong,
             // Kubernetes itself documents that a lease fences no former leader; applications and operators are believed,
             // not proven.
             Self::K8sLease | Self::Application | Self::Static => EpochGuarantee::Medium,
@@ -211,7 +218,7 @@ impl fmt::Display for NotAnEpoch {
             Self::Form => "an epoch is a kind and a number, as in `raft_term;7`",
             Self::Kind => {
                 "the kind of an epoch is one of etcd_election, etcd_key, k8s_lease, consul_lock, zookeeper, raft_term, \
-                 timeline, redis_lease, application, static, proxy"
+                 timeline, redis_lease, application, static, proxy, fleet_lease"
             }
             Self::Number => "the number of an epoch is one decimal number of 64 bits, or two with a dot between",
         })

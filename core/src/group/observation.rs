@@ -54,8 +54,8 @@ pub enum ObservationSource {
     Heartbeat,
     /// A response to a request of a client.
     Responses,
-    /// Another proxy.
-    Peers,
+    /// A lease that the proxies replicate with Raft.
+    Fleet,
 }
 
 /// Weight of a report, the lightest first.
@@ -203,7 +203,7 @@ impl ObservationSource {
             Self::Dns => "dns",
             Self::Heartbeat => "heartbeat",
             Self::Responses => "responses",
-            Self::Peers => "peers",
+            Self::Fleet => "fleet",
         }
     }
 
@@ -220,7 +220,7 @@ impl ObservationSource {
             | Self::Zookeeper
             | Self::Dns
             | Self::Responses
-            | Self::Peers => false,
+            | Self::Fleet => false,
         }
     }
 
@@ -233,10 +233,11 @@ impl ObservationSource {
             | Self::KubernetesLease
             | Self::Consul
             | Self::RedisLease
-            | Self::Zookeeper => Authority::Registry,
+            | Self::Zookeeper
+            | Self::Fleet => Authority::Registry,
             // A DNS name is a copy of a decision, as old as its caches.
             Self::HttpProbe | Self::GrpcProbe | Self::Heartbeat | Self::Dns => Authority::SelfClaim,
-            Self::Responses | Self::Peers => Authority::Hint,
+            Self::Responses => Authority::Hint,
         }
     }
 }

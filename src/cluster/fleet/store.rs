@@ -1,7 +1,7 @@
 //! The store of a fleet: its settings, its keys and its buckets.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bellwether_core::Mode;
 use bellwether_core::rate::Rate;
@@ -36,6 +36,12 @@ impl FleetStore {
             settings,
             lost: AtomicUsize::new(0),
         }
+    }
+
+    /// False while a worker has lost its connection.
+    pub fn is_reachable(&self) -> bool {
+        // Ordering: Relaxed; the count guards no other data.
+        self.lost.load(Ordering::Relaxed) == 0
     }
 
     /// Start of the keys of one kind, such as `bellwether:edge:rate:login:client_ip:`.

@@ -25,6 +25,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
         source(&name.value, cluster, name.span, out);
         endpoints(&name.value, cluster, out);
         health_check(cluster, out);
+        elections::has_registry(&name.value, cluster, config, out);
         if let Some(leader) = &cluster.leader.value {
             leads(&name.value, cluster, leader, out);
         }
@@ -220,11 +221,10 @@ fn leads(name: &str, cluster: &Sp<Cluster>, leader: &Leader, out: &mut Diagnosti
         leader.kubernetes_lease.as_ref().map(|field| field.key),
         leader.etcd_key.as_ref().map(|field| field.key),
         leader.redis_lease.as_ref().map(|field| field.key),
+        leader.elect.as_ref().map(|field| field.key),
         is_static.map(|field| field.key),
     ];
-    if !elections::check(name, cluster, leader, out) {
-        return;
-    }
+    elections::check(name, leader, out);
     if sources.iter().all(Option::is_none) && !out.has_errors_within(cluster.leader.span) {
         out.push(
             Diagnostic::error("E0206", format!("`leader` of cluster `{name}` has no source")).at(
@@ -330,6 +330,7 @@ fn epochs(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Diagnostics)
     let has_epoch = asked_epoch
         || leader.fixed.as_ref().is_some_and(|fixed| fixed.value)
         || beats.is_some()
+        || leader.elect.is_some()
         || leader.etcd_key.is_some()
         || leader.kubernetes_lease.is_some()
         || leader.redis_lease.is_some();

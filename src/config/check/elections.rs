@@ -1,14 +1,40 @@
 //! Checks of elections: whether the proxies can elect a leader, and whether requests wait long enough for it.
 
+use super::super::Config;
 use super::super::cluster::{Cluster, HeartbeatSource};
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::leader::Leader;
 use super::super::units::Scalar as _;
 
-/// Checks `leader.elect`. False if the leader has no source, so that further checks make no sense.
-pub(super) fn check(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Diagnostics) -> bool {
+/// Checks that a cluster with `leader.elect` has a place for its lease.
+pub(super) fn has_registry(name: &str, cluster: &Cluster, config: &Config, out: &mut Diagnostics) {
+    let leader = cluster
+        .leader
+        .value
+        .as_ref()
+        .filter(|leader| leader.is_elected_by_fleet());
+    let Some(elect) = leader.and_then(|leader| leader.elect.as_ref()) else {
+        return;
+    };
+    let has_raft = config
+        .fleet
+        .value
+        .as_ref()
+        .is_some_and(|fleet| fleet.raft.is_some());
+    if has_raft || out.has_errors_within(cluster.leader.span) || out.has_errors_within(config.fleet.span) {
+        return;
+    }
+    out.push(
+        Diagnostic::error("E0511", format!("cluster `{name}` cannot elect a leader"))
+            .at(elect.key, "the proxies have no place to keep the lease")
+            .help("add one of kubernetes_lease, etcd_key or redis_lease beside it, or `fleet.raft` at the top level"),
+    );
+}
+
+/// Checks `leader.elect` against the other settings of the leader.
+pub(super) fn check(name: &str, leader: &Leader, out: &mut Diagnostics) {
     let Some(elect) = &leader.elect else {
-        return true;
+        return;
     };
     let registries = [
         leader.kubernetes_lease.as_ref().map(|field| field.key),
@@ -17,13 +43,6 @@ pub(super) fn check(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Di
     ];
     let mut written = registries.into_iter().flatten();
     let (first, second) = (written.next(), written.next());
-    if first.is_none() && !out.has_errors_within(cluster.leader.span) {
-        out.push(
-            Diagnostic::error("E0511", format!("cluster `{name}` cannot elect a leader"))
-                .at(elect.key, "the proxies have no place to write who leads")
-                .help("add one of kubernetes_lease, etcd_key or redis_lease beside it"),
-        );
-    }
     if let (Some(first), Some(second)) = (first, second) {
         out.push(
             Diagnostic::error(
@@ -51,7 +70,7 @@ pub(super) fn check(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Di
         .as_ref()
         .filter(|hold| hold.max_wait.value <= elect.value)
     else {
-        return first.is_some();
+        return;
     };
     let (lasts, waits) = (elect.value.written(), hold.max_wait.value.written());
     out.push(
@@ -65,7 +84,6 @@ pub(super) fn check(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Di
                 (elect.value * 2).written()
             )),
     );
-    first.is_some()
 }
 
 /// Checks that no other source decides who leads.

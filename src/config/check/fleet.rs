@@ -3,7 +3,7 @@
 use crate::Config;
 use crate::diagnostic::{Diagnostic, Diagnostics, Span};
 use crate::policy::{RateScope, TokenStore};
-use crate::process::Fleet;
+use crate::process::{Fleet, FleetRedis, OnLoss};
 
 /// Checks the store, and the settings that need it.
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
@@ -24,7 +24,14 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
         let shared = written.filter(|limit| limit.scope.value == RateScope::Fleet);
         limits.extend(shared.map(|limit| limit.scope.span));
     }
-    let Some(fleet) = &config.fleet.value else {
+    let fleet = config.fleet.value.as_ref();
+    if let Some(fleet) = fleet {
+        without_redis(config, fleet, out);
+    }
+    let Some(redis) = fleet.and_then(|fleet| fleet.redis.as_ref()) else {
+        if out.has_errors_within(config.fleet.span) {
+            return;
+        }
         for at in tokens {
             out.push(needs_fleet("store: fleet", at));
         }
@@ -33,7 +40,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
         }
         return;
     };
-    one_redis(fleet, out);
+    one_redis(redis, out);
     if let (Some(at), None) = (tokens.first(), &config.runtime.session_keys) {
         out.push(
             Diagnostic::error("E0511", "`store: fleet` needs keys that all proxies have")
@@ -46,8 +53,8 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     }
     if tokens.is_empty() && limits.is_empty() {
         out.push(
-            Diagnostic::warning("W0505", "nothing is shared through this fleet")
-                .at(config.fleet.key, "each proxy limits and remembers alone")
+            Diagnostic::warning("W0505", "nothing is shared through this Redis")
+                .at(redis.key, "each proxy limits and remembers alone")
                 .help(
                     "write `scope: fleet` in a `rate_limit`, or `token: { store: fleet }` in `consistency`",
                 ),
@@ -55,18 +62,39 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     }
 }
 
+/// Checks `raft`, and the settings that make no sense if `redis` is missing.
+fn without_redis(config: &Config, fleet: &Fleet, out: &mut Diagnostics) {
+    if let Some(raft) = &fleet.raft {
+        super::raft::check(raft, out);
+    }
+    if fleet.redis.is_some() || out.has_errors_within(config.fleet.span) {
+        return;
+    }
+    if fleet.raft.is_none() {
+        out.push(
+            Diagnostic::error("E0206", "`fleet` has no store")
+                .at(config.fleet.key, "add `redis`, `raft` or both"),
+        );
+    } else if fleet.on_loss.value == OnLoss::Reject {
+        out.push(Diagnostic::error("E0202", "`on_loss` needs `redis`").at(
+            fleet.on_loss.key,
+            "this concerns only shared rate limits and sessions",
+        ));
+    }
+}
+
 fn needs_fleet(what: &str, at: Span) -> Diagnostic {
-    Diagnostic::error("E0511", format!("`{what}` needs a fleet, and there is none"))
-        .at(at, "no `fleet:` in this configuration")
+    Diagnostic::error("E0511", format!("`{what}` needs a fleet with Redis"))
+        .at(at, "no `fleet.redis` in this configuration")
         .help("add for example `fleet: { redis: { url: redis://state.internal:6379/0 } }`")
 }
 
 /// E0306: addresses that cannot be of one Redis.
-fn one_redis(fleet: &Fleet, out: &mut Diagnostics) {
-    let Some((first, others)) = fleet.redis.url.split_first() else {
+fn one_redis(redis: &FleetRedis, out: &mut Diagnostics) {
+    let Some((first, others)) = redis.url.split_first() else {
         out.push(
             Diagnostic::error("E0202", "the fleet has no Redis")
-                .at(fleet.redis.url.span, "add `redis://state.internal:6379/0`"),
+                .at(redis.url.span, "add `redis://state.internal:6379/0`"),
         );
         return;
     };

@@ -5,14 +5,18 @@
 //! where another mistake would cause its problem: for example, a route whose path could not be read seems to match
 //! everything.
 
+mod agreement;
 mod clusters;
 mod elections;
 mod fleet;
 mod headers;
 mod listeners;
 mod promises;
+mod raft;
 mod routes;
 mod shadow;
+
+pub use agreement::same_registries;
 
 use super::Config;
 use super::diagnostic::{Diagnostic, Diagnostics, Span};

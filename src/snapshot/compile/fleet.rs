@@ -11,7 +11,7 @@ use bellwether_config::process::OnLoss;
 /// The configured store; none if proxies share nothing.
 pub(super) fn store(cx: &mut CompileContext<'_>) -> Option<Arc<FleetStore>> {
     let fleet = cx.document.config.fleet.value.as_ref()?;
-    let redis = &fleet.redis;
+    let redis = fleet.redis.as_ref()?;
     if let (Some(user), None) = (&redis.user, &redis.password) {
         let message = "`fleet.redis` has no `password`";
         cx.error("E0202", message, user.key, "this needs `password` beside it");

@@ -18,6 +18,7 @@ mod listener;
 mod operation;
 mod plan;
 mod policy;
+mod raft;
 mod registries;
 mod route;
 mod session;
@@ -44,6 +45,7 @@ use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::units::{self, WordOr};
 use bellwether_net::Address;
 use bellwether_net::clock::Clock;
+use bellwether_raft::RaftClient;
 use bellwether_telemetry::{Bounds, Recorder, RecorderSettings};
 
 /// A compiled configuration, ready to be published.
@@ -68,6 +70,8 @@ struct CompileContext<'a> {
     guards: breaker::BreakerPlans,
     /// Store that proxies share.
     fleet: Option<Arc<FleetStore>>,
+    /// Client of the voters.
+    raft: Option<Arc<RaftClient>>,
     /// Guarantees for sessions.
     sessions: session::SessionPlans,
     /// True if the proxy has just started, so that endpoints get their full share at once.
@@ -120,11 +124,13 @@ pub fn compile(
         certificates: Vec::new(),
         guards: breaker::BreakerPlans::new(),
         fleet: None,
+        raft: None,
         sessions: session::SessionPlans::default(),
         at_start: generation <= 1,
     };
     cx.guards = breaker::plans(&cx);
     cx.fleet = fleet::store(&mut cx);
+    let voter = raft::voter(&mut cx);
     cx.sessions = session::plans(&mut cx);
     let clusters = cluster::all(&mut cx);
     let routes = route::all(&mut cx);
@@ -132,7 +138,6 @@ pub fn compile(
     let telemetry = telemetry::all(&mut cx);
     let admin = admin(&mut cx);
     let session_keys = session::keys(&cx);
-    let fleet = cx.fleet.take();
     let certificates = std::mem::take(&mut cx.certificates);
     let compiled = Compiled {
         snapshot: Snapshot {
@@ -142,7 +147,8 @@ pub fn compile(
             routes: routes.into_iter().flatten().map(|route| route.route).collect(),
             clusters: clusters.iter().map(|made| Arc::clone(&made.cluster)).collect(),
             overload: overload(document),
-            fleet,
+            fleet: cx.fleet,
+            raft: cx.raft,
             session_keys,
             unrouted: registry.recorder().unrouted(),
             access_log: telemetry.access_log,
@@ -156,6 +162,7 @@ pub fn compile(
             probes: clusters.iter().filter_map(|made| made.probe.clone()).collect(),
             certificates,
             admin,
+            voter,
             metrics: telemetry.metrics,
             log: telemetry.log,
             access_output: telemetry.access_output,
@@ -241,6 +248,9 @@ pub fn check_restart_only(running: &Plan, next: &Document, diagnostics: &mut Dia
                 |was| format!("was {}", was.display()),
             ),
         );
+    }
+    if let Some((at, was)) = raft::changed_voter(running.voter.as_ref(), next) {
+        refuse("fleet.raft", at, was);
     }
     let admin = &next.config.admin;
     let address = admin.value.as_ref().map(|admin| address(&admin.address.value));

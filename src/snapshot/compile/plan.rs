@@ -26,6 +26,8 @@ pub struct Plan {
     pub certificates: Vec<Certificates>,
     /// Settings of the admin listener; none if it is off.
     pub admin: Option<AdminSettings>,
+    /// Settings of the Raft voter; none if this proxy does not vote.
+    pub voter: Option<bellwether_raft::VoterSettings>,
     /// Settings of the metrics; none if they are off.
     pub metrics: Option<MetricsSettings>,
     /// Settings of the diagnostic log.

@@ -12,6 +12,7 @@ use bellwether_config::diagnostic::Diagnostic;
 use bellwether_config::leader::{KeyMatch, Leader, LeaderDns, LeaderEtcdKey, LeaderLease, LeaderRedisLease};
 use bellwether_config::units::FilePath;
 use bellwether_net::tls::Alpn;
+use bellwether_raft::ClusterLease;
 
 /// All registries in the configuration, without invalid ones.
 pub(super) fn all(name: &Arc<str>, leader: &Leader, cx: &mut CompileContext<'_>) -> Vec<Registry> {
@@ -21,11 +22,17 @@ pub(super) fn all(name: &Arc<str>, leader: &Leader, cx: &mut CompileContext<'_>)
     let kubernetes = leader.kubernetes_lease.as_ref();
     let kubernetes = kubernetes.and_then(|lease| kubernetes_lease(lease, cx));
     let dns = leader.dns.as_ref().map(|dns| name_of_leader(dns));
+    let raft = cx.raft.clone().filter(|_| leader.is_elected_by_fleet());
+    let raft = raft.map(|client| ClusterLease {
+        client,
+        cluster: name.to_string(),
+    });
     [
         etcd.map(Registry::Etcd),
         redis.map(Registry::Redis),
         kubernetes.map(Registry::Kubernetes),
         dns.map(Registry::Dns),
+        raft.map(Registry::Raft),
     ]
     .into_iter()
     .flatten()

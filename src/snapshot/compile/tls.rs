@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::{Certificates, CompileContext};
 use bellwether_config::Sp;
 use bellwether_config::diagnostic::{Diagnostic, Span};
+use bellwether_config::process::FleetTls;
 use bellwether_config::tls::{ClientAuthMode, ClusterTls, ListenerTls, TlsVersion};
 use bellwether_config::units::FilePath;
 use bellwether_net::tls::{
@@ -152,6 +153,60 @@ pub(super) fn wanted(
             None
         }
     }
+}
+
+/// TLS contexts for both ends of connections between proxies.
+pub(super) fn mutual(
+    owner: &str,
+    written: &Sp<FleetTls>,
+    cx: &mut CompileContext<'_>,
+) -> Option<(Arc<ClientTls>, Arc<ServerTls>)> {
+    let FleetTls { ca, cert, key, name } = &written.value;
+    let name = name.as_ref().map(|name| name.value.clone());
+    let client = ClientSettings {
+        server_name: name.clone(),
+        ca: Some(ca.path.clone()),
+        identity: Some(Identity {
+            cert: cert.path.clone(),
+            key: key.path.clone(),
+        }),
+        min_version: MinVersion::Tls13,
+        insecure_skip_verify: false,
+        alpn: vec![Alpn::Http2],
+    };
+    let server = ServerSettings {
+        client_auth: Some(ClientAuth {
+            required: true,
+            ca: ca.path.clone(),
+            crl: Vec::new(),
+            allowed_names: name.iter().map(|name| NamePattern::new(name)).collect(),
+        }),
+        certificates: vec![CertificateSource {
+            cert: cert.path.clone(),
+            key: key.path.clone(),
+            names: name.into_iter().collect(),
+        }],
+        min_version: MinVersion::Tls13,
+        alpn: vec![Alpn::Http2],
+    };
+    let [connects, listens] = ["client", "server"].map(|end| Arc::from(format!("{owner} {end}")));
+    let made = cx.registry.client_tls(&connects, &client);
+    let made = made.and_then(|client| Ok((client, cx.registry.server_tls(&listens, &server)?)));
+    let (client, server) = made
+        .map_err(|problems| report(&problems, &[cert, key, ca], written.key, cx))
+        .ok()?;
+    if let Some(facts) = client.identity() {
+        warn_of_end(&facts, cert.span, cx);
+    }
+    cx.certificates.push(Certificates::Client {
+        owner: connects,
+        tls: Arc::clone(&client),
+    });
+    cx.certificates.push(Certificates::Server {
+        owner: listens,
+        tls: Arc::clone(&server),
+    });
+    Some((client, server))
 }
 
 const fn min_version(written: TlsVersion) -> MinVersion {

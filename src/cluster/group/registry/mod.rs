@@ -35,6 +35,8 @@ pub enum Registry {
     Kubernetes(kubernetes::KubernetesSettings),
     /// DNS name that resolves to the leader.
     Dns(dns::DnsRegistrySettings),
+    /// Lease that the voters of the fleet keep.
+    Raft(bellwether_raft::ClusterLease),
 }
 
 impl Registry {
@@ -45,6 +47,7 @@ impl Registry {
             Self::Redis(_) => ObservationSource::RedisLease,
             Self::Kubernetes(_) => ObservationSource::KubernetesLease,
             Self::Dns(_) => ObservationSource::Dns,
+            Self::Raft(_) => ObservationSource::Fleet,
         }
     }
 
@@ -55,6 +58,8 @@ impl Registry {
             Self::Redis(settings) => redis::follow(settings, pace, &report).await,
             Self::Kubernetes(settings) => kubernetes::follow(settings, pace, &report).await,
             Self::Dns(settings) => dns::follow(settings, pace, &report).await,
+            // Exists only with `elect`, whose task reads the lease itself.
+            Self::Raft(_) => {}
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Leases that proxies write, for endpoints that elect no leader themselves.
 //!
 //! [`bellwether_core::group::election`] decides who gets the lease and when it is renewed. A [`LeaseStore`] reads and writes it
-//! in one of three registries. Each order compares what is there with what was read before, in one step of the registry, so
+//! in one of four registries. Each order compares what is there with what was read before, in one step of the registry, so
 //! that of two proxies one succeeds, and an order that arrives late changes nothing.
 //!
 //! Invariants: the returned times are those at which requests were sent; an order whose answer was lost is no success.
@@ -9,11 +9,13 @@
 mod etcd;
 pub(super) mod grant;
 mod kubernetes;
+mod raft;
 
 use std::sync::Arc;
 
 use bellwether_core::Moment;
 use bellwether_core::group::election::ElectedLease;
+use bellwether_core::group::{Epoch, EpochKind};
 
 pub use self::grant::{Granted, LeaseTiming};
 use super::Registry;
@@ -21,6 +23,7 @@ use super::names::By;
 use super::redis::lease::RedisLeases;
 use etcd::EtcdLeases;
 use kubernetes::KubernetesLeases;
+use raft::RaftLeases;
 
 /// Lease in a registry.
 pub enum LeaseStore<'a> {
@@ -30,6 +33,8 @@ pub enum LeaseStore<'a> {
     Redis(RedisLeases<'a>),
     /// Lease object in Kubernetes.
     Kubernetes(KubernetesLeases<'a>),
+    /// Lease at the voters of the fleet.
+    Raft(RaftLeases<'a>),
 }
 
 impl<'a> LeaseStore<'a> {
@@ -39,6 +44,7 @@ impl<'a> LeaseStore<'a> {
             Registry::Etcd(settings) => Some(Self::Etcd(EtcdLeases::new(settings, timing))),
             Registry::Redis(settings) => Some(Self::Redis(RedisLeases::new(settings, timing))),
             Registry::Kubernetes(settings) => Some(Self::Kubernetes(KubernetesLeases::new(settings, timing))),
+            Registry::Raft(settings) => Some(Self::Raft(RaftLeases::new(settings, timing))),
             Registry::Dns(_) => None,
         }
     }
@@ -52,18 +58,27 @@ impl<'a> LeaseStore<'a> {
             Self::Etcd(store) => store.read().await,
             Self::Redis(store) => store.read().await,
             Self::Kubernetes(store) => store.read().await,
+            Self::Raft(store) => store.read().await,
         }
     }
 
     /// Acquires the lease for an endpoint with this name, if it is as it was read.
+    /// A registry that has lost its data counts on from the highest `known` epoch, if it can.
     ///
     /// # Errors
     /// Description of the error.
-    pub async fn acquire(&mut self, name: &Arc<str>) -> Result<Granted, String> {
+    pub async fn acquire(&mut self, name: &Arc<str>, known: &[Epoch]) -> Result<Granted, String> {
+        let above = |kind| {
+            known
+                .iter()
+                .find(|epoch| epoch.kind == kind)
+                .map_or(0, |epoch| epoch.term)
+        };
         match self {
             Self::Etcd(store) => store.acquire(name).await,
-            Self::Redis(store) => store.acquire(name).await,
+            Self::Redis(store) => store.acquire(name, above(EpochKind::RedisLease)).await,
             Self::Kubernetes(store) => store.acquire(name).await,
+            Self::Raft(store) => store.acquire(name, above(EpochKind::FleetLease)).await,
         }
     }
 
@@ -76,6 +91,7 @@ impl<'a> LeaseStore<'a> {
             Self::Etcd(store) => store.renew(lease).await,
             Self::Redis(store) => store.renew(lease).await,
             Self::Kubernetes(store) => store.renew().await,
+            Self::Raft(store) => store.renew().await,
         }
     }
 
@@ -88,6 +104,7 @@ impl<'a> LeaseStore<'a> {
             Self::Etcd(store) => store.hand_over().await,
             Self::Redis(store) => store.hand_over(lease).await,
             Self::Kubernetes(store) => store.hand_over().await,
+            Self::Raft(store) => store.hand_over(lease).await,
         }
     }
 }
@@ -97,7 +114,7 @@ pub const fn written_as(registry: &Registry) -> By {
     match registry {
         Registry::Etcd(settings) => settings.by,
         Registry::Redis(settings) => settings.by,
-        Registry::Kubernetes(_) => By::Any,
+        Registry::Kubernetes(_) | Registry::Raft(_) => By::Any,
         Registry::Dns(_) => By::Address,
     }
 }

@@ -30,6 +30,9 @@ pub struct RedisLeases<'a> {
 
 const ACQUIRE: &str = "\
 if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then
+  if (tonumber(redis.call('GET', KEYS[2])) or 0) < tonumber(ARGV[3]) then
+    redis.call('SET', KEYS[2], ARGV[3])
+  end
   return redis.call('INCR', KEYS[2])
 end
 return 0";
@@ -147,9 +150,9 @@ impl<'a> RedisLeases<'a> {
         Ok((asked_at, held))
     }
 
-    pub(in super::super) async fn acquire(&mut self, name: &Arc<str>) -> Result<Granted, String> {
+    pub(in super::super) async fn acquire(&mut self, name: &Arc<str>, above: u64) -> Result<Granted, String> {
         let sent_at = self.timing.clock.now();
-        let count = self.run(ACQUIRE, name, None).await?;
+        let count = self.run(ACQUIRE, name, above).await?;
         let lasts = self.timing.lasts;
         let lease = ElectedLease {
             holder: Arc::clone(name),
@@ -163,7 +166,7 @@ impl<'a> RedisLeases<'a> {
 
     pub(in super::super) async fn renew(&mut self, lease: &ElectedLease) -> Result<Granted, String> {
         let sent_at = self.timing.clock.now();
-        let is_done = self.run(RENEW, &lease.holder, Some(lease.epoch.term)).await? > 0;
+        let is_done = self.run(RENEW, &lease.holder, lease.epoch.term).await? > 0;
         let lasts = self.timing.lasts;
         let lease = ElectedLease {
             lasts,
@@ -183,7 +186,7 @@ impl<'a> RedisLeases<'a> {
         self.order(&order).await.map(drop)
     }
 
-    async fn run(&mut self, script: &str, name: &str, count: Option<u64>) -> Result<u64, String> {
+    async fn run(&mut self, script: &str, name: &str, count: u64) -> Result<u64, String> {
         let settings = self.settings;
         let mut order = redis::cmd("EVAL");
         order.arg(script).arg(2).arg(&*settings.key).arg(&*settings.fence);
