@@ -49,8 +49,14 @@ impl HttpClient {
         limit: usize,
     ) -> Result<Response<Bytes>, String> {
         let (head, body) = self.send(request).await?.into_parts();
-        let body = Limited::new(body, limit).collect().await;
+        let body = read_body(body, limit).await;
         let body = body.map_err(|error| format!("reading the response: {error}"))?;
-        Ok(Response::from_parts(head, body.to_bytes()))
+        Ok(Response::from_parts(head, body))
     }
+}
+
+/// Reads a whole body. One of more than `limit` bytes is an error.
+pub async fn read_body(body: Incoming, limit: usize) -> Result<Bytes, String> {
+    let read = Limited::new(body, limit).collect().await;
+    Ok(read.map_err(|error| error.to_string())?.to_bytes())
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::entry::{self, EndpointList};
 use super::event::{DiscoveryEvent, SourceKind, Task};
 use super::keep::{self, MemberKeeper, QueryInterval, SourceAnswer};
-use crate::http_client::HttpClient;
+use crate::http_client::{HttpClient, read_body};
 use crate::remote::dial;
 use bellwether_net::Address;
 
@@ -133,16 +133,18 @@ async fn ask(settings: &HttpSourceSettings, known: &mut Option<KnownList>) -> Re
     let io = dial(&address)
         .await
         .map_err(|error| format!("connecting to {}: {error}", settings.authority))?;
-    let response = HttpClient::new(io).await?.fetch(request, MAX_BYTES).await?;
-    match (response.status(), known.as_ref()) {
+    let mut client = HttpClient::new(io).await?;
+    let (head, body) = client.send(request).await?.into_parts();
+    match (head.status, known.as_ref()) {
         (StatusCode::OK, _) => {}
         // Counts like the list itself, also as the confirmation of a removal.
         (StatusCode::NOT_MODIFIED, Some(known)) => return Ok(known.list.clone()),
         (StatusCode::NOT_MODIFIED, None) => return Err("answered 304 to a request without an ETag".into()),
         (status, _) => return Err(format!("answered {status}")),
     }
-    let list = entry::read(response.body())?;
-    *known = response.headers().get(ETAG).map(|tag| KnownList {
+    let body = read_body(body, MAX_BYTES).await;
+    let list = entry::read(&body.map_err(|error| format!("reading the list: {error}"))?)?;
+    *known = head.headers.get(ETAG).map(|tag| KnownList {
         tag: tag.clone(),
         list: list.clone(),
     });
