@@ -22,7 +22,7 @@ const P99: usize = 60;
 /// Folders of the functions that every request passes.
 const REQUESTS: [&str; 3] = ["src/proxy", "src/server", "src/wire"];
 /// Words that leave open what a comment is about.
-const VAGUE: [&str; 22] = [
+const VAGUE: [&str; 23] = [
     "Everybody",
     "He",
     "How",
@@ -40,6 +40,7 @@ const VAGUE: [&str; 22] = [
     "What",
     "When",
     "Where",
+    "Whether",
     "Which",
     "Who",
     "Whom",
@@ -80,14 +81,11 @@ fn sources() -> Vec<Source> {
                 continue;
             }
             let text = fs::read_to_string(&path).expect("text");
-            let code = text.split("\n#[cfg(test)]\nmod ").next().unwrap_or_default();
-            let code = code
-                .split("\n#[cfg(all(test, not(loom)))]\nmod ")
-                .next()
-                .unwrap_or_default();
+            // A declaration such as `mod tests;` may stand at the top of a file, so only a module with a body ends the code.
+            let is_code = |line: &&str| !(line.ends_with("mod tests {") || line.starts_with("mod loom"));
             found.push(Source {
                 path: path.strip_prefix(root).expect("below the root").to_path_buf(),
-                lines: code.lines().map(str::to_owned).collect(),
+                lines: text.lines().take_while(is_code).map(str::to_owned).collect(),
             });
         }
     }
@@ -184,14 +182,11 @@ fn functions_fit_on_a_screen() {
 fn comments_name_their_subject() {
     let mut vague = Vec::new();
     let mut comments = 0;
-    // Comments on the keys of the configuration introduce the tables of `docs/configuration.md`.
-    let code = sources()
-        .into_iter()
-        .filter(|source| !source.path.starts_with("src/config"));
-    for source in code {
+    for source in sources() {
         let mut is_inside = false;
         for (at, line) in source.lines.iter().enumerate() {
-            let comment = line.trim_start().strip_prefix("/// ");
+            let line = line.trim_start();
+            let comment = line.strip_prefix("/// ").or(line.strip_prefix("//! "));
             if let Some(comment) = comment.filter(|_| !is_inside) {
                 comments += 1;
                 let first = comment.split(|letter: char| !letter.is_alphabetic()).next();
@@ -199,7 +194,7 @@ fn comments_name_their_subject() {
                     vague.push(format!("{}:{}: {comment}", source.path.display(), at + 1));
                 }
             }
-            is_inside = line.trim_start().starts_with("///");
+            is_inside = line.starts_with("///") || line.starts_with("//!");
         }
     }
     println!(

@@ -108,7 +108,8 @@ async fn writes_that_are_refused_for_want_of_a_leader_open_no_breaker() {
 async fn a_leader_that_was_ejected_gets_its_writes_all_the_same() {
     let members = three();
     members[0].leads(1);
-    let proxy = proxy(&config(&members, "", "")).await;
+    // On a slow machine the failures last long enough to open the default breaker, which is not the subject here.
+    let proxy = proxy(&config(&members, "    circuit_breaker: off\n", "")).await;
     leader_is(&proxy, &members[0]).await;
     members[0].set(|act| act.writes = Writes::Breaks);
     let labels = [("cluster", "app"), ("enforced", "true")];

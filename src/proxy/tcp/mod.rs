@@ -164,12 +164,8 @@ impl ConnectionCx {
         let worker = Rc::clone(&self.worker);
         let wheel = &worker.tools.wheel;
         let announced = cluster.settings.proxy_protocol.is_some();
-        let hash = cluster
-            .balancer
-            .policy()
-            .is_hashing()
-            .then(|| self.hash(&cluster))
-            .flatten();
+        let is_hashing = cluster.balancer.policy().is_hashing();
+        let hash = is_hashing.then(|| self.hash(&cluster)).flatten();
         let (mut tried, mut seat, mut last) = (Tried::new(), None, None);
         while self.attempts < TRIES {
             self.phase = Phase::Queue;
