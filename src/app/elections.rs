@@ -16,7 +16,7 @@ use bellwether_core::group::election::{
     ElectedLease, Election, ElectionAction, ElectionCandidate, LeasePromise, LeaseTerm,
 };
 use bellwether_core::group::state::tenure::RegistryCount;
-use bellwether_core::group::{Epoch, EpochKind};
+use bellwether_core::group::{Epoch, EpochKind, GroupEvent, GroupPhase};
 use parking_lot::Mutex;
 
 use super::voice::ControlContext;
@@ -62,6 +62,43 @@ struct ElectableEndpoint {
 impl ElectionTask {
     /// Runs until the task is dropped.
     pub(super) async fn run(self) {
+        tokio::join!(self.elect(), self.reconnect());
+    }
+
+    /// Tries to connect to a leader that requests could not reach. They wait meanwhile, for it or for its successor.
+    async fn reconnect(&self) {
+        loop {
+            tokio::time::sleep(RECONNECT_INTERVAL).await;
+            let (group, began) = (self.report.group.snapshot(), self.voice.now());
+            let leader = group
+                .view
+                .incumbent
+                .filter(|_| group.view.phase == GroupPhase::LeaderUnreachable);
+            let Some(id) = leader.and_then(|leader| group.id(leader.member)) else {
+                continue;
+            };
+            let Some(endpoint) = self
+                .electorate()
+                .endpoints
+                .into_iter()
+                .find(|endpoint| endpoint.id == id)
+            else {
+                continue;
+            };
+            if probe::connect(&endpoint.target, self.pace.timeout).await != CheckOutcome::Pass {
+                continue;
+            }
+            self.voice.with(&self.cluster, |cluster, witness| {
+                if let (Some(leadership), Some((member, _))) =
+                    (&cluster.leadership, self.report.group.place(id))
+                {
+                    leadership.apply(GroupEvent::Connected(member, began), witness.now);
+                }
+            });
+        }
+    }
+
+    async fn elect(&self) {
         let timing = LeaseTiming {
             lasts: self.lasts,
             pace: self.pace,
@@ -132,17 +169,20 @@ impl ElectionTask {
     async fn turn(&self, store: &mut LeaseStore<'_>, election: &mut Election) -> Result<(), String> {
         let (asked_at, found) = store.read().await?;
         election.hear(found, asked_at, self.voice.now());
-        let electorate = self.electorate();
+        let mut electorate = self.electorate();
         self.tell(election, &electorate, asked_at).await;
-        let now = self.voice.now();
-        let (place, lease) = match election.next(&electorate.candidates, now) {
-            ElectionAction::Wait => return Ok(()),
-            ElectionAction::Renew(place) => (place, election.lease().cloned()),
-            ElectionAction::Acquire(place) => (place, None),
+        let (place, lease) = loop {
+            let (place, lease) = match election.next(&electorate.candidates, self.voice.now()) {
+                ElectionAction::Wait => return Ok(()),
+                ElectionAction::Renew(place) => (place, election.lease().cloned()),
+                ElectionAction::Acquire(place) => (place, None),
+            };
+            if self.lives(&electorate, place).await {
+                break (place, lease);
+            }
+            // The regular health checks may take much longer than a lease to rule this candidate out.
+            electorate.candidates[place].is_fit = false;
         };
-        if !self.lives(&electorate, place).await {
-            return Ok(());
-        }
         let name = &electorate.candidates[place].name;
         let granted = match &lease {
             Some(lease) => store.renew(lease).await?,
@@ -316,3 +356,5 @@ impl ElectionTask {
 
 /// Shortest pause between two questions, which prevents a busy loop.
 const LEAST_PAUSE: Duration = Duration::from_millis(20);
+/// Interval of attempts to connect to a leader that is unreachable.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);

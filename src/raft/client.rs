@@ -61,7 +61,8 @@ impl RaftClient {
         write: LeaseWrite,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Option<RaftLease>, String>> {
-        Box::pin(self.ask_any(RaftCommand::Write(write), timeout))
+        // A write waits for the disks of two voters.
+        Box::pin(self.ask_any(RaftCommand::Write(write), timeout * 2))
     }
 
     /// Asks all voters for their state.

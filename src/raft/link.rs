@@ -17,7 +17,7 @@ use crate::settings::RaftSettings;
 use bellwether_net::tls::ClientTls;
 
 /// Time limit of an ordinary call.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Time limit for the replacement of a voter.
 pub(crate) const REPLACE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -59,8 +59,9 @@ impl VoterLinks {
     ) -> Result<RaftReply, String> {
         let fleet = self.settings.fleet.clone();
         let body = serde_json::to_vec(&RaftEnvelope { fleet, request }).map_err(text)?;
-        let call = tokio::spawn(self.link(address).call(body.into(), timeout));
-        let body = call.await.map_err(text)??;
+        // A slow voter keeps its connection, because a new handshake would only add to its load.
+        let call = tokio::spawn(self.link(address).call(body.into(), timeout.max(CALL_TIMEOUT)));
+        let body = within(timeout, async { call.await.map_err(text)? }).await?;
         serde_json::from_slice(&body)
             .map_err(|error| format!("the response is not that of a voter: {error}"))?
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use openraft::raft::VoteRequest;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::testing::{StoreBuilder, Suite, blank_ent};
-use openraft::{StorageError, Vote};
+use openraft::{StorageError, StorageHelper, Vote};
 use tempfile::{TempDir, tempdir};
 
 use crate::file::{VoterFile, VoterFileError};
@@ -104,6 +104,27 @@ impl StoreBuilder<RaftTypes, VoterFile, LeaseMachine, TempDir> for NewFiles {
 #[test]
 fn the_file_passes_the_storage_tests_of_openraft() {
     Suite::test_all(NewFiles).unwrap();
+}
+
+#[tokio::test]
+async fn a_file_of_version_1_is_read() {
+    let folder = tempdir().unwrap();
+    let path = folder.path().join("raft");
+    std::fs::write(&path, include_bytes!("../../tests/formats/raft-v1.sqlite")).unwrap();
+    let mut file = VoterFile::open(&path, "a").unwrap();
+    let mut machine = LeaseMachine::restore(file.clone()).await.unwrap();
+    let state = StorageHelper::new(&mut file, &mut machine)
+        .get_initial_state()
+        .await
+        .unwrap();
+    assert_eq!(*state.vote_ref(), Vote::new_committed(1, file.id));
+    assert_eq!(state.membership_state.effective().voter_ids().count(), 3);
+    // The snapshot has version 190, and the log has the rest.
+    let lease = machine.leases(|leases| leases.get("scheduler")).unwrap();
+    assert_eq!(
+        (&*lease.holder, lease.epoch, lease.version, lease.is_moving),
+        ("10.0.0.13:8080", 73, 348, true)
+    );
 }
 
 #[test]

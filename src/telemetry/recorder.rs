@@ -428,6 +428,7 @@ mod tests {
         process.set_certificates(vec![("edge".into(), 2_000_000_000)]);
         process.invariant_violated("test");
         process.set_fleet(true);
+        process.set_voter_up(true);
         let config = ConfigInForce {
             hash: "ab".to_owned(),
             generation: 1,

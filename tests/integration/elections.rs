@@ -152,6 +152,10 @@ impl Beliefs {
         beliefs
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
     async fn follow(
         &self,
         service: usize,
@@ -162,7 +166,7 @@ impl Beliefs {
         let path = format!("/v1/leads/app?endpoint={address}");
         let host = format!("host: {admin}\r\n");
         loop {
-            sleep(Duration::from_millis(40)).await;
+            sleep(Duration::from_millis(150)).await;
             if stopped.wait_for(|is_stopped| !is_stopped).await.is_err() {
                 return;
             }
@@ -229,10 +233,7 @@ async fn survives(registry: &str, signal: impl Fn(Signal)) {
         proxies.push(in_front_of(&services, registry).await);
     }
     let beliefs = Beliefs::begin(&services, &proxies);
-    eventually("the first one hears that it leads", || {
-        !beliefs.0.lock().is_empty()
-    })
-    .await;
+    eventually("the first one hears that it leads", || !beliefs.is_empty()).await;
     let longer = Duration::from_millis(2700);
     for round in 0..2 {
         let leads = leader(&proxies[0]).await;
@@ -373,10 +374,7 @@ async fn an_operator_moves_the_leader_through_any_proxy() {
         ];
         let beliefs = Beliefs::begin(&services, &proxies);
         let before = leader(&proxies[0]).await;
-        eventually("the leader has heard that it leads", || {
-            !beliefs.0.lock().is_empty()
-        })
-        .await;
+        eventually("the leader has heard that it leads", || !beliefs.is_empty()).await;
         let moved = bellwether(&proxies[1], &["app", "move", "--reason", "maintenance"]);
         assert!(moved.contains("app: "), "{registry}: {moved}");
         for proxy in &proxies {
@@ -552,4 +550,48 @@ async fn epochs_grow_although_redis_has_lost_its_data() {
     })
     .await;
     works(&proxy).await;
+}
+
+/// A proxy whose health checks are too rare to notice a failure.
+async fn rarely_checking(services: &[Service], redis: &Redis, elect: &str) -> Proxy {
+    let config = electing(services, &in_redis(redis, "jobs"))
+        .replace("interval: 300ms, timeout: 300ms", "interval: 10m, timeout: 5s");
+    let proxy = Start::new(&config.replace("elect: 2s", elect)).start().await;
+    assert_eq!(leader(&proxy).await, services[0].address());
+    proxy
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_does_not_depend_on_the_interval_of_health_checks() {
+    let (redis, services) = (Redis::start().await, services());
+    let proxy = rarely_checking(&services, &redis, "elect: 5s").await;
+    services[0].upstream.stop();
+    eventually("the port is closed", || {
+        std::net::TcpStream::connect(services[0].address()).is_err()
+    })
+    .await;
+    assert_eq!(write(&proxy).await.text(), "b");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_restarts_within_its_lease_gets_the_waiting_writes() {
+    let (redis, services) = (Redis::start().await, services());
+    let proxy = rarely_checking(&services, &redis, "elect: 10m").await;
+    services[0].upstream.stop();
+    eventually("the port is closed", || {
+        std::net::TcpStream::connect(services[0].address()).is_err()
+    })
+    .await;
+    let restart = async {
+        eventually_async("the write waits", || async {
+            group(&proxy).await["hold"]["waiting"] == 1
+        })
+        .await;
+        Service::on(
+            TcpListener::bind(services[0].address()).expect("a free port"),
+            "again",
+        )
+    };
+    let (answer, _service) = tokio::join!(write(&proxy), restart);
+    assert_eq!(answer.text(), "again");
 }

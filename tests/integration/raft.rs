@@ -60,7 +60,9 @@ impl Site {
         });
         format!(
             "{}fleet:\n  raft: {{ {}peers: {{ {} }}, tls: {{ ca: {:?}, cert: {:?}, key: {:?}, name: fleet }} }}\n",
-            electing(&self.services, ""),
+            electing(&self.services, "")
+                .replace("elect: 2s", "elect: 3s")
+                .replace("300ms", "1s"),
             own.unwrap_or_default(),
             peers.join(", "),
             self.authority.ca(),
@@ -202,6 +204,7 @@ async fn applications_never_lead_at_the_same_time_while_voters_fail() {
     let mut proxies = Vec::from(site.voters().await);
     proxies.push(proxy(&site.config(None, FIRST)).await);
     let beliefs = Beliefs::begin(&site.services, &proxies);
+    eventually("a service has heard that it leads", || !beliefs.is_empty()).await;
     for signal in [Signal::STOP, Signal::KILL] {
         let leads = healthy(&proxies[3]).await;
         proxies[leads].signal(signal);

@@ -118,6 +118,11 @@ fn group_settings(leader: &Leader, preset: Option<Preset>, sources: &LeaderSourc
         },
         registry: sources.fixed.is_some() || sources.registries.iter().any(decides),
         registry_grace: max_age,
+        // A dead leader keeps its lease for this long, and waiting requests must not spend their retries on it.
+        retry_unreachable: leader
+            .elect
+            .as_ref()
+            .map_or(GroupSettings::default().retry_unreachable, |elect| elect.value),
         answers_within: question.map(|_| max_age.min(Preset::USUAL_MAX_AGE)),
         // Requests wait for the next elected leader while the registry is silent, as in any failover.
         claim_ttl: leader

@@ -91,6 +91,8 @@ pub struct GroupSettings {
     pub registry: bool,
     /// Time for which the registry may be silent before its leader is given up.
     pub registry_grace: Duration,
+    /// Time from a failed connection until requests try a leader again that is not probed.
+    pub retry_unreachable: Duration,
     /// Time for which a member that the registry has just named gets no writes unless it has reported its role; `None`
     /// where members are not asked.
     pub answers_within: Option<Duration>,
@@ -112,6 +114,7 @@ impl Default for GroupSettings {
             durability: Durability::Async,
             registry: false,
             registry_grace: Duration::from_secs(10),
+            retry_unreachable: TRIED_AGAIN,
             answers_within: None,
             claim_ttl: Duration::from_secs(5),
             takeover_delay: None,
@@ -1083,7 +1086,7 @@ impl GroupState {
             self.waiting = Some(waiting);
             return GroupPhase::NoLeader;
         }
-        let missed = self.members[claim.member.index()].missed_until();
+        let missed = self.members[claim.member.index()].missed_until(settings);
         let same = self.leader.filter(|leader| {
             let counted = claim.epoch.is_none() && leader.epoch.kind == EpochKind::Proxy;
             leader.member == claim.member && (counted || claim.epoch == Some(leader.epoch))
@@ -1493,11 +1496,11 @@ impl MemberEvidence {
 
     /// Time until which the member counts as unreachable. Where members are probed, the next report ends that; where only
     /// a registry names the leader, a request has to find out, so one may try now and then.
-    fn missed_until(&self) -> Moment {
+    fn missed_until(&self, settings: &GroupSettings) -> Moment {
         match self.unreachable {
             None => Moment::ZERO,
             Some(_) if self.said.iter().any(Observation::is_own) => Moment::FAR_FUTURE,
-            Some(at) => at.plus(TRIED_AGAIN),
+            Some(at) => at.plus(settings.retry_unreachable),
         }
     }
 

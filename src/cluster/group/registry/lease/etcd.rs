@@ -182,7 +182,8 @@ impl<'a> EtcdLeases<'a> {
         // A lease that has ended has -1 seconds left, which is no number here.
         let seconds = |name: &str| Duration::from_secs(number(&said[name]));
         Ok(LeaseTime {
-            left: seconds("TTL"),
+            // A new leader of etcd extends all leases, but the next renewal takes the extension back.
+            left: seconds("TTL").min(seconds("grantedTTL")),
             granted: seconds("grantedTTL"),
             term: number(&said["header"]["raft_term"]),
         })
