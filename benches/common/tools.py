@@ -26,6 +26,7 @@ PACKAGES = {
     "unshare": "util-linux",
     "nsenter": "util-linux",
     "ip": "iproute2",
+    "nft": "nftables",
     "valgrind": "valgrind",
     "strace": "strace",
     "etcd": "etcd-server",

@@ -1,20 +1,21 @@
-"""A service that elects nobody, as a process: answers health checks and writes, and asks the proxy beside it whether it leads.
+"""A service without an election of its own: answers health checks and writes, and asks the proxy beside it whether it leads.
 
-    candidate.py NUMBER ADDRESS ADMIN LOG HOW
+    candidate.py NUMBER ADDRESS ADMIN LOG MISTAKE
 
-`HOW` is `asks`: it acts for as long as the proxy says. Or `remembers`: it asks who leads and believes the last name that it
-heard, as applications beside a leader elector do. Each time in which it believed to lead becomes a line of the log.
+Each time in which it believes that it leads becomes a line of the log. SIGUSR1 pauses it at the worst moment: between a response of
+the proxy and its use. With the mistake `counts from answer` it adds the promised time to the arrival of the response instead of
+the sending of the request.
 """
 
 import asyncio
+import contextlib
 import json
+import signal
 import sys
 import time
+from typing import TextIO
 
 from client import Client, Lost, NotSent
-
-#: For how long a remembered name is believed at least; it is asked for again long before.
-REMEMBERS = 10**9
 
 
 async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -29,33 +30,29 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
     writer.close()
 
 
-async def main(number: str, address: str, admin: str, log: str, how: str) -> None:
-    server = await asyncio.start_server(serve, *address.split(":"))
+async def main(number: str, address: str, admin: str, beliefs: TextIO, mistake: str) -> None:
+    server = await asyncio.start_server(serve, *address.split(":"), backlog=4096)
+    pause = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, pause.set)
     proxy = Client(*admin.split(":"))
     # A loopback address says nothing about who asks.
     asks = "/v1/leads/app" + f"?endpoint={address}" * address.startswith("127.")
-    with open(log, "a", buffering=1, encoding="ascii") as beliefs:
-        until = epoch = 0
-        while server.is_serving():
-            asked = time.monotonic_ns()
-            try:
-                if how == "asks":
-                    answer = await proxy.ask("GET", asks, fields={"host": "localhost"})
-                    said = answer.json() if answer.status == 200 else {"for_ms": 0, "epoch": 0}
-                    until, epoch = asked + said["for_ms"] * 10**6, said["epoch"]
-                else:
-                    answer = await proxy.ask("GET", "/api/v1/leaders/app", fields={"host": "localhost"})
-                    leader = answer.json().get("leader") or {}
-                    until = asked + REMEMBERS if leader.get("endpoint") == address else 0
-                    epoch = int(leader["epoch"].split(";")[1]) if until else 0
-            except (Lost, NotSent):
-                if how == "remembers" and until:
-                    until = asked + REMEMBERS
-            now = time.monotonic_ns()
-            if now < until:
-                beliefs.write(json.dumps([int(number), epoch, now, until]) + "\n")
-            await asyncio.sleep(0.1)
+    while server.is_serving():
+        asked = time.monotonic_ns()
+        said = {"for_ms": 0, "epoch": 0}
+        with contextlib.suppress(Lost, NotSent):
+            answer = await proxy.ask("GET", asks, fields={"host": "localhost"})
+            said = answer.json() if answer.status == 200 else said
+        if pause.is_set():
+            pause.clear()
+            signal.raise_signal(signal.SIGSTOP)
+        now = time.monotonic_ns()
+        until = (now if mistake == "counts from answer" else asked) + said["for_ms"] * 10**6
+        if now < until:
+            beliefs.write(json.dumps([int(number), said["epoch"], now, until]) + "\n")
+        await asyncio.sleep(0.1)
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    with open(sys.argv[4], "a", buffering=1, encoding="ascii") as log:
+        asyncio.run(main(*sys.argv[1:4], log, sys.argv[5]))

@@ -46,8 +46,8 @@ class Client:
 
     async def ask(self, method, path, body=b"", fields=None, patience=PATIENCE):
         reader, writer = await self.connection()
-        lines = [f"{method} {path} HTTP/1.1", "host: proofs.test", f"content-length: {len(body)}"]
-        lines += [f"{name}: {value}" for name, value in (fields or {}).items()]
+        lines = [f"{method} {path} HTTP/1.1", f"content-length: {len(body)}"]
+        lines += [f"{name}: {value}" for name, value in ({"host": "proofs.test"} | (fields or {})).items()]
         try:
             async with asyncio.timeout(patience):
                 writer.write("\r\n".join(lines).encode() + b"\r\n\r\n" + body)

@@ -16,7 +16,7 @@ import sys
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent / "common")]
 
-from network import Loopback, Switch
+from network import FilteredSwitch, Loopback, Switch
 from proxy import Proxy, Refused
 
 
@@ -37,8 +37,9 @@ class Lab:
         self.kept.append(thing)
         return thing
 
-    def network(self, count):
-        return self.keep(Switch(self.directory, count) if self.unit["isolated"] else Loopback(count))
+    def network(self, count: int, filtered: bool = False) -> Switch | Loopback:
+        switch = FilteredSwitch if filtered else Switch
+        return self.keep(switch(self.directory, count) if self.unit["isolated"] else Loopback(count))
 
     def proxy(self, name, config, listeners=("web",), runtime=""):
         return self.keep(Proxy(self.unit["binary"], self.directory, name, config, listeners, runtime))

@@ -5,6 +5,8 @@ sends to another vanishes when it is given a wrong hardware address for it: no p
 are open feel it too. `Loopback` is what remains without namespaces: addresses of 127/8 and no cutting.
 """
 
+import pathlib
+
 from namespaces import NOWHERE, Namespace, run
 
 #: The number of the lab itself among the members.
@@ -59,6 +61,29 @@ class Switch:
     def stop(self):
         for member in self.members:
             member.stop()
+
+
+class FilteredSwitch(Switch):
+    """A switch whose partitions are rules of nftables in the namespaces of the members."""
+
+    def __init__(self, directory: pathlib.Path, count: int) -> None:
+        super().__init__(directory, count)
+        self.separated: set[int] = set()
+
+    def separate(self, number: int, others: list[int]) -> None:
+        """Drops all packets between a member and these others, instead of those that were dropped there before."""
+        rules = ["add table ip partition", "flush table ip partition"]
+        for hook, field in (("input", "saddr"), ("output", "daddr")):
+            rules.append(f"add chain ip partition {hook} {{ type filter hook {hook} priority 0; }}")
+            rules += [f"add rule ip partition {hook} ip {field} {self.address(other)} drop" for other in others]
+        run(*self.inside(number), "nft", "; ".join(rules))
+        self.separated.add(number)
+
+    def mend(self) -> None:
+        super().mend()
+        for number in sorted(self.separated):
+            self.separate(number, [])
+        self.separated.clear()
 
 
 class Loopback:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Proofs on real systems: each claim about leaders is tried with the feature and without it, and judged.
 
-    python3 benches/proofs/run.py                             # builds; everything; 20 minutes
+    python3 benches/proofs/run.py                             # builds; everything; 30 minutes
     python3 benches/proofs/run.py --quick                     # etcd and a small register, 3 minutes
     python3 benches/proofs/run.py --claims strong --seconds 600 --seed 7 --keep
 
@@ -47,6 +47,21 @@ class Claim:
     seconds: float = 40.0
     quick: float = 0.0
     programs: tuple = ("etcd", "etcdctl")
+
+
+def election(registry: str, system: str, mistake: str, control: str, programs: tuple[str, ...], quick: float = 0.0) -> Claim:
+    return Claim(
+        "at most one elected service acts, epochs grow, and only writes under way fail",
+        f"3 services with a proxy each, {system}, RATE writes/s",
+        control,
+        "elected",
+        (registry,),
+        (registry, mistake),
+        judges=(),
+        seconds=120.0,
+        quick=quick,
+        programs=(*programs, "nft"),
+    )
 
 
 POSTGRES = ("etcd", "etcdctl", "patroni", "patronictl", "psql", "setpriv")
@@ -107,17 +122,19 @@ CLAIMS = {
         quick=12.0,
         programs=(),
     ),
-    "elect": Claim(
-        "of services that elect nobody exactly one acts, and no write is refused",
-        "3 services with a proxy each, etcd ×3, RATE writes/s",
-        "the last known leader acts",
-        "elected",
-        ("asks",),
-        ("remembers",),
+    "elect": election("etcd", "etcd ×3", "counts from answer", "time counted from the answer", ("etcd",), quick=45.0),
+    "elect-redis": election("redis", "Redis", "gives back", "a lease given back early", ("redis-server", "redis-cli")),
+    "elect-raft": election("raft", "Raft", "forgets vote", "a vote not written down", ("openssl",)),
+    "shared-limit": Claim(
+        "a shared limit of 100/s with a burst of 5 lets through at most 105/s",
+        "3 proxies, Redis, RATE requests/s",
+        "`scope: local`",
+        "shared",
+        ("fleet",),
+        ("local",),
         judges=(),
-        seconds=120.0,
-        quick=45.0,
-        programs=("etcd",),
+        seconds=20.0,
+        programs=("redis-server",),
     ),
     "redis": Claim(
         "writes follow `REPLICAOF`, and refusals are no successes",
@@ -216,8 +233,9 @@ def run(arguments, directory):
     needed = {program for name in arguments.claims for program in CLAIMS[name].programs}
     tools.ensure(sorted({"ip", "unshare", "nsenter"} | needed))
     binary = arguments.bellwether or build("release", "--release", "--bin", "bellwether")
+    is_judged = any(CLAIMS[name].judges or CLAIMS[name].control_judges for name in arguments.claims)
     # Optimised in every profile.
-    judge = arguments.judge or build("debug", "-p", "bellwether-checkers", "--bin", "judge")
+    judge = arguments.judge or (build("debug", "-p", "bellwether-checkers", "--bin", "judge") if is_judged else None)
     isolation, notes = namespaces.isolation(), []
     if isolation is None:
         notes.append("no namespaces here (root or unprivileged user namespaces are needed): nobody was cut off from anybody")
