@@ -2,7 +2,7 @@
 # Installs what the tests need and is not here yet; ci/test.sh begins with it. Nothing that is here is touched, nothing is left
 # running.
 #
-# Required: a Rust toolchain with rustfmt and clippy, and a C compiler (TLS). Wanted by some tests: nginx, redis, etcd, curl, and
+# Required: a Rust toolchain with rustfmt and clippy, and a C compiler (TLS). Wanted by some tests: nginx, redis, etcd, PostgreSQL, curl, and
 # `script` for a terminal; each says what it misses.
 # For lints: shellcheck, and ruff of one version in target/ruff.
 # Optional: cargo-nextest, used where it is present; cargo-deny, built here within ten minutes or left out.
@@ -40,6 +40,7 @@ have curl || missing+=(curl ca-certificates)
 { have script && have unshare; } || missing+=(bsdutils util-linux)
 have nginx || [ -x /usr/sbin/nginx ] || missing+=(nginx)
 have etcd || missing+=(etcd-server)
+have initdb || compgen -G "/usr/lib/postgresql/*/bin/initdb" >/dev/null || missing+=(postgresql)
 { have redis-server && have redis-cli; } || missing+=(redis-server redis-tools)
 have shellcheck || missing+=(shellcheck)
 python3 -m pip --version >/dev/null 2>&1 || missing+=(python3-pip)

@@ -15,5 +15,6 @@ pub use bellwether_raft as raft;
 pub use bellwether_route as route;
 pub use bellwether_server as server;
 pub use bellwether_snapshot as snapshot;
+pub use bellwether_store as store;
 pub use bellwether_telemetry as telemetry;
 pub use bellwether_wire as wire;

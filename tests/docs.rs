@@ -423,6 +423,7 @@ fn every_reason_is_documented() {
          | outcome | meaning | send it again? |\n|---|---|---|\n\
          | `not-executed` | no service can have seen it | yes |\n\
          | `refused` | a service refused it without executing it | yes |\n\
+         | `undone` | its [transaction](transactions.md#what-clients-see) was undone | yes |\n\
          | `unknown` | a service may have executed it | check first |\n\n\
          Services with a leader have [two more](leadership.md#what-is-promised-of-writes). There is no outcome for input that\n\
          is not a valid request, nor for a response that breaks off after it has begun.\n\n\

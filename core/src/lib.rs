@@ -21,6 +21,7 @@
 //!   of [`outlier`] (with [`recent`] response times) and [`ejection`]. [`self_health`] limits how far these are trusted,
 //!   [`mod@panic`] applies when no endpoint is left, and [`pick`] puts it together.
 //! * [`group`] is about endpoints that replicate the same data: which one leads, and what may be read where.
+//! * [`transaction`] completes a chain of requests, or undoes it.
 //! * [`text`] reads files in the encodings in which they were saved.
 
 #![warn(missing_docs)]
@@ -63,6 +64,7 @@ pub mod shelf;
 pub mod slow_start;
 mod sync;
 pub mod text;
+pub mod transaction;
 pub mod turn;
 pub mod window;
 

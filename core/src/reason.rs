@@ -106,6 +106,10 @@ pub enum Reason {
     Isolated,
     /// The leader has executed a write, but too few replicas received it in time.
     Unreplicated,
+    /// The store of transactions cannot be written.
+    TransactionsUnavailable,
+    /// The idempotency key belongs to a transaction with another request.
+    KeyReused,
     /// A bug of the proxy.
     Internal,
 }
@@ -157,6 +161,8 @@ impl Reason {
         Self::PositionLost,
         Self::Isolated,
         Self::Unreplicated,
+        Self::TransactionsUnavailable,
+        Self::KeyReused,
         Self::Internal,
     ];
 
@@ -214,6 +220,8 @@ impl Reason {
             Self::PositionLost => "position_lost",
             Self::Isolated => "isolated",
             Self::Unreplicated => "unreplicated",
+            Self::TransactionsUnavailable => "transactions_unavailable",
+            Self::KeyReused => "key_reused",
             Self::Internal => "internal",
         }
     }
@@ -241,7 +249,9 @@ impl Reason {
             | Self::EpochRegression
             | Self::StalenessUnknown
             | Self::Behind
+            | Self::TransactionsUnavailable
             | Self::Isolated => 503,
+            Self::KeyReused => 422,
             Self::RateLimited => 429,
             Self::Denied | Self::UpgradeRefused => 403,
             // Time ran out.
@@ -304,7 +314,10 @@ impl Reason {
             | Self::EpochRegression
             | Self::StalenessUnknown
             | Self::Behind
+            | Self::TransactionsUnavailable
             | Self::Isolated => 14,
+            // INVALID_ARGUMENT
+            Self::KeyReused => 3,
             // ABORTED: the client has to read again and start over.
             Self::PositionLost => 10,
             // RESOURCE_EXHAUSTED
@@ -358,6 +371,7 @@ impl Reason {
             | Self::QueueTimeout
             | Self::Overload
             | Self::Memory
+            | Self::TransactionsUnavailable
             | Self::Internal => TerminatedBy::Resource,
             Self::Draining => TerminatedBy::Admin,
             Self::ConnectTimeout
@@ -373,6 +387,7 @@ impl Reason {
             | Self::HeadersTooLarge
             | Self::BodyTooLarge
             | Self::Misdirected
+            | Self::KeyReused
             | Self::MethodUnsupported => TerminatedBy::Client,
         }
     }
@@ -425,6 +440,8 @@ impl Reason {
             Self::PositionLost => "What this client has seen was lost in a failover",
             Self::Isolated => "The proxy is cut off from the group and cannot tell who leads",
             Self::Unreplicated => "The write was executed, and too few replicas have it in time",
+            Self::TransactionsUnavailable => "The store of transactions is not available",
+            Self::KeyReused => "The idempotency key was already used for another request",
             Self::Internal => "The proxy made a mistake",
         }
     }
@@ -453,6 +470,8 @@ impl Reason {
             | Self::PositionLost
             | Self::Isolated
             | Self::Unreplicated
+            | Self::TransactionsUnavailable
+            | Self::KeyReused
             | Self::Internal => "-",
             Self::ConnectFailed | Self::ConnectTimeout | Self::TlsFailed => "UF",
             Self::UpstreamReset => "UR",
@@ -606,6 +625,8 @@ behind             503 14 upstream       -     No replica has caught up with the
 position_lost      409 10 upstream       -     What this client has seen was lost in a failover
 isolated           503 14 proxy_policy   -     The proxy is cut off from the group and cannot tell who leads
 unreplicated       504  4 upstream       -     The write was executed, and too few replicas have it in time
+transactions_unavailable 503 14 proxy_resource -     The store of transactions is not available
+key_reused         422  3 client         -     The idempotency key was already used for another request
 internal           500 13 proxy_resource -     The proxy made a mistake
 ";
 

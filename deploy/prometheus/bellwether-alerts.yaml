@@ -177,6 +177,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} loses lines of its access log"
           description: The disk or the reader of the log is too slow, or the disk is full. Requests are not affected.
+      - alert: BellwetherTransactionStuck
+        expr: bellwether_transactions_stuck > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Transactions of route {{ $labels.route }} cannot end"
+          description: "`bellwether transaction --state stuck` shows the step that fails."
+      - alert: BellwetherTransactionStoreFails
+        expr: increase(bellwether_store_errors_total[2m]) > 0
+        for: 3m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} cannot store transactions"
+          description: New transactions are refused and running ones wait. The log has the cause.
       - alert: BellwetherSeriesDropped
         expr: increase(bellwether_metrics_series_dropped_total[1h]) > 0
         labels: { severity: ticket }

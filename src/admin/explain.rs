@@ -340,6 +340,7 @@ fn found(
         .collect();
     let action = ActionView::new(&route.action, snapshot);
     match &action {
+        ActionView::Transaction { .. } => "would run a transaction".clone_into(&mut explanation.result),
         ActionView::Redirect => "would be redirected".clone_into(&mut explanation.result),
         ActionView::DirectResponse { status } => {
             explanation.result = format!("would be answered with {status}");
@@ -575,6 +576,12 @@ impl Explanation {
         for (index, skipped) in self.skipped.iter().enumerate() {
             let title = if index == 0 { "skipped" } else { "" };
             _ = writeln!(text, "  {title:<8}{:<width$}  {}", skipped.route, skipped.why);
+        }
+        if let ActionView::Transaction { cases } = &route.action {
+            for case in cases {
+                _ = writeln!(text, "if        {}: {}", case.when, case.end);
+                _ = writeln!(text, "          {}", case.requests.join(", "));
+            }
         }
         let ActionView::Forward { clusters } = &route.action else {
             return;

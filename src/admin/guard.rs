@@ -80,7 +80,7 @@ fn judge(security: &Security, metrics: &str, request: &Request) -> Result<(), Ac
     let peer = request.extensions().get::<PeerInfo>();
     let shows_metrics = plain && path == paths::metrics_path(metrics);
     is_meant_for_us(security, shows_metrics, request)?;
-    let is_question = plain && path.starts_with(LEADS);
+    let is_question = plain && (path.starts_with(LEADS) || path.starts_with(paths::DECISIONS));
     if path == HEARTBEAT || is_question {
         if !security.may_beat(headers, peer) {
             return Err(AccessRefusal {

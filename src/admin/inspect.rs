@@ -15,6 +15,7 @@ use http::{HeaderMap, HeaderValue, header};
 use serde::{Deserialize, Serialize};
 
 use super::context::AdminContext;
+use super::forecast::{self, TransactionCase};
 use super::overrides::Shown as Override;
 use super::problem::{self, Problem};
 use bellwether_cluster::{self as cluster, Cluster, Endpoint, Protocol};
@@ -236,6 +237,11 @@ pub enum ActionView {
         /// Status of the response.
         status: u16,
     },
+    /// Runs a transaction.
+    Transaction {
+        /// Courses that it can take.
+        cases: Vec<TransactionCase>,
+    },
 }
 
 /// Share of a route's requests that a cluster gets.
@@ -270,6 +276,9 @@ impl ActionView {
                         share: split.share(index),
                     })
                     .collect(),
+            },
+            Action::Transaction(transaction) => Self::Transaction {
+                cases: forecast::cases(&transaction.plan),
             },
             Action::Redirect(_) => Self::Redirect,
             Action::Direct(answer) => Self::DirectResponse {

@@ -17,6 +17,7 @@ mod context;
 mod events;
 mod explain;
 mod fleet;
+mod forecast;
 pub mod guard;
 mod heartbeat;
 mod inspect;
@@ -34,6 +35,7 @@ mod security;
 mod serve;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -50,12 +52,14 @@ pub use explain::{
     explain,
 };
 pub use fleet::{FleetRedisView, FleetView};
+pub use forecast::TransactionCase;
 pub use inspect::{ActionView, ClusterShare};
 pub use leaders::{GroupMemberView, GroupView, Leaders};
 pub use placement::{MemberState, Placement};
 pub use readiness::{Awaited, Readiness};
 pub use security::{AdminToken, Security};
 pub use serve::serve;
+pub use transactions::{StepView, TransactionList, TransactionView};
 
 use content::MAX_BODY;
 use problem::Problem;
@@ -89,6 +93,9 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/leaders/{cluster}/accept-epoch", post(leaders::accept_epoch))
         .route("/fleet", get(fleet::show))
         .route("/fleet/replace", post(fleet::replace))
+        .route("/transactions", get(transactions::list))
+        .route("/transactions/{id}", get(transactions::show))
+        .route("/transactions/{id}/{command}", post(transactions::command))
         .route("/config", get(inspect::config))
         .route("/events", get(events::events))
         .route("/explain", post(operate::explain))
@@ -101,6 +108,7 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/quitquitquit", post(operate::quit))
         .route(paths::HEARTBEAT, post(heartbeat::receive))
         .route("/v1/leads/{cluster}", get(leads::leads))
+        .route("/v1/transactions/{id}", get(transactions::decision))
         .nest("/api/v1", api);
     finish(router, context)
         .layer(middleware::from_fn_with_state(Arc::clone(context), guard::check))

@@ -72,6 +72,9 @@ impl Supervisor {
         told(systemd::stopping("draining"));
         tracing::info!(?min, ?max, "draining");
         let (quiet, ends) = (Instant::now() + min, Instant::now() + min + max);
+        if let Some(configured) = &self.cell.load().transactions {
+            configured.store.stop_recovery();
+        }
         let announced = if out_last { &BOTH[..1] } else { &BOTH };
         self.announce(announced).await;
         self.admin.readiness.set_draining(true);
@@ -103,12 +106,27 @@ impl Supervisor {
                 return ended;
             }
         }
-        let cut = self.connections(&BOTH);
+        self.finish(leaving, ends).await
+    }
+
+    /// Waits for transactions, which can run without a connection, and ends the workers.
+    async fn finish(&mut self, leaving: Leaving, ends: Instant) -> ProcessEnd {
+        if let Some(configured) = &self.cell.load().transactions {
+            while configured.store.active() > 0 && Instant::now() < ends {
+                if let Some(ended) = self.pause(Instant::now() + DRAIN_STEP).await {
+                    return ended;
+                }
+            }
+        }
+        let cut = self.connections(&[Direction::Inbound, Direction::Outbound]);
         if leaving != Leaving::Replaced {
             self.remember().await;
         }
         self.admin_drain_state(DrainState::Stopped);
         self.stop_workers().await;
+        if let Some(keeper) = self.transactions.take() {
+            keeper.stop().await;
+        }
         if cut == 0 {
             tracing::info!("drained");
             ProcessEnd::Drained

@@ -18,6 +18,7 @@ pub mod report;
 pub mod sockets;
 pub mod supervisor;
 pub mod systemd;
+mod transactions;
 pub mod upgrade;
 mod upkeep;
 mod voice;
@@ -50,6 +51,7 @@ use bellwether_snapshot::cell::Cell;
 use bellwether_snapshot::compile;
 use bellwether_snapshot::memory::Recalled;
 use bellwether_snapshot::registry::StateStore;
+use bellwether_store::StoreUpkeep;
 use bellwether_telemetry::{
     AccessLog, AccessOutput, BuildInfo, EventDetails, EventKind, Events, LogControl, Recorder, Sink, Vitals,
 };
@@ -154,6 +156,7 @@ struct OpenedResources {
     /// Sockets of the listeners.
     fresh: Vec<sockets::Fresh>,
     epochs: Option<Arc<Epochs>>,
+    store: Option<StoreUpkeep>,
     parts: worker::Parts,
     workers: Vec<worker::Handle>,
     dice: Dice,
@@ -185,6 +188,7 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
     let admin = admin.map(|admin| admin.listener.local_addr().clone());
     let (outbox, inbox) = channels(opened.commands, options.signals);
     let mut supervisor = Supervisor {
+        transactions: transactions::start(opened.store, &opened.parts.cell, &opened.workers).await,
         load: options.source,
         registry: shared.registry,
         clock: shared.clock,
@@ -265,6 +269,7 @@ fn open(
     let fresh = reload::bind(sockets, &snapshot.listeners, count, document, diagnostics);
     let fresh = fresh.ok_or(MACHINE_REFUSES)?;
     let (log, epochs) = open_files(&plan, &shared.recorder, diagnostics)?;
+    let store = transactions::open(&snapshot, document, diagnostics).or(Err(MACHINE_REFUSES))?;
     let parts = worker::Parts {
         cell: Arc::new(Cell::new(Arc::new(snapshot))),
         clock: shared.clock,
@@ -295,6 +300,7 @@ fn open(
         plan,
         fresh,
         epochs,
+        store,
         parts,
         workers,
         dice,

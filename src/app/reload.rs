@@ -98,6 +98,9 @@ impl Supervisor {
             current.generation + 1,
             &mut diagnostics,
         );
+        if let Some(compiled) = &compiled {
+            compile::check_same_store(current, &compiled.snapshot, &document, &mut diagnostics);
+        }
         let Some(compiled) = compiled.filter(|_| !diagnostics.has_errors()) else {
             return refused(&diagnostics);
         };

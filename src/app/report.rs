@@ -136,6 +136,7 @@ fn route_line(route: &Route, snapshot: &Snapshot) -> String {
         Action::Forward(Target::Split { clusters, .. }) => {
             format!("{} clusters by weight", clusters.len())
         }
+        Action::Transaction(_) => "a transaction".to_owned(),
         Action::Redirect(_) => "a redirect".to_owned(),
         Action::Direct(direct) => format!("an answer of its own ({})", direct.status().as_u16()),
     };
@@ -146,7 +147,7 @@ fn route_line(route: &Route, snapshot: &Snapshot) -> String {
             duration(route.timeout),
             breaker(&route.breakers, snapshot)
         ),
-        Action::Redirect(_) | Action::Direct(_) => String::new(),
+        Action::Redirect(_) | Action::Direct(_) | Action::Transaction(_) => String::new(),
     };
     format!("  route    {:<8} -> {to}{policies}", route.name)
 }

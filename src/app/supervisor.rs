@@ -23,6 +23,7 @@ use super::epochs::Epochs;
 use super::knocks;
 use super::sockets::{Fresh, Sockets};
 use super::systemd;
+use super::transactions::StoreKeeper;
 use super::upgrade::{NotReplaced, Successor};
 use super::upkeep::upkeep;
 use super::voice::ControlContext;
@@ -81,6 +82,8 @@ pub struct Supervisor {
     pub(super) signalled: bool,
     /// Stored epochs; none if they are not kept after the process ends.
     pub(super) epochs: Option<Arc<Epochs>>,
+    /// Task that keeps the store of transactions open; none without one.
+    pub(super) transactions: Option<StoreKeeper>,
     /// Raft voter; none if this proxy does not vote, or has handed over to a new process.
     pub(super) voter: Option<bellwether_raft::Voter>,
     /// Timer for messages to the watchdog of systemd; none if there is no watchdog.

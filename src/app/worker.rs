@@ -23,11 +23,12 @@ use bellwether_net::clock::Clock;
 use bellwether_net::tcp::{self, BoundSocket};
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Detached, PeerInfo};
-use bellwether_proxy::Worker;
+use bellwether_proxy::{Worker, resume_transaction};
 use bellwether_server::ListenerCounts;
 use bellwether_server::listener::{Accepting, ConnectionCounts};
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::{Cell, SnapshotReader};
+use bellwether_store::OwnedTransaction;
 use bellwether_telemetry::{AWAKE, AccessLog, Events, ProcessMetrics, Vitals, WorkerId};
 use bellwether_wire::{Drain, Toolbox};
 
@@ -84,6 +85,8 @@ pub enum WorkerOrder {
     },
     /// Close idle connections to endpoints that are not in the current snapshot.
     Sweep,
+    /// Continue a transaction from the store.
+    Resume(Box<OwnedTransaction>),
     /// End at once, and cut all remaining connections.
     Stop {
         /// Notified when the worker has ended.
@@ -123,6 +126,11 @@ impl Handle {
     /// Sends an order. A worker that has ended ignores it.
     pub fn send(&self, order: WorkerOrder) {
         drop(self.orders.send(order));
+    }
+
+    /// Channel for the orders of another task.
+    pub(super) fn sender(&self) -> mpsc::UnboundedSender<WorkerOrder> {
+        self.orders.clone()
     }
 
     /// True if the thread has ended.
@@ -305,6 +313,7 @@ impl Orders {
                     (Some(running), Ok(io)) => running.accepting.serve(io, *peer),
                     (None, _) | (_, Err(_)) => {}
                 },
+                WorkerOrder::Resume(owned) => resume_transaction(&self.worker, *owned),
                 WorkerOrder::Sweep => self.sweep(),
                 WorkerOrder::Stop { done } => {
                     self.cut_off().await;

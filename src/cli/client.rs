@@ -381,6 +381,16 @@ where
     }
 }
 
+/// Reads the content of a response.
+pub(crate) fn understood<T: serde::de::DeserializeOwned>(
+    answer: serde_json::Value,
+) -> Result<T, CommandFailure> {
+    serde_json::from_value(answer).map_err(|error| CommandFailure {
+        text: format!("error: the proxy's answer is not understood: {error}\n"),
+        code: 1,
+    })
+}
+
 /// Writes data to standard output.
 pub fn print(text: &str) -> ExitCode {
     match io::stdout().lock().write_all(text.as_bytes()) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
-use super::client::{self, AdminArgs, AdminClient, CommandFailure};
+use super::client::{self, AdminArgs, AdminClient, CommandFailure, understood};
 use bellwether_admin::{GroupMemberView, GroupView, Leaders};
 use bellwether_config::units::Scalar as _;
 
@@ -107,13 +107,6 @@ async fn ask(args: &LeaderArgs, client: &AdminClient) -> Result<Value, CommandFa
         .send("POST", &format!("{path}/{order}"), Some(&content))
         .await?
         .done()
-}
-
-fn understood<T: serde::de::DeserializeOwned>(answer: Value) -> Result<T, CommandFailure> {
-    serde_json::from_value(answer).map_err(|error| CommandFailure {
-        text: format!("error: the proxy's answer is not understood: {error}\n"),
-        code: 1,
-    })
 }
 
 /// List with a line per cluster.

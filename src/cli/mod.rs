@@ -12,6 +12,7 @@ pub mod loglevel;
 pub mod reload;
 pub mod run;
 pub mod schema;
+pub mod transaction;
 pub mod wait;
 
 use std::process::ExitCode;
@@ -42,6 +43,8 @@ enum Job {
     Explain(explain::ExplainArgs),
     /// Show the leader of a cluster and the evidence for it; pause writes for a switchover
     Leader(leader::LeaderArgs),
+    /// List transactions, show one, or retry, undo or skip its steps
+    Transaction(transaction::TransactionArgs),
     /// Show the Raft voters of the fleet, or replace one
     Fleet(fleet::FleetArgs),
     /// Print the JSON Schema of the configuration
@@ -85,6 +88,7 @@ pub fn main() -> ExitCode {
         Some(Job::Explain(args)) => explain::run(&args),
         Some(Job::Leader(args)) => leader::run(&args),
         Some(Job::Fleet(args)) => fleet::run(&args),
+        Some(Job::Transaction(args)) => transaction::run(&args),
         Some(Job::Reload(args)) => reload::run(&args),
         Some(Job::Drain(args)) => drain::drain(&args),
         Some(Job::Undrain(args)) => drain::undrain(&args),

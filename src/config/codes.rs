@@ -75,6 +75,7 @@ pub const CODES: &[(&str, &str)] = &[
         "an included file that is not there, cannot be read, or includes itself",
     ),
     ("E0406", "a name defined in two files"),
+    ("E0407", "a step of a transaction that does not exist"),
     ("E0501", "two routes match the same requests"),
     (
         "E0502",
@@ -92,6 +93,9 @@ pub const CODES: &[(&str, &str)] = &[
     ("E0512", "a redirect to itself"),
     ("E0513", "a prefix is to be replaced, and none is matched"),
     ("E0514", "an HTTP setting on a TCP listener"),
+    ("E0515", "a step of a transaction that cannot be undone"),
+    ("E0516", "an undo that needs a response which can be lost"),
+    ("E0517", "a step that needs a response which may not exist yet"),
     ("E0601", "a file that is named is not there"),
     ("E0602", "a certificate or key that cannot be used"),
     ("E0603", "an address that cannot be bound"),

@@ -29,10 +29,7 @@ pub struct Effective {
 /// Combines the levels for all routes and clusters.
 #[must_use]
 pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
-    let base = match &config.defaults.route {
-        Some(defaults) => defaults.value.merged_over(&built_in(out)),
-        None => built_in(out),
-    };
+    let base = defaults(config, out);
     let policies = config.routes.iter().map(|route| {
         let named = route
             .policy_name
@@ -40,6 +37,13 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
             .and_then(|name| config.policies.get(name));
         let below = named.map_or_else(|| base.clone(), |policy| policy.value.merged_over(&base));
         let mut policy = route.policy.merged_over(&below);
+        if route.transaction.is_some() {
+            // An inherited fallback would hide the result of the transaction, or execute its request again.
+            policy.fallback.value = None;
+            policy.retry.value = None;
+            policy.timeout.value = None;
+            policy.max_duration.value = None;
+        }
         if let Some(breaker) = &mut policy.circuit_breaker.value {
             complete(breaker);
         }
@@ -58,6 +62,15 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
         policies,
         clusters,
         runtime: runtime(config),
+    }
+}
+
+/// Settings of a route that has none of its own.
+#[must_use]
+pub fn defaults(config: &Config, out: &mut Diagnostics) -> Policy {
+    match &config.defaults.route {
+        Some(defaults) => defaults.value.merged_over(&built_in(out)),
+        None => built_in(out),
     }
 }
 

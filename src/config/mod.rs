@@ -16,6 +16,7 @@ pub mod codes;
 pub mod diagnostic;
 pub mod effective;
 pub mod interpolate;
+pub mod json;
 pub mod leader;
 pub mod listener;
 pub mod policy;
@@ -31,6 +32,7 @@ pub mod supported;
 pub mod table;
 pub mod telemetry;
 pub mod tls;
+pub mod transaction;
 pub mod units;
 pub mod yaml;
 
@@ -46,6 +48,7 @@ use process::{Admin, Fleet, Runtime, Test};
 use route::Route;
 use table::{Table, object, words};
 use telemetry::Telemetry;
+use transaction::Transactions;
 
 /// A configuration without errors, with its warnings and hints.
 #[derive(Clone, Debug)]
@@ -90,6 +93,8 @@ object! {
         runtime: Sp<Runtime> = "{}";
         /// state shared between proxies
         fleet: Sp<Option<Fleet>> = "off";
+        /// where transactions are stored
+        transactions: Option<Sp<Transactions>> = none;
         /// run by `check` and before every reload
         tests: Sp<List<Test>> = "[]";
     }

@@ -101,6 +101,7 @@ fn written(ty: &FieldType) -> String {
     match ty {
         FieldType::Bool => "bool".to_owned(),
         FieldType::Int => "int".to_owned(),
+        FieldType::Json => "JSON".to_owned(),
         FieldType::Any => "any".to_owned(),
         FieldType::Text { noun, .. } => (*noun).to_owned(),
         FieldType::Words(words) => words.join(" "),

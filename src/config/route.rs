@@ -2,6 +2,7 @@
 
 use super::policy::Policy;
 use super::table::{Many, Map, Sp, object, words};
+use super::transaction::Transaction;
 use super::units::{
     Cidr, FilePath, GrpcStatus, HeaderName, HostPatternText, MethodName, Percent, RegexText, RequestKey,
     UrlPath,
@@ -21,7 +22,7 @@ object! {
         listeners: Option<Sp<Many<String>>> = none as "all inbound";
         /// all keys must match; several values in one key = any of them
         matches @ "match": Sp<RouteMatch> = "{}" as "everything";
-        /// exactly one of cluster, weighted_clusters, redirect, direct_response
+        /// exactly one of cluster, weighted_clusters, redirect, direct_response, transaction
         cluster: Option<Sp<String>> = none;
         /// name → weight
         weighted_clusters: Option<Sp<Map<u32>>> = none;
@@ -31,6 +32,8 @@ object! {
         redirect: Option<Sp<Redirect>> = none;
         /// responds without a service
         direct_response: Option<Sp<DirectResponse>> = none;
+        /// sends requests to several services, all or nothing
+        transaction: Option<Sp<Transaction>> = none;
         /// change the request before it is sent
         rewrite: Option<Sp<Rewrite>> = none;
         /// sends copies elsewhere; their responses are ignored, and failures do not count

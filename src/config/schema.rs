@@ -120,6 +120,7 @@ fn of(ty: &FieldType, range: Option<(u32, u32)>) -> Value {
             }
             json!({ "anyOf": [number, filled_in()] })
         }
+        FieldType::Json => json!({}),
         FieldType::Any | FieldType::Text { pattern: "", .. } => {
             json!({ "type": ["string", "number", "boolean"] })
         }

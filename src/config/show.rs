@@ -9,6 +9,7 @@ use super::Document;
 use super::diagnostic::{SourceFiles, Span};
 use super::supported;
 use super::table::{Lower as _, ShownValue};
+use super::transaction::FORWARDING_KEYS;
 
 /// The configuration as YAML.
 ///
@@ -56,6 +57,11 @@ fn whole(document: &Document) -> ShownValue {
     };
     // Only keys that still matter are shown: `include` and `defaults` are already part of the routes and clusters.
     rows.retain(|(key, value, _)| !matches!(key.as_str(), "include" | "defaults") && !is_empty(value));
+    if let Some((_, ShownValue::List(routes), _)) = rows.iter_mut().find(|(key, ..)| key == "routes") {
+        routes
+            .iter_mut()
+            .for_each(|(route, _)| leave_out_forwarding(route));
+    }
     let mut shown = ShownValue::Map(rows);
     leave_out_unperformed(&mut shown);
     shown
@@ -73,14 +79,25 @@ fn leave_out_unperformed(shown: &mut ShownValue) {
             }
         }
         ShownValue::List(items) => items.iter_mut().for_each(|(item, _)| leave_out_unperformed(item)),
-        ShownValue::Text(_) | ShownValue::Secret => {}
+        ShownValue::Text(_) | ShownValue::Verbatim(_) | ShownValue::Secret => {}
+    }
+}
+
+/// Removes the defaults that do not apply to a route with a transaction.
+fn leave_out_forwarding(route: &mut ShownValue) {
+    if let ShownValue::Map(rows) = route
+        && rows.iter().any(|(key, ..)| key == "transaction")
+    {
+        rows.retain(|(key, ..)| !FORWARDING_KEYS.contains(&key.as_str()));
     }
 }
 
 fn is_written(shown: &ShownValue, span: Span) -> bool {
     match shown {
         ShownValue::Map(rows) => rows.iter().any(|(_, value, span)| is_written(value, *span)),
-        ShownValue::List(_) | ShownValue::Text(_) | ShownValue::Secret => span.is_written(),
+        ShownValue::List(_) | ShownValue::Text(_) | ShownValue::Verbatim(_) | ShownValue::Secret => {
+            span.is_written()
+        }
     }
 }
 
@@ -88,7 +105,7 @@ fn is_empty(shown: &ShownValue) -> bool {
     match shown {
         ShownValue::Map(rows) => rows.is_empty(),
         ShownValue::List(items) => items.is_empty(),
-        ShownValue::Text(_) | ShownValue::Secret => false,
+        ShownValue::Text(_) | ShownValue::Verbatim(_) | ShownValue::Secret => false,
     }
 }
 
@@ -122,7 +139,9 @@ fn step(shown: ShownValue, part: &str) -> Result<ShownValue, String> {
                 .map(|(item, _)| item)
                 .ok_or_else(|| format!("there is no `{part}` among {count} items"))
         }
-        ShownValue::Text(_) | ShownValue::Secret => Err(format!("`{part}` is below a single value")),
+        ShownValue::Text(_) | ShownValue::Verbatim(_) | ShownValue::Secret => {
+            Err(format!("`{part}` is below a single value"))
+        }
     }
 }
 
@@ -186,6 +205,7 @@ impl Writer<'_> {
 fn scalar(shown: &ShownValue) -> String {
     match shown {
         ShownValue::Text(text) => quoted(text),
+        ShownValue::Verbatim(text) => text.clone(),
         ShownValue::Secret => "\"***\"".to_owned(),
         ShownValue::List(items) => {
             let items: Vec<String> = items.iter().map(|(item, _)| scalar(item)).collect();

@@ -136,9 +136,12 @@ pub fn object_in(ty: &FieldType) -> Option<fn() -> Table> {
             object_in(inner)
         }
         FieldType::Either(a, b) => object_in(a).or_else(|| object_in(b)),
-        FieldType::Bool | FieldType::Int | FieldType::Text { .. } | FieldType::Words(_) | FieldType::Any => {
-            None
-        }
+        FieldType::Bool
+        | FieldType::Int
+        | FieldType::Text { .. }
+        | FieldType::Words(_)
+        | FieldType::Any
+        | FieldType::Json => None,
     }
 }
 

@@ -142,6 +142,8 @@ pub enum FieldType {
     Words(&'static [&'static str]),
     /// Any value.
     Any,
+    /// Any value, list or map.
+    Json,
     /// `off`, or the inner type.
     Off(Box<Self>),
     /// Either of two types.
@@ -344,7 +346,7 @@ impl FieldType {
     #[must_use]
     pub fn is_text(&self) -> bool {
         match self {
-            Self::Bool | Self::Int | Self::Text { .. } | Self::Words(_) | Self::Any => true,
+            Self::Bool | Self::Int | Self::Text { .. } | Self::Words(_) | Self::Json | Self::Any => true,
             Self::Many(inner) | Self::Off(inner) => inner.is_text(),
             Self::Either(a, b) => a.is_text() && b.is_text(),
             Self::List(_) | Self::Map(_) | Self::Object(_) => false,
@@ -359,7 +361,7 @@ impl FieldType {
             Self::Int => "a whole number".to_owned(),
             Self::Text { noun, .. } => article(noun),
             Self::Words(words) => format!("one of {}", words.join(", ")),
-            Self::Any => "a value".to_owned(),
+            Self::Json | Self::Any => "a value".to_owned(),
             Self::Off(inner) => format!("`off` or {}", inner.wanted()),
             Self::Either(a, b) => format!("{} or {}", a.wanted(), b.wanted()),
             Self::Many(inner) => format!("{} or a list of them", inner.wanted()),
@@ -383,7 +385,7 @@ impl FieldType {
     pub fn example(&self) -> String {
         match self {
             Self::Bool => "true".to_owned(),
-            Self::Int | Self::Any => "1".to_owned(),
+            Self::Int | Self::Json | Self::Any => "1".to_owned(),
             Self::Text { example, .. } => (*example).to_owned(),
             Self::Words(words) => words.first().copied().unwrap_or("").to_owned(),
             Self::Off(inner) | Self::Many(inner) => inner.example(),
@@ -432,6 +434,8 @@ pub fn article(noun: &str) -> String {
 pub enum ShownValue {
     /// A single value, as it would be written.
     Text(String),
+    /// YAML on one line, which is shown as it is.
+    Verbatim(String),
     /// A value that must not be shown.
     Secret,
     /// Items and their origins.

@@ -272,6 +272,7 @@ const fn usual_retry_after(reason: Reason) -> Option<Duration> {
         | Reason::Memory
         | Reason::RateLimited
         | Reason::FleetUnavailable
+        | Reason::TransactionsUnavailable
         | Reason::Draining
         | Reason::NoLeader
         | Reason::LeaderChanged
@@ -307,6 +308,7 @@ const fn usual_retry_after(reason: Reason) -> Option<Duration> {
         | Reason::MethodUnsupported
         | Reason::PositionLost
         | Reason::Unreplicated
+        | Reason::KeyReused
         | Reason::Internal => None,
     }
 }

@@ -250,6 +250,11 @@ impl Body {
         }
     }
 
+    /// Context of the request, until the body has been passed on.
+    pub(super) fn context(&self) -> Option<&RequestCx> {
+        self.cx.as_deref()
+    }
+
     /// A body that the proxy itself has made.
     pub(super) fn local(content: Bytes, mut cx: Box<RequestCx>) -> Self {
         if content.is_empty() {

@@ -44,6 +44,7 @@ mod response_check;
 mod response_head;
 mod session;
 pub mod tcp;
+mod transaction;
 mod turn;
 mod upgrade;
 mod worker;
@@ -72,7 +73,8 @@ use bellwether_message::{hygiene, reply};
 use bellwether_net::PeerInfo;
 use bellwether_snapshot::cell::World;
 use bellwether_snapshot::{Action, Listener, Route};
-use bellwether_wire::{Early, Inbound, Refusal, Reply, RequestBody, Service, boxed};
+use bellwether_store::OwnedTransaction;
+use bellwether_wire::{Early, Inbound, LocalFuture, Refusal, Reply, RequestBody, Service, boxed};
 
 /// Service of one downstream connection.
 #[derive(Debug)]
@@ -179,11 +181,34 @@ impl Frontend {
                     None => Err(enter::bad_request(cx, &BadAuthority::Missing)),
                 }
             }
+            Action::Transaction(settings) => {
+                transaction::serve(cx, route, settings, entered, headers, send_internal)
+                    .await
+                    .map(ClientResponse::Local)
+            }
             Action::Forward(target) => attempts::attempts(view, cx, route, target, entered, headers, early)
                 .await
                 .map(ClientResponse::Forwarded),
         }
     }
+}
+
+/// Continues a recovered transaction on this worker.
+pub fn resume_transaction(worker: &Rc<Worker>, owned: OwnedTransaction) {
+    transaction::resume(worker, owned, send_internal);
+}
+
+/// Handles a request of a transaction like one from a connection.
+#[cold]
+fn send_internal(request: transaction::InternalRequest) -> LocalFuture<Reply<Body>> {
+    let frontend = Frontend::new(
+        request.worker,
+        request.world,
+        request.listener,
+        request.peer,
+        request.crowd,
+    );
+    Box::pin(frontend.call(request.inbound))
 }
 
 /// Response to `OPTIONS` and `TRACE` that may not be forwarded (`Max-Forwards: 0`).

@@ -225,6 +225,7 @@ pub fn with_members(
         clusters,
         overload: current.overload,
         fleet: current.fleet.clone(),
+        transactions: current.transactions.clone(),
         raft: current.raft.clone(),
         session_keys: Arc::clone(&current.session_keys),
         unrouted: Arc::clone(&current.unrouted),

@@ -61,7 +61,7 @@ fn hash(shown: &[ShownValue]) -> u64 {
 /// same text.
 fn write(shown: &ShownValue, out: &mut String) {
     match shown {
-        ShownValue::Text(text) => {
+        ShownValue::Text(text) | ShownValue::Verbatim(text) => {
             out.push_str(&format!("{}:", text.len()));
             out.push_str(text);
         }

@@ -15,7 +15,9 @@ pub mod rate;
 pub mod registry;
 pub mod route;
 mod shared_rate;
+pub mod step_route;
 pub mod tcp;
+pub mod transaction;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -69,6 +71,8 @@ pub struct Snapshot {
     pub overload: Option<OverloadSettings>,
     /// Store that the proxies of the fleet share; none if they share nothing.
     pub fleet: Option<Arc<FleetStore>>,
+    /// Store of transactions; none if there is none.
+    pub transactions: Option<Arc<transaction::ConfiguredStore>>,
     /// Client of the voters of `fleet.raft`, if there are any.
     pub raft: Option<Arc<bellwether_raft::RaftClient>>,
     /// Keys for signing session tokens.

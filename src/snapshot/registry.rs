@@ -28,6 +28,7 @@ use bellwether_message::session::Keyring;
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::{ClientSettings, ClientTls, ServerSettings, ServerTls, TlsProblem};
+use bellwether_store::TransactionStore;
 use bellwether_telemetry::Recorder;
 
 /// Time for which an unused record is kept.
@@ -45,6 +46,7 @@ pub struct StateStore {
     pub(super) known: Mutex<KnownState>,
     /// Secret for signing session tokens if no key is configured.
     session_secret: OnceLock<Vec<u8>>,
+    transactions: Arc<TransactionStore>,
 }
 
 #[derive(Debug, Default)]
@@ -95,6 +97,9 @@ impl StateStore {
     /// Creates an empty registry that drops unused records after [`FORGET_AFTER`].
     pub fn new(recorder: Arc<Recorder>, clock: Clock) -> Self {
         Self {
+            transactions: Arc::new(TransactionStore::new(Arc::clone(
+                &recorder.process().transactions,
+            ))),
             recorder,
             clock,
             forget_after: FORGET_AFTER,
@@ -107,6 +112,11 @@ impl StateStore {
     /// Source of metric handles.
     pub const fn recorder(&self) -> &Arc<Recorder> {
         &self.recorder
+    }
+
+    /// The store of transactions, which only a running proxy opens.
+    pub fn transactions(&self) -> Arc<TransactionStore> {
+        Arc::clone(&self.transactions)
     }
 
     /// Current time.

@@ -16,6 +16,7 @@ use bellwether_core::shelf::Shelf;
 use http::{HeaderName, Method, StatusCode};
 use parking_lot::Mutex;
 
+use super::transaction::TransactionRoute;
 use super::{Breakers, ClusterId, FailureWhen, RateLimit, SharedLimits};
 use bellwether_cluster::EndpointState;
 use bellwether_cluster::group::sessions::SessionTerms;
@@ -100,6 +101,8 @@ pub enum Action {
     Redirect(Redirect),
     /// Responds without an endpoint.
     Direct(DirectResponse),
+    /// Runs a transaction.
+    Transaction(Arc<TransactionRoute>),
 }
 
 /// Destination of a forwarded request.
@@ -124,7 +127,7 @@ impl Action {
         match self {
             Self::Forward(Target::Cluster(id)) => std::slice::from_ref(id),
             Self::Forward(Target::Split { clusters, .. }) => clusters,
-            Self::Redirect(_) | Self::Direct(_) => &[],
+            Self::Redirect(_) | Self::Direct(_) | Self::Transaction(_) => &[],
         }
     }
 }

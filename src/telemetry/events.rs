@@ -53,6 +53,8 @@ pub enum EventKind {
     Overload,
     /// The connection to the state that proxies share.
     Fleet,
+    /// A transaction that needs an operator, or a command to one.
+    Transaction,
 }
 
 impl EventKind {
@@ -72,6 +74,7 @@ impl EventKind {
         Self::Panic,
         Self::Overload,
         Self::Fleet,
+        Self::Transaction,
     ];
 
     /// Name of the kind in the event stream.
@@ -91,6 +94,7 @@ impl EventKind {
             Self::Panic => "panic",
             Self::Overload => "overload",
             Self::Fleet => "fleet",
+            Self::Transaction => "transaction",
         }
     }
 

@@ -27,6 +27,7 @@ use super::labels::{
     ReadResult, ReloadResult, ReloadTrigger, RetryResult, ServedBy, SessionToken, ShedReason, ShedScope,
     Side, TlsResult, UpstreamFailure,
 };
+use super::transactions::TransactionMetrics;
 
 /// Result of a request, for [`RouteMetrics::request_ended`].
 #[derive(Clone, Copy, Debug)]
@@ -888,6 +889,8 @@ pub struct ProcessMetrics {
     pub(crate) seldom: parking_lot::Mutex<Seldom>,
     /// True if proxies share a store, so that its series are exported.
     pub(crate) has_fleet: AtomicBool,
+    /// Metrics of transactions and their store.
+    pub transactions: Arc<TransactionMetrics>,
     /// True if the voter is part of a working majority; none if this proxy does not vote.
     pub(crate) voter_up: parking_lot::Mutex<Option<bool>>,
 }
@@ -953,6 +956,7 @@ impl ProcessMetrics {
                 ..Seldom::default()
             }),
             has_fleet: AtomicBool::new(false),
+            transactions: Arc::default(),
             voter_up: parking_lot::Mutex::default(),
         }
     }

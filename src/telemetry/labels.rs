@@ -742,6 +742,8 @@ impl FallbackCause {
             | Reason::Behind
             | Reason::PositionLost
             | Reason::Unreplicated
+            | Reason::TransactionsUnavailable
+            | Reason::KeyReused
             | Reason::Internal => return None,
         })
     }

@@ -18,6 +18,7 @@ pub mod names;
 mod process;
 mod recorder;
 mod scrape;
+mod transactions;
 mod vitals;
 
 pub use access_line::AccessRecord;
@@ -35,4 +36,5 @@ pub use handles::{
 pub use labels::*;
 pub use process::{Descriptors, ProcessUsage};
 pub use recorder::{BuildInfo, Recorder, RecorderSettings};
+pub use transactions::TransactionMetrics;
 pub use vitals::{AWAKE, SAMPLE, VitalSigns, Vitals};

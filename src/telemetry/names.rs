@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use bellwether_core::Reason;
 use bellwether_core::retry::{RetryTrigger, RetryVeto};
 use bellwether_core::shed::{OverloadLevel, Priority};
+use bellwether_core::transaction::{TransactionState, Verb};
 
 use super::labels::{
     CheckResult, CloseReason, ConnectResult, ConnectionRejection, ConnectionState, ConsistencyLabel,
@@ -17,6 +18,7 @@ use super::labels::{
     LeaderProbe, LeaderWait, OperationLabel, OutcomeLabel, ReadResult, ReloadResult, ReloadTrigger,
     RetryResult, ServedBy, SessionToken, ShedReason, ShedScope, Side, TlsResult, UpstreamFailure,
 };
+use super::transactions::{RESULTS, STEP_RESULTS};
 
 /// Metric type in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,6 +146,26 @@ register! {
             "Workers that are connected to the store that proxies share";
         FLEET_VOTER_UP = Gauge "bellwether_fleet_voter_up" Count []
             "1 if the Raft voter of this proxy leads a majority or follows a leader, otherwise 0; only on voters";
+    }
+    "Transactions" {
+        TRANSACTIONS = Counter "bellwether_transactions_total" Count ["route", "result"]
+            "Transactions by result; an unknown one is counted again when an operator has decided it";
+        TRANSACTIONS_RUNNING = Gauge "bellwether_transactions_running" Count ["route"]
+            "Transactions that run in this process, including stuck ones";
+        TRANSACTIONS_STUCK = Gauge "bellwether_transactions_stuck" Count ["route"]
+            "Running transactions that need an operator";
+        TRANSACTION_DURATION = Histogram "bellwether_transaction_duration_seconds" Seconds ["route"]
+            "Time from the start of a transaction to its result";
+        TRANSACTION_STEPS = Counter "bellwether_transaction_steps_total" Count ["route", "step", "request", "result"]
+            "Requests of steps, by result";
+        TRANSACTIONS_RECOVERED = Counter "bellwether_transactions_recovered_total" Count []
+            "Transactions that were continued from the store, after a restart or for another proxy";
+        TRANSACTIONS_EVICTED = Counter "bellwether_transactions_evicted_total" Count []
+            "Results that were deleted early because of max_size; their keys can be executed again";
+        STORE_WRITE = Histogram "bellwether_store_write_seconds" Seconds ["kind"]
+            "Time for one batch of statements to the store of transactions, including its commit";
+        STORE_ERRORS = Counter "bellwether_store_errors_total" Count ["kind"]
+            "Failed batches and unreadable records of the store of transactions";
     }
     "Shedding" {
         SHED = Counter "bellwether_shed_total" Count ["scope", "priority", "reason"]
@@ -439,6 +461,17 @@ fn words() -> Vec<(Option<&'static Metric>, &'static str, Vec<&'static str>)> {
         (Some(SESSION_TOKENS), "result", all::<SessionToken>()),
         (Some(FLEET_QUESTIONS), "question", all::<FleetQuestion>()),
         (Some(FLEET_QUESTIONS), "result", all::<FleetResult>()),
+        (
+            Some(TRANSACTIONS),
+            "result",
+            RESULTS.map(TransactionState::name).into(),
+        ),
+        (
+            Some(TRANSACTION_STEPS),
+            "request",
+            Verb::ALL.map(Verb::name).into(),
+        ),
+        (Some(TRANSACTION_STEPS), "result", STEP_RESULTS.into()),
         (Some(OPERATIONS), "operation", all::<OperationLabel>()),
         (Some(OPERATIONS), "role", all::<ServedBy>()),
         (Some(CONSISTENCY_READS), "policy", all::<ConsistencyLabel>()),

@@ -346,6 +346,7 @@ impl Recorder {
             scrape.endpoint(endpoint);
         }
         scrape.folded(folded);
+        scrape.transactions(&self.process.transactions);
         scrape.process(&self.process, self.build);
         if let Some(usage) = ProcessUsage::read() {
             scrape.usage(&usage);
@@ -429,6 +430,10 @@ mod tests {
         process.invariant_violated("test");
         process.set_fleet(true);
         process.set_voter_up(true);
+        process.transactions.show_store("file");
+        process
+            .transactions
+            .show_step("api", "pay", bellwether_core::transaction::Verb::Do);
         let config = ConfigInForce {
             hash: "ab".to_owned(),
             generation: 1,

@@ -32,6 +32,7 @@ use super::labels::{
 use super::names::{self, Metric, MetricKind, Unit};
 use super::process::ProcessUsage;
 use super::recorder::BuildInfo;
+use super::transactions::{RESULTS, STEP_RESULTS, TransactionMetrics};
 
 const METADATA: Metadata<'static> = Metadata::new("bellwether", LogLevel::INFO, None);
 
@@ -667,6 +668,47 @@ impl Scrape {
             }
             self.histogram(names::RUNTIME_LAG, &[&worker.to_string()], &layout.overhead, &sum);
         }
+    }
+
+    pub(crate) fn transactions(&mut self, metrics: &TransactionMetrics) {
+        let counts = metrics.counts.lock();
+        let Some(store) = counts.store else { return };
+        let sum = |cells| {
+            let mut sum = HistogramSum::default();
+            sum.add(cells);
+            sum
+        };
+        for (route, counts) in &counts.routes {
+            for (result, count) in RESULTS.into_iter().zip(counts.results) {
+                self.counter(names::TRANSACTIONS, &[route, result.name()], count);
+            }
+            self.gauge(names::TRANSACTIONS_RUNNING, &[route], counts.running.into());
+            self.gauge(names::TRANSACTIONS_STUCK, &[route], counts.stuck.into());
+            self.histogram(
+                names::TRANSACTION_DURATION,
+                &[route],
+                &metrics.bounds,
+                &sum(&counts.durations),
+            );
+            for ((step, verb), results) in &counts.steps {
+                for (result, count) in STEP_RESULTS.into_iter().zip(results) {
+                    self.counter(
+                        names::TRANSACTION_STEPS,
+                        &[route, step, verb.name(), result],
+                        *count,
+                    );
+                }
+            }
+        }
+        self.counter(names::TRANSACTIONS_RECOVERED, &[], counts.recovered);
+        self.counter(names::TRANSACTIONS_EVICTED, &[], counts.evicted);
+        self.histogram(
+            names::STORE_WRITE,
+            &[store],
+            &metrics.bounds,
+            &sum(&metrics.commits),
+        );
+        self.counter(names::STORE_ERRORS, &[store], counts.errors);
     }
 
     /// Writes the configuration in force, certificates and violated invariants.

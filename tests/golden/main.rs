@@ -124,7 +124,7 @@ fn example_root() -> tempfile::TempDir {
     root
 }
 
-const EXAMPLES: [&str; 13] = [
+const EXAMPLES: [&str; 16] = [
     "quickstart",
     "edge-tls",
     "sidecar",
@@ -137,6 +137,9 @@ const EXAMPLES: [&str; 13] = [
     "election-cron",
     "election-failover",
     "election-raft",
+    "transaction-order",
+    "transaction-transfer",
+    "transaction-once",
     "everything",
 ];
 

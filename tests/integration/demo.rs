@@ -134,3 +134,32 @@ async fn keys_in_any_order_cost_no_client_an_answer() {
         "{keys} (seed {seed}):\n{said}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_screen_shows_what_an_order_does_and_undoes() {
+    let (mut terminal, mut keys, said) = Terminal::demo("");
+    eventually("it takes keys", || said.lock().contains("q quit")).await;
+    let url = said
+        .lock()
+        .split(' ')
+        .find_map(|word| word.strip_suffix("/orders"))
+        .unwrap()
+        .to_owned();
+    let proxy = url.trim_start_matches("http://").parse().unwrap();
+    for (body, status, shown) in [
+        ("ok", 200, "shipping  booked"),
+        ("refuse", 422, "payment   undo: refunded"),
+        ("hang", 504, "shipping  undo: nothing to undo"),
+        ("die", 502, "shipping  undo: cancelled"),
+    ] {
+        assert_eq!(
+            crate::support::client::ask(proxy, "POST", "/orders", "", body.as_bytes())
+                .await
+                .status,
+            status
+        );
+        eventually(shown, || said.lock().contains(shown)).await;
+    }
+    keys.write_all(b"q").unwrap();
+    assert!(terminal.0.wait().unwrap().success());
+}

@@ -59,4 +59,5 @@ mod strong;
 mod support;
 mod tcp;
 mod tls;
+mod transactions;
 mod websocket;

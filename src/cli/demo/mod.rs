@@ -8,6 +8,7 @@ mod apps;
 mod keys;
 mod ledger;
 mod load;
+mod shop;
 mod stage;
 mod web;
 
@@ -26,6 +27,7 @@ use tokio::time::Instant;
 use self::keys::Keys;
 use self::ledger::{Ledger, NodeCondition};
 use self::load::{DemoClients, MAX_STALENESS};
+use self::shop::DemoShop;
 use self::stage::DemoStage;
 use super::client;
 use super::{check, run};
@@ -81,6 +83,8 @@ struct ProxyReady {
 struct Services {
     apps: Vec<SocketAddr>,
     ledger: Vec<SocketAddr>,
+    /// None without a writable folder for the store of transactions.
+    shop: Option<DemoShop>,
 }
 
 /// Runs the command.
@@ -170,8 +174,13 @@ fn configuration(args: &DemoArgs, services: &Services, has_keys: bool) -> String
         (None, true) => ("{ format: text, only: errors }", "warn"),
         (None, false) => ("{ format: text }", "info"),
     };
+    let [store, orders, shop] = services
+        .shop
+        .as_ref()
+        .map(DemoShop::configuration)
+        .unwrap_or_default();
     format!(
-        "listeners:
+        "{store}listeners:
   web: \"{listen}\"
 routes:
   - name: ledger
@@ -184,7 +193,7 @@ routes:
       retry_on: [connect_failure, refused_stream, reset, gateway_error, per_try_timeout]
       methods: [GET, HEAD, POST]
       per_try_timeout: 500ms
-  - name: hello
+{orders}  - name: hello
     cluster: app
 clusters:
   ledger:
@@ -203,7 +212,7 @@ clusters:
     endpoints: [{apps}]
     load_balancing: round_robin
     health_check: {{ path: /healthz, interval: 1s, timeout: 500ms }}
-admin:
+{shop}admin:
   address: \"{admin}\"
 telemetry:
   access_log: {access_log}
@@ -260,6 +269,9 @@ fn introduction(proxy: SocketAddr, admin: &str, services: &Services, has_keys: b
     for (address, what) in tries {
         text.push_str(&format!("  curl {address:<width$}  {what}\n"));
     }
+    if services.shop.is_some() {
+        text.push_str(&shop::introduction(proxy));
+    }
     if has_keys {
         text.push_str(&format!(
             "\nkeys, to the leader of the ledger, while clients write and read:\n  {}\n",
@@ -283,6 +295,7 @@ fn start(
             Ok(listener)
         })
         .collect::<io::Result<Vec<_>>>()?;
+    let (shop, shop_sockets) = DemoShop::bind().ok().unzip();
     let ledger = Arc::new(Ledger::bind(&mut Dice::new(run::entropy()))?);
     let services = Services {
         apps: apps
@@ -290,6 +303,7 @@ fn start(
             .map(std::net::TcpListener::local_addr)
             .collect::<io::Result<_>>()?,
         ledger: ledger.addresses(),
+        shop,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -304,6 +318,7 @@ fn start(
                         Err(error) => tracing::error!(%error, "a demo service could not be started"),
                     }
                 }
+                shop_sockets.into_iter().flatten().for_each(shop::spawn);
                 for node in 0..ledger::NODES {
                     if let Err(error) = ledger.make(node, NodeCondition::Well).await {
                         tracing::error!(%error, "a node of the demo's ledger could not be started");
@@ -351,6 +366,7 @@ mod tests {
     fn services() -> Services {
         let three = |first: u16| (first..first + 3).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         Services {
+            shop: None,
             apps: three(40_123).collect(),
             ledger: three(40_126).collect(),
         }

@@ -295,7 +295,7 @@ fn account(tally: &ClientTally, audit: &Audit) -> String {
 }
 
 /// Prints an event with its time.
-fn say(what: &str) {
+pub(super) fn say(what: &str) {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let time = now.get(11..19).unwrap_or_default();
     check::complain(&format!("  {time}  {what}\n"));

@@ -65,6 +65,21 @@ enum Rule {
     OursButHost,
 }
 
+/// Checks the name of a header for the requests of a transaction.
+pub(super) fn of_step(name: &Sp<String>, out: &mut Diagnostics) {
+    named(name, Rule::OursButHost, out);
+    let lower = name.to_ascii_lowercase();
+    if ["idempotency-key", "x-request-id", "forwarded", "expect"].contains(&lower.as_str())
+        || lower.starts_with("x-bellwether-")
+        || lower.starts_with("x-forwarded-")
+    {
+        out.push(
+            Diagnostic::error("E0314", format!("header `{}` cannot be named here", name.value))
+                .at(name.span, "the proxy controls it in the requests of steps"),
+        );
+    }
+}
+
 fn edited(edits: &HeaderEdits, out: &mut Diagnostics) {
     each(edits.set.as_ref(), Rule::Ours, out);
     each(edits.add.as_ref(), Rule::Ours, out);

@@ -15,6 +15,7 @@ mod promises;
 mod raft;
 mod routes;
 mod shadow;
+mod transactions;
 
 pub use agreement::same_registries;
 
@@ -34,6 +35,7 @@ pub fn all(config: &Config, effective: &Effective, written: &[std::rc::Rc<str>],
     clusters::check(config, effective, out);
     promises::check(config, effective, out);
     headers::check(config, out);
+    transactions::check(config, written, out);
     shadow::check(config, out);
     unused(config, out);
 }
@@ -64,7 +66,8 @@ impl Alternatives<'_> {
             let count = match places.len() {
                 2 => "two",
                 3 => "three",
-                _ => "four",
+                4 => "four",
+                _ => "five",
             };
             let noun = self.plural.trim_end_matches('s');
             let article = super::table::article(self.what.split(' ').next().unwrap_or(self.what));
@@ -172,6 +175,11 @@ fn unused(config: &Config, out: &mut Diagnostics) {
                 .iter()
                 .flat_map(|map| map.declared.iter().map(|(name, _)| name.as_str())),
         );
+        let steps = route
+            .transaction
+            .iter()
+            .flat_map(|transaction| transaction.steps.iter());
+        clusters.extend(steps.map(|step| step.cluster.as_str()));
         policies.extend(route.policy_name.as_ref().map(|name| name.as_str()));
     }
     clusters.extend(

@@ -55,9 +55,16 @@ fn action(config: &Config, name: &str, route: &Sp<Route>, out: &mut Diagnostics)
         route.weighted_clusters.as_ref().map(|field| field.key),
         route.redirect.as_ref().map(|field| field.key),
         route.direct_response.as_ref().map(|field| field.key),
+        route.transaction.as_ref().map(|field| field.key),
     ];
     let what = format!("route `{name}`");
-    let keys = ["cluster", "weighted_clusters", "redirect", "direct_response"];
+    let keys = [
+        "cluster",
+        "weighted_clusters",
+        "redirect",
+        "direct_response",
+        "transaction",
+    ];
     let choice = Alternatives {
         what: &what,
         plural: "actions",

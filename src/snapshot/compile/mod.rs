@@ -26,6 +26,7 @@ mod telemetry;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod transaction;
 
 use std::collections::HashMap;
 use std::num::NonZero;
@@ -36,6 +37,7 @@ pub use plan::{
     AdminSettings, Certificates, DiscoveryTask, LogSettings, MetricsSettings, Plan, ProbePlan,
     RuntimeSettings, SourcePlan,
 };
+pub use transaction::check_same_store;
 
 use super::registry::StateStore;
 use super::{ClusterId, OverloadSettings, Snapshot};
@@ -135,6 +137,7 @@ pub fn compile(
     let clusters = cluster::all(&mut cx);
     let routes = route::all(&mut cx);
     let listeners = listener::all(&routes, &mut cx);
+    let transactions = transaction::store(&listeners, &mut cx);
     let telemetry = telemetry::all(&mut cx);
     let admin = admin(&mut cx);
     let session_keys = session::keys(&cx);
@@ -149,6 +152,7 @@ pub fn compile(
             overload: overload(document),
             fleet: cx.fleet,
             raft: cx.raft,
+            transactions,
             session_keys,
             unrouted: registry.recorder().unrouted(),
             access_log: telemetry.access_log,

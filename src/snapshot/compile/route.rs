@@ -6,7 +6,7 @@ use std::time::Duration;
 use bellwether_core::turn;
 use http::{HeaderName, Method};
 
-use super::{CompileContext, breaker, cluster, operation, policy, session};
+use super::{CompileContext, breaker, cluster, operation, policy, session, transaction};
 use crate::{Action, ClusterId, Fallback, FallbackTo, Mirror, Route, Target};
 use bellwether_config::Sp;
 use bellwether_config::policy::{Fallback as WrittenFallback, Policy};
@@ -56,7 +56,7 @@ fn one(
 ) -> Option<CompiledRoute> {
     let name = name(index, route);
     let matches = matches(&route.matches, cx);
-    let action = action(route, cx);
+    let action = action(&name, route, cx);
     let rewrite = route.rewrite.as_ref().map(|written| rewrite(written, cx));
     let mirror = route.mirror.as_ref().map(|mirror| {
         let cluster = cx.cluster(&mirror.cluster)?;
@@ -130,7 +130,7 @@ fn first_cluster(action: &Action) -> Option<ClusterId> {
     match action {
         Action::Forward(Target::Cluster(id)) => Some(*id),
         Action::Forward(Target::Split { clusters, .. }) => clusters.first().copied(),
-        Action::Redirect(_) | Action::Direct(_) => None,
+        Action::Redirect(_) | Action::Direct(_) | Action::Transaction(_) => None,
     }
 }
 
@@ -274,7 +274,12 @@ fn value_match(written: &Sp<written::ValueMatch>, cx: &mut CompileContext<'_>) -
     found
 }
 
-fn action(route: &Sp<written::Route>, cx: &mut CompileContext<'_>) -> Option<Action> {
+fn action(name: &str, route: &Sp<written::Route>, cx: &mut CompileContext<'_>) -> Option<Action> {
+    if let Some(written) = &route.transaction {
+        return Some(Action::Transaction(Arc::new(transaction::route(
+            name, written, cx,
+        ))));
+    }
     if let Some(redirect) = &route.redirect {
         return self::redirect(redirect, cx).map(Action::Redirect);
     }
@@ -285,7 +290,7 @@ fn action(route: &Sp<written::Route>, cx: &mut CompileContext<'_>) -> Option<Act
         return cx.cluster(name).map(|id| Action::Forward(Target::Cluster(id)));
     }
     let Some(weighted) = &route.weighted_clusters else {
-        let label = "exactly one of cluster, weighted_clusters, redirect, direct_response";
+        let label = "exactly one of cluster, weighted_clusters, redirect, direct_response, transaction";
         cx.error("E0206", "the route has no action", route.span, label);
         return None;
     };

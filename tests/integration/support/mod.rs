@@ -11,6 +11,7 @@ pub(crate) mod http1;
 pub(crate) mod kubernetes;
 pub(crate) mod load;
 pub(crate) mod pki;
+pub(crate) mod postgres;
 pub(crate) mod proxy;
 pub(crate) mod redis;
 pub(crate) mod tls;

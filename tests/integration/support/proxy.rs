@@ -40,8 +40,8 @@ pub(crate) struct Start {
     folder: Arc<tempfile::TempDir>,
     arguments: Vec<String>,
     variables: Vec<(String, String)>,
-    /// Files of the folder that stand in `/etc` for this process.
-    etc: Vec<&'static str>,
+    /// Commands that prepare a mount namespace for this process, each followed by `&&`.
+    mounts: String,
     socket: Option<std::net::TcpListener>,
 }
 
@@ -93,7 +93,7 @@ impl Start {
             folder: Arc::new(tempfile::tempdir().expect("a temporary folder")),
             arguments: Vec::new(),
             variables: Vec::new(),
-            etc: Vec::new(),
+            mounts: String::new(),
             socket: None,
         };
         start.write(config);
@@ -117,7 +117,13 @@ impl Start {
 
     /// Lets the process see this file of the folder in `/etc`, in a mount namespace of its own.
     pub(crate) fn with_etc(mut self, name: &'static str) -> Self {
-        self.etc.push(name);
+        self.mounts += &format!("mount --bind {name} /etc/{name} && ");
+        self
+    }
+
+    /// Gives the process a file system of 1 MiB as `disk` in its folder, in a mount namespace of its own.
+    pub(crate) fn with_small_disk(mut self) -> Self {
+        self.mounts += "mkdir disk && mount -t tmpfs -o size=1m tmpfs disk && ";
         self
     }
 
@@ -141,21 +147,17 @@ impl Start {
                 .stdin(Stdio::from(OwnedFd::from(socket.try_clone().expect("a socket"))));
             return command;
         }
-        if self.etc.is_empty() {
+        if self.mounts.is_empty() {
             let mut command = Command::new(binary);
             command.stdin(Stdio::null());
             return command;
         }
-        let mounts: String = self
-            .etc
-            .iter()
-            .map(|name| format!("mount --bind {name} /etc/{name} && "))
-            .collect();
+
         let mut command = Command::new("unshare");
         command
             .stdin(Stdio::null())
             .args(["--user", "--map-root-user", "--mount", "sh", "-c"])
-            .arg(mounts + "exec \"$0\" \"$@\"")
+            .arg(self.mounts.clone() + "exec \"$0\" \"$@\"")
             .arg(binary);
         command
     }

@@ -1,0 +1,317 @@
+//! A model of coordinators, a store, a network and services, and the search through all of its states.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::time::Duration;
+
+use bellwether_core::Moment;
+use bellwether_core::transaction::{
+    Coordinator, Intervention, StepResult, TransactionEffect, TransactionProgress, TransactionRules,
+    TransactionState, UndoKind, Verb,
+};
+
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
+const DEADLINE: Moment = Moment::ZERO.plus(Duration::from_secs(30));
+
+/// Behaviour of a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Service {
+    /// Keeps the table of steps: repeats its first result, and refuses a `do` after the `undo`, however late it comes.
+    WithTable,
+    /// Creates and deletes a resource, and may refuse to create it twice. Drops requests after their timeout.
+    Idempotent,
+    /// Executes every `do` that it gets. Drops requests after their timeout.
+    Naive,
+}
+
+/// A rule that a control breaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flaw {
+    BeginNotStored,
+    ResultsNotStored,
+    DecisionNotStored,
+    DoubtForgotten,
+    UndoNotRepeated,
+    VersionsIgnored,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Model {
+    pub(crate) rules: TransactionRules,
+    pub(crate) services: Vec<Service>,
+    pub(crate) budget: Budget,
+    pub(crate) flaw: Option<Flaw>,
+}
+
+/// Faults that may still happen.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(crate) struct Budget {
+    pub(crate) crashes: u8,
+    /// Requests that are lost, late or without response, unusable responses, and commands of operators.
+    pub(crate) faults: u8,
+    /// Takeovers from a proxy that is still running.
+    pub(crate) takeovers: u8,
+}
+
+#[derive(Debug, Clone, Hash)]
+struct World {
+    now: Moment,
+    stored: Option<TransactionProgress>,
+    /// The last one owns the record; writes of the others fail.
+    proxies: Vec<Option<Coordinator>>,
+    network: Vec<Request>,
+    data: Vec<Data>,
+    /// Result that a client has got.
+    told: Option<TransactionState>,
+    budget: Budget,
+}
+
+#[derive(Debug, Clone, Copy, Hash, PartialEq, Eq, PartialOrd, Ord)]
+struct Request {
+    step: usize,
+    verb: Verb,
+    expires: Moment,
+    /// Proxy that waits for the response.
+    sender: Option<usize>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Hash)]
+struct Data {
+    effects: u8,
+    refused: bool,
+    confirmed: bool,
+    undone: bool,
+}
+
+impl Model {
+    /// Visits every reachable state. Returns their number, or the first broken promise.
+    pub(crate) fn explore(&self) -> Result<usize, &'static str> {
+        let mut open = vec![World {
+            now: Moment::ZERO,
+            stored: None,
+            proxies: vec![Some(Coordinator::begin(self.rules.clone(), DEADLINE))],
+            network: Vec::new(),
+            data: vec![Data::default(); self.services.len()],
+            told: None,
+            budget: self.budget,
+        }];
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let mut seen = HashSet::new();
+        while let Some(world) = open.pop() {
+            self.check(&world)?;
+            let mut next = Vec::new();
+            (0..world.proxies.len()).for_each(|proxy| self.act(&world, proxy, &mut next));
+            (0..world.network.len()).for_each(|index| self.transmit(&world, index, &mut next));
+            if next.is_empty() && world.stored.is_some() && world.told.is_none() {
+                return Err("never ends");
+            }
+            self.disturb(&world, &mut next);
+            for mut world in next {
+                let now = world.now;
+                world
+                    .network
+                    .retain(|request| request.sender.is_some() || now < request.expires);
+                world.network.sort();
+                world.network.dedup();
+                if seen.insert(hasher.hash_one(&world)) {
+                    open.push(world);
+                }
+            }
+        }
+        Ok(seen.len())
+    }
+
+    fn check(&self, world: &World) -> Result<(), &'static str> {
+        let any = |test: fn(&Data) -> bool| world.data.iter().any(test);
+        if any(|data| data.effects > 1) {
+            return Err("executed twice");
+        }
+        if any(|data| data.confirmed) && any(|data| data.undone) {
+            return Err("half done");
+        }
+        if world.stored.is_none() && any(|data| data.effects > 0) {
+            return Err("executed without a record");
+        }
+        for (step, (rules, data)) in self.rules.steps.iter().zip(&world.data).enumerate() {
+            let may_stay = rules.undo == UndoKind::None && self.rules.pivot() != Some(step);
+            let is_true = match world.told {
+                Some(TransactionState::Done) => {
+                    data.effects == u8::from(rules.action.is_some()) && data.confirmed == rules.has_confirm
+                }
+                Some(_) => (data.effects == 0 || may_stay) && !data.confirmed,
+                None => true,
+            };
+            if !is_true {
+                return Err("half done");
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets a proxy perform its next effect.
+    fn act(&self, world: &World, proxy: usize, next: &mut Vec<World>) {
+        let mut world = world.clone();
+        let is_owner = proxy + 1 == world.proxies.len() || self.flaw == Some(Flaw::VersionsIgnored);
+        let Some(coordinator) = &mut world.proxies[proxy] else {
+            return;
+        };
+        let effect = coordinator.next(world.now);
+        let state = coordinator.progress().state;
+        match effect {
+            TransactionEffect::Write if !is_owner => world.stop(proxy),
+            TransactionEffect::Write => {
+                let flaw = match state {
+                    _ if world.stored.is_none() => Some(Flaw::BeginNotStored),
+                    TransactionState::Doing => Some(Flaw::ResultsNotStored),
+                    TransactionState::Confirming | TransactionState::Undoing => Some(Flaw::DecisionNotStored),
+                    _ => None,
+                };
+                if flaw.is_none() || flaw != self.flaw {
+                    world.stored = Some(coordinator.progress().clone());
+                }
+            }
+            TransactionEffect::Send(step, verb) => {
+                let expires = match self.services[step] {
+                    Service::WithTable => Moment::FAR_FUTURE,
+                    Service::Idempotent | Service::Naive => world.now.plus(TIMEOUT),
+                };
+                world.network.push(Request {
+                    step,
+                    verb,
+                    expires,
+                    sender: Some(proxy),
+                });
+            }
+            // The operator waits until the service is quiet, and looks at its data.
+            _ if state == TransactionState::Unknown => {
+                let pivot = self.rules.pivot().expect("only a pivot is unknown");
+                let command = match world.data[pivot].effects {
+                    0 => Intervention::Undo,
+                    _ => Intervention::Skip(pivot),
+                };
+                coordinator.intervene(command).expect("both commands apply");
+                (0..proxy).for_each(|earlier| world.stop(earlier));
+                world
+                    .network
+                    .retain(|request| request.step != pivot || request.sender.is_some());
+            }
+            TransactionEffect::Wait(Moment::FAR_FUTURE) => return,
+            TransactionEffect::Wait(until) => world.now = until,
+            TransactionEffect::End => {
+                world.told.get_or_insert(state);
+                world.stop(proxy);
+            }
+        }
+        next.push(world);
+    }
+
+    /// Adds everything that can happen to a request.
+    fn transmit(&self, world: &World, index: usize, next: &mut Vec<World>) {
+        let mut world = world.clone();
+        let request = world.network.remove(index);
+        let may_fail = world.budget.faults > 0 && request.sender.is_some();
+        let mut respond = |mut world: World, result, faults| {
+            let result = match (self.flaw, request.verb, result) {
+                (Some(Flaw::DoubtForgotten), Verb::Do, StepResult::InDoubt) => StepResult::NotExecuted,
+                (Some(Flaw::UndoNotRepeated), Verb::Undo, _) => StepResult::Done,
+                _ => result,
+            };
+            world.budget.faults -= faults;
+            if let Some(coordinator) = request.sender.and_then(|proxy| world.proxies[proxy].as_mut()) {
+                coordinator.report(request.step, result, world.now);
+            }
+            next.push(world);
+        };
+        for (data, result) in self.execute(request, world.data[request.step]) {
+            let mut world = world.clone();
+            world.data[request.step] = data;
+            if may_fail && (request.verb, result) == (Verb::Do, StepResult::Done) {
+                respond(world.clone(), StepResult::Unusable, 1);
+            }
+            if may_fail {
+                respond(world.clone(), StepResult::InDoubt, 1);
+            }
+            respond(world, result, 0);
+        }
+        if may_fail {
+            respond(world.clone(), StepResult::NotExecuted, 1);
+            // The request stays in the network, and arrives later or never.
+            world.network.push(Request {
+                sender: None,
+                ..request
+            });
+            respond(world, StepResult::InDoubt, 1);
+        }
+    }
+
+    /// Possible reactions of a service.
+    fn execute(&self, request: Request, data: Data) -> Vec<(Data, StepResult)> {
+        let done = |data| (data, StepResult::Done);
+        let refused = |data| (data, StepResult::Refused);
+        let with = |effects| Data { effects, ..data };
+        match (request.verb, self.services[request.step]) {
+            (Verb::Confirm, _) => vec![done(Data {
+                confirmed: true,
+                ..data
+            })],
+            (Verb::Undo, _) => vec![done(Data {
+                undone: true,
+                ..with(0)
+            })],
+            (Verb::Do, Service::WithTable) if data.undone || data.refused => vec![refused(data)],
+            (Verb::Do, Service::WithTable) if data.effects > 0 => vec![done(data)],
+            (Verb::Do, Service::WithTable) => vec![
+                done(with(1)),
+                refused(Data {
+                    refused: true,
+                    ..data
+                }),
+            ],
+            (Verb::Do, Service::Idempotent) => vec![done(with(1)), (data, StepResult::Conflict)],
+            (Verb::Do, Service::Naive) => vec![done(with(data.effects + 1)), refused(data)],
+        }
+    }
+
+    /// Adds a crash, a takeover, and an operator who asks for the undo.
+    fn disturb(&self, world: &World, next: &mut Vec<World>) {
+        let owner = world.proxies.len() - 1;
+        let recover = |now| {
+            let stored = world.stored.clone()?;
+            Some(Coordinator::recover(self.rules.clone(), stored, DEADLINE, now))
+        };
+        for now in [world.now, world.now.max(DEADLINE)] {
+            if world.budget.crashes > 0 {
+                let mut world = World { now, ..world.clone() };
+                world.budget.crashes -= 1;
+                world.stop(owner);
+                world.proxies[owner] = recover(now);
+                next.push(world);
+            }
+        }
+        if world.budget.takeovers > 0 && world.stored.is_some() {
+            let mut world = world.clone();
+            world.budget.takeovers -= 1;
+            world.proxies.push(recover(world.now));
+            next.push(world);
+        }
+        if world.budget.faults > 0 {
+            let mut world = world.clone();
+            world.budget.faults -= 1;
+            if let Some(coordinator) = &mut world.proxies[owner]
+                && coordinator.progress().state == TransactionState::Doing
+                && coordinator.intervene(Intervention::Undo).is_ok()
+            {
+                next.push(world);
+            }
+        }
+    }
+}
+
+impl World {
+    fn stop(&mut self, proxy: usize) {
+        self.proxies[proxy] = None;
+        for request in &mut self.network {
+            request.sender.take_if(|sender| *sender == proxy);
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Requests that begin a transaction, or ask for the result of one by its idempotency key.
+//!
+//! [`bellwether_core::transaction`] decides, and a task of this worker performs the steps (`driver`). The request only waits.
+//!
+//! Invariant: a client gets no result and no 202 that the store does not have.
+
+mod compose;
+mod driver;
+mod result;
+mod step;
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::backoff::exponential;
+use bellwether_core::group::fence::WriteOutcome;
+use bellwether_core::transaction::Coordinator;
+use bellwether_core::transaction::placeholder::REQUEST;
+use bellwether_core::{Phase, Reason};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use self::driver::TransactionDriver;
+pub(crate) use self::step::InternalRequest;
+use self::step::{RequestPath, StepSender};
+use crate::cx::RequestCx;
+use crate::enter::Entered;
+use crate::worker::Worker;
+use bellwether_message::repeatable::IDEMPOTENCY_KEY;
+use bellwether_route::key_parts;
+use bellwether_snapshot::Route;
+use bellwether_snapshot::transaction::{ConfiguredStore, TransactionRoute};
+use bellwether_store::plan::BodyPlan;
+use bellwether_store::record::{StepInputs, TransactionRecord};
+use bellwether_store::{OwnedTransaction, keys};
+
+/// Header of a response to a request whose key was known.
+const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
+/// Header that tells a client what is wrong with its key or body.
+const PROBLEM: HeaderName = HeaderName::from_static("x-bellwether-problem");
+/// Maximum length of an idempotency key.
+const MAX_KEY: usize = 255;
+/// Time for which a client waits for the store to begin or find its transaction.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for one look at the state of a transaction, and the longest pause between two.
+const POLL: Duration = Duration::from_millis(500);
+
+/// Serves a request to a route with a transaction. Boxed and not inlined, so that other requests do not pay for it.
+#[cold]
+#[inline(never)]
+pub(crate) fn serve<'a>(
+    cx: &'a mut RequestCx,
+    route: &'a Arc<Route>,
+    transaction: &'a Arc<TransactionRoute>,
+    entered: &'a Entered,
+    headers: &'a HeaderMap,
+    path: RequestPath,
+) -> Pin<Box<impl Future<Output = Result<Response<Bytes>, Reason>>>> {
+    Box::pin(async move {
+        let store = cx
+            .view
+            .snapshot
+            .transactions
+            .clone()
+            .ok_or(Reason::TransactionsUnavailable)?;
+        let key = idempotency_key(cx, headers)?;
+        cx.wait_for_service(route);
+        let body = cx.gather(compose::MAX_BODY).await?;
+        let body = body.ok_or_else(|| {
+            cx.replay
+                .failure()
+                .map_or(Reason::BodyTooLarge, |failure| failure.reason())
+        })?;
+        let mut caller = Vec::new();
+        key_parts(
+            &transaction.caller,
+            &entered.key_source(cx, route, headers),
+            |part| caller.extend_from_slice(part),
+        );
+        let request = TransactionRequest {
+            store: &store,
+            transaction,
+            headers,
+            stored_key: keys::digest(&[route.name.as_bytes(), &caller, key.as_bytes()]),
+            fingerprint: keys::digest(&[cx.method.as_str().as_bytes(), entered.target().as_bytes(), &body]),
+            added: HeaderMap::from_iter([(IDEMPOTENCY_KEY, key)]),
+            body,
+            until: Instant::now() + transaction.wait,
+        };
+        cx.phase.set(Phase::Headers);
+        request.run(cx, path).await
+    })
+}
+
+/// Continues a recovered transaction on this worker.
+pub(crate) fn resume(worker: &Rc<Worker>, owned: OwnedTransaction, path: RequestPath) {
+    let Some(configured) = worker.reader.current().transactions.clone() else {
+        return;
+    };
+    let driver = TransactionDriver {
+        store: Arc::clone(&configured.store),
+        coordinator: owned.record.recover(worker.tools.wheel.now()),
+        owned,
+        sender: StepSender {
+            worker: Rc::clone(worker),
+            path,
+            route: None,
+            passed: HeaderMap::new(),
+        },
+        client: None,
+    };
+    tokio::task::spawn_local(driver.run());
+}
+
+/// A complete request of a client.
+struct TransactionRequest<'a> {
+    store: &'a ConfiguredStore,
+    transaction: &'a Arc<TransactionRoute>,
+    headers: &'a HeaderMap,
+    body: Bytes,
+    stored_key: String,
+    fingerprint: String,
+    /// Headers for the response.
+    added: HeaderMap,
+    /// End of the wait for the result.
+    until: Instant,
+}
+
+impl TransactionRequest<'_> {
+    async fn run(mut self, cx: &mut RequestCx, path: RequestPath) -> Result<Response<Bytes>, Reason> {
+        // The transaction that has the key can release it before it is read.
+        for _ in 0..3 {
+            let refusal = match self.prepare(cx, path) {
+                Ok(driver) => match self.begin(cx, driver).await? {
+                    Some(record) => return result::respond(cx, &record, self.added),
+                    None => None,
+                },
+                Err(Reason::TransactionsUnavailable) => break,
+                Err(reason) if !self.headers.contains_key(IDEMPOTENCY_KEY) => return Err(reason),
+                // A known key gets its result, even if a new transaction would be refused.
+                Err(reason) => Some(reason),
+            };
+            let Ok(Ok(known)) = timeout(STORE_TIMEOUT, self.store.store.by_key(&self.stored_key)).await
+            else {
+                break;
+            };
+            match (known, refusal) {
+                (Some(known), _) if known.fingerprint != self.fingerprint => return Err(Reason::KeyReused),
+                (Some(known), _) => {
+                    let record = self.follow(known).await;
+                    self.added.insert(REPLAYED, HeaderValue::from_static("true"));
+                    return result::respond(cx, &record, self.added);
+                }
+                (None, Some(reason)) => return Err(reason),
+                (None, None) => {}
+            }
+        }
+        Err(Reason::TransactionsUnavailable)
+    }
+
+    /// Creates a transaction that is not stored yet.
+    fn prepare(&self, cx: &mut RequestCx, path: RequestPath) -> Result<TransactionDriver, Reason> {
+        let (store, plan) = (&self.store.store, &self.transaction.plan);
+        let mut values = BTreeMap::new();
+        compose::extract(plan, REQUEST, &self.body, &mut values).map_err(|why| bad_input(cx, &why))?;
+        let passed = self
+            .headers
+            .iter()
+            .filter(|(name, _)| self.transaction.pass.contains(name));
+        let passed: HeaderMap = passed
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
+        let sends_body = plan
+            .requests()
+            .any(|request| matches!(request.body, BodyPlan::Request));
+        let kept = |names: [&str; 2]| compose::store(self.headers, |name| names.contains(&name));
+        let now = cx.worker.tools.wheel.now();
+        let mut coordinator =
+            Coordinator::begin(plan.rules(), now.plus(Duration::from_millis(plan.deadline_ms)));
+        // The first effect is the write that `begin` performs.
+        coordinator.next(now);
+        let record = TransactionRecord {
+            id: store.new_id().ok_or(Reason::TransactionsUnavailable)?,
+            fingerprint: self.fingerprint.clone(),
+            began_ms: keys::wall_millis(),
+            plan: Arc::clone(plan),
+            progress: coordinator.progress().clone(),
+            is_stuck: false,
+            inputs: StepInputs {
+                client: Some(cx.client_ip),
+                trace: kept(["traceparent", "tracestate"]),
+                content: sends_body
+                    .then(|| (kept(["content-type", "content-encoding"]), self.body[..].into())),
+                values,
+                passes_headers: !passed.is_empty(),
+            },
+            replies: BTreeMap::new(),
+            history: Vec::new(),
+            last_command: None,
+        };
+        Ok(TransactionDriver {
+            store: Arc::clone(store),
+            owned: store
+                .admit(record, self.store.settings.max_running)
+                .ok_or(Reason::Overflow)?,
+            coordinator,
+            sender: StepSender {
+                worker: Rc::clone(&cx.worker),
+                path,
+                route: Some(Arc::clone(self.transaction)),
+                passed,
+            },
+            client: None,
+        })
+    }
+
+    /// Stores and starts a transaction, and waits for its result. Returns none if another transaction has the key.
+    async fn begin(
+        &self,
+        cx: &mut RequestCx,
+        mut driver: TransactionDriver,
+    ) -> Result<Option<TransactionRecord>, Reason> {
+        let (report, stored) = oneshot::channel();
+        let (client, result) = oneshot::channel();
+        driver.client = Some(client);
+        let (first, key) = (driver.owned.record.clone(), self.stored_key.clone());
+        tokio::task::spawn_local(async move {
+            let stored = driver.store.begin(&driver.owned, &key).await;
+            let is_new = matches!(stored, Ok(true));
+            drop(report.send(stored));
+            if is_new {
+                driver.run().await;
+            }
+        });
+        match timeout(STORE_TIMEOUT, stored).await {
+            Ok(Ok(Ok(true))) => {}
+            Ok(Ok(Ok(false))) => return Ok(None),
+            Ok(Ok(Err(error))) if !error.is_in_doubt => {
+                cx.refusal.detail = Some(error.to_string().into());
+                return Err(Reason::TransactionsUnavailable);
+            }
+            // If the record was written all the same, the transaction is recovered. A 503 would deny that.
+            _ => {
+                cx.refusal.status = Some(StatusCode::GATEWAY_TIMEOUT);
+                cx.refusal.outcome = Some(WriteOutcome::Unknown);
+                cx.refusal.headers = Some(Box::new(self.added.clone()));
+                return Err(Reason::TransactionsUnavailable);
+            }
+        }
+        Ok(Some(match timeout_at(self.until, result).await {
+            Ok(Ok(record)) => record,
+            Ok(Err(_)) | Err(_) => self.follow(first).await,
+        }))
+    }
+
+    /// Reads a record again until it has a result or the wait is over. The transaction may run in any process.
+    async fn follow(&self, mut record: TransactionRecord) -> TransactionRecord {
+        let mut looks = 0;
+        while !record.has_result() && (looks == 0 || Instant::now() < self.until) {
+            let pause = exponential(Duration::from_millis(10), looks, POLL);
+            tokio::time::sleep_until(self.until.min(Instant::now() + pause)).await;
+            if let Ok(Ok(Some(newer))) = timeout(POLL, self.store.store.by_id(&record.id)).await {
+                record = newer;
+            }
+            looks += 1;
+        }
+        record
+    }
+}
+
+/// Key of the client, or a new one with which it can ask again.
+fn idempotency_key(cx: &mut RequestCx, headers: &HeaderMap) -> Result<HeaderValue, Reason> {
+    let mut given = headers.get_all(IDEMPOTENCY_KEY).iter();
+    match (given.next(), given.next()) {
+        (None, _) => keys::random_hex(32)
+            .and_then(|key| key.try_into().ok())
+            .ok_or(Reason::TransactionsUnavailable),
+        (Some(key), None) if (1..=MAX_KEY).contains(&key.len()) => Ok(key.clone()),
+        (Some(_), _) => Err(bad_input(cx, "send one Idempotency-Key of 1 to 255 bytes")),
+    }
+}
+
+/// Refuses a request. The explanation is about the client's own input, so every client gets it.
+fn bad_input(cx: &mut RequestCx, why: &str) -> Reason {
+    cx.refusal.detail = Some(why.into());
+    cx.refusal.headers = HeaderValue::from_str(why)
+        .ok()
+        .map(|why| Box::new(HeaderMap::from_iter([(PROBLEM, why)])));
+    Reason::ClientProtocol
+}

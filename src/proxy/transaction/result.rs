@@ -1,0 +1,100 @@
+//! The response to the client of a transaction. It is made from the record alone, so every proxy gives the same one.
+
+use bellwether_core::Reason;
+use bellwether_core::transaction::{AbortCause, TransactionState};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use serde_json::json;
+
+use super::compose::restore;
+use super::step::TRANSACTION;
+use crate::cx::RequestCx;
+use bellwether_message::reply::OUTCOME;
+use bellwether_store::record::{StepReply, TransactionRecord};
+
+/// Makes the response for the current state of a transaction, with these further headers.
+pub(super) fn respond(
+    cx: &mut RequestCx,
+    record: &TransactionRecord,
+    mut headers: HeaderMap,
+) -> Result<Response<Bytes>, Reason> {
+    let state = record.progress.state;
+    if let Ok(value) = HeaderValue::try_from(format!("{}; state={}", record.id, state.name())) {
+        headers.insert(TRANSACTION, value);
+    }
+    cx.request_id.write(&mut headers);
+    let reply = record.deciding_step().and_then(|step| record.replies.get(&step));
+    let response = match state {
+        TransactionState::Doing | TransactionState::Confirming | TransactionState::Undoing => {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            Ok(summary(record, StatusCode::ACCEPTED))
+        }
+        TransactionState::Done => {
+            // The reply is a failure if an operator has skipped the step.
+            let answer = reply.and_then(|reply| replay(record, reply).ok());
+            Ok(answer
+                .filter(|answer| answer.status().is_success())
+                .unwrap_or_else(|| summary(record, StatusCode::OK)))
+        }
+        TransactionState::Undone | TransactionState::Unknown => {
+            headers.insert(OUTCOME, HeaderValue::from_static(state.name()));
+            match (reply, record.progress.cause) {
+                (Some(reply), _) => replay(record, reply),
+                (None, Some(AbortCause::Operator)) => Ok(summary(record, StatusCode::CONFLICT)),
+                // A crash or the deadline came before any response.
+                (None, _) => Err(Reason::UpstreamTimeout),
+            }
+        }
+    };
+    match response {
+        Ok(mut response) => {
+            response.headers_mut().extend(headers);
+            Ok(response)
+        }
+        Err(reason) => {
+            cx.refusal.headers = Some(Box::new(headers));
+            Err(reason)
+        }
+    }
+}
+
+fn replay(record: &TransactionRecord, reply: &StepReply) -> Result<Response<Bytes>, Reason> {
+    match reply {
+        StepReply::Failure(word) => {
+            let mut reasons = Reason::ALL.iter().copied();
+            Err(reasons
+                .find(|reason| reason.name() == word)
+                .unwrap_or(Reason::UpstreamReset))
+        }
+        StepReply::Response {
+            status,
+            headers,
+            cookies,
+            body,
+        } => {
+            let status = StatusCode::from_u16(*status).or(Err(Reason::UpstreamProtocol))?;
+            let Some(body) = body else {
+                return Ok(summary(record, status));
+            };
+            let mut response = Response::new(Bytes::copy_from_slice(body.as_ref()));
+            *response.status_mut() = status;
+            *response.headers_mut() = restore(headers);
+            response.headers_mut().extend(restore(cookies));
+            Ok(response)
+        }
+    }
+}
+
+fn summary(record: &TransactionRecord, status: StatusCode) -> Response<Bytes> {
+    let steps = record.plan.steps.iter().zip(&record.progress.steps);
+    let steps: serde_json::Map<_, _> = steps
+        .map(|(plan, step)| (plan.name.clone(), step.state.name().into()))
+        .collect();
+    let body = json!({ "transaction": record.id, "state": record.progress.state.name(), "steps": steps });
+    let mut response = Response::new(format!("{body}\n").into());
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

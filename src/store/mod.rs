@@ -1,0 +1,30 @@
+//! Records of transactions, in an SQLite file or in PostgreSQL.
+//!
+//! Each transaction is one row, which is replaced at every change. Both databases get the same statements. One thread
+//! executes them, and commits all that are waiting together, so that one forced write serves many transactions.
+//!
+//! Several processes can share a store: an old and a new executable share a file, a fleet shares PostgreSQL. Every open
+//! transaction has one owner, and any process takes over those whose owner is gone.
+//!
+//! Invariant: a write names the owner and the version that it replaces, so a process that has lost a transaction cannot
+//! change it.
+
+mod database;
+mod failpoint;
+pub mod keys;
+mod lock_files;
+pub mod plan;
+mod postgres;
+pub mod record;
+mod running;
+mod sql;
+mod sqlite;
+mod transactions;
+mod upkeep;
+
+pub use database::StoreLocation;
+pub use postgres::PostgresAccess;
+pub use running::TransactionSeat;
+pub use sql::StoreError;
+pub use transactions::{OwnedTransaction, StoreSettings, TransactionFilter, TransactionStore};
+pub use upkeep::StoreUpkeep;

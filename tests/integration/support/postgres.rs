@@ -1,0 +1,142 @@
+//! PostgreSQL as Debian ships it, in a folder of its own.
+
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+
+use super::eventually;
+use super::pki::Issued;
+
+/// A running server. Over TCP it wants a password.
+pub(crate) struct Postgres {
+    child: Option<Child>,
+    options: Vec<String>,
+    pub(crate) port: u16,
+    folder: tempfile::TempDir,
+}
+
+/// User `nobody`, if the tests run as root, which PostgreSQL refuses.
+fn user() -> Option<u32> {
+    geteuid().is_root().then_some(65_534)
+}
+
+fn program(name: &str) -> PathBuf {
+    let versions = std::fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let found = versions
+        .map(|version| version.path().join("bin").join(name))
+        .filter(|path| path.exists());
+    found.max().unwrap_or_else(|| name.into())
+}
+
+impl Postgres {
+    pub(crate) async fn start(tls: Option<&Issued>) -> Self {
+        let folder = tempfile::tempdir().expect("a folder");
+        chown(folder.path(), user(), user()).expect("our folder");
+        let mut this = Self {
+            child: None,
+            options: Vec::new(),
+            port: 0,
+            folder,
+        };
+        this.run(
+            "initdb",
+            &[
+                "-D",
+                "data",
+                "-U",
+                "test",
+                "-E",
+                "UTF8",
+                "--no-locale",
+                "--no-sync",
+                "--auth-local=trust",
+                "--auth-host=scram-sha-256",
+            ],
+        );
+        if let Some(issued) = tls {
+            this.install(&issued.cert, "server.crt");
+            this.install(&issued.key, "server.key");
+            this.options.push("--ssl=on".to_owned());
+        }
+        this.port = super::redis::free().port();
+        this.start_again().await;
+        this.sql("alter user test password 'p@ss'");
+        this
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("postgres://test:p%40ss@127.0.0.1:{}/postgres", self.port)
+    }
+
+    pub(crate) async fn start_again(&mut self) {
+        let mut command = self.command("postgres");
+        command
+            .args(["-D", "data", "-h", "127.0.0.1", "-F", "-k"])
+            .arg(self.folder.path())
+            .args(&self.options);
+        self.child = Some(command.stderr(Stdio::null()).spawn().expect("postgres"));
+        eventually("PostgreSQL is ready", || {
+            self.command("pg_isready")
+                .output()
+                .expect("pg_isready")
+                .status
+                .success()
+        })
+        .await;
+    }
+
+    /// Ends the server and its sessions without a checkpoint.
+    pub(crate) fn crash(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            kill_process(Pid::from_child(&child), Signal::QUIT).expect("our child");
+            child.wait().expect("our child");
+        }
+    }
+
+    pub(crate) fn sql(&self, statements: &str) -> String {
+        self.run("psql", &["-XAtc", statements])
+    }
+
+    pub(crate) fn run(&self, name: &str, arguments: &[&str]) -> String {
+        let output = self.command(name).args(arguments).output();
+        let output = output.expect("this test needs PostgreSQL: apt-get install postgresql");
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
+    fn install(&self, file: &Path, name: &str) {
+        let path = self.folder.path().join("data").join(name);
+        std::fs::copy(file, &path).expect("a writable folder");
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("our file");
+        chown(&path, user(), user()).expect("our file");
+    }
+
+    fn command(&self, name: &str) -> Command {
+        let mut command = Command::new(program(name));
+        command.current_dir(self.folder.path()).stdin(Stdio::null());
+        command
+            .env("PGHOST", self.folder.path())
+            .env("PGPORT", self.port.max(1).to_string());
+        command.envs([("PGUSER", "test"), ("PGDATABASE", "postgres")]);
+        if let Some(user) = user() {
+            command.uid(user).gid(user);
+        }
+        command
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        self.crash();
+    }
+}

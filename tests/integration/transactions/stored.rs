@@ -1,0 +1,109 @@
+//! Stores of every format version, from `tests/stored`. For a new version, add its number and run these tests with
+//! `BLESS=1`, which writes the missing files. Existing files are never written again.
+
+use std::path::PathBuf;
+
+use super::shop::*;
+use crate::support::postgres::Postgres;
+
+const VERSIONS: [u32; 1] = [1];
+
+fn path(version: u32, extension: &str) -> (PathBuf, bool) {
+    let path = PathBuf::from(format!(
+        "{}/tests/stored/transactions-{version}.{extension}",
+        env!("CARGO_MANIFEST_DIR")
+    ));
+    let is_wanted = !path.exists() && std::env::var_os("BLESS").is_some();
+    (path, is_wanted)
+}
+
+/// Leaves a transaction of each state in the store, and kills the proxy.
+async fn fill(shop: &Shop) {
+    let proxy = shop.proxy(ONCE).await;
+    shop.fail("invoice.do", Fault::LoseResponse);
+    post(proxy.web(), "/invoices", "unknown").await;
+    post(proxy.web(), "/invoices", "done").await;
+    shop.fail("invoice.do", Fault::Status(402));
+    post(proxy.web(), "/invoices", "undone").await;
+    for request in ["credit.confirm", "payment.undo"] {
+        shop.fail(request, Fault::Hang);
+    }
+    proxy.reload(&shop.config(&impatient(TRANSFER))).await;
+    post(proxy.web(), "/transfers", "confirming").await;
+    shop.received("credit.confirm").await;
+    proxy
+        .reload(&shop.config(&with(&impatient(ORDER), "deadline: 1s")))
+        .await;
+    shop.fail("shipment.do", Fault::Status(422));
+    post(proxy.web(), "/orders", "undoing").await;
+    shop.received("payment.undo").await;
+    shop.fail("order.do", Fault::Hang);
+    post(proxy.web(), "/orders", "doing").await;
+}
+
+/// Continues these transactions with a configuration that only has their clusters.
+async fn resume(mut shop: Shop) {
+    shop.store += ", remember: 876000h";
+    let clusters = [ORDER, TRANSFER].map(|example| example.split_once("clusters:\n").expect("clusters").1);
+    let proxy = shop.proxy(&(ONCE.to_owned() + &clusters.concat())).await;
+    for (key, expected) in [
+        ("done", (201, "")),
+        ("undone", (402, "undone")),
+        ("unknown", (502, "unknown")),
+    ] {
+        assert_eq!(outcome(&result(proxy.web(), "/invoices", key).await), expected);
+    }
+    settled(&proxy).await;
+    let requests = shop.requests();
+    let mut requests: Vec<&str> = requests.split(' ').collect();
+    requests.sort_unstable();
+    assert_eq!(
+        requests.join(" "),
+        "credit.confirm debit.confirm order.undo order.undo payment.undo stock.undo"
+    );
+    assert!(
+        shop.received("payment.undo")
+            .await
+            .body
+            .starts_with(br#"{"charge": "payment-"#)
+    );
+}
+
+#[tokio::test]
+async fn a_file_of_every_version_is_continued() {
+    for version in VERSIONS {
+        let (path, is_wanted) = path(version, "db");
+        if is_wanted {
+            let shop = Shop::new();
+            fill(&shop).await;
+            rusqlite::Connection::open(&shop.file)
+                .unwrap()
+                .execute("vacuum into ?1", [path.to_str()])
+                .unwrap();
+        }
+        let shop = Shop::new();
+        std::fs::copy(path, &shop.file).unwrap();
+        resume(shop).await;
+    }
+}
+
+#[tokio::test]
+async fn a_database_of_every_version_is_continued() {
+    for version in VERSIONS {
+        let (path, is_wanted) = path(version, "sql");
+        if is_wanted {
+            let postgres = Postgres::start(None).await;
+            fill(&Shop::with_postgres(&postgres.url())).await;
+            // The lease must not depend on the clock of this machine.
+            postgres.sql("update bellwether_owners set renewed = 0");
+            let dump = postgres.run("pg_dump", &["--inserts", "--no-owner"]);
+            let lines = dump
+                .split_inclusive('\n')
+                .filter(|line| line.starts_with(['A', 'C', 'I', ' ', ')']));
+            std::fs::write(&path, lines.collect::<String>()).unwrap();
+        }
+        let postgres = Postgres::start(None).await;
+        postgres.sql(&std::fs::read_to_string(path).unwrap());
+        resume(Shop::with_postgres(&postgres.url())).await;
+    }
+}
