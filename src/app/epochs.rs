@@ -172,6 +172,15 @@ mod tests {
         assert_eq!(next.of("other"), Some(Durable::default()));
     }
 
+    /// Written by the released 0.1.0 in front of etcd.
+    #[test]
+    fn a_file_of_version_1_is_read() {
+        let state_file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/stored/state-1.json");
+        let stored = Epochs::open(&state_file).unwrap().of("db").unwrap();
+        assert_eq!(stored.epochs, [Epoch::new(EpochKind::RaftTerm, 2)]);
+        assert_eq!(stored.cluster_id.as_deref(), Some("1486593325078137844"));
+    }
+
     #[test]
     fn a_damaged_file_is_not_taken_for_an_empty_one() {
         let folder = TempDir::new().unwrap();

@@ -322,7 +322,8 @@ mod tests {
     /// Written by the released 0.1.0: a route whose breaker is open for 115 s more, and one that has failed seven times in a row.
     #[test]
     fn what_the_release_before_has_kept_is_read() {
-        let legacy = HandoverState::read(include_bytes!("testdata/learned-0.1.0.json")).expect("it is read");
+        let legacy =
+            HandoverState::read(include_bytes!("../../tests/stored/state-1.json")).expect("it is read");
         let (registry, there) = (registry(), Moment::from_nanos(3_600_000_000_000));
         let recalled = legacy.recall(&registry, there);
         assert_eq!((recalled.breakers, recalled.endpoints), (1, 1));

@@ -580,8 +580,12 @@ fn invalid(what: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::legacy::HandoverState;
+    use bellwether_net::clock::Clock;
     use bellwether_net::tcp::{ListenOptions, bind_workers};
     use bellwether_net::{Address, SocketAddress};
+    use bellwether_snapshot::StateStore;
+    use bellwether_telemetry::{Recorder, RecorderSettings};
     use std::net::TcpStream;
     use std::sync::mpsc;
     use std::thread;
@@ -766,6 +770,30 @@ mod tests {
             .status()
             .unwrap();
         assert!(status.success());
+    }
+
+    /// Sent by the released 0.1.0, with an open breaker, an ejected and a drained endpoint, and a leader.
+    #[test]
+    fn an_exchange_of_version_1_is_taken_over() {
+        let sent = include_bytes!("../../tests/stored/handover-1.bin");
+        // The descriptors travel with the byte between manifest and state.
+        let at = sent.iter().rposition(|byte| *byte == 0).unwrap();
+        let (address, sockets) = listen(2);
+        let (mut old, new) = StdUnixStream::pair().unwrap();
+        old.write_all(&sent[..at]).unwrap();
+        send_sockets(old.as_fd(), &[sockets[0].as_fd(), sockets[1].as_fd()]).unwrap();
+        old.write_all(&sent[at + 1..]).unwrap();
+
+        let mut inherited = Inherited::receive(new).unwrap();
+        for key in ["127.0.0.1:57769", "admin 127.0.0.1:40135"] {
+            assert_eq!(inherited.take(key).unwrap()[0].local_addr().unwrap(), address);
+        }
+        let recorder = Recorder::new(RecorderSettings::default());
+        let store = StateStore::new(recorder.into(), Clock::start());
+        let counts = HandoverState::read(inherited.state())
+            .unwrap()
+            .recall(&store, store.now());
+        assert_eq!((counts.endpoints, counts.ejected, counts.breakers), (4, 1, 1));
     }
 
     #[test]
