@@ -107,7 +107,7 @@ impl Checker {
             cluster
                 .metrics
                 .health_checked(WorkerId::CONTROL, Label::from(result));
-            let others = if cluster.is_anybody_beside(index) {
+            let others = if cluster.has_other_usable(index) {
                 Others::Available
             } else {
                 Others::None

@@ -102,7 +102,7 @@ impl Cluster {
     }
 
     /// True if any other endpoint of the cluster is usable.
-    pub fn is_anybody_beside(&self, index: usize) -> bool {
+    pub fn has_other_usable(&self, index: usize) -> bool {
         let mut endpoints = self.endpoints.iter().enumerate();
         endpoints.any(|(other, endpoint)| other != index && endpoint.is_usable())
     }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bellwether_core::arbiter::{Opinion, OpinionSource};
+use bellwether_core::balance::BalancePolicy;
 use bellwether_core::ejection::{Conclusion, Ejected, EjectionCause, EjectionStatus, Probe};
 use bellwether_core::outlier::{
     EjectionDecision, FailureStage, JudgedEndpoint, OutlierEvidence, OutlierVerdict,
@@ -65,7 +66,22 @@ pub const fn kind_of(failure: UpstreamFailure) -> FailureStage {
     }
 }
 
+/// Result of a copy of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CopyResult {
+    /// A complete, good response; with the time to its head.
+    Succeeded(Duration),
+    /// The connection or the response broke.
+    Broke,
+    /// A response that counts as a failure, or one that did not end in time.
+    Failed,
+}
+
 impl Endpoint {
+    fn is_paused(&self, now: Moment) -> bool {
+        self.tally.as_ref().is_some_and(|tally| tally.is_paused(now))
+    }
+
     /// True if the endpoint is not ejected.
     pub fn is_in_service(&self) -> bool {
         // The moment does not matter: [`EjectionStatus::In`] never depends on it.
@@ -75,7 +91,7 @@ impl Endpoint {
 
 impl Cluster {
     /// Picks an endpoint that gets a copy of a request as a test: one that is ejected, or that is in service but avoided for
-    /// being slow. Without traffic such endpoints could not show that they have recovered.
+    /// slow or broken responses. Without traffic such endpoints could not show whether they work.
     pub fn rehearsal(&self, now: Moment) -> Option<usize> {
         // Ordering: Relaxed; a hint that the sweep sets right.
         if !self.settings.rehearsals || !self.state.any_out.load(Ordering::Relaxed) {
@@ -86,22 +102,43 @@ impl Cluster {
             if endpoint.weight == 0 {
                 false
             } else if availability.is_available() {
-                state.is_suspect() && state.ejection.turn(now)
+                (state.is_suspect() || endpoint.is_paused(now)) && state.ejection.turn(now)
             } else {
                 availability.is_removed_only_by(OpinionSource::Ejection) && state.ejection.rehearse(now)
             }
         })
     }
 
-    /// Takes the result of such a copy; `took` is the time to the head of the response.
-    pub fn rehearsed(&self, index: usize, well: bool, took: Duration, witness: EventContext<'_>) {
+    /// Takes the result of such a copy, which was sent at `began`.
+    pub fn rehearsed(
+        &self,
+        index: usize,
+        result: CopyResult,
+        began: Moment,
+        witness: EventContext<'_>,
+        dice: &mut Dice,
+    ) {
         let state = &self.endpoints[index].state;
         let is_out = state.ejection.is_out();
-        if well && !is_out {
+        if !is_out && self.endpoints[index].is_paused(began) {
+            let (outcome, took) = match result {
+                CopyResult::Succeeded(took) => (AttemptOutcome::Success, took),
+                CopyResult::Broke => (AttemptOutcome::Failure(Origin::Local), Duration::ZERO),
+                CopyResult::Failed => return,
+            };
+            let attempted = Attempted {
+                outcome,
+                kind: FailureStage::Other,
+                began,
+                took,
+            };
+            return self.attempted(index, None, attempted, witness, dice);
+        }
+        if let (CopyResult::Succeeded(took), false) = (result, is_out) {
             state.recent.record(took, witness.now);
             state.load.learn(took, witness.now);
         }
-        let well = well && !state.is_still_slow(took);
+        let well = matches!(result, CopyResult::Succeeded(took) if !state.is_still_slow(took));
         if !state.ejection.rehearsed(well, witness.now) {
             return;
         }
@@ -224,8 +261,24 @@ impl Cluster {
         let referee = &self.state.referee;
         let verdict = referee.strike(settings, &members, place, witness.score, witness.now, dice);
         drop(members);
-        if let Some(verdict) = verdict {
-            self.announce(index, &verdict, witness);
+        match verdict {
+            Some(verdict) => self.announce(index, &verdict, witness),
+            None => self.pause(index, witness.now),
+        }
+    }
+
+    /// Sends copies instead of requests to an endpoint that breaks its responses. Only peak EWMA can avoid an endpoint.
+    fn pause(&self, index: usize, now: Moment) {
+        let endpoint = &self.endpoints[index];
+        if self.settings.rehearsals
+            && matches!(self.balancer.policy(), BalancePolicy::PeakEwma)
+            && self.has_other_usable(index)
+            && let (Some(settings), Some(tally)) = (&self.settings.outlier, &endpoint.tally)
+            && let Some(until) = tally.pause(settings, now)
+        {
+            endpoint.state.load.avoid(until);
+            // Ordering: Relaxed; a hint that the sweep sets right.
+            self.state.any_out.store(true, Ordering::Relaxed);
         }
     }
 
@@ -320,8 +373,14 @@ impl Cluster {
             Some(factor) => self.suspect_slow(factor, witness.now),
             None => 0,
         };
+        let is_any_paused = self
+            .endpoints
+            .iter()
+            .any(|endpoint| endpoint.is_paused(witness.now));
         // Ordering: Relaxed; an ejection that this overwrites is found by the next sweep.
-        self.state.any_out.store(out + suspects > 0, Ordering::Relaxed);
+        self.state
+            .any_out
+            .store(out + suspects > 0 || is_any_paused, Ordering::Relaxed);
         out as u64
     }
 

@@ -22,7 +22,7 @@ use super::cx::RequestCx;
 use super::request_head::UpstreamRequest;
 use super::worker::{ConnectionView, Worker};
 use bellwether_cluster::exchange::{Checkout, Exchange, OutgoingRequest, ReceivedHead};
-use bellwether_cluster::outliers::EventContext;
+use bellwether_cluster::outliers::{CopyResult, EventContext};
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, Cluster, Picked, Tried};
 use bellwether_message::grpc;
@@ -31,6 +31,8 @@ use bellwether_snapshot::{FailureWhen, Route};
 
 /// Time limit of a copy.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a rehearsal counts as load. Copies that hang would otherwise keep requests away from a recovered endpoint.
+const COUNTED: Duration = Duration::from_secs(1);
 /// Bytes of a response that are read so that its connection can be reused.
 const MOST: u64 = 1024 * 1024;
 
@@ -59,64 +61,82 @@ impl Copied {
         }
     }
 
-    /// Sends the copy to an endpoint and reads the response. Returns none if it was not complete in time; otherwise whether
-    /// it was a success by `when`, and the time to its head.
+    /// Sends the copy to an endpoint and reads the response. The copy counts as load of the endpoint for at most `counted`.
     async fn send(
         self,
         worker: &Worker,
         cluster: &Arc<Cluster>,
         index: usize,
         when: Option<&FailureWhen>,
-    ) -> Option<(bool, Duration)> {
-        let started = worker.tools.wheel.now();
-        let exchanging = async {
-            let checkout = Checkout::open(&worker.pools, cluster, index, Freshness::Any, None)
-                .await
-                .ok()?;
-            let outgoing = OutgoingRequest {
-                method: &self.method,
-                target: self.target.as_bytes(),
-                headers: &self.headers,
-                added: &self.added,
-                upgrade: None,
-            };
-            let mut exchange = Exchange::start(checkout, &outgoing, ReplayUpload::full(self.content)).ok()?;
-            let head = loop {
-                if let ReceivedHead::Final(head) = poll_fn(|task| exchange.poll_answer(task)).await.ok()? {
-                    break head;
-                }
-            };
-            let took = worker.tools.wheel.now().since(started);
-            let is_good = |outcome| matches!(outcome, AttemptOutcome::Success | AttemptOutcome::Slow);
-            let mut good = when.is_none_or(|when| is_good(when.of_status(head.status, None)));
-            let mut code = grpc::GrpcCode::of(&head.headers);
-            let mut read = 0;
-            while read < MOST && !exchange.is_end_stream() {
-                let Some(frame) = poll_fn(|task| exchange.poll_frame(task)).await else {
-                    break;
-                };
-                let frame = frame.ok()?;
-                read += frame.data_ref().map_or(0, |data| data.len() as u64);
-                code = code.or_else(|| grpc::GrpcCode::of(frame.trailers_ref()?));
-            }
-            if let (Some(when), Some(code)) = (when, code) {
-                good &= is_good(when.of_grpc(code.number()));
-            }
-            Some((good, took))
+        counted: Duration,
+    ) -> CopyResult {
+        let (started, timer) = (worker.tools.wheel.now(), worker.tools.wheel.timer());
+        let mut exchanging = std::pin::pin!(self.exchange(worker, cluster, index, when));
+        let mut wait = async |limit| {
+            timer.set(started.plus(limit));
+            poll_fn(|task| match exchanging.as_mut().poll(task) {
+                Poll::Ready(result) => Poll::Ready(Some(result.unwrap_or(CopyResult::Broke))),
+                Poll::Pending => timer.poll_expired(task).map(|()| None),
+            })
+            .await
         };
         let load = &cluster.endpoints[index].state.load;
         load.begin(started);
-        let mut exchanging = std::pin::pin!(exchanging);
-        let timer = worker.tools.wheel.timer();
-        timer.set(started.plus(TIMEOUT));
-        let result = poll_fn(|task| match exchanging.as_mut().poll(task) {
-            Poll::Ready(result) => Poll::Ready(result),
-            Poll::Pending => timer.poll_expired(task).map(|()| None),
-        })
-        .await;
+        let result = wait(counted).await;
         load.unheard();
         load.end_ignored();
-        result
+        match result {
+            Some(result) => result,
+            None => wait(TIMEOUT).await.unwrap_or(CopyResult::Failed),
+        }
+    }
+
+    /// Judges the whole response by `when`; none if it broke.
+    async fn exchange(
+        self,
+        worker: &Worker,
+        cluster: &Arc<Cluster>,
+        index: usize,
+        when: Option<&FailureWhen>,
+    ) -> Option<CopyResult> {
+        let started = worker.tools.wheel.recent();
+        let checkout = Checkout::open(&worker.pools, cluster, index, Freshness::Any, None)
+            .await
+            .ok()?;
+        let outgoing = OutgoingRequest {
+            method: &self.method,
+            target: self.target.as_bytes(),
+            headers: &self.headers,
+            added: &self.added,
+            upgrade: None,
+        };
+        let mut exchange = Exchange::start(checkout, &outgoing, ReplayUpload::full(self.content)).ok()?;
+        let head = loop {
+            if let ReceivedHead::Final(head) = poll_fn(|task| exchange.poll_answer(task)).await.ok()? {
+                break head;
+            }
+        };
+        let took = worker.tools.wheel.now().since(started);
+        let is_good = |outcome| matches!(outcome, AttemptOutcome::Success | AttemptOutcome::Slow);
+        let mut good = when.is_none_or(|when| is_good(when.of_status(head.status, None)));
+        let mut code = grpc::GrpcCode::of(&head.headers);
+        let mut read = 0;
+        while read < MOST && !exchange.is_end_stream() {
+            let Some(frame) = poll_fn(|task| exchange.poll_frame(task)).await else {
+                break;
+            };
+            let frame = frame.ok()?;
+            read += frame.data_ref().map_or(0, |data| data.len() as u64);
+            code = code.or_else(|| grpc::GrpcCode::of(frame.trailers_ref()?));
+        }
+        if let (Some(when), Some(code)) = (when, code) {
+            good &= is_good(when.of_grpc(code.number()));
+        }
+        Some(if good {
+            CopyResult::Succeeded(took)
+        } else {
+            CopyResult::Failed
+        })
     }
 }
 
@@ -150,18 +170,19 @@ pub(super) fn mirror(view: &ConnectionView, cx: &RequestCx, route: &Route, reque
         let Picked {
             index, seat: _place, ..
         } = picked;
-        copied.send(&worker, &cluster, index, None).await;
+        copied.send(&worker, &cluster, index, None, TIMEOUT).await;
     });
 }
 
-/// Sends a copy to an ejected endpoint, if one is due.
+/// Sends a copy to an ejected or avoided endpoint, if one is due.
 pub(super) fn rehearse(
     cx: &RequestCx,
     route: &Arc<Route>,
     cluster: &Arc<Cluster>,
     request: &UpstreamRequest<'_>,
 ) {
-    let Some(index) = cluster.rehearsal(cx.worker.tools.wheel.recent()) else {
+    let began = cx.worker.tools.wheel.recent();
+    let Some(index) = cluster.rehearsal(began) else {
         return;
     };
     let (worker, route, cluster) = (Rc::clone(&cx.worker), Arc::clone(route), Arc::clone(cluster));
@@ -169,9 +190,8 @@ pub(super) fn rehearse(
     let copied = Copied::of(request, Bytes::new(), "rehearsal");
     tokio::task::spawn_local(async move {
         let result = copied
-            .send(&worker, &cluster, index, Some(&route.failure_when))
+            .send(&worker, &cluster, index, Some(&route.failure_when), COUNTED)
             .await;
-        let (well, took) = result.unwrap_or((false, TIMEOUT));
         let witness = EventContext {
             worker: worker.id,
             events: &worker.events,
@@ -179,6 +199,6 @@ pub(super) fn rehearse(
             now: worker.tools.wheel.recent(),
             score: worker.vitals.score(),
         };
-        cluster.rehearsed(index, well, took, witness);
+        cluster.rehearsed(index, result, began, witness, &mut worker.dice.borrow_mut());
     });
 }

@@ -99,6 +99,41 @@ async fn resets_in_mid_body_eject() {
     eventually_async("the gauge", || async { ejected(&proxy).await == 1.0 }).await;
 }
 
+/// Requests of clients, and copies, that reach an endpoint which breaks every response, until it is ejected.
+async fn broken_until_ejected(cluster: &str) -> (usize, usize) {
+    // The good endpoint is so much slower that the balancer prefers the other one.
+    let good = Upstream::each(|mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            tokio::time::sleep(Duration::from_millis(60)).await;
+            peer.answer(&request, 200, "", b"x").await?;
+        }
+        Ok(())
+    });
+    let bad = Upstream::sends_and_closes("HTTP/1.1 200 x\r\ncontent-length: 1000\r\n\r\nshort");
+    let proxy = proxy(&with(PLAIN, cluster, &[good.address(), bad.address()])).await;
+    let failed = AtomicUsize::new(0);
+    eventually_async("an ejection", || async {
+        let mut client = Client::connect(proxy.web()).await;
+        let is_broken = client.try_ask("GET", "/", "", b"").await.is_err();
+        failed.fetch_add(usize::from(is_broken), Ordering::SeqCst);
+        proxy.stderr().contains("ejected")
+    })
+    .await;
+    let failed = failed.into_inner();
+    (failed, bad.requests() - failed)
+}
+
+#[tokio::test]
+async fn copies_instead_of_clients_show_that_an_endpoint_breaks_its_responses() {
+    let (with_copies, copies) = broken_until_ejected("").await;
+    let (without, none) = broken_until_ejected("    outlier_detection: { rehearsals: false }\n").await;
+    assert!(copies > 0 && none == 0, "{copies} and {none} copies");
+    assert!(
+        with_copies < without,
+        "{with_copies} and {without} requests failed"
+    );
+}
+
 #[tokio::test]
 async fn the_last_endpoint_is_never_ejected() {
     let (only, _) = told(503);

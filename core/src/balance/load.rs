@@ -181,13 +181,17 @@ impl Load {
                 self.judge(0.0);
                 self.observe(rtt, now, SampleEffect::OnlyIfSlower);
                 if let Some(hint) = hint {
-                    let until = now.plus(hint.min(LONGEST_HINT));
-                    // Ordering: Relaxed; a lone value, and late is fine.
-                    self.avoid_until.fetch_max(until.as_nanos(), Ordering::Relaxed);
+                    self.avoid(now.plus(hint.min(LONGEST_HINT)));
                 }
             }
             AttemptOutcome::Ignored => {}
         }
+    }
+
+    /// Lets the balancer prefer any other endpoint until this time.
+    pub fn avoid(&self, until: Moment) {
+        // Ordering: Relaxed; a lone value, and late is fine.
+        self.avoid_until.fetch_max(until.as_nanos(), Ordering::Relaxed);
     }
 
     /// Records the response time of a request that no client waited for.

@@ -28,6 +28,8 @@ pub struct EndpointTally {
     /// Time at which the tally was last cleared, in nanoseconds: attempts that began earlier say nothing about the time
     /// since.
     since: AtomicU64,
+    /// End of the pause of [`EndpointTally::pause`], in nanoseconds.
+    paused_until: AtomicU64,
     /// Last reason why an ejection was withheld, so that it is reported once.
     withheld: AtomicU32,
     /// Time of the last ejection by comparison with siblings, in nanoseconds; 0 for none.
@@ -45,6 +47,7 @@ impl EndpointTally {
             others: AtomicU32::new(0),
             window: Window::new(window),
             since: AtomicU64::new(0),
+            paused_until: AtomicU64::new(0),
             withheld: AtomicU32::new(0),
             fell: AtomicU64::new(0),
         }
@@ -114,6 +117,30 @@ impl EndpointTally {
                 .row(settings, now, |_| self.others())
                 .or_else(|| self.surge(settings, now, |_| self.others()))
                 .is_some()
+    }
+
+    /// Pauses an endpoint whose last responses all broke, while they are still too few for an ejection. Returns the end of the
+    /// pause.
+    ///
+    /// A broken response often cannot be retried, so copies of requests supply the missing samples instead of clients. There is
+    /// no pause where the siblings break responses too.
+    pub fn pause(&self, settings: &OutlierSettings, now: Moment) -> Option<Moment> {
+        /// Time for two or three copies.
+        const PAUSE: Duration = Duration::from_millis(300);
+        let row = self.row(settings, now, |_| self.others());
+        let applies = settings.mode.enforces()
+            && settings.standard == Standard::Siblings
+            && matches!(row, Some(OutlierEvidence::LocalErrors { .. }));
+        let until = applies.then(|| now.plus(PAUSE))?;
+        // Ordering: Relaxed; a lone value.
+        self.paused_until.store(until.as_nanos(), Ordering::Relaxed);
+        Some(until)
+    }
+
+    /// True during a [pause](Self::pause).
+    #[must_use]
+    pub fn is_paused(&self, now: Moment) -> bool {
+        now.as_nanos() < self.paused_until.load(Ordering::Relaxed)
     }
 
     fn went_well(&self, sample: CallResult, now: Moment) {
