@@ -13,7 +13,7 @@ use crate::network::VoterNetwork;
 use crate::protocol::{RaftCommand, RaftEnvelope, RaftReply, RaftRequest, RaftTypes, VoterStatus, text};
 
 /// Node of Raft. It runs until its file fails.
-pub(crate) struct RaftNode {
+pub(crate) struct VoterNode {
     pub(crate) raft: Raft<RaftTypes>,
     id: u64,
     name: String,
@@ -25,7 +25,7 @@ pub(crate) struct RaftNode {
     replacing: tokio::sync::Mutex<()>,
 }
 
-impl RaftNode {
+impl VoterNode {
     pub(crate) async fn start(file: VoterFile, name: String, network: VoterNetwork) -> Result<Self, String> {
         let config = Config {
             // Also the time limit of `openraft` for a round trip with a forced write.

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::link::{REPLACE_TIMEOUT, within};
-use crate::node::RaftNode;
+use crate::node::VoterNode;
 use crate::protocol::{PATH, read_body, text};
 use crate::settings::VoterSettings;
 use bellwether_net::Io;
@@ -19,7 +19,7 @@ use bellwether_net::tcp::WorkerListener;
 use bellwether_net::tls::ServerTls;
 
 /// The running node, or the reason why there is none, which is then the response to every request.
-pub(crate) type NodeOrReason = Result<Arc<RaftNode>, String>;
+pub(crate) type NodeOrReason = Result<Arc<VoterNode>, String>;
 
 /// Serves connections. They are closed when the future is dropped.
 pub(crate) async fn serve(

@@ -13,7 +13,7 @@ use crate::file::{VoterFile, VoterFileError};
 use crate::leases::{LeaseChange, LeaseTable, LeaseWrite, MAX_LEASES};
 use crate::machine::LeaseMachine;
 use crate::network::VoterNetwork;
-use crate::node::RaftNode;
+use crate::node::VoterNode;
 use crate::protocol::{RaftEnvelope, RaftReply, RaftRequest, RaftTypes};
 use crate::settings::{RaftSettings, VoterSettings};
 use crate::test_pki::Authority;
@@ -181,7 +181,7 @@ fn grants(path: &Path, to: u64, vote: Vote<u64>) -> Result<bool, String> {
         .unwrap();
     runtime.block_on(async {
         let network = VoterNetwork::new(tokio::sync::watch::channel(settings(path)).1);
-        let node = RaftNode::start(VoterFile::open(path, "a").unwrap(), "a".to_owned(), network).await?;
+        let node = VoterNode::start(VoterFile::open(path, "a").unwrap(), "a".to_owned(), network).await?;
         let request = RaftRequest::Vote(to, VoteRequest::new(vote, None));
         match node
             .respond(RaftEnvelope {

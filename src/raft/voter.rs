@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::file::{VoterFile, VoterFileError};
 use crate::network::VoterNetwork;
-use crate::node::RaftNode;
+use crate::node::VoterNode;
 use crate::server::serve;
 use crate::settings::VoterSettings;
 use bellwether_net::tcp::{BoundSocket, ConnectOptions, WorkerListener};
@@ -130,7 +130,7 @@ impl VoterTask {
     /// Runs a node until it fails.
     async fn vote(&mut self, file: VoterFile, name: &str) -> Result<Infallible, String> {
         let network = VoterNetwork::new(self.settings.clone());
-        let node = Arc::new(RaftNode::start(file, name.to_owned(), network).await?);
+        let node = Arc::new(VoterNode::start(file, name.to_owned(), network).await?);
         let failed = tokio::select! {
             never = serve(&self.listener, &self.settings, Ok(Arc::clone(&node))) => match never {},
             failed = self.changes.follow(&node) => failed,
@@ -142,7 +142,7 @@ impl VoterTask {
 }
 
 impl VoterChanges {
-    async fn follow(&mut self, node: &RaftNode) -> Result<Infallible, String> {
+    async fn follow(&mut self, node: &VoterNode) -> Result<Infallible, String> {
         loop {
             if node.status().await?.is_blank {
                 node.bootstrap().await;

@@ -305,7 +305,13 @@ async fn the_leading_voter_is_replaced_by_another_machine() {
     prints(stays, &["replace", NAMES[old], &address], "must be running").await;
 
     let d = proxy(&site.config(Some(3), after)).await;
-    prints(stays, &["replace", NAMES[old], &address], "is replaced").await;
+    // A command that has timed out may have succeeded.
+    eventually("the old voter is gone", || {
+        fleet(stays, &["replace", NAMES[old], &address])
+            .1
+            .contains("there is no voter")
+    })
+    .await;
     prints(stays, &[], "d: it is a member, but not configured here").await;
     stays.reload(&site.config(Some(after[0]), after)).await;
     healthy(stays).await;
