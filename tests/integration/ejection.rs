@@ -104,13 +104,29 @@ async fn broken_until_ejected(cluster: &str) -> (usize, usize) {
     // The good endpoint is so much slower that the balancer prefers the other one.
     let good = Upstream::each(|mut peer| async move {
         while let Some(request) = peer.request().await? {
-            tokio::time::sleep(Duration::from_millis(60)).await;
+            tokio::time::sleep(Duration::from_millis(120)).await;
             peer.answer(&request, 200, "", b"x").await?;
         }
         Ok(())
     });
-    let bad = Upstream::sends_and_closes("HTTP/1.1 200 x\r\ncontent-length: 1000\r\n\r\nshort");
+    let bad = Upstream::each(|mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            if request.target != "/warm" {
+                return peer
+                    .send(b"HTTP/1.1 200 x\r\ncontent-length: 1000\r\n\r\nshort")
+                    .await;
+            }
+            peer.answer(&request, 200, "", b"x").await?;
+        }
+        Ok(())
+    });
     let proxy = proxy(&with(PLAIN, cluster, &[good.address(), bad.address()])).await;
+    eventually_async("both response times are known", || async {
+        tokio::join!(get(proxy.web(), "/warm"), get(proxy.web(), "/warm"));
+        good.requests() > 0 && bad.requests() > 0
+    })
+    .await;
+    let warm = bad.requests();
     let failed = AtomicUsize::new(0);
     eventually_async("an ejection", || async {
         let mut client = Client::connect(proxy.web()).await;
@@ -120,7 +136,7 @@ async fn broken_until_ejected(cluster: &str) -> (usize, usize) {
     })
     .await;
     let failed = failed.into_inner();
-    (failed, bad.requests() - failed)
+    (failed, bad.requests() - warm - failed)
 }
 
 #[tokio::test]
