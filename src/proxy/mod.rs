@@ -208,7 +208,7 @@ fn send_internal(request: transaction::InternalRequest) -> LocalFuture<Reply<Bod
         request.peer,
         request.crowd,
     );
-    Box::pin(frontend.call(request.inbound))
+    frontend.call(request.inbound)
 }
 
 /// Response to `OPTIONS` and `TRACE` that may not be forwarded (`Max-Forwards: 0`).
@@ -226,15 +226,13 @@ fn last_word(method: &Method) -> Response<Bytes> {
 impl Service for Frontend {
     type Body = Body;
 
-    // Inlined, so that the future is built in place.
-    #[inline(always)]
-    fn call(&self, inbound: Inbound) -> impl Future<Output = Reply<Body>> + 'static {
+    fn call(&self, inbound: Inbound) -> LocalFuture<Reply<Body>> {
         let view = self.view();
         let mut cx = boxed(|| RequestCx::new(&self.worker, &view, &self.peer, self.client, &inbound));
         let Inbound {
             mut request, early, ..
         } = inbound;
-        async move {
+        Box::into_pin(boxed(|| async move {
             let outcome = Self::answer(&view, &mut cx, &mut request, &early).await;
             let worker = Rc::clone(&cx.worker);
             let mut reply = match outcome {
@@ -265,7 +263,7 @@ impl Service for Frontend {
                 reply.head.headers.insert(header::CONNECTION, close);
             }
             reply
-        }
+        }))
     }
 
     fn refuse(&self, refusal: Refusal) -> Response<Bytes> {

@@ -248,8 +248,9 @@ pub trait Service: 'static {
     /// Body of the responses.
     type Body: Content + 'static;
 
-    /// Responds to one request. Dropping the future cancels it.
-    fn call(&self, inbound: Inbound) -> impl Future<Output = Reply<Self::Body>> + 'static;
+    /// Responds to one request. Dropping the future cancels it. The future is boxed by the service, so that its code exists
+    /// once instead of in every crate that polls it.
+    fn call(&self, inbound: Inbound) -> LocalFuture<Reply<Self::Body>>;
 
     /// Creates the error response for bytes that are not a request; the connection closes afterwards.
     fn refuse(&self, refusal: Refusal) -> Response<Bytes>;

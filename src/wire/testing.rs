@@ -56,8 +56,8 @@ where
 {
     type Body = AnyBody;
 
-    fn call(&self, inbound: Inbound) -> impl Future<Output = Reply<AnyBody>> + 'static {
-        (self.0)(inbound)
+    fn call(&self, inbound: Inbound) -> crate::LocalFuture<Reply<AnyBody>> {
+        Box::pin((self.0)(inbound))
     }
 
     fn refuse(&self, refusal: Refusal) -> Response<Bytes> {

@@ -27,7 +27,7 @@ use super::head::{self, Framing, ParsedRequest};
 use super::{BodyDecoder, HEAD_READ, Output, encode, poll_fill};
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, Refusal, Reply, RequestBody as AnyBody, Service,
-    Stall, Toolbox, Tunnel, boxed,
+    Stall, Toolbox, Tunnel,
 };
 use bellwether_net::Io;
 use bellwether_net::wheel::Timer;
@@ -208,7 +208,7 @@ impl Http1ServerConnection {
             self.requests += 1;
             let exchange = self.exchange(*head, head_bytes);
             let may_continue = exchange.keep_alive;
-            let mut call = Box::into_pin(boxed(|| service.call(exchange.inbound)));
+            let mut call = service.call(exchange.inbound);
             let reply = match self.await_reply(call.as_mut()).await {
                 Ok(reply) => reply,
                 Err(ended) => return ended,
@@ -373,7 +373,7 @@ impl Http1ServerConnection {
     /// Runs the service, writes interim responses, and notices a client that leaves.
     async fn await_reply<B>(
         &self,
-        mut call: Pin<&mut impl Future<Output = Reply<B>>>,
+        mut call: Pin<&mut dyn Future<Output = Reply<B>>>,
     ) -> Result<Reply<B>, Http1End> {
         poll_fn(|cx| {
             if let Poll::Ready(reply) = call.as_mut().poll(cx) {

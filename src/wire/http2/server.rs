@@ -458,7 +458,7 @@ impl<S: Service> ServedStream<S> {
             }),
             head_bytes: 0,
         };
-        let mut call = Box::into_pin(boxed(|| self.service.call(inbound)));
+        let mut call = self.service.call(inbound);
         let reply = poll_fn(|cx| {
             if let Poll::Ready(reply) = call.as_mut().poll(cx) {
                 return Poll::Ready(Some(reply));

@@ -470,7 +470,7 @@ struct OfProxy<S>(Rc<S>);
 impl<S: Service> Service for OfProxy<S> {
     type Body = S::Body;
 
-    fn call(&self, inbound: Inbound) -> impl Future<Output = crate::Reply<S::Body>> + 'static {
+    fn call(&self, inbound: Inbound) -> crate::LocalFuture<crate::Reply<S::Body>> {
         self.0.call(inbound)
     }
 
