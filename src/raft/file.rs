@@ -1,6 +1,6 @@
 //! The SQLite file of a voter: its identity, its vote, its log and its last snapshot.
 //!
-//! Values are JSON, partly of types of `openraft`. `tests/formats` has a file of each version, which a test opens.
+//! Values are JSON, partly of types of `openraft`. `tests/stored` has a file of each version, which a test opens.
 //!
 //! Invariants: a write returns after it has been forced to disk. Only one process has the file open.
 

@@ -110,7 +110,7 @@ fn the_file_passes_the_storage_tests_of_openraft() {
 async fn a_file_of_version_1_is_read() {
     let folder = tempdir().unwrap();
     let path = folder.path().join("raft");
-    std::fs::write(&path, include_bytes!("../../tests/formats/raft-v1.sqlite")).unwrap();
+    std::fs::write(&path, include_bytes!("../../tests/stored/raft-1.db")).unwrap();
     let mut file = VoterFile::open(&path, "a").unwrap();
     let mut machine = LeaseMachine::restore(file.clone()).await.unwrap();
     let state = StorageHelper::new(&mut file, &mut machine)
