@@ -5,6 +5,7 @@ use futures_util::future::join_all;
 use super::shop::*;
 use crate::support::client::{self, Client};
 use crate::support::eventually;
+use crate::support::h2::H2Upstream;
 use crate::support::upstream::Upstream;
 
 #[tokio::test]
@@ -297,4 +298,22 @@ async fn at_the_limit_new_transactions_are_refused_and_known_keys_are_served() {
         .await
         .is_refusal(503, "overflow");
     assert_eq!(post(proxy.web(), "/invoices", "a").await.status, 202);
+}
+
+#[tokio::test]
+async fn steps_go_to_the_leader_in_the_protocol_of_their_cluster() {
+    let (shop, replica, leader) = (Shop::new(), H2Upstream::echo(), H2Upstream::echo());
+    let cluster = format!(
+        "[{{ address: {}, role: replica }}, {{ address: {}, role: leader }}], leader: {{ static: true }}, protocol: http2",
+        replica.address(),
+        leader.address()
+    );
+    let proxy = shop.proxy(&ONCE.replace(r#"["127.0.0.1:9001"]"#, &cluster)).await;
+    for key in 0..10 {
+        assert_eq!(
+            post(proxy.web(), "/invoices", &key.to_string()).await.json()["body"],
+            BODY
+        );
+    }
+    assert_eq!((leader.requests(), replica.requests()), (10, 0));
 }

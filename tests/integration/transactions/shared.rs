@@ -11,7 +11,7 @@ use super::shop::*;
 use crate::support::eventually;
 use crate::support::pki::Authority;
 use crate::support::postgres::Postgres;
-use crate::support::proxy::Proxy;
+use crate::support::proxy::{Proxy, proxy};
 use crate::support::upstream::Upstream;
 
 async fn fleet(example: &str) -> (Postgres, Shop, Proxy, Proxy) {
@@ -126,7 +126,7 @@ async fn without_the_database_proxies_start_and_refuse_and_running_transactions_
     shop.received("stock.do").await;
     postgres.crash();
     shop.repair("stock.do");
-    let second = shop.proxy(ORDER).await;
+    let second = proxy(&shop.config(ORDER)).await;
     for proxy in [&first, &second] {
         post(proxy.web(), "/orders", "b")
             .await
@@ -200,7 +200,7 @@ async fn tls_is_verified_and_a_reload_renews_the_access() {
     };
     let mut shop = Shop::new();
     shop.store = store(&other);
-    let proxy = shop.proxy(ONCE).await;
+    let proxy = proxy(&shop.config(ONCE)).await;
     post(proxy.web(), "/invoices", "a")
         .await
         .is_refusal(503, "transactions_unavailable");
@@ -229,7 +229,7 @@ async fn a_database_that_cannot_be_used_is_reported_with_its_cause() {
             "password authentication failed",
         ),
     ] {
-        let proxy = Shop::with_postgres(&url).proxy(ONCE).await;
+        let proxy = proxy(&Shop::with_postgres(&url).config(ONCE)).await;
         post(proxy.web(), "/invoices", "a")
             .await
             .is_refusal(503, "transactions_unavailable");

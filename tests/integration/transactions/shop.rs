@@ -130,8 +130,14 @@ impl Shop {
         })
     }
 
+    /// Starts a proxy, and waits until it has reached the store: it is ready without that.
     pub(super) async fn proxy(&self, example: &str) -> Proxy {
-        proxy(&self.config(example)).await
+        let proxy = proxy(&self.config(example)).await;
+        eventually_async("the store is reached", || async {
+            proxy.admin_get("/v1/transactions/0").await.status != 503
+        })
+        .await;
+        proxy
     }
 
     pub(super) fn fail(&self, request: &str, fault: Fault) {
