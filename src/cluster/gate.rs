@@ -1,6 +1,6 @@
 //! Gate of a cluster: the places under its limits, and the queue of requests that wait for one.
 //!
-//! A [`ClusterSeat`] is a place at the cluster or at one of its endpoints. All workers share the counts. Dropping a seat
+//! A `ClusterSeat` is a place at the cluster or at one of its endpoints. All workers share the counts. Dropping a seat
 //! wakes the waiter that is next by priority and time; it is not handed the place, because only the waiter knows which
 //! endpoint can serve it. Waiting costs a lock and an allocation, but only when a limit is reached; a seat costs two
 //! atomic operations, and without a limit there is no seat.

@@ -52,7 +52,7 @@ pub struct HttpCheck {
     pub method: Method,
     /// Path and query.
     pub path: Uri,
-    /// Fields sent with every check. A `host` here overrides that of the [`CheckTarget`].
+    /// Fields sent with every check. A `host` here overrides that of the `CheckTarget`.
     pub headers: HeaderMap,
     /// Status codes that pass.
     pub expect_status: Vec<RangeInclusive<u16>>,
