@@ -1,6 +1,6 @@
 //! The record of one transaction, stored as JSON.
 //!
-//! These types are the stored format: `tests/formats` has a file of every version, which a test opens.
+//! These types are the stored format: `tests/stored` has a file of every version, which a test opens.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

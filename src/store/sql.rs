@@ -2,7 +2,7 @@
 
 use super::keys::random_hex;
 
-/// Version of the tables and of the records in them. A change needs a migration and a new file in `tests/formats`.
+/// Version of the tables and of the records in them. A change needs a migration and a new file in `tests/stored`.
 const FORMAT: i64 = 1;
 
 /// Length of the random name of a store, with which its transaction IDs begin.

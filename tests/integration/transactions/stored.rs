@@ -1,4 +1,4 @@
-//! Stores of every format version, from `tests/formats`. For a new version, add its number and run these tests with
+//! Stores of every format version, from `tests/stored`. For a new version, add its number and run these tests with
 //! `BLESS=1`, which writes the missing files. Existing files are never written again.
 
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ const VERSIONS: [u32; 1] = [1];
 
 fn path(version: u32, extension: &str) -> (PathBuf, bool) {
     let path = PathBuf::from(format!(
-        "{}/tests/formats/transactions-v{version}.{extension}",
+        "{}/tests/stored/transactions-v{version}.{extension}",
         env!("CARGO_MANIFEST_DIR")
     ));
     let is_wanted = !path.exists() && std::env::var_os("BLESS").is_some();
