@@ -12,7 +12,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use bellwether_core::balance::{BalancePolicy, Balancer, Load, MemberSpec, Members};
-use bellwether_core::{AttemptOutcome, Dice, Moment};
+use bellwether_core::{AttemptOutcome, Moment, Prng};
 use measure::measure;
 
 const POLICIES: [BalancePolicy; 6] = [
@@ -41,7 +41,7 @@ impl Members for Endpoints {
 }
 
 fn main() {
-    let mut dice = Dice::new(7);
+    let mut rng = Prng::new(7);
     for count in [3, 30, 3_000] {
         let mut endpoints = endpoints(count);
         let keys: Vec<String> = (0..count)
@@ -61,7 +61,7 @@ fn main() {
             let mut hash = 0_u64;
             let mut pick = |endpoints: &Endpoints| {
                 hash = hash.wrapping_add(0x9e37_79b9_7f4a_7c15);
-                balancer.pick(endpoints, Some(black_box(hash)), now, &mut dice)
+                balancer.pick(endpoints, Some(black_box(hash)), now, &mut rng)
             };
             endpoints.first_eligible = 0;
             measure(&format!("{} of {count}", policy.name()), || pick(&endpoints));

@@ -83,9 +83,9 @@ fn main() {
     measure("client address, untrusted peer", || {
         trusted.client_ip(black_box(CLIENT), &clean)
     });
-    let mut dice = bellwether_core::Dice::new(1);
+    let mut rng = bellwether_core::Prng::new(1);
     measure("new request id", || {
-        RequestId::make(black_box(1_700_000_000_000), &mut dice)
+        RequestId::make(black_box(1_700_000_000_000), &mut rng)
     });
     measure("host check", || {
         hygiene::authority(None, black_box(&clean), http::Version::HTTP_11)

@@ -23,7 +23,7 @@ pub enum Ending {
     /// The client did not read its response.
     ClientStoppedReading,
     /// The client's own deadline ran out before the endpoint had a fair chance; see [`is_fair`].
-    ClientHurried,
+    ClientDeadlineShort,
     /// The connection was refused, or the endpoint cannot be reached.
     ConnectFailed,
     /// No connection within the connect timeout.
@@ -179,7 +179,7 @@ impl Ending {
         Self::ClientLeftAnswer,
         Self::ClientFailed,
         Self::ClientStoppedReading,
-        Self::ClientHurried,
+        Self::ClientDeadlineShort,
         Self::ConnectFailed,
         Self::ConnectTimeout,
         Self::TlsFailed,
@@ -210,7 +210,7 @@ impl Ending {
             Self::ClientLeftAnswer => "the client leaves while the answer runs",
             Self::ClientFailed => "the client stops sending, breaks its upload off, or breaks the protocol",
             Self::ClientStoppedReading => "the client does not read its answer for `idle_timeout`",
-            Self::ClientHurried => {
+            Self::ClientDeadlineShort => {
                 "the client's own deadline ends sooner than three times what the endpoint usually takes"
             }
             Self::ConnectFailed => "the connection is refused, or the endpoint cannot be reached",
@@ -242,7 +242,7 @@ impl Ending {
 pub const fn blame(ending: Ending) -> Blame {
     use EndingVerdict::{Failed, Good, None, Unreachable};
     let (cause, endpoint, route, repeat) = match ending {
-        Ending::ClientLeft | Ending::ClientFailed | Ending::ClientHurried => {
+        Ending::ClientLeft | Ending::ClientFailed | Ending::ClientDeadlineShort => {
             (FaultySide::Client, None, None, Repeat::No)
         }
         Ending::ClientLeftAnswer | Ending::ClientStoppedReading => {

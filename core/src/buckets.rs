@@ -206,7 +206,7 @@ impl Hasher for AsItIs {
 #[cfg(not(loom))]
 mod tests {
     use super::*;
-    use crate::dice::Dice;
+    use crate::rng::Prng;
     use proptest::prelude::*;
     use std::{num::NonZeroU32, time::Duration};
 
@@ -221,7 +221,7 @@ mod tests {
 
     /// Hashes as a shell would make them.
     fn key(number: u64) -> u64 {
-        Dice::new(number).next_u64()
+        Prng::new(number).next_u64()
     }
 
     fn granted(buckets: &Buckets, key: u64, rate: &Rate, now: Moment, asked: u32) -> usize {

@@ -6,7 +6,7 @@
 //! similar keys (`10.0.0.1:80`, `10.0.0.2:80`) badly. It is not for hostile input: names come from configuration,
 //! discovery and members of the cluster, and the shell computes the hash of a request.
 
-use crate::dice::scramble;
+use crate::rng::scramble;
 
 /// The hash of a name.
 pub(crate) const fn of_key(key: &[u8]) -> u64 {

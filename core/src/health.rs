@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-use crate::dice::Dice;
+use crate::rng::Prng;
 use crate::self_health::Score;
 
 /// Timing and thresholds of the active checks of a cluster.
@@ -53,8 +53,8 @@ impl HealthSettings {
 
     /// Time until the first check.
     #[must_use]
-    pub fn first_pause(&self, dice: &mut Dice) -> Duration {
-        self.interval.mul_f64(dice.unit())
+    pub fn first_pause(&self, rng: &mut Prng) -> Duration {
+        self.interval.mul_f64(rng.unit())
     }
 }
 
@@ -229,7 +229,7 @@ impl Checks {
 
     /// Time until the next check.
     #[must_use]
-    pub fn pause(&self, settings: &HealthSettings, dice: &mut Dice) -> Duration {
+    pub fn pause(&self, settings: &HealthSettings, rng: &mut Prng) -> Duration {
         let pause = if self.row > 0 && !self.verdict.is_used() {
             settings.interval.min(RETURN_INTERVAL)
         } else if self.row > 0 {
@@ -239,7 +239,7 @@ impl Checks {
         } else {
             settings.interval.min(DOWN_INTERVAL)
         };
-        pause.mul_f64(1.0 - JITTER + 2.0 * JITTER * dice.unit())
+        pause.mul_f64(1.0 - JITTER + 2.0 * JITTER * rng.unit())
     }
 
     /// True if the check that is due may be left out, because requests have shown since the last one that the endpoint
@@ -417,9 +417,9 @@ mod tests {
             interval: Duration::from_secs(30),
             ..HealthSettings::default()
         };
-        let mut dice = Dice::new(5);
+        let mut rng = Prng::new(5);
         let mut seconds = |checks: &Checks| {
-            let pause = checks.pause(&settings, &mut dice).as_secs_f64();
+            let pause = checks.pause(&settings, &mut rng).as_secs_f64();
             (pause / 1.2, pause / 0.8)
         };
         let around = |(low, high): (f64, f64), middle: f64| low <= middle && middle <= high;
@@ -438,12 +438,12 @@ mod tests {
         let settings = HealthSettings::default();
         let mut per_second = [0u32; 60];
         for endpoint in 0..200 {
-            let mut dice = Dice::new(endpoint);
+            let mut rng = Prng::new(endpoint);
             let checks = up();
-            let mut when = settings.first_pause(&mut dice);
+            let mut when = settings.first_pause(&mut rng);
             while when.as_secs() < 60 {
                 per_second[when.as_secs() as usize] += 1;
-                when += checks.pause(&settings, &mut dice);
+                when += checks.pause(&settings, &mut rng);
             }
         }
         let mean = per_second.iter().sum::<u32>() / 60;

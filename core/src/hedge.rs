@@ -8,7 +8,7 @@
 //! is the one thing a slow service cannot use.
 //!
 //! Invariant: hedges never exceed the configured share of first attempts. The budget starts empty and holds
-//! [`PURSE`] hedges at most, so a quiet hour saves up no storm.
+//! [`BUDGET_CAP`] hedges at most, so a quiet hour saves up no storm.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub struct Hedge {
     delay: AtomicU64,
     /// Time from which on the delay is computed again, in nanoseconds.
     due: AtomicU64,
-    purse: Purse,
+    credit: HedgeCredit,
 }
 
 impl Hedge {
@@ -46,13 +46,13 @@ impl Hedge {
             answered: Rolling::new(),
             delay: AtomicU64::new(UNKNOWN),
             due: AtomicU64::new(0),
-            purse: Purse::new(),
+            credit: HedgeCredit::new(),
         }
     }
 
     /// Records the start of a first attempt, which adds `share` of a hedge to the budget.
     pub fn begin(&self, share: HedgeShare) {
-        self.purse.deposit(share);
+        self.credit.deposit(share);
     }
 
     /// Records that a first attempt succeeded after `took`, measured to the head of the response.
@@ -73,13 +73,13 @@ impl Hedge {
     /// Pays for one hedge; `false` if the budget does not allow it.
     #[must_use = "a hedge that was not paid for must not be sent"]
     pub fn pay(&self) -> bool {
-        self.purse.withdraw()
+        self.credit.withdraw()
     }
 
     /// Content of the budget, in thousandths of a hedge.
     #[must_use]
     pub fn budget(&self) -> u64 {
-        self.purse.balance()
+        self.credit.balance()
     }
 
     fn learned(&self, q: f32, now: Moment) -> Option<Duration> {
@@ -137,11 +137,11 @@ impl HedgeShare {
 
 /// Budget for hedges, in thousandths of one.
 #[derive(Debug)]
-struct Purse {
+struct HedgeCredit {
     thousandths: AtomicU64,
 }
 
-impl Purse {
+impl HedgeCredit {
     fn new() -> Self {
         Self {
             thousandths: AtomicU64::new(0),
@@ -153,7 +153,7 @@ impl Purse {
         // stays shared in quiet times.
         let mut before = self.thousandths.load(Ordering::Relaxed);
         loop {
-            let after = (before + u64::from(share.0)).min(PURSE * HEDGE);
+            let after = (before + u64::from(share.0)).min(BUDGET_CAP * HEDGE);
             if after == before {
                 return;
             }
@@ -201,7 +201,7 @@ pub const MIN_DELAY: Duration = Duration::from_millis(1);
 pub const REFRESH: Duration = Duration::from_secs(1);
 
 /// Largest number of hedges that can be saved up.
-pub const PURSE: u64 = 10;
+pub const BUDGET_CAP: u64 = 10;
 
 /// Value of a hedge in thousandths.
 const HEDGE: u64 = 1000;
@@ -351,30 +351,30 @@ mod loom_tests {
     #[test]
     fn loom_one_hedge_is_spent_once() {
         loom::model(|| {
-            let purse = Arc::new(Purse::new());
-            purse.deposit(HedgeShare::new(1.0));
-            let other = Arc::clone(&purse);
+            let credit = Arc::new(HedgeCredit::new());
+            credit.deposit(HedgeShare::new(1.0));
+            let other = Arc::clone(&credit);
             let thread = thread::spawn(move || other.withdraw());
-            let mine = purse.withdraw();
+            let mine = credit.withdraw();
             assert!(mine != thread.join().unwrap());
-            assert_eq!(purse.balance(), 0);
+            assert_eq!(credit.balance(), 0);
         });
     }
 
     #[test]
     fn loom_deposits_and_withdrawals_add_up() {
         loom::model(|| {
-            let purse = Arc::new(Purse::new());
-            purse.deposit(HedgeShare::new(0.6));
-            let other = Arc::clone(&purse);
+            let credit = Arc::new(HedgeCredit::new());
+            credit.deposit(HedgeShare::new(0.6));
+            let other = Arc::clone(&credit);
             let thread = thread::spawn(move || {
                 other.deposit(HedgeShare::new(0.6));
                 other.withdraw()
             });
-            let mine = purse.withdraw();
+            let mine = credit.withdraw();
             let theirs = thread.join().unwrap();
             assert!(!(mine && theirs));
-            assert_eq!(purse.balance() + 1000 * u64::from(mine || theirs), 1200);
+            assert_eq!(credit.balance() + 1000 * u64::from(mine || theirs), 1200);
         });
     }
 }

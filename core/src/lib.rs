@@ -3,14 +3,14 @@
 //! Everything that is hard to get right in a proxy is a decision: which endpoint, whether to retry, whether to send at
 //! all, what to report. Decisions are wrong in ways that show only at the third failure of an unlucky minute, so they
 //! live here, where that minute can be replayed ten thousand times: functions and small state machines over values, with
-//! time ([`Moment`]) and chance ([`Dice`]) passed in. The shell (package `bellwether`) performs what is decided.
+//! time ([`Moment`]) and chance ([`Prng`]) passed in. The shell (package `bellwether`) performs what is decided.
 //!
 //! Any rule that could be wrong while every socket works belongs here. A clock, a source of randomness, a task, a socket,
 //! a file, a lock held across calls or a dependency never does. The crate has no dependencies, so the compiler enforces
 //! most of that; shared state is atomics, each with an `Ordering:` comment.
 //!
 //! Reading order:
-//! * [`moment`], [`dice`], [`reason`], [`outcome`] and [`blame`] are the vocabulary; [`deadline`] and [`slow_start`] are
+//! * [`moment`], [`rng`], [`reason`], [`outcome`] and [`blame`] are the vocabulary; [`deadline`] and [`slow_start`] are
 //!   small.
 //! * [`balance`] picks endpoints. [`turn`] applies the time limits of an exchange.
 //! * [`limit`], [`adaptive`], [`shed`] and [`rate`] make requests wait or refuse them, and [`breaker`] stops requests to
@@ -35,7 +35,6 @@ pub mod breaker;
 pub mod buckets;
 pub mod budget;
 pub mod deadline;
-pub mod dice;
 pub mod ejection;
 pub mod group;
 mod hash;
@@ -44,6 +43,7 @@ pub mod heartbeat;
 pub mod hedge;
 pub mod histogram;
 pub mod idle;
+pub mod last_response;
 pub mod limit;
 pub mod line;
 pub mod mode;
@@ -53,24 +53,24 @@ pub mod outlier;
 pub mod panic;
 pub mod phi;
 pub mod pick;
-pub mod pulse;
 pub mod rate;
 pub mod reason;
 pub mod recent;
 pub mod retry;
+pub mod rng;
 pub mod self_health;
 pub mod shed;
-pub mod shelf;
 pub mod slow_start;
 mod sync;
 pub mod text;
 pub mod transaction;
 pub mod turn;
+pub mod versioned;
 pub mod window;
 
 pub use deadline::Deadline;
-pub use dice::Dice;
 pub use mode::Mode;
 pub use moment::Moment;
 pub use outcome::{AttemptOutcome, Origin};
 pub use reason::{Phase, Reason, TerminatedBy};
+pub use rng::Prng;

@@ -100,8 +100,8 @@ pub struct Places {
 impl Places {
     /// Places of one kind.
     #[must_use]
-    pub const fn of(&self, stay: RequestClass) -> &Limit {
-        match stay {
+    pub const fn of(&self, request_class: RequestClass) -> &Limit {
+        match request_class {
             RequestClass::Brief => &self.brief,
             RequestClass::Lasting => &self.lasting,
         }

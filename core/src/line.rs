@@ -175,7 +175,7 @@ impl<T> Default for Line<T> {
 #[cfg(not(loom))]
 mod tests {
     use super::*;
-    use crate::{dice::Dice, limit::Limit};
+    use crate::{limit::Limit, rng::Prng};
     use proptest::prelude::*;
     use std::{cmp::Reverse, collections::BinaryHeap, time::Duration};
 
@@ -243,7 +243,7 @@ mod tests {
         limit: Limit,
         line: Line<u32>,
         ends: BinaryHeap<Reverse<Moment>>,
-        dice: Dice,
+        rng: Prng,
         refused: u32,
         waited: u32,
     }
@@ -256,7 +256,7 @@ mod tests {
                 limit: Limit::new(),
                 line: Line::new(),
                 ends: BinaryHeap::new(),
-                dice: Dice::new(7),
+                rng: Prng::new(7),
                 refused: 0,
                 waited: 0,
             }
@@ -264,7 +264,7 @@ mod tests {
 
         /// An exponentially distributed time with this mean.
         fn span(&mut self, mean: f64) -> Duration {
-            Duration::from_secs_f64(-(1.0 - self.dice.unit()).ln() * mean)
+            Duration::from_secs_f64(-(1.0 - self.rng.unit()).ln() * mean)
         }
 
         fn enter(&mut self, now: Moment) -> bool {

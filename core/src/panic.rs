@@ -12,8 +12,8 @@
 use std::time::Duration;
 
 use crate::arbiter::{Availability, OpinionSource};
+use crate::last_response::LastResponse;
 use crate::moment::Moment;
-use crate::pulse::LastResponse;
 use crate::sync::{AtomicU64, Ordering};
 
 /// Condition for panic, and what happens to requests then.
@@ -62,12 +62,12 @@ impl PanicSettings {
 
     /// True if the endpoint may get requests in panic.
     #[must_use]
-    pub fn admits(&self, availability: Availability, pulse: &LastResponse, now: Moment) -> bool {
+    pub fn admits(&self, availability: Availability, last_response: &LastResponse, now: Moment) -> bool {
         match self.to {
             To::Reject => availability.is_available(),
             // Endpoints in service stay in service.
             To::All if availability.is_available() => true,
-            To::All => !is_taken_out(availability) && !pulse.is_shut(now),
+            To::All => !is_taken_out(availability) && !last_response.is_shut(now),
         }
     }
 }
@@ -213,16 +213,19 @@ mod tests {
         assert!(!verdict(OpinionSource::Admin, Opinion::Draining));
         assert!(!verdict(OpinionSource::Discovery, Opinion::Down));
 
-        let pulse = LastResponse::new();
-        pulse.unconnected(FailureStage::ConnectTimeout, at(10));
+        let last_response = LastResponse::new();
+        last_response.unconnected(FailureStage::ConnectTimeout, at(10));
         let arbiter = Arbiter::new(Moment::ZERO);
         let serving = arbiter.availability();
         arbiter.set(OpinionSource::Check, Opinion::Down, "test", String::new(), at(0));
         let failed = arbiter.availability();
-        assert!(!settings.admits(failed, &pulse, at(11)));
-        assert!(settings.admits(failed, &pulse, at(12)), "it may have come back");
+        assert!(!settings.admits(failed, &last_response, at(11)));
         assert!(
-            settings.admits(serving, &pulse, at(11)),
+            settings.admits(failed, &last_response, at(12)),
+            "it may have come back"
+        );
+        assert!(
+            settings.admits(serving, &last_response, at(11)),
             "panic takes nobody out of service"
         );
     }

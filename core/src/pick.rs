@@ -22,12 +22,12 @@ use std::time::Duration;
 
 use crate::arbiter::Availability;
 use crate::balance::{Balancer, Load, Members};
-use crate::breaker::Passage;
-use crate::dice::Dice;
+use crate::breaker::AdmissionForecast;
+use crate::last_response::LastResponse;
 use crate::moment::Moment;
 use crate::panic;
-use crate::pulse::LastResponse;
 use crate::reason::Reason;
+use crate::rng::Prng;
 
 /// Members of a cluster as one request sees them. Indices are those of the balancer.
 pub trait Candidates {
@@ -46,7 +46,7 @@ pub trait Candidates {
     fn availability(&self, index: usize) -> Availability;
 
     /// Times of the member's last response and last failed connection.
-    fn pulse(&self, index: usize) -> &LastResponse;
+    fn last_response(&self, index: usize) -> &LastResponse;
 
     /// Measured load and response times of the member.
     fn load(&self, index: usize) -> &Load;
@@ -69,22 +69,22 @@ pub trait Candidates {
     }
 
     /// Right to probe the member, if a probe is due for all policies that wait for one.
-    fn try_probe(&self, index: usize, now: Moment, dice: &mut Dice) -> Option<Self::Probe>;
+    fn try_probe(&self, index: usize, now: Moment, rng: &mut Prng) -> Option<Self::Probe>;
 
     /// Right to probe the member before a probe is due, because no other endpoint is left. `None` if a probe is running
     /// or the member is not ejected.
-    fn try_early(&self, index: usize, now: Moment, dice: &mut Dice) -> Option<Self::Probe> {
-        let _ = (index, now, dice);
+    fn try_early(&self, index: usize, now: Moment, rng: &mut Prng) -> Option<Self::Probe> {
+        let _ = (index, now, rng);
         None
     }
 
-    /// Decision of the member's circuit breaker about this request at `now`; [`Passage::Free`] without a breaker.
-    fn passage(&self, index: usize, now: Moment) -> Passage {
+    /// Decision of the member's circuit breaker about this request at `now`; [`AdmissionForecast::Free`] without a breaker.
+    fn forecast(&self, index: usize, now: Moment) -> AdmissionForecast {
         let _ = (index, now);
-        Passage::Free
+        AdmissionForecast::Free
     }
 
-    /// False if the breakers of all members say [`Passage::Free`], which saves asking them.
+    /// False if the breakers of all members say [`AdmissionForecast::Free`], which saves asking them.
     fn may_be_shut(&self) -> bool {
         false
     }
@@ -180,10 +180,10 @@ pub fn pick<C: Candidates>(
     panic: Option<&panic::PanicSettings>,
     wish: AttemptNeeds,
     now: Moment,
-    dice: &mut Dice,
+    rng: &mut Prng,
 ) -> Result<PickedMember<C::Probe, C::Place>, NoPick> {
     if wish.may_probe
-        && let Some((index, probe)) = due(candidates, now, dice)
+        && let Some((index, probe)) = due(candidates, now, rng)
         && let Some(place) = candidates.take(index)
     {
         let role = PickReason::Probe(probe);
@@ -200,7 +200,7 @@ pub fn pick<C: Candidates>(
     {
         return Ok(picked);
     }
-    if let Some(picked) = serving.pick(balancer, wish, dice) {
+    if let Some(picked) = serving.pick(balancer, wish, rng) {
         return Ok(picked);
     }
     // A test request for a breaker is better than no endpoint.
@@ -213,14 +213,14 @@ pub fn pick<C: Candidates>(
         && (census(candidates).is_panic(settings) || is_left(&serving))
     {
         serving.panic = Some(settings);
-        if let Some(picked) = serving.pick(balancer, wish, dice) {
+        if let Some(picked) = serving.pick(balancer, wish, rng) {
             return Ok(picked);
         }
     }
     if serving.panic.is_some() {
         // An endpoint that refused a connection some seconds ago may have come back.
         serving.avoids_shut = false;
-        if let Some(picked) = serving.pick(balancer, wish, dice) {
+        if let Some(picked) = serving.pick(balancer, wish, rng) {
             return Ok(picked);
         }
     }
@@ -252,7 +252,7 @@ impl Census {
 
 /// A member whose probe is due, with the right to probe it. The search begins at a random member: one that fails each
 /// probe is due again by the time of a rare next request, and would keep the members after it waiting for ever.
-fn due<C: Candidates>(candidates: &C, now: Moment, dice: &mut Dice) -> Option<(usize, C::Probe)> {
+fn due<C: Candidates>(candidates: &C, now: Moment, rng: &mut Prng) -> Option<(usize, C::Probe)> {
     let waits = |index: &usize| {
         candidates.takes_part(*index)
             && candidates.availability(*index).awaits_probe()
@@ -264,10 +264,10 @@ fn due<C: Candidates>(candidates: &C, now: Moment, dice: &mut Dice) -> Option<(u
     let count = candidates.count();
     // Usually no member waits, and no die is rolled.
     (0..count).find(waits)?;
-    let start = dice.below(u32::try_from(count).unwrap_or(u32::MAX)) as usize;
+    let start = rng.below(u32::try_from(count).unwrap_or(u32::MAX)) as usize;
     let around = (start..count).chain(0..start);
     around.filter(waits).find_map(|index| {
-        let probe = candidates.try_probe(index, now, dice)?;
+        let probe = candidates.try_probe(index, now, rng)?;
         Some((index, probe))
     })
 }
@@ -294,9 +294,10 @@ impl<C: Candidates> Serving<'_, C> {
         match self.panic {
             None => availability.is_available(),
             Some(settings) => {
-                let pulse = self.candidates.pulse(index);
-                let is_left = self.avoids_shut && !availability.is_available() && pulse.was_shut(self.now);
-                !is_left && settings.admits(availability, pulse, self.now)
+                let last_response = self.candidates.last_response(index);
+                let is_left =
+                    self.avoids_shut && !availability.is_available() && last_response.was_shut(self.now);
+                !is_left && settings.admits(availability, last_response, self.now)
             }
         }
     }
@@ -310,13 +311,13 @@ impl<C: Candidates> Serving<'_, C> {
         &self,
         balancer: &Balancer,
         wish: AttemptNeeds,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<PickedMember<C::Probe, C::Place>> {
         (0..RACES).find_map(|_| {
-            let index = balancer.pick(self, wish.hash, self.now, dice)?;
+            let index = balancer.pick(self, wish.hash, self.now, rng)?;
             let picked = self.seated(index)?;
             Some(match picked.role {
-                PickReason::Panic => match self.candidates.try_early(index, self.now, dice) {
+                PickReason::Panic => match self.candidates.try_early(index, self.now, rng) {
                     Some(probe) => PickedMember {
                         role: PickReason::Probe(probe),
                         ..picked
@@ -345,7 +346,7 @@ impl<C: Candidates> Serving<'_, C> {
         }
         let index = (0..self.candidates.count()).find(|index| {
             self.candidates.takes_part(*index)
-                && self.candidates.passage(*index, self.now) == Passage::Due
+                && self.candidates.forecast(*index, self.now) == AdmissionForecast::Due
                 && self.is_usable(*index)
         })?;
         self.seated(index)
@@ -366,9 +367,9 @@ impl<C: Candidates> Serving<'_, C> {
             return NoPick::AllTried;
         }
         let shut = untried
-            .filter_map(|index| match self.candidates.passage(index, self.now) {
-                Passage::Shut(left) => Some(left),
-                Passage::Free | Passage::Due => None,
+            .filter_map(|index| match self.candidates.forecast(index, self.now) {
+                AdmissionForecast::Shut(left) => Some(left),
+                AdmissionForecast::Free | AdmissionForecast::Due => None,
             })
             .min();
         shut.map_or(NoPick::AtLimit, NoPick::BreakersOpen)
@@ -382,7 +383,8 @@ impl<C: Candidates> Members for Serving<'_, C> {
 
     fn eligible(&self, index: usize) -> bool {
         self.is_usable(index)
-            && (!self.candidates.may_be_shut() || self.candidates.passage(index, self.now) == Passage::Free)
+            && (!self.candidates.may_be_shut()
+                || self.candidates.forecast(index, self.now) == AdmissionForecast::Free)
     }
 
     fn slow_start(&self, index: usize, now: Moment) -> f32 {
@@ -411,7 +413,7 @@ mod tests {
     struct Host {
         arbiter: Arbiter,
         ejection: Arc<Ejection>,
-        pulse: LastResponse,
+        last_response: LastResponse,
         load: Load,
     }
 
@@ -421,14 +423,14 @@ mod tests {
         full: Vec<usize>,
         /// Members whose last place another worker has taken since it was looked at.
         gone: Vec<usize>,
-        passages: BTreeMap<usize, Passage>,
+        passages: BTreeMap<usize, AdmissionForecast>,
         /// The only member that can serve the request, if any.
         sole: Option<usize>,
         noticed: bool,
         /// True for a copy, for which no client waits.
         is_copy: bool,
         balancer: Balancer,
-        dice: Dice,
+        rng: Prng,
     }
 
     impl Cluster {
@@ -447,7 +449,7 @@ mod tests {
                     .map(|_| Host {
                         arbiter: Arbiter::new(Moment::ZERO),
                         ejection: Arc::default(),
-                        pulse: LastResponse::new(),
+                        last_response: LastResponse::new(),
                         load: Load::new(),
                     })
                     .collect(),
@@ -459,7 +461,7 @@ mod tests {
                 noticed: false,
                 is_copy: false,
                 balancer: Balancer::new(BalancePolicy::Random, &specs, 1),
-                dice: Dice::new(1),
+                rng: Prng::new(1),
             }
         }
 
@@ -476,20 +478,20 @@ mod tests {
                 EjectionCause::Answers,
                 Mode::Enforce,
                 at(0),
-                &mut self.dice,
+                &mut self.rng,
             );
             self.say(index, OpinionSource::Ejection, Opinion::Down);
         }
 
         fn pick(&mut self, panic: &panic::PanicSettings, now: u64) -> Result<(usize, &'static str), NoPick> {
-            let mut dice = self.dice.split();
+            let mut rng = self.rng.split();
             let wish = AttemptNeeds {
                 hash: None,
                 may_probe: true,
                 is_needed: !self.is_copy,
             };
             self.noticed = panic.threshold > 0.0 && census(self).is_panic(panic);
-            let picked = pick(&self.balancer, self, Some(panic), wish, at(now), &mut dice)?;
+            let picked = pick(&self.balancer, self, Some(panic), wish, at(now), &mut rng)?;
             let role = match picked.role {
                 PickReason::Usual => "usual",
                 PickReason::Probe(_) => "probe",
@@ -515,8 +517,8 @@ mod tests {
             self.hosts[index].arbiter.availability()
         }
 
-        fn pulse(&self, index: usize) -> &LastResponse {
-            &self.hosts[index].pulse
+        fn last_response(&self, index: usize) -> &LastResponse {
+            &self.hosts[index].last_response
         }
 
         fn load(&self, index: usize) -> &Load {
@@ -539,8 +541,11 @@ mod tests {
             (!self.gone.contains(&index)).then_some(())
         }
 
-        fn passage(&self, index: usize, _: Moment) -> Passage {
-            self.passages.get(&index).copied().unwrap_or(Passage::Free)
+        fn forecast(&self, index: usize, _: Moment) -> AdmissionForecast {
+            self.passages
+                .get(&index)
+                .copied()
+                .unwrap_or(AdmissionForecast::Free)
         }
 
         fn may_be_shut(&self) -> bool {
@@ -555,13 +560,13 @@ mod tests {
             self.noticed
         }
 
-        fn try_probe(&self, index: usize, now: Moment, _: &mut Dice) -> Option<Probe> {
+        fn try_probe(&self, index: usize, now: Moment, _: &mut Prng) -> Option<Probe> {
             self.hosts[index]
                 .ejection
                 .try_probe(&ejection::EjectionSettings::default(), now)
         }
 
-        fn try_early(&self, index: usize, now: Moment, _: &mut Dice) -> Option<Probe> {
+        fn try_early(&self, index: usize, now: Moment, _: &mut Prng) -> Option<Probe> {
             self.hosts[index]
                 .ejection
                 .try_early(&ejection::EjectionSettings::default(), now)
@@ -652,7 +657,7 @@ mod tests {
         cluster.full.clear();
         cluster.tried.push(0);
         cluster.hosts[1]
-            .pulse
+            .last_response
             .unconnected(FailureStage::ConnectTimeout, at(1));
         assert_eq!(
             cluster.pick(&CALM, 2),
@@ -707,7 +712,7 @@ mod tests {
         }
         cluster.say(1, OpinionSource::Admin, Opinion::Down);
         cluster.hosts[2]
-            .pulse
+            .last_response
             .unconnected(FailureStage::ConnectTimeout, at(10));
         let mut asked: Vec<_> = (0..100).map(|_| cluster.pick(&CALM, 11)).collect();
         asked.sort_unstable_by_key(|picked| picked.ok());
@@ -739,23 +744,27 @@ mod tests {
     #[test]
     fn a_breaker_that_waits_is_asked_first_and_one_that_is_shut_not_at_all() {
         let mut cluster = Cluster::new(3);
-        cluster.passages.insert(0, Passage::Shut(Duration::from_secs(3)));
+        cluster
+            .passages
+            .insert(0, AdmissionForecast::Shut(Duration::from_secs(3)));
         for _ in 0..50 {
             assert_ne!(cluster.pick(&CALM, 1).expect("two are left").0, 0);
         }
-        cluster.passages.insert(2, Passage::Due);
+        cluster.passages.insert(2, AdmissionForecast::Due);
         assert_eq!(cluster.pick(&CALM, 1), Ok((2, "usual")));
         // No other endpoint is left: every request goes there.
         cluster.tried.push(1);
-        let mut dice = Dice::new(3);
+        let mut rng = Prng::new(3);
         let wish = AttemptNeeds {
             hash: None,
             may_probe: false,
             is_needed: true,
         };
-        let picked = pick(&cluster.balancer, &cluster, None, wish, at(1), &mut dice);
+        let picked = pick(&cluster.balancer, &cluster, None, wish, at(1), &mut rng);
         assert_eq!(picked.map(|picked| picked.index).ok(), Some(2));
-        cluster.passages.insert(2, Passage::Shut(Duration::from_secs(2)));
+        cluster
+            .passages
+            .insert(2, AdmissionForecast::Shut(Duration::from_secs(2)));
         assert_eq!(
             cluster.pick(&CALM, 1),
             Err(NoPick::BreakersOpen(Duration::from_secs(2))),

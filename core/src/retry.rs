@@ -17,9 +17,9 @@ use std::time::Duration;
 use crate::backoff::exponential;
 use crate::blame::{Ending, Repeat, blame};
 use crate::budget::{Denied, Spent};
-use crate::dice::Dice;
 use crate::pick::NoPick;
 use crate::reason::Reason;
+use crate::rng::Prng;
 
 /// Endpoints that may be tried, whatever `num_retries` says, as long as none of them has seen the request.
 const UNSEEN_ATTEMPTS: u32 = 5;
@@ -375,9 +375,9 @@ impl<'p> RetryState<'p> {
     /// True if the next attempt may probe an ejected endpoint. The client should get a response even if the probe fails, so
     /// this is left to requests that can be retried. For services that get none of those, a few others probe too.
     #[inline]
-    pub fn may_probe(&self, dice: &mut Dice) -> bool {
+    pub fn may_probe(&self, rng: &mut Prng) -> bool {
         if self.is_first {
-            self.is_repeatable || dice.chance(FORCED_PROBE_SHARE)
+            self.is_repeatable || rng.chance(FORCED_PROBE_SHARE)
         } else {
             self.is_repeatable && self.retries_left() > 0
         }
@@ -470,9 +470,9 @@ impl<'p> RetryState<'p> {
         &mut self,
         end: &AttemptResult,
         pay: impl FnOnce() -> Result<Option<Spent>, RetryVeto>,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> RetryDecision {
-        match self.allow(end, pay, dice) {
+        match self.allow(end, pay, rng) {
             Ok((after, target)) => {
                 self.next = Some(end.trigger);
                 RetryDecision::Retry { after, target }
@@ -485,7 +485,7 @@ impl<'p> RetryState<'p> {
         &mut self,
         end: &AttemptResult,
         pay: impl FnOnce() -> Result<Option<Spent>, RetryVeto>,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Result<(Duration, RetryTarget), Option<RetryVeto>> {
         let is_unprocessed = matches!(end.exposure, Exposure::Stale | Exposure::Refused);
         if is_unprocessed && end.is_replayable && !self.has_reconnected {
@@ -520,7 +520,7 @@ impl<'p> RetryState<'p> {
         if self.retries_left() == 0 {
             return Err(Some(RetryVeto::Attempts));
         }
-        let after = self.pause(policy, end.pushback, dice);
+        let after = self.pause(policy, end.pushback, rng);
         if end.left.is_some_and(|left| after >= left) {
             return Err(Some(RetryVeto::Deadline));
         }
@@ -539,13 +539,13 @@ impl<'p> RetryState<'p> {
 
     /// The pause before the next retry: as long as the endpoint asked for, else none before the first and full jitter before
     /// further ones, which spreads a herd widest for the same mean wait.
-    fn pause(&self, policy: &RetryPolicy, pushback: Option<Pushback>, dice: &mut Dice) -> Duration {
+    fn pause(&self, policy: &RetryPolicy, pushback: Option<Pushback>, rng: &mut Prng) -> Duration {
         match pushback {
-            Some(Pushback::After(wait)) => wait.mul_f64(1.0 + PUSHBACK_JITTER * dice.unit()),
+            Some(Pushback::After(wait)) => wait.mul_f64(1.0 + PUSHBACK_JITTER * rng.unit()),
             Some(Pushback::Never) | None if self.retries == 0 => Duration::ZERO,
             Some(Pushback::Never) | None => {
                 let longest = exponential(policy.backoff_base, self.retries + 1, policy.backoff_max);
-                longest.mul_f64(dice.unit())
+                longest.mul_f64(rng.unit())
             }
         }
     }
@@ -604,7 +604,7 @@ mod tests {
 
     fn decide(state: &mut RetryState<'_>, end: &AttemptResult) -> RetryDecision {
         state.begin_attempt();
-        state.decide(end, || Ok(None), &mut Dice::new(1))
+        state.decide(end, || Ok(None), &mut Prng::new(1))
     }
 
     fn stop(veto: RetryVeto) -> RetryDecision {
@@ -623,7 +623,7 @@ mod tests {
         let policy = policy(1);
         let mut state = RetryState::new(Some(&policy), false);
         for _ in 0..UNSEEN_ATTEMPTS {
-            let decision = state.decide(&REFUSED, || panic!("it costs nothing"), &mut Dice::new(1));
+            let decision = state.decide(&REFUSED, || panic!("it costs nothing"), &mut Prng::new(1));
             assert_eq!(decision, elsewhere(None));
         }
         assert_eq!(decide(&mut state, &REFUSED), stop(RetryVeto::Attempts));
@@ -676,7 +676,7 @@ mod tests {
         assert_eq!(state.retried_for(), Some(RetryTrigger::Reset));
         let mut poor = RetryState::new(Some(&policy), true);
         let refused = || Err(RetryVeto::from(Denied::Spent));
-        let decision = poor.decide(&reset, refused, &mut Dice::new(1));
+        let decision = poor.decide(&reset, refused, &mut Prng::new(1));
         assert_eq!(decision, stop(RetryVeto::Budget));
     }
 
@@ -698,9 +698,9 @@ mod tests {
         let mut longest = [Duration::ZERO; 4];
         for seed in 0..500 {
             let mut state = RetryState::new(Some(&policy), true);
-            let mut dice = Dice::new(seed);
+            let mut rng = Prng::new(seed);
             for longest in &mut longest {
-                let RetryDecision::Retry { after, .. } = state.decide(&reset, || Ok(None), &mut dice) else {
+                let RetryDecision::Retry { after, .. } = state.decide(&reset, || Ok(None), &mut rng) else {
                     panic!("there are retries left");
                 };
                 *longest = after.max(*longest);
@@ -748,16 +748,16 @@ mod tests {
     #[test]
     fn probes_are_left_to_requests_that_can_be_tried_again_and_to_a_few_others() {
         let policy = policy(1);
-        let mut dice = Dice::new(1);
-        let share = |is_repeatable, dice: &mut Dice| {
+        let mut rng = Prng::new(1);
+        let share = |is_repeatable, rng: &mut Prng| {
             let state = RetryState::new(Some(&policy), is_repeatable);
-            (0..1000).filter(|_| state.may_probe(dice)).count()
+            (0..1000).filter(|_| state.may_probe(rng)).count()
         };
-        assert_eq!(share(true, &mut dice), 1000);
-        assert!((20..100).contains(&share(false, &mut dice)));
+        assert_eq!(share(true, &mut rng), 1000);
+        assert!((20..100).contains(&share(false, &mut rng)));
         let mut last = RetryState::new(Some(&policy), true);
         decide(&mut last, &end(Exposure::Maybe, RetryTrigger::Reset));
-        assert!(!last.may_probe(&mut dice), "there is no further try");
+        assert!(!last.may_probe(&mut rng), "there is no further try");
     }
 
     #[test]

@@ -18,8 +18,8 @@
 use std::time::Duration;
 
 use crate::{
-    dice::Dice,
     moment::Moment,
+    rng::Prng,
     sync::{AtomicU32, Ordering},
 };
 
@@ -166,10 +166,10 @@ impl OverloadLevel {
     /// True if a client's connection stays open after this response. Decided at random, so that not all clients reconnect
     /// at once.
     #[must_use]
-    pub fn keeps_alive(self, dice: &mut Dice) -> bool {
+    pub fn keeps_alive(self, rng: &mut Prng) -> bool {
         match self {
             Self::Normal | Self::Elevated => true,
-            Self::High => !dice.chance(CLOSING),
+            Self::High => !rng.chance(CLOSING),
             Self::Critical => false,
         }
     }
@@ -355,13 +355,13 @@ impl Danger {
     /// On level high, low requests are refused, and a part of the normal ones that grows with the danger: refusing all of
     /// them would empty the process and fill it again, once a second.
     #[must_use]
-    pub fn admits(self, priority: Priority, dice: &mut Dice) -> bool {
+    pub fn admits(self, priority: Priority, rng: &mut Prng) -> bool {
         match (self.level, priority) {
             (OverloadLevel::Normal | OverloadLevel::Elevated, _)
             | (_, Priority::High | Priority::Critical) => true,
             (OverloadLevel::High | OverloadLevel::Critical, Priority::Low)
             | (OverloadLevel::Critical, Priority::Normal) => false,
-            (OverloadLevel::High, Priority::Normal) => !dice.chance(f64::from(self.pressure) / 255.0),
+            (OverloadLevel::High, Priority::Normal) => !rng.chance(f64::from(self.pressure) / 255.0),
         }
     }
 }
@@ -634,8 +634,8 @@ mod tests {
 
     #[test]
     fn clients_are_sent_away_a_few_at_a_time() {
-        let mut dice = Dice::new(1);
-        let mut kept = |level: OverloadLevel| (0..1000).filter(|_| level.keeps_alive(&mut dice)).count();
+        let mut rng = Prng::new(1);
+        let mut kept = |level: OverloadLevel| (0..1000).filter(|_| level.keeps_alive(&mut rng)).count();
         assert_eq!(
             (kept(OverloadLevel::Elevated), kept(OverloadLevel::Critical)),
             (1000, 0)
@@ -645,12 +645,12 @@ mod tests {
 
     #[test]
     fn low_ones_go_first_and_then_more_and_more_normal_ones() {
-        let mut dice = Dice::new(1);
+        let mut rng = Prng::new(1);
         let mut share = |sample: ProcessSample, priority| {
             let mut guard = OverloadGuard::new();
             guard.observe(&sample, at(0));
             (0..1000)
-                .filter(|_| guard.danger().admits(priority, &mut dice))
+                .filter(|_| guard.danger().admits(priority, &mut rng))
                 .count()
         };
         assert_eq!(share(memory(0.89), Priority::Low), 1000);
@@ -694,7 +694,7 @@ mod tests {
         #[test]
         fn a_more_important_request_is_admitted_wherever_a_lesser_one_is(seed in any::<u64>()) {
             for danger in dangers() {
-                let admitted = Priority::ALL.map(|priority| danger.admits(priority, &mut Dice::new(seed)));
+                let admitted = Priority::ALL.map(|priority| danger.admits(priority, &mut Prng::new(seed)));
                 prop_assert!(admitted.windows(2).all(|pair| pair[0] <= pair[1]));
             }
         }

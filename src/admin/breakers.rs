@@ -17,7 +17,7 @@ use super::context::AdminContext;
 use super::overrides::{DEFAULT_TTL, MAX_TTL};
 use super::problem::{self, Problem};
 use bellwether_config::units::Scalar as _;
-use bellwether_snapshot::{Guarded, Snapshot};
+use bellwether_snapshot::{ActiveBreaker, Snapshot};
 use bellwether_telemetry::WorkerId;
 
 #[derive(Debug, Serialize)]
@@ -70,11 +70,16 @@ struct SettingsView {
     ramp_seconds: f64,
 }
 
-fn view(guarded: &Guarded, routes: Vec<Arc<str>>, report: &BreakerReport, now: Moment) -> BreakerView {
-    let settings = &guarded.settings;
+fn view(
+    active_breaker: &ActiveBreaker,
+    routes: Vec<Arc<str>>,
+    report: &BreakerReport,
+    now: Moment,
+) -> BreakerView {
+    let settings = &active_breaker.settings;
     let (failures_in_row, failing) = report.row;
     BreakerView {
-        id: Arc::clone(&guarded.name),
+        id: Arc::clone(&active_breaker.name),
         routes,
         mode: settings.mode.name(),
         state: report.state.name(),
@@ -96,7 +101,7 @@ fn view(guarded: &Guarded, routes: Vec<Arc<str>>, report: &BreakerReport, now: M
             outage_seconds: settings.outage.map(|outage| outage.as_secs_f64()),
             failure_rate: settings.failure_rate,
             slow_call_rate: settings.slow_rate,
-            slow_call_seconds: guarded.slow.map(|slow| slow.as_secs_f64()),
+            slow_call_seconds: active_breaker.slow.map(|slow| slow.as_secs_f64()),
             consecutive_failures: settings.consecutive,
             min_requests: settings.min_requests,
             open_seconds: settings.open.as_secs_f64(),
@@ -122,19 +127,19 @@ pub struct InTheWay {
 }
 
 /// Current effect of a breaker on a request; none if the breaker lets all requests pass.
-pub(super) fn in_the_way(guarded: &Guarded, now: Moment) -> Option<InTheWay> {
-    let report = guarded.breaker.report(&guarded.settings, now);
+pub(super) fn in_the_way(active_breaker: &ActiveBreaker, now: Moment) -> Option<InTheWay> {
+    let report = active_breaker.breaker.report(&active_breaker.settings, now);
     let is_order = matches!(report.state, BreakerState::ForcedOpen);
     let refuses = match report.state {
         BreakerState::Closed | BreakerState::ForcedClosed => return None,
         BreakerState::Open | BreakerState::HalfOpen | BreakerState::ForcedOpen => {
-            is_order || guarded.settings.mode.enforces()
+            is_order || active_breaker.settings.mode.enforces()
         }
         BreakerState::Recovering => false,
     };
     let cause = report.cause.map_or("", |cause| cause.words());
     Some(InTheWay {
-        id: guarded.name.to_string(),
+        id: active_breaker.name.to_string(),
         state: report.state.name().to_owned(),
         refuses,
         why: format!("for {:.1} s: {cause}", report.shut_for.as_secs_f64()),
@@ -146,18 +151,21 @@ fn since_epoch() -> Duration {
 }
 
 /// All breakers, each once, with the routes whose requests it controls.
-fn all(snapshot: &Snapshot) -> Vec<(&Guarded, Vec<Arc<str>>)> {
-    let mut found: Vec<(&Guarded, Vec<Arc<str>>)> = Vec::new();
+fn all(snapshot: &Snapshot) -> Vec<(&ActiveBreaker, Vec<Arc<str>>)> {
+    let mut found: Vec<(&ActiveBreaker, Vec<Arc<str>>)> = Vec::new();
     for route in snapshot.routes.iter() {
         let of_endpoints = route.breakers.places().iter().flat_map(|(id, place)| {
             let endpoints = snapshot.cluster(*id).map(|cluster| cluster.endpoints.iter());
             let endpoints = endpoints.into_iter().flatten();
             endpoints.filter_map(|endpoint| endpoint.guards.get(*place))
         });
-        for guarded in route.breakers.iter().chain(of_endpoints) {
-            match found.iter_mut().find(|(known, _)| known.name == guarded.name) {
+        for active_breaker in route.breakers.iter().chain(of_endpoints) {
+            match found
+                .iter_mut()
+                .find(|(known, _)| known.name == active_breaker.name)
+            {
                 Some((_, routes)) => routes.push(Arc::clone(&route.name)),
-                None => found.push((guarded, vec![Arc::clone(&route.name)])),
+                None => found.push((active_breaker, vec![Arc::clone(&route.name)])),
             }
         }
     }
@@ -166,15 +174,15 @@ fn all(snapshot: &Snapshot) -> Vec<(&Guarded, Vec<Arc<str>>)> {
 
 fn one(context: &AdminContext, snapshot: &Snapshot, id: &str) -> Result<BreakerView, Problem> {
     let now = context.clock.now();
-    let (guarded, routes) = find(snapshot, id)?;
-    let report = guarded.report(now, since_epoch());
-    Ok(view(guarded, routes, &report, now))
+    let (active_breaker, routes) = find(snapshot, id)?;
+    let report = active_breaker.report(now, since_epoch());
+    Ok(view(active_breaker, routes, &report, now))
 }
 
-fn find<'s>(snapshot: &'s Snapshot, id: &str) -> Result<(&'s Guarded, Vec<Arc<str>>), Problem> {
+fn find<'s>(snapshot: &'s Snapshot, id: &str) -> Result<(&'s ActiveBreaker, Vec<Arc<str>>), Problem> {
     all(snapshot)
         .into_iter()
-        .find(|(guarded, _)| *guarded.name == *id)
+        .find(|(active_breaker, _)| *active_breaker.name == *id)
         .ok_or_else(|| {
             Problem::new(404, format!("there is no breaker `{}`", id.escape_default()))
                 .help("GET /api/v1/breakers lists them")
@@ -188,7 +196,14 @@ pub(super) async fn list(State(context): State<Arc<AdminContext>>) -> Response {
         generation: snapshot.generation,
         breakers: all(&snapshot)
             .into_iter()
-            .map(|(guarded, routes)| view(guarded, routes, &guarded.report(now, since_epoch()), now))
+            .map(|(active_breaker, routes)| {
+                view(
+                    active_breaker,
+                    routes,
+                    &active_breaker.report(now, since_epoch()),
+                    now,
+                )
+            })
             .collect(),
     })
 }
@@ -232,16 +247,16 @@ pub(super) async fn order(
     }
     let reason = said(order.reason, "")?;
     let snapshot = context.cell.load();
-    let (guarded, _) = find(&snapshot, &id)?;
+    let (active_breaker, _) = find(&snapshot, &id)?;
     let now = context.clock.now();
     let force = match order.state {
         OrderedState::Open => Force::Open,
         OrderedState::Closed => Force::Closed,
     };
-    let change = guarded.breaker.force(force, now.plus(ttl), now);
+    let change = active_breaker.breaker.force(force, now.plus(ttl), now);
     if let Some(change) = change {
-        tracing::warn!(breaker = %guarded.name, state = change.to.name(), ttl = ?ttl, reason, "an operator set a breaker");
-        guarded.changed(WorkerId::CONTROL, &context.events, snapshot.generation, &change);
+        tracing::warn!(breaker = %active_breaker.name, state = change.to.name(), ttl = ?ttl, reason, "an operator set a breaker");
+        active_breaker.changed(WorkerId::CONTROL, &context.events, snapshot.generation, &change);
     }
     Ok(problem::ok(&one(&context, &snapshot, &id)?))
 }
@@ -251,10 +266,10 @@ pub(super) async fn end_order(
     Path(id): Path<String>,
 ) -> Result<Response, Problem> {
     let snapshot = context.cell.load();
-    let (guarded, _) = find(&snapshot, &id)?;
-    let change = guarded.breaker.reset(context.clock.now());
+    let (active_breaker, _) = find(&snapshot, &id)?;
+    let change = active_breaker.breaker.reset(context.clock.now());
     if let Some(change) = change {
-        guarded.changed(WorkerId::CONTROL, &context.events, snapshot.generation, &change);
+        active_breaker.changed(WorkerId::CONTROL, &context.events, snapshot.generation, &change);
     }
     Ok(problem::ok(&one(&context, &snapshot, &id)?))
 }

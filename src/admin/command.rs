@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::problem::Problem;
 
 /// Time limit for a command. A reload reads files, including certificates.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// Command of an operator. The supervisor executes it and sends the result; if it drops `answer`, the command is refused.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ pub(super) async fn ask<T>(
         supervisor.send(command(sender)).await.ok()?;
         answer.await.ok()
     };
-    match timeout(PATIENCE, exchange).await {
+    match timeout(TIME_LIMIT, exchange).await {
         Ok(Some(answer)) => Ok(answer),
         Ok(None) => Err(Problem::new(
             503,

@@ -432,7 +432,7 @@ fn ask_breakers(explanation: &mut Explanation, snapshot: &Snapshot, route: &Rout
                 let shut = endpoint
                     .guards
                     .get(place)
-                    .and_then(|guarded| in_the_way(guarded, now));
+                    .and_then(|active_breaker| in_the_way(active_breaker, now));
                 let mut candidates = explanation.candidates.iter_mut();
                 let candidate = candidates.find(|candidate| {
                     *candidate.cluster == *cluster.name && *candidate.address == *endpoint.label

@@ -156,7 +156,7 @@ pub(super) async fn receive(
     let beat = said.beat().map_err(rejected)?;
     let word = said.word().map_err(rejected)?;
     let snapshot = context.cell.load();
-    let witness = EventContext {
+    let event_cx = EventContext {
         worker: WorkerId::CONTROL,
         events: &context.events,
         generation: snapshot.generation,
@@ -164,7 +164,7 @@ pub(super) async fn receive(
         score: context.vitals.score(),
     };
     // The heartbeat is read completely before any part is applied.
-    let meant = addressed(&said, &beat, &word, &snapshot.clusters, witness.now).map_err(rejected)?;
+    let meant = addressed(&said, &beat, &word, &snapshot.clusters, event_cx.now).map_err(rejected)?;
     let is_operator = context.security.load().is_operator(&headers);
     let mut heard: Vec<(&Cluster, Received)> = Vec::new();
     let mut leaders = Vec::new();
@@ -173,12 +173,12 @@ pub(super) async fn receive(
             true => Sender::Verified,
             false => Sender::Forged,
         };
-        let received = cluster.receive(index, sender, &beat, witness);
+        let received = cluster.receive(index, sender, &beat, event_cx);
         heard.push((cluster, received));
         if let (Received::Accepted, Some(leadership), Some(observed)) =
             (received, &cluster.leadership, observed)
         {
-            leadership.apply(GroupEvent::Observed(observed), witness.now);
+            leadership.apply(GroupEvent::Observed(observed), event_cx.now);
             leaders.push(cluster.name.to_string());
         }
     }

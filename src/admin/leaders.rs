@@ -470,7 +470,7 @@ pub(super) async fn pause(
         };
         leadership.group.queue.pause(limits, most, now);
         let evidence = format!("for {} at most: {reason}", most.written());
-        tell(&context, cluster, "paused", evidence);
+        push_event(&context, cluster, "paused", evidence);
         Ok(problem::ok(&view(cluster, leadership, now)))
     })
 }
@@ -486,7 +486,7 @@ pub(super) async fn resume(
             let has_leader = leadership.group.snapshot().view.leader_at(now).is_some();
             leadership.group.queue.resume(has_leader, limits, now);
         }
-        tell(&context, cluster, "resumed", String::new());
+        push_event(&context, cluster, "resumed", String::new());
         Ok(problem::ok(&view(cluster, leadership, now)))
     })
 }
@@ -513,7 +513,7 @@ pub(super) async fn hand_over(
             )
             .help("use the tool of that system; `pause` holds writes meanwhile"));
         }
-        tell(&context, cluster, "move", reason);
+        push_event(&context, cluster, "move", reason);
         Ok(leadership.group.election.hand_over())
     })?;
     match tokio::time::timeout(MOVE_TIMEOUT, result).await {
@@ -552,13 +552,13 @@ pub(super) async fn accept_epoch(
             );
         }
         tracing::warn!(cluster = &*name, reason, "an operator accepts the epoch");
-        tell(&context, cluster, "accept-epoch", reason.clone());
+        push_event(&context, cluster, "accept-epoch", reason.clone());
         leadership.apply(GroupEvent::AcceptEpoch, now);
         Ok(problem::ok(&view(cluster, leadership, now)))
     })
 }
 
-fn tell(context: &AdminContext, cluster: &Cluster, to: &str, evidence: String) {
+fn push_event(context: &AdminContext, cluster: &Cluster, to: &str, evidence: String) {
     context.events.push(EventDetails {
         kind: EventKind::Leader,
         subject: cluster.name.to_string(),

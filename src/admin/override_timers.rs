@@ -37,7 +37,7 @@ pub fn save(context: &AdminContext) -> Vec<SavedOverride> {
 }
 
 /// Restores the overrides of the previous process, up to the maximum number. The endpoints are already drained.
-pub fn recall(context: &Arc<AdminContext>, saved: Vec<SavedOverride>) {
+pub fn restore(context: &Arc<AdminContext>, saved: Vec<SavedOverride>) {
     for SavedOverride {
         cluster,
         address,

@@ -212,14 +212,14 @@ impl<'a> GroupReading<'a> {
             is_queued: false,
             now: self.now,
         };
-        let patience = self.leadership.max_wait();
-        let mut routing = LeaderRouting::new(operation, *policy, self.now, Moment::FAR_FUTURE, patience);
+        let wait_limit = self.leadership.max_wait();
+        let mut routing = LeaderRouting::new(operation, *policy, self.now, Moment::FAR_FUTURE, wait_limit);
         let refused = |reason: Reason| format!("{} {}", reason.status(), reason.name());
         match routing.next(&known, status, || true) {
             RouteTo::Members(members) => (members, self.why(&routing)),
             RouteTo::Hold(reason) => {
-                let (patience, refused) = (patience.written(), refused(reason));
-                let why = format!("waits for a leader, {patience} at most, then {refused}");
+                let (wait_limit, refused) = (wait_limit.written(), refused(reason));
+                let why = format!("waits for a leader, {wait_limit} at most, then {refused}");
                 (Set::new(), why)
             }
             RouteTo::Refuse(reason) => (Set::new(), format!("refused with {}", refused(reason))),

@@ -14,10 +14,10 @@ use bellwether_core::health::{
 };
 use bellwether_core::moment::Moment;
 use bellwether_core::outlier::FailureStage;
-use bellwether_core::{Dice, Origin};
+use bellwether_core::{Origin, Prng};
 use tokio_util::sync::CancellationToken;
 
-use super::voice::ControlContext;
+use super::control_cx::ControlContext;
 use bellwether_cluster::health::{SourceOpinion, reason};
 use bellwether_cluster::outliers::EventContext;
 use bellwether_cluster::probe::{self, CheckOutcome, CheckSettings, CheckTarget, Checked};
@@ -30,8 +30,8 @@ pub(super) struct Checker {
     pub(super) state: Arc<EndpointState>,
     pub(super) target: CheckTarget,
     pub(super) settings: Arc<CheckSettings>,
-    pub(super) voice: ControlContext,
-    pub(super) dice: Dice,
+    pub(super) control_cx: ControlContext,
+    pub(super) rng: Prng,
     pub(super) cancel: CancellationToken,
 }
 
@@ -40,10 +40,10 @@ impl Checker {
     pub(super) async fn run(mut self) {
         let cancel = self.cancel.clone();
         let pace = self.settings.pace;
-        let mut pause = pace.first_pause(&mut self.dice);
+        let mut pause = pace.first_pause(&mut self.rng);
         if self.verdict() == HealthVerdict::Pending {
             // The endpoint gets no requests until its first check has passed.
-            pause = pause.min(FIRST_WITHIN.mul_f64(self.dice.unit()));
+            pause = pause.min(FIRST_WITHIN.mul_f64(self.rng.unit()));
         }
         loop {
             tokio::select! {
@@ -54,7 +54,7 @@ impl Checker {
             if self.is_superfluous() {
                 self.count(Label::Suppressed);
             } else {
-                let timeout = pace.timeout(self.voice.score());
+                let timeout = pace.timeout(self.control_cx.score());
                 let checked = tokio::select! {
                     biased;
                     () = cancel.cancelled() => {
@@ -66,7 +66,7 @@ impl Checker {
                 self.conclude(&checked);
             }
             pause = match &*self.state.checks.lock() {
-                Some(checks) => checks.pause(&pace, &mut self.dice),
+                Some(checks) => checks.pause(&pace, &mut self.rng),
                 None => pace.interval,
             };
         }
@@ -81,8 +81,8 @@ impl Checker {
     fn is_superfluous(&self) -> bool {
         let answered = self
             .state
-            .pulse
-            .answered_within(self.settings.pace.interval, self.voice.now());
+            .last_response
+            .answered_within(self.settings.pace.interval, self.control_cx.now());
         let traffic = if answered {
             Traffic::Answered
         } else {
@@ -93,15 +93,15 @@ impl Checker {
     }
 
     fn count(&self, result: Label) {
-        self.voice
-            .about(&self.cluster, self.state.id, |cluster, _, witness| {
-                cluster.metrics.health_checked(witness.worker, result);
+        self.control_cx
+            .about(&self.cluster, self.state.id, |cluster, _, event_cx| {
+                cluster.metrics.health_checked(event_cx.worker, result);
             });
     }
 
     fn conclude(&self, checked: &Checked) {
         let pace = self.settings.pace;
-        let conclude = |cluster: &Cluster, index: usize, witness: EventContext<'_>| {
+        let conclude = |cluster: &Cluster, index: usize, event_cx: EventContext<'_>| {
             let Checked { outcome, word } = checked;
             let result = outcome.result();
             cluster
@@ -113,11 +113,11 @@ impl Checker {
                 Others::None
             };
             match result {
-                CheckResult::Passed => cluster.is_alive(index, witness),
+                CheckResult::Passed => cluster.is_alive(index, event_cx),
                 CheckResult::Failed(CheckFailure::Refused) => {
-                    let (pulse, now) = (&self.state.pulse, witness.now);
-                    pulse.record(bellwether_core::AttemptOutcome::Failure(Origin::Local), now);
-                    pulse.unconnected(FailureStage::ConnectFailed, now);
+                    let (last_response, now) = (&self.state.last_response, event_cx.now);
+                    last_response.record(bellwether_core::AttemptOutcome::Failure(Origin::Local), now);
+                    last_response.unconnected(FailureStage::ConnectFailed, now);
                 }
                 CheckResult::Failed(CheckFailure::TimedOut | CheckFailure::Unfit)
                 | CheckResult::Cancelled => {}
@@ -128,14 +128,14 @@ impl Checker {
                 checks.apply(&pace, result, others)
             };
             if let Some(change) = change {
-                conclusion(cluster, index, change, outcome, witness);
+                conclusion(cluster, index, change, outcome, event_cx);
             }
             if let Some(word) = word {
                 let holds = (pace.interval * 3).max(WORD_HOLDS);
-                cluster.hear(index, *word, holds, witness);
+                cluster.hear(index, *word, holds, event_cx);
             }
         };
-        self.voice.about(&self.cluster, self.state.id, conclude);
+        self.control_cx.about(&self.cluster, self.state.id, conclude);
     }
 }
 
@@ -145,14 +145,14 @@ fn conclusion(
     index: usize,
     change: HealthChange,
     outcome: &CheckOutcome,
-    witness: EventContext<'_>,
+    event_cx: EventContext<'_>,
 ) {
     let (opinion, reason) = match change {
         HealthChange::Up => (Opinion::Up, reason::CHECK_PASSED),
         HealthChange::Down(failure) => (Opinion::Down, word(failure)),
         HealthChange::Protected => {
             let evidence = format!("{outcome}; no other endpoint is available");
-            cluster.report(index, "up", "up", reason::CHECK_PROTECTED, evidence, witness);
+            cluster.report(index, "up", "up", reason::CHECK_PROTECTED, evidence, event_cx);
             return;
         }
     };
@@ -162,7 +162,7 @@ fn conclusion(
         reason,
         evidence: outcome.to_string(),
     };
-    cluster.say(index, said, witness);
+    cluster.say(index, said, event_cx);
 }
 
 const fn word(failure: CheckFailure) -> &'static str {
@@ -174,7 +174,7 @@ const fn word(failure: CheckFailure) -> &'static str {
 }
 
 /// Sets the initial state of members that have not been checked before. Must be called before the cluster serves.
-pub(super) fn prepare(cluster: &Cluster, witness: EventContext<'_>) {
+pub(super) fn prepare(cluster: &Cluster, event_cx: EventContext<'_>) {
     let is_new = |endpoint: &Endpoint| {
         endpoint.state.checks.lock().is_none()
             && endpoint.state.arbiter.entered() > Moment::ZERO
@@ -204,13 +204,13 @@ pub(super) fn prepare(cluster: &Cluster, witness: EventContext<'_>) {
                 reason: reason::CHECK_PENDING,
                 evidence: "waiting for its first check".to_owned(),
             };
-            cluster.say(index, said, witness);
+            cluster.say(index, said, event_cx);
         }
     }
 }
 
 /// Withdraws the opinion of the health checks when they end. Otherwise an unhealthy endpoint would never return.
-pub(super) fn end(cluster: &Cluster, index: usize, witness: EventContext<'_>) {
+pub(super) fn end(cluster: &Cluster, index: usize, event_cx: EventContext<'_>) {
     let endpoint = &cluster.endpoints[index];
     if endpoint.state.checks.lock().take().is_some() {
         let said = SourceOpinion {
@@ -219,7 +219,7 @@ pub(super) fn end(cluster: &Cluster, index: usize, witness: EventContext<'_>) {
             reason: reason::CHECK_OFF,
             evidence: String::new(),
         };
-        cluster.say(index, said, witness);
+        cluster.say(index, said, event_cx);
     }
 }
 

@@ -267,7 +267,7 @@ impl Supervisor {
             tracing::warn!("a successor is being started already");
             return;
         }
-        let mut handover = Handover::new(self.legacy());
+        let mut handover = Handover::new(self.handover_state());
         for (key, socket) in self.sockets.copies() {
             if let Err(error) = handover.add(key, socket) {
                 self.not_replaced(&NotReplaced::Broken(error));
@@ -289,7 +289,7 @@ impl Supervisor {
         match outcome {
             Ok(pid) => {
                 tracing::info!(pid, "replaced by a new process");
-                self.tell_of_replacement("replaced", format!("process {pid} serves"));
+                self.report_replacement("replaced", format!("process {pid} serves"));
                 // The new process has the sockets of the admin listener too.
                 self.operators.cancel();
                 // The voter of the new process waits for the file.
@@ -310,10 +310,10 @@ impl Supervisor {
 
     fn not_replaced(&self, error: &NotReplaced) {
         tracing::error!("not replaced, this process goes on: {error}");
-        self.tell_of_replacement("refused", error.to_string());
+        self.report_replacement("refused", error.to_string());
     }
 
-    fn tell_of_replacement(&self, to: &str, evidence: String) {
+    fn report_replacement(&self, to: &str, evidence: String) {
         self.events.push(EventDetails {
             kind: EventKind::Replacement,
             subject: "process".to_owned(),

@@ -19,7 +19,7 @@ use bellwether_core::group::state::tenure::RegistryCount;
 use bellwether_core::group::{Epoch, EpochKind, GroupEvent, GroupPhase};
 use parking_lot::Mutex;
 
-use super::voice::ControlContext;
+use super::control_cx::ControlContext;
 use bellwether_cluster::group::elected::{ElectionSettings, HandOverOrder, PromisedEndpoint};
 use bellwether_cluster::group::registry::lease::{LeaseStore, LeaseTiming, written_as};
 use bellwether_cluster::group::registry::names;
@@ -32,7 +32,7 @@ use bellwether_telemetry::{ElectionResult, EventDetails, EventKind, WorkerId};
 /// Elections of one cluster.
 pub(super) struct ElectionTask {
     pub(super) cluster: Arc<str>,
-    pub(super) voice: ControlContext,
+    pub(super) control_cx: ControlContext,
     pub(super) registry: Registry,
     pub(super) pace: RegistryTiming,
     pub(super) report: RegistryReports,
@@ -69,7 +69,7 @@ impl ElectionTask {
     async fn reconnect(&self) {
         loop {
             tokio::time::sleep(RECONNECT_INTERVAL).await;
-            let (group, began) = (self.report.group.snapshot(), self.voice.now());
+            let (group, began) = (self.report.group.snapshot(), self.control_cx.now());
             let leader = group
                 .view
                 .incumbent
@@ -88,11 +88,11 @@ impl ElectionTask {
             if probe::connect(&endpoint.target, self.pace.timeout).await != CheckOutcome::Pass {
                 continue;
             }
-            self.voice.with(&self.cluster, |cluster, witness| {
+            self.control_cx.with(&self.cluster, |cluster, event_cx| {
                 if let (Some(leadership), Some((member, _))) =
                     (&cluster.leadership, self.report.group.place(id))
                 {
-                    leadership.apply(GroupEvent::Connected(member, began), witness.now);
+                    leadership.apply(GroupEvent::Connected(member, began), event_cx.now);
                 }
             });
         }
@@ -102,7 +102,7 @@ impl ElectionTask {
         let timing = LeaseTiming {
             lasts: self.lasts,
             pace: self.pace,
-            clock: self.voice.clock,
+            clock: self.control_cx.clock,
         };
         let Some(mut store) = LeaseStore::new(&self.registry, timing) else {
             return;
@@ -119,7 +119,7 @@ impl ElectionTask {
                     self.report.say(RegistryMessage::Silent(why.into())).await;
                 }
             }
-            let now = self.voice.now();
+            let now = self.control_cx.now();
             let next = election.next_question(self.lasts, now);
             tokio::select! {
                 () = tokio::time::sleep(next.since(now).max(LEAST_PAUSE)) => {}
@@ -143,8 +143,8 @@ impl ElectionTask {
             former.source().name()
         )
         .into();
-        let mut free_at = self.voice.now().plus(known.lasts * 2);
-        while self.voice.now() < free_at {
+        let mut free_at = self.control_cx.now().plus(known.lasts * 2);
+        while self.control_cx.now() < free_at {
             // The same lease shows that only the way to the registry has changed, such as a password or an address.
             if let Ok((_, Some(lease))) = store.read().await
                 && (&lease.holder, lease.epoch) == (&known.holder, known.epoch)
@@ -156,9 +156,9 @@ impl ElectionTask {
             tokio::time::sleep(self.lasts.min(known.lasts) / 8).await;
             if let Ok((_, Some(lease))) = former_store.read().await {
                 free_at = match lease.term {
-                    LeaseTerm::Left(left) => free_at.max(self.voice.now().plus(left + lease.lasts)),
+                    LeaseTerm::Left(left) => free_at.max(self.control_cx.now().plus(left + lease.lasts)),
                     LeaseTerm::Renewed(_) if lease.term == known.term => free_at,
-                    LeaseTerm::Renewed(_) => self.voice.now().plus(lease.lasts * 2),
+                    LeaseTerm::Renewed(_) => self.control_cx.now().plus(lease.lasts * 2),
                 };
                 known = lease;
             }
@@ -168,11 +168,11 @@ impl ElectionTask {
     /// Reads the lease, does what follows, and reports the leader.
     async fn turn(&self, store: &mut LeaseStore<'_>, election: &mut Election) -> Result<(), String> {
         let (asked_at, found) = store.read().await?;
-        election.hear(found, asked_at, self.voice.now());
+        election.hear(found, asked_at, self.control_cx.now());
         let mut electorate = self.electorate();
         self.tell(election, &electorate, asked_at).await;
         let (place, lease) = loop {
-            let (place, lease) = match election.next(&electorate.candidates, self.voice.now()) {
+            let (place, lease) = match election.next(&electorate.candidates, self.control_cx.now()) {
                 ElectionAction::Wait => return Ok(()),
                 ElectionAction::Renew(place) => (place, election.lease().cloned()),
                 ElectionAction::Acquire(place) => (place, None),
@@ -202,7 +202,7 @@ impl ElectionTask {
                 self.event(name, "elected", format!("epoch {}", granted.epoch));
             }
         }
-        election.granted(granted, sent_at, self.voice.now());
+        election.granted(granted, sent_at, self.control_cx.now());
         self.tell(election, &electorate, sent_at).await;
         Ok(())
     }
@@ -210,7 +210,7 @@ impl ElectionTask {
     /// Candidates of the present snapshot.
     fn electorate(&self) -> Electorate {
         let by = written_as(&self.registry);
-        let read = self.voice.with(&self.cluster, |cluster, witness| {
+        let read = self.control_cx.with(&self.cluster, |cluster, event_cx| {
             let leadership = cluster.leadership.as_ref();
             let settings = leadership.and_then(|leadership| leadership.election.clone());
             let is_checked = settings.as_ref().is_some_and(|settings| settings.check.is_some());
@@ -226,7 +226,7 @@ impl ElectionTask {
             for (endpoint, name) in cluster.endpoints.iter().zip(names) {
                 let is_out = !endpoint.is_usable_alone(false);
                 let leaves = endpoint.state.availability().is_drained_by(OpinionSource::Agent);
-                let beats = || endpoint.state.beats.lock().current(witness.now).is_some();
+                let beats = || endpoint.state.beats.lock().current(event_cx.now).is_some();
                 // An endpoint whose name could be that of another one cannot be elected.
                 let is_clear = counts.get(&name) == Some(&1);
                 electorate.candidates.push(ElectionCandidate {
@@ -254,14 +254,14 @@ impl ElectionTask {
         let Some(check) = check else {
             return true;
         };
-        let timeout = check.pace.timeout(self.voice.score()).min(self.lasts / 4);
+        let timeout = check.pace.timeout(self.control_cx.score()).min(self.lasts / 4);
         let checked = probe::check(&electorate.endpoints[place].target, check, timeout).await;
         checked.outcome == CheckOutcome::Pass
     }
 
     /// Reports the leader to the group, and the promise to those who ask for it.
     async fn tell(&self, election: &Election, electorate: &Electorate, sent_at: Moment) {
-        let now = self.voice.now();
+        let now = self.control_cx.now();
         let state = &self.report.group.election;
         let Some(lease) = election.lease() else {
             state.promise(None);
@@ -333,22 +333,22 @@ impl ElectionTask {
     }
 
     fn count(&self, result: ElectionResult) {
-        self.voice.with(&self.cluster, |cluster, _| {
+        self.control_cx.with(&self.cluster, |cluster, _| {
             cluster.metrics.elected(WorkerId::CONTROL, result);
         });
     }
 
     fn event(&self, to: &str, reason: &str, evidence: String) {
-        self.voice.with(&self.cluster, |_, witness| {
+        self.control_cx.with(&self.cluster, |_, event_cx| {
             tracing::info!(cluster = &*self.cluster, to, reason, evidence, "leader");
-            witness.events.push(EventDetails {
+            event_cx.events.push(EventDetails {
                 kind: EventKind::Leader,
                 subject: self.cluster.to_string(),
                 from: String::new(),
                 to: to.to_owned(),
                 reason: reason.to_owned(),
                 evidence,
-                generation: witness.generation,
+                generation: event_cx.generation,
             });
         });
     }

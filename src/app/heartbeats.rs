@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::voice::ControlContext;
+use super::control_cx::ControlContext;
 use bellwether_cluster::heartbeat::HeartbeatSettings;
 use bellwether_cluster::outliers::EventContext;
 use bellwether_cluster::probe::{self, CheckOutcome, CheckTarget};
@@ -26,7 +26,7 @@ pub(super) struct Watcher {
     pub(super) settings: HeartbeatSettings,
     /// Settings of the cluster's health check, which are also used for probes; none without a health check.
     pub(super) question: Option<Arc<probe::CheckSettings>>,
-    pub(super) voice: ControlContext,
+    pub(super) control_cx: ControlContext,
     pub(super) cancel: CancellationToken,
 }
 
@@ -45,7 +45,7 @@ impl Watcher {
                     if let Ok((id, is_alive)) = probe {
                         probed.remove(&id);
                         if is_alive {
-                            self.voice.about(&self.cluster, id, Cluster::is_alive);
+                            self.control_cx.about(&self.cluster, id, Cluster::is_alive);
                         }
                     }
                 }
@@ -62,23 +62,25 @@ impl Watcher {
 
     /// Judges the silence of all endpoints, and returns those that must be probed.
     fn look(&self) -> Vec<(u64, CheckTarget)> {
-        let look = |cluster: &Cluster, witness: EventContext<'_>| {
-            cluster.judge_silence(&self.settings, witness);
+        let look = |cluster: &Cluster, event_cx: EventContext<'_>| {
+            cluster.judge_silence(&self.settings, event_cx);
             let target = |(index, endpoint): (usize, &Endpoint)| {
-                if !cluster.is_probed(index, &self.settings, witness.now) {
+                if !cluster.is_probed(index, &self.settings, event_cx.now) {
                     return None;
                 }
                 Some((endpoint.state.id, CheckTarget::of(cluster, endpoint)))
             };
             cluster.endpoints.iter().enumerate().filter_map(target).collect()
         };
-        self.voice.with(&self.cluster, look).unwrap_or_default()
+        self.control_cx.with(&self.cluster, look).unwrap_or_default()
     }
 
     /// Time limit of a probe: the longest silence that is accepted. A later response would prove nothing.
     fn timeout(&self) -> Duration {
         let phi = &self.settings.phi;
-        self.voice.score().stretch(phi.interval + phi.acceptable_pause)
+        self.control_cx
+            .score()
+            .stretch(phi.interval + phi.acceptable_pause)
     }
 }
 

@@ -15,15 +15,15 @@ use std::time::Duration;
 use bellwether_core::group::observation::{Member, Observation, ObservationSource, Role};
 use bellwether_core::group::view::Staleness;
 use bellwether_core::group::{Effect, Epoch, EpochKind, GroupEvent, GroupPhase};
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 use http::{HeaderValue, Request};
 use http_body_util::Full;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::control_cx::ControlContext;
 use super::epochs::Epochs;
 use super::registries::Registries;
-use super::voice::ControlContext;
 use bellwether_admin::Awaited;
 use bellwether_cluster::Cluster;
 use bellwether_cluster::group::Leadership;
@@ -35,14 +35,14 @@ use bellwether_telemetry::{EventDetails, EventKind, Label as _, LeaderChange, Le
 /// Task that finds the leader of one group.
 pub(super) struct LeaderKeeper {
     pub(super) cluster: Arc<str>,
-    pub(super) voice: ControlContext,
+    pub(super) control_cx: ControlContext,
     /// Storage of epochs; none if they are not kept after the process ends.
     pub(super) epochs: Option<Arc<Epochs>>,
     /// Condition of readiness, until the leader is known or no source can name it.
     pub(super) awaited: Option<Awaited>,
     /// Members whose last response was not understood.
     pub(super) puzzling: HashSet<u64>,
-    pub(super) dice: Dice,
+    pub(super) rng: Prng,
     pub(super) cancel: CancellationToken,
 }
 
@@ -80,13 +80,13 @@ impl LeaderKeeper {
     pub(super) async fn run(mut self) {
         let mut work = JoinSet::new();
         let mut turns = LastQueries::new();
-        let patience = self.voice.now().plus(LONGEST_START);
+        let wait_limit = self.control_cx.now().plus(LONGEST_START);
         let mut registries = Registries::none();
         loop {
             let Some(leadership) = self.leadership() else {
                 return;
             };
-            let now = self.voice.now();
+            let now = self.control_cx.now();
             registries.follow(&self, &leadership);
             if now >= leadership.group.next_tick() {
                 leadership.apply(GroupEvent::Tick, now);
@@ -96,15 +96,15 @@ impl LeaderKeeper {
                 self.perform(&leadership, effect, &mut turns, &mut work);
             }
             let next = self.ask(&leadership, &mut turns, &mut work, now);
-            self.voice
+            self.control_cx
                 .with(&self.cluster, |cluster, _| cluster.show_leader(&leadership, now));
             let mut until = next.min(leadership.group.next_tick());
             if self.awaited.is_some() {
                 let has_leader = leadership.group.snapshot().view.leader_at(now).is_some();
-                if has_leader || has_asked_all(&turns) || registries.have_spoken() || patience <= now {
+                if has_leader || has_asked_all(&turns) || registries.have_spoken() || wait_limit <= now {
                     self.awaited = None;
                 } else {
-                    until = until.min(patience);
+                    until = until.min(wait_limit);
                 }
             }
             tokio::select! {
@@ -124,7 +124,7 @@ impl LeaderKeeper {
 
     /// Group settings of the current configuration.
     fn leadership(&self) -> Option<Arc<Leadership>> {
-        self.voice
+        self.control_cx
             .with(&self.cluster, |cluster, _| cluster.leadership.clone())
             .flatten()
     }
@@ -135,7 +135,7 @@ impl LeaderKeeper {
         let Some(address) = &leadership.sources.fixed else {
             return;
         };
-        let id = self.voice.with(&self.cluster, |cluster, _| {
+        let id = self.control_cx.with(&self.cluster, |cluster, _| {
             let mut endpoints = cluster.endpoints.iter();
             let named =
                 endpoints.find(|endpoint| endpoint.label == *address || endpoint.authority == **address);
@@ -188,7 +188,7 @@ impl LeaderKeeper {
             turns.clear();
             return Moment::FAR_FUTURE;
         };
-        let members = self.voice.with(&self.cluster, |cluster, _| targets(cluster));
+        let members = self.control_cx.with(&self.cluster, |cluster, _| targets(cluster));
         let members = members.unwrap_or_default();
         turns.retain(|id, _| members.iter().any(|(known, _)| known == id));
         let every = every(leadership);
@@ -212,10 +212,10 @@ impl LeaderKeeper {
         let Some(leadership) = self.leadership() else {
             return;
         };
-        let now = self.voice.now();
+        let now = self.control_cx.now();
         match done {
             Done::Asked(id, sent_at, answer) => {
-                let stretch = self.dice.unit().mul_add(0.2, 0.9);
+                let stretch = self.rng.unit().mul_add(0.2, 0.9);
                 turns.insert(
                     id,
                     Some(LastQuery {
@@ -258,7 +258,7 @@ impl LeaderKeeper {
         };
         let result = match answer {
             Ok(answer) => {
-                let host = self.voice.about(&self.cluster, id, |cluster, index, _| {
+                let host = self.control_cx.about(&self.cluster, id, |cluster, index, _| {
                     Arc::clone(&cluster.endpoints[index].host)
                 });
                 let asked = QuestionContext {
@@ -307,7 +307,7 @@ impl LeaderKeeper {
         let view = &leadership.group.snapshot().view;
         let is_replica = view.leader_at(now).is_some_and(|leader| leader.member != member);
         let staleness = view.staleness(member, now, leadership.sources.interval);
-        self.voice.with(&self.cluster, |cluster, _| {
+        self.control_cx.with(&self.cluster, |cluster, _| {
             cluster.metrics.leader_probed(WorkerId::CONTROL, result);
             if let (LeaderProbe::Answered, true, Some(Staleness::Proven(age))) =
                 (result, is_replica, staleness)
@@ -326,7 +326,7 @@ impl LeaderKeeper {
         turns: &mut LastQueries,
         work: &mut JoinSet<Done>,
     ) {
-        let now = self.voice.now();
+        let now = self.control_cx.now();
         match effect {
             Effect::Persist(number, _) => match &self.epochs {
                 Some(_) => self.keep(Duration::ZERO, number, leadership, work),
@@ -347,10 +347,10 @@ impl LeaderKeeper {
                 let gap = change.gap.as_secs_f64();
                 let evidence = format!("epoch {}, no leader for {gap:.3}s", change.epoch);
                 self.event(&before, &self.label(leadership, change.to), why.word(), evidence);
-                self.voice.with(&self.cluster, |cluster, _| {
+                self.control_cx.with(&self.cluster, |cluster, _| {
                     cluster.metrics.leader_changed(WorkerId::CONTROL, why, change.gap);
                 });
-                let (snapshot, events) = (self.voice.cell.load(), &self.voice.events);
+                let (snapshot, events) = (self.control_cx.cell.load(), &self.control_cx.events);
                 snapshot.invite_writes(&self.cluster, WorkerId::CONTROL, events, now);
             }
             Effect::PhaseChanged { before, after } => {
@@ -432,7 +432,7 @@ impl LeaderKeeper {
 
     fn label(&self, leadership: &Leadership, member: Member) -> String {
         let label = leadership.group.snapshot().id(member).and_then(|id| {
-            self.voice.about(&self.cluster, id, |cluster, index, _| {
+            self.control_cx.about(&self.cluster, id, |cluster, index, _| {
                 cluster.endpoints[index].label.to_string()
             })
         });
@@ -441,16 +441,16 @@ impl LeaderKeeper {
 
     /// Logs a change, and adds it to the events.
     pub(super) fn event(&self, from: &str, to: &str, reason: &str, evidence: String) {
-        self.voice.with(&self.cluster, |_, witness| {
+        self.control_cx.with(&self.cluster, |_, event_cx| {
             tracing::info!(cluster = &*self.cluster, from, to, reason, evidence, "leader");
-            witness.events.push(EventDetails {
+            event_cx.events.push(EventDetails {
                 kind: EventKind::Leader,
                 subject: self.cluster.to_string(),
                 from: from.to_owned(),
                 to: to.to_owned(),
                 reason: reason.to_owned(),
                 evidence,
-                generation: witness.generation,
+                generation: event_cx.generation,
             });
         });
     }

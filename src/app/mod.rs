@@ -4,13 +4,13 @@
 //! others, and a control runtime for everything else. [`start`] creates all of them from a configuration.
 
 mod checks;
+mod control_cx;
 mod drain;
 mod elections;
 mod epochs;
+mod handover_state;
 mod heartbeats;
-mod knocks;
 mod leaders;
-mod legacy;
 mod pressure;
 mod registries;
 mod reload;
@@ -18,10 +18,10 @@ pub mod report;
 pub mod sockets;
 pub mod supervisor;
 pub mod systemd;
+mod test_connects;
 mod transactions;
 pub mod upgrade;
 mod upkeep;
-mod voice;
 mod voter;
 pub mod watch;
 pub mod worker;
@@ -33,7 +33,7 @@ use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use bellwether_core::shed::Overload;
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -49,14 +49,14 @@ use bellwether_net::{Address, SocketAddress};
 use bellwether_server::listener::ConnectionCounts;
 use bellwether_snapshot::cell::Cell;
 use bellwether_snapshot::compile;
-use bellwether_snapshot::memory::Recalled;
+use bellwether_snapshot::memory::RestoredCounts;
 use bellwether_snapshot::registry::StateStore;
 use bellwether_store::StoreUpkeep;
 use bellwether_telemetry::{
     AccessLog, AccessOutput, BuildInfo, EventDetails, EventKind, Events, LogControl, Recorder, Sink, Vitals,
 };
 use epochs::Epochs;
-use legacy::HandoverState;
+use handover_state::HandoverState;
 use sockets::Sockets;
 use supervisor::{Inbox, Outbox, Supervisor, Tasks};
 pub use supervisor::{ProcessEnd, ReadConfig as Source, Signal};
@@ -159,7 +159,7 @@ struct OpenedResources {
     store: Option<StoreUpkeep>,
     parts: worker::Parts,
     workers: Vec<worker::Handle>,
-    dice: Dice,
+    rng: Prng,
     admin: Arc<AdminContext>,
     commands: mpsc::Receiver<admin::OperatorCommand>,
     voter: Option<bellwether_raft::Voter>,
@@ -173,7 +173,7 @@ struct OpenedResources {
 pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted> {
     let mut diagnostics = options.document.diagnostics.clone();
     let shared = SharedState::new(&options.document);
-    let legacy = restore(&options, &shared);
+    let handover_state = restore_state(&options, &shared);
     let opened = match open(&mut options, &shared, &mut diagnostics) {
         Ok(opened) => opened,
         Err(code) => {
@@ -192,7 +192,7 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
         load: options.source,
         registry: shared.registry,
         clock: shared.clock,
-        dice: opened.dice,
+        rng: opened.rng,
         cell: opened.parts.cell,
         workers: opened.workers,
         sockets: options.sockets,
@@ -214,8 +214,8 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
         voter: opened.voter,
         watchdog: watchdog(),
     };
-    if let Some(legacy) = legacy {
-        legacy.go_on(&supervisor.admin);
+    if let Some(handover_state) = handover_state {
+        handover_state.go_on(&supervisor.admin);
     }
     supervisor.begin(opened.fresh);
     watch_pressure(&supervisor, &shared.recorder, opened.parts.overload);
@@ -280,8 +280,8 @@ fn open(
         vitals: Arc::new(Vitals::new(count)),
         overload: Arc::default(),
     };
-    let mut dice = Dice::new(options.seed);
-    let workers = worker::start(count, &parts, &mut dice)
+    let mut rng = Prng::new(options.seed);
+    let workers = worker::start(count, &parts, &mut rng)
         .map_err(|error| machine(diagnostics, "a worker could not be started", &error))?;
     let (control, commands) = mpsc::channel(16);
     let log_level = options.log.clone();
@@ -303,7 +303,7 @@ fn open(
         store,
         parts,
         workers,
-        dice,
+        rng,
         admin,
         commands,
         operators,
@@ -352,14 +352,14 @@ fn watch_pressure(supervisor: &Supervisor, recorder: &Recorder, overload: Arc<Ov
 }
 
 /// State of the previous process: handed over by one that still runs, or read from the state file.
-fn restore(options: &StartOptions, shared: &SharedState) -> Option<HandoverState> {
+fn restore_state(options: &StartOptions, shared: &SharedState) -> Option<HandoverState> {
     let now = shared.clock.now();
     if let Some(inherited) = &options.sockets.inherited {
         let then = now.minus(options.began.elapsed());
-        return recall(inherited.state(), &shared.registry, &shared.events, then);
+        return restore(inherited.state(), &shared.registry, &shared.events, then);
     }
-    let (state, age) = compile::state_file(&options.document).and_then(legacy::kept)?;
-    recall(&state, &shared.registry, &shared.events, now.minus(age))
+    let (state, age) = compile::state_file(&options.document).and_then(handover_state::kept)?;
+    restore(&state, &shared.registry, &shared.events, now.minus(age))
 }
 
 type OutputFiles = (Arc<AccessLog>, Option<Arc<Epochs>>);
@@ -422,22 +422,22 @@ fn banner(
 }
 
 /// Restores the state of a previous process, and logs how much was restored or why it was refused.
-fn recall(state: &[u8], registry: &StateStore, events: &Events, then: Moment) -> Option<HandoverState> {
+fn restore(state: &[u8], registry: &StateStore, events: &Events, then: Moment) -> Option<HandoverState> {
     if state.is_empty() {
         return None;
     }
-    let (legacy, to, evidence) = match HandoverState::read(state) {
-        Ok(legacy) => {
-            let Recalled {
+    let (handover_state, to, evidence) = match HandoverState::read(state) {
+        Ok(handover_state) => {
+            let RestoredCounts {
                 breakers,
                 ejected,
                 endpoints,
-            } = legacy.recall(registry, then);
+            } = handover_state.restore(registry, then);
             let evidence = format!(
                 "{endpoints} endpoints, {ejected} of them ejected, and {breakers} breakers that are not closed"
             );
             tracing::info!("taken over from the previous process: {evidence}");
-            (Some(legacy), "recalled", evidence)
+            (Some(handover_state), "recalled", evidence)
         }
         Err(error) => {
             tracing::warn!("the state of the previous process is not taken over: {error}");
@@ -453,7 +453,7 @@ fn recall(state: &[u8], registry: &StateStore, events: &Events, then: Moment) ->
         evidence,
         generation: 0,
     });
-    legacy
+    handover_state
 }
 
 fn admin_url(address: &SocketAddress, settings: Option<&compile::AdminSettings>) -> String {

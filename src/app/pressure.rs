@@ -193,9 +193,16 @@ impl Sampler {
 fn failing(snapshot: &Snapshot, now: Moment) -> u32 {
     let (mut asked, mut failing) = (0u32, 0u32);
     for cluster in &snapshot.clusters {
-        let pulses = || cluster.endpoints.iter().map(|endpoint| &endpoint.state.pulse);
-        let refused = pulses().filter(|pulse| pulse.refused_within(SECOND, now)).count();
-        let heard = pulses().any(|pulse| pulse.answered_within(SECOND, now));
+        let last_responses = || {
+            cluster
+                .endpoints
+                .iter()
+                .map(|endpoint| &endpoint.state.last_response)
+        };
+        let refused = last_responses()
+            .filter(|last_response| last_response.refused_within(SECOND, now))
+            .count();
+        let heard = last_responses().any(|last_response| last_response.answered_within(SECOND, now));
         asked += u32::from(refused > 0 || heard);
         failing += u32::from(refused * 2 > cluster.endpoints.len());
     }

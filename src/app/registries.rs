@@ -70,7 +70,7 @@ impl Registries {
         if *wanted == self.followed && (wanted.is_empty() || is_same) {
             return;
         }
-        let now = keeper.voice.now();
+        let now = keeper.control_cx.now();
         for old in &self.followed {
             let source = old.source();
             if self.standing.get(&source) == Some(&RegistryStatus::Silent) {
@@ -87,7 +87,7 @@ impl Registries {
                 source: registry.source(),
                 words: words.clone(),
                 group: Arc::clone(&leadership.group),
-                clock: keeper.voice.clock,
+                clock: keeper.control_cx.clock,
             };
             let registry = registry.clone();
             match elects {
@@ -95,7 +95,7 @@ impl Registries {
                 Some(lasts) => tasks.spawn(
                     ElectionTask {
                         cluster: Arc::clone(&keeper.cluster),
-                        voice: keeper.voice.clone(),
+                        control_cx: keeper.control_cx.clone(),
                         registry,
                         pace,
                         report,
@@ -139,7 +139,7 @@ impl Registries {
         source: ObservationSource,
         word: RegistryMessage,
     ) {
-        let now = keeper.voice.now();
+        let now = keeper.control_cx.now();
         let back = |leadership: &Leadership| leadership.apply(GroupEvent::ProviderBack(source), now);
         let (result, standing, why) = match word {
             RegistryMessage::Silent(why) => {
@@ -172,7 +172,7 @@ impl Registries {
                 }
             },
         };
-        keeper.voice.with(&keeper.cluster, |cluster, _| {
+        keeper.control_cx.with(&keeper.cluster, |cluster, _| {
             cluster.metrics.leader_probed(WorkerId::CONTROL, result);
         });
         let before = self
@@ -205,7 +205,7 @@ fn meant(
     source: ObservationSource,
     named: &NamedLeader,
 ) -> Result<Observation, String> {
-    let found = keeper.voice.with(&keeper.cluster, |cluster, _| {
+    let found = keeper.control_cx.with(&keeper.cluster, |cluster, _| {
         match names::find(&cluster.endpoints, &named.names, named.by) {
             Meant::One(place) => Ok(cluster.endpoints[place].state.id),
             Meant::Nobody => Err("which is no endpoint of this cluster"),
@@ -219,7 +219,7 @@ fn meant(
     };
     let (member, generation) = leadership.group.place(id).ok_or("the members are changing")?;
     let mut said = Observation::new(member, generation, source, named.sent_at);
-    said.received_at = keeper.voice.now();
+    said.received_at = keeper.control_cx.now();
     said.role = Role::Leader;
     said.epoch = named.epoch;
     said.ttl = named.ttl;

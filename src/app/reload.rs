@@ -242,7 +242,7 @@ impl Supervisor {
             let run = Task {
                 cluster: Arc::clone(&task.cluster),
                 events: self.outbox.discovery.clone(),
-                seed: self.dice.next_u64(),
+                seed: self.rng.next_u64(),
                 cancel: cancel.clone(),
             };
             tokio::spawn(discovery::run(source, run));
@@ -287,7 +287,7 @@ impl Supervisor {
         for cluster in &snapshot.clusters {
             for (index, endpoint) in cluster.endpoints.iter().enumerate() {
                 if !wanted.contains_key(&(Arc::clone(&cluster.name), endpoint.address.clone())) {
-                    checks::end(cluster, index, self.witness());
+                    checks::end(cluster, index, self.event_cx());
                 }
             }
         }
@@ -303,8 +303,8 @@ impl Supervisor {
                 state,
                 target: target.clone(),
                 settings: Arc::clone(&plan.settings),
-                voice: self.voice(),
-                dice: self.dice.split(),
+                control_cx: self.control_cx(),
+                rng: self.rng.split(),
                 cancel: cancel.clone(),
             };
             tokio::spawn(checker.run());
@@ -319,7 +319,7 @@ impl Supervisor {
             let Some(settings) = cluster.settings.heartbeat else {
                 if let Some(before) = before {
                     before.cancel.cancel();
-                    cluster.stop_watching(self.witness());
+                    cluster.stop_watching(self.event_cx());
                 }
                 continue;
             };
@@ -336,7 +336,7 @@ impl Supervisor {
                         cluster: Arc::clone(&cluster.name),
                         settings,
                         question: question.as_ref().map(|plan| Arc::clone(&plan.settings)),
-                        voice: self.voice(),
+                        control_cx: self.control_cx(),
                         cancel: cancel.clone(),
                     };
                     tokio::spawn(watcher.run());
@@ -371,14 +371,14 @@ impl Supervisor {
                 let cancel = CancellationToken::new();
                 let keeper = LeaderKeeper {
                     cluster: Arc::clone(&cluster.name),
-                    voice: self.voice(),
+                    control_cx: self.control_cx(),
                     epochs: self.epochs.clone(),
                     awaited: Some(Readiness::wait_for(
                         &self.admin.readiness,
                         format!("cluster {}: first leader probe", cluster.name),
                     )),
                     puzzling: HashSet::new(),
-                    dice: self.dice.split(),
+                    rng: self.rng.split(),
                     cancel: cancel.clone(),
                 };
                 tokio::spawn(keeper.run());

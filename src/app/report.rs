@@ -184,7 +184,10 @@ fn retry(retry: Option<&Retry>) -> String {
 
 fn breaker(breakers: &Breakers, snapshot: &Snapshot) -> String {
     let scope = breakers.scope();
-    let of_route = breakers.iter().next().map(|guarded| &guarded.settings);
+    let of_route = breakers
+        .iter()
+        .next()
+        .map(|active_breaker| &active_breaker.settings);
     let of_endpoints = || {
         let (id, place) = breakers.places().first()?;
         Some(&snapshot.cluster(*id)?.guards.get(*place)?.settings)

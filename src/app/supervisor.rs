@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
@@ -18,15 +18,15 @@ use tokio::time::{Instant, Interval};
 use tokio_util::sync::CancellationToken;
 
 use super::checks;
+use super::control_cx::ControlContext;
 use super::drain::Leaving;
 use super::epochs::Epochs;
-use super::knocks;
 use super::sockets::{Fresh, Sockets};
 use super::systemd;
+use super::test_connects;
 use super::transactions::StoreKeeper;
 use super::upgrade::{NotReplaced, Successor};
 use super::upkeep::upkeep;
-use super::voice::ControlContext;
 use super::worker::{Handle, WorkerOrder};
 use bellwether_admin::{AdminContext, Awaited, OperatorCommand};
 use bellwether_cluster::Cluster;
@@ -57,7 +57,7 @@ pub struct Supervisor {
     pub(super) load: ReadConfig,
     pub(super) registry: StateStore,
     pub(super) clock: Clock,
-    pub(super) dice: Dice,
+    pub(super) rng: Prng,
     pub(super) cell: Arc<Cell>,
     pub(super) workers: Vec<Handle>,
     pub(super) sockets: Sockets,
@@ -196,12 +196,12 @@ impl Supervisor {
                 Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
                 _ = second.tick() => {
                     let snapshot = self.cell.load();
-                    let mut dice = self.dice.split();
-                    upkeep(&snapshot, self.witness(), &mut dice);
-                    let voice = self.voice();
+                    let mut rng = self.rng.split();
+                    upkeep(&snapshot, self.event_cx(), &mut rng);
+                    let control_cx = self.control_cx();
                     for cluster in &snapshot.clusters {
                         self.count_endpoints(cluster);
-                        knocks::knock(cluster, &voice);
+                        test_connects::test_connect(cluster, &control_cx);
                     }
                 }
                 _ = sweep.tick() => {
@@ -216,7 +216,7 @@ impl Supervisor {
     /// Starts to serve the first snapshot, whose sockets are already open.
     pub(super) fn begin(&mut self, fresh: Vec<Fresh>) {
         for cluster in &self.cell.load().clusters {
-            cluster.list(self.witness());
+            cluster.list(self.event_cx());
             self.prepare(cluster);
         }
         self.listen(fresh);
@@ -281,7 +281,7 @@ impl Supervisor {
             reason: why,
             evidence: reason,
         };
-        known.say(index, said, self.witness());
+        known.say(index, said, self.event_cx());
         self.count_endpoints(known);
         true
     }
@@ -392,7 +392,7 @@ impl Supervisor {
     }
 
     /// Context for opinions about endpoints.
-    pub(super) fn witness(&self) -> EventContext<'_> {
+    pub(super) fn event_cx(&self) -> EventContext<'_> {
         EventContext {
             worker: WorkerId::CONTROL,
             events: &self.events,
@@ -403,7 +403,7 @@ impl Supervisor {
     }
 
     /// Context with which tasks report opinions about endpoints.
-    pub(super) fn voice(&self) -> ControlContext {
+    pub(super) fn control_cx(&self) -> ControlContext {
         ControlContext {
             cell: Arc::clone(&self.cell),
             clock: self.clock,
@@ -423,7 +423,7 @@ impl Supervisor {
         let shown = |shown: bool| if shown { IsShown::Yes } else { IsShown::No };
         cluster.metrics.show(shown(is_told), shown(is_checked));
         if is_checked {
-            checks::prepare(cluster, self.witness());
+            checks::prepare(cluster, self.event_cx());
         }
         if let Some(leadership) = &cluster.leadership {
             let ids: Vec<u64> = cluster
@@ -442,7 +442,7 @@ impl Supervisor {
     pub(super) fn publish(&self, next: Arc<Snapshot>) {
         let before = self.cell.load();
         for cluster in &next.clusters {
-            cluster.list(self.witness());
+            cluster.list(self.event_cx());
             self.prepare(cluster);
         }
         let members = next.clusters.iter().flat_map(|cluster| &cluster.endpoints);
@@ -457,7 +457,7 @@ impl Supervisor {
             leadership.group.wake();
         }
         for cluster in &before.clusters {
-            cluster.unlist(&listed, self.witness());
+            cluster.unlist(&listed, self.event_cx());
         }
     }
 

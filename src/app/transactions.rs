@@ -16,7 +16,7 @@ use bellwether_snapshot::{Action, Snapshot};
 use bellwether_store::{StoreError, StoreUpkeep};
 
 /// Time for which the start and the end of the process wait for the store. Other routes must not depend on it.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIME_LIMIT: Duration = Duration::from_secs(3);
 
 /// Opens the configured store, if there is one. **Blocks** on a file.
 pub(super) fn open(
@@ -62,7 +62,7 @@ pub(super) async fn start(
     let workers: Vec<_> = workers.iter().map(Handle::sender).collect();
     // The store logs and counts its failures, and every round tries again.
     if let Some(configured) = &cell.load().transactions {
-        drop(tokio::time::timeout(PATIENCE, upkeep.renew(&configured.settings)).await);
+        drop(tokio::time::timeout(TIME_LIMIT, upkeep.renew(&configured.settings)).await);
     }
     let stop = CancellationToken::new();
     let stopped = stop.clone();
@@ -79,7 +79,7 @@ impl StoreKeeper {
     /// Leaves the remaining transactions to other processes. The workers must have ended.
     pub(super) async fn stop(self) {
         self.stop.cancel();
-        drop(tokio::time::timeout(PATIENCE, self.task).await);
+        drop(tokio::time::timeout(TIME_LIMIT, self.task).await);
     }
 }
 

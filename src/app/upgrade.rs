@@ -56,8 +56,8 @@ use bellwether_net::tcp::BoundSocket;
 /// Environment variable of the new process, with the highest version of the handover protocol that the old one supports.
 pub const VARIABLE: &str = "BELLWETHER_UPGRADE";
 
-/// Default time limit for the new process to become ready; see [`Handover::patience`].
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Default time limit for the new process to become ready; see [`Handover::wait_limit`].
+pub const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 /// Version of the handover protocol. The content of the state has its own version.
 const VERSION: u32 = 1;
@@ -175,7 +175,7 @@ pub struct Handover {
     sockets: Vec<(String, OwnedFd)>,
     state: Vec<u8>,
     /// Time limit for the new process to become ready.
-    pub patience: Duration,
+    pub wait_limit: Duration,
 }
 
 impl Handover {
@@ -184,7 +184,7 @@ impl Handover {
         Self {
             sockets: Vec::new(),
             state,
-            patience: PATIENCE,
+            wait_limit: TIME_LIMIT,
         }
     }
 
@@ -227,11 +227,11 @@ impl Handover {
                 error,
             })?;
         let mut child = Starting(Some(child));
-        let patience = self.patience;
-        match timeout(patience, self.exchange(ours, &mut child)).await {
+        let wait_limit = self.wait_limit;
+        match timeout(wait_limit, self.exchange(ours, &mut child)).await {
             Ok(Ok(())) => Ok(child.keep()),
             Ok(Err(error)) => Err(error),
-            Err(_elapsed) => Err(NotReplaced::TooSlow(patience)),
+            Err(_elapsed) => Err(NotReplaced::TooSlow(wait_limit)),
         }
     }
 
@@ -396,8 +396,8 @@ impl Inherited {
         // when this one closes its end.
         rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
         peer.set_nonblocking(false)?;
-        peer.set_read_timeout(Some(PATIENCE))?;
-        peer.set_write_timeout(Some(PATIENCE))?;
+        peer.set_read_timeout(Some(TIME_LIMIT))?;
+        peer.set_write_timeout(Some(TIME_LIMIT))?;
         Self::receive(peer).map(Some)
     }
 
@@ -580,7 +580,7 @@ fn invalid(what: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::legacy::HandoverState;
+    use crate::handover_state::HandoverState;
     use bellwether_net::clock::Clock;
     use bellwether_net::tcp::{ListenOptions, bind_workers};
     use bellwether_net::{Address, SocketAddress};
@@ -731,7 +731,7 @@ mod tests {
     #[tokio::test]
     async fn a_new_process_that_never_becomes_ready_is_stopped() {
         let mut handover = handover(&listen(1).1, "hang 0");
-        handover.patience = Duration::from_millis(300);
+        handover.wait_limit = Duration::from_millis(300);
         let outcome = handover.spawn(&successor_process()).await;
         assert!(matches!(outcome, Err(NotReplaced::TooSlow(_))), "{outcome:?}");
     }
@@ -792,7 +792,7 @@ mod tests {
         let store = StateStore::new(recorder.into(), Clock::start());
         let counts = HandoverState::read(inherited.state())
             .unwrap()
-            .recall(&store, store.now());
+            .restore(&store, store.now());
         assert_eq!((counts.endpoints, counts.ejected, counts.breakers), (4, 1, 1));
     }
 

@@ -4,27 +4,27 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 
 use bellwether_cluster::outliers::EventContext;
 use bellwether_snapshot::Snapshot;
 
 /// Performs the periodic work for a snapshot. To be called about once per second.
-pub(super) fn upkeep(snapshot: &Snapshot, witness: EventContext<'_>, dice: &mut Dice) {
+pub(super) fn upkeep(snapshot: &Snapshot, event_cx: EventContext<'_>, rng: &mut Prng) {
     let EventContext {
         worker, events, now, ..
-    } = witness;
+    } = event_cx;
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    for guarded in snapshot.routes.iter().flat_map(|route| route.breakers.iter()) {
-        if let Some(change) = guarded.breaker.tick(&guarded.settings, now, dice) {
-            guarded.changed(worker, events, snapshot.generation, &change);
+    for active_breaker in snapshot.routes.iter().flat_map(|route| route.breakers.iter()) {
+        if let Some(change) = active_breaker.breaker.tick(&active_breaker.settings, now, rng) {
+            active_breaker.changed(worker, events, snapshot.generation, &change);
         }
-        guarded.report(now, since_epoch);
+        active_breaker.report(now, since_epoch);
     }
     for cluster in &snapshot.clusters {
         cluster.metrics.show_concurrency(cluster.adaptive_readings());
-        cluster.sweep(witness, dice);
-        cluster.heed_all(witness);
-        cluster.weigh(witness);
+        cluster.sweep(event_cx, rng);
+        cluster.heed_all(event_cx);
+        cluster.weigh(event_cx);
     }
 }

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use bellwether_core::shed::Overload;
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -29,7 +29,7 @@ use bellwether_server::listener::{Accepting, ConnectionCounts};
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::{Cell, SnapshotReader};
 use bellwether_store::OwnedTransaction;
-use bellwether_telemetry::{AWAKE, AccessLog, Events, ProcessMetrics, Vitals, WorkerId};
+use bellwether_telemetry::{AccessLog, Events, ProcessMetrics, Vitals, WORKER_HEARTBEAT, WorkerId};
 use bellwether_wire::{Drain, Toolbox};
 
 /// An order to a worker.
@@ -149,7 +149,7 @@ const TURNS: u32 = 10_000;
 ///
 /// # Errors
 /// The system cannot create a thread or a runtime.
-pub fn start(count: usize, parts: &Parts, dice: &mut Dice) -> io::Result<Vec<Handle>> {
+pub fn start(count: usize, parts: &Parts, rng: &mut Prng) -> io::Result<Vec<Handle>> {
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::unbounded_channel()).unzip();
     receivers
         .into_iter()
@@ -157,7 +157,7 @@ pub fn start(count: usize, parts: &Parts, dice: &mut Dice) -> io::Result<Vec<Han
         .map(|(index, orders)| {
             let parts = parts.clone();
             let others = senders.clone();
-            let seed = dice.next_u64();
+            let seed = rng.next_u64();
             let id = WorkerId::new(u16::try_from(index).unwrap_or(u16::MAX));
             let thread = thread::Builder::new()
                 .name(format!("worker-{index}"))
@@ -194,7 +194,7 @@ fn run(
             id,
             pools: Pools::new(tools.clone(), id),
             tools,
-            dice: RefCell::new(Dice::new(seed)),
+            rng: RefCell::new(Prng::new(seed)),
             reader: SnapshotReader::new(Arc::clone(&parts.cell)),
             log: parts.log.writer(id),
             metrics: Arc::clone(&parts.metrics),
@@ -226,7 +226,7 @@ fn run(
 async fn keep_awake(worker: Rc<Worker>, parts: Parts) {
     let mut times = 0u32;
     loop {
-        let due = tokio::time::Instant::now() + AWAKE;
+        let due = tokio::time::Instant::now() + WORKER_HEARTBEAT;
         tokio::time::sleep_until(due).await;
         let late = due.elapsed();
         parts.vitals.awake(worker.id, late, parts.clock.now());

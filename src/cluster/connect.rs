@@ -104,15 +104,15 @@ pub(super) async fn open(
 /// Opens a test connection up to the point where a request would follow (PROXY header and TLS), and closes it.
 ///
 /// The reason why the connection failed.
-pub async fn knock(cluster: &Cluster, endpoint: &Endpoint) -> Result<(), ConnectError> {
-    let knocking = async {
+pub async fn test_connect(cluster: &Cluster, endpoint: &Endpoint) -> Result<(), ConnectError> {
+    let is_test_connecting = async {
         let io = dial(cluster, endpoint, None).await?;
         if let Some(tls) = &cluster.tls {
             tls.connect(io, &endpoint.host).await.map_err(ConnectError::Tls)?;
         }
         Ok(())
     };
-    tokio::time::timeout(cluster.settings.connect_timeout, knocking)
+    tokio::time::timeout(cluster.settings.connect_timeout, is_test_connecting)
         .await
         .unwrap_or(Err(ConnectError::Timeout))
 }
@@ -164,7 +164,7 @@ pub(super) fn log_tls_failure(cluster: &Cluster, endpoint: &Endpoint, error: &Ha
     if now < *next {
         return;
     }
-    *next = now.plus(TOLD_EVERY);
+    *next = now.plus(LOG_INTERVAL);
     drop(next);
     tracing::warn!(
         cluster = &*cluster.name,
@@ -250,7 +250,7 @@ pub(super) async fn announce(
 }
 
 /// Interval between log lines about TLS failures of one endpoint.
-const TOLD_EVERY: Duration = Duration::from_hours(1);
+const LOG_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Result of a TLS handshake, as metrics count it.
 pub fn tls_result(handshake: &Result<(Io, TlsInfo), HandshakeError>) -> TlsResult {

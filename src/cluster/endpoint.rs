@@ -12,16 +12,16 @@ use bellwether_core::ejection::{self, Ejection, EjectionStatus};
 use bellwether_core::health::{Checks, HealthVerdict};
 use bellwether_core::heartbeat::Beats;
 use bellwether_core::idle::{self, IdleLimit};
+use bellwether_core::last_response::LastResponse;
 use bellwether_core::limit::Places;
-use bellwether_core::outlier::{self, EndpointTally};
+use bellwether_core::outlier::{self, EndpointStats};
 use bellwether_core::panic::may_stand_alone;
-use bellwether_core::pulse::LastResponse;
 use bellwether_core::recent::Recent;
-use bellwether_core::shelf::Shelf;
+use bellwether_core::versioned::VersionedState;
 use http::HeaderValue;
 use parking_lot::Mutex;
 
-use super::guarded::Guarded;
+use super::active_breaker::ActiveBreaker;
 use super::liveness::Watched;
 use bellwether_net::SocketAddress;
 use bellwether_telemetry::EndpointMetrics;
@@ -46,9 +46,9 @@ pub struct Endpoint {
     /// Failure domain.
     pub zone: Option<Arc<str>>,
     /// Results of recent attempts; `None` without outlier detection.
-    pub tally: Option<Arc<EndpointTally>>,
+    pub stats: Option<Arc<EndpointStats>>,
     /// Circuit breakers, in the order of the cluster's plans.
-    pub guards: Box<[Guarded]>,
+    pub guards: Box<[ActiveBreaker]>,
     /// State that is kept over reloads.
     pub state: Arc<EndpointState>,
     /// Metrics of the endpoint.
@@ -85,7 +85,7 @@ pub struct EndpointState {
     /// [`Cluster::say`](super::Cluster::say), which also reports the change.
     pub arbiter: Arbiter,
     /// Times of the last answer, of the last local failure and of the last failed connect.
-    pub pulse: LastResponse,
+    pub last_response: LastResponse,
     /// Places under the limit per endpoint; used only where there is one.
     pub(super) places: Places,
     /// State of the ejection; the arbiter has a copy.
@@ -100,12 +100,12 @@ pub struct EndpointState {
     pub(super) watched: Mutex<Watched>,
     /// Greatest number of concurrent requests that the endpoint has asked for; `u32::MAX` if it has not.
     most: AtomicU32,
-    tallies: Shelf<EndpointTally>,
-    breakers: Shelf<Breaker>,
+    tallies: VersionedState<EndpointStats>,
+    breakers: VersionedState<Breaker>,
     /// Nanoseconds that a probe may take for an endpoint considered slow; 0 if it is not.
     slow: AtomicU64,
     /// True if a test connection to the endpoint is under way.
-    knocking: AtomicBool,
+    is_test_connecting: AtomicBool,
     /// Number of open connections over all workers.
     connections: AtomicU32,
     /// Number of workers that wait for one of these connections to end.
@@ -190,7 +190,7 @@ impl EndpointState {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
             load: Load::default(),
             arbiter: Arbiter::new(joined),
-            pulse: LastResponse::new(),
+            last_response: LastResponse::new(),
             places: Places::default(),
             ejection: Arc::default(),
             recent: Recent::new(),
@@ -198,10 +198,10 @@ impl EndpointState {
             beats: Mutex::default(),
             watched: Mutex::default(),
             most: AtomicU32::new(u32::MAX),
-            tallies: Shelf::default(),
-            breakers: Shelf::default(),
+            tallies: VersionedState::default(),
+            breakers: VersionedState::default(),
             slow: AtomicU64::new(0),
-            knocking: AtomicBool::new(false),
+            is_test_connecting: AtomicBool::new(false),
             connections: AtomicU32::new(0),
             room_wanted: AtomicU32::new(0),
             idle: IdleLimit::new(),
@@ -241,10 +241,10 @@ impl EndpointState {
     }
 
     /// Results of recent attempts, over the window of the settings.
-    pub fn tally(&self, settings: &outlier::OutlierSettings) -> Arc<EndpointTally> {
+    pub fn stats(&self, settings: &outlier::OutlierSettings) -> Arc<EndpointStats> {
         self.tallies.take(
-            |tally| tally.fits(settings),
-            |last| EndpointTally::after(last.map(|last| &**last), settings),
+            |stats| stats.fits(settings),
+            |last| EndpointStats::after(last.map(|last| &**last), settings),
         )
     }
 
@@ -271,22 +271,22 @@ impl EndpointState {
     }
 
     /// Claims the test connection; false if another one is under way.
-    pub(super) fn begin_knock(&self) -> bool {
+    pub(super) fn begin_test_connect(&self) -> bool {
         // Ordering: Relaxed; the exchange only decides which caller makes the test.
-        !self.knocking.swap(true, Ordering::Relaxed)
+        !self.is_test_connecting.swap(true, Ordering::Relaxed)
     }
 
-    pub(super) fn end_knock(&self) {
+    pub(super) fn end_test_connect(&self) {
         // Ordering: Relaxed, as above.
-        self.knocking.store(false, Ordering::Relaxed);
+        self.is_test_connecting.store(false, Ordering::Relaxed);
     }
 
     /// Forgets latencies and failures from before the endpoint returned to service.
     pub(super) fn starts_anew(&self, now: Moment) {
         self.load.forget();
         self.recent.clear();
-        if let Some(tally) = self.tallies.last() {
-            tally.clear(now);
+        if let Some(stats) = self.tallies.last() {
+            stats.clear(now);
         }
     }
 

@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bellwether_core::arbiter::{Opinion, OpinionSource};
-use bellwether_core::breaker::{BreakerState, Passage, Permit, Traits, Transition};
-use bellwether_core::{AttemptOutcome, Dice, Moment};
+use bellwether_core::breaker::{AdmissionForecast, BreakerState, Permit, Traits, Transition};
+use bellwether_core::{AttemptOutcome, Moment, Prng};
 
 use super::endpoint::reason;
 use super::health::SourceOpinion;
@@ -22,11 +22,11 @@ use super::{Cluster, Endpoint};
 impl Endpoint {
     /// Decision of the endpoint's breaker about an attempt; `guard` is the index of the breaker among those of the endpoint,
     /// `None` without a breaker.
-    pub(super) fn passage(&self, guard: Option<usize>, now: Moment) -> Passage {
-        let Some(guarded) = guard.and_then(|guard| self.guards.get(guard)) else {
-            return Passage::Free;
+    pub(super) fn forecast(&self, guard: Option<usize>, now: Moment) -> AdmissionForecast {
+        let Some(active_breaker) = guard.and_then(|guard| self.guards.get(guard)) else {
+            return AdmissionForecast::Free;
         };
-        guarded.breaker.passage(&guarded.settings, now)
+        active_breaker.breaker.forecast(&active_breaker.settings, now)
     }
 }
 
@@ -49,24 +49,28 @@ impl Cluster {
         &self,
         index: usize,
         guard: usize,
-        witness: EventContext<'_>,
-        dice: &mut Dice,
+        event_cx: EventContext<'_>,
+        rng: &mut Prng,
     ) -> Result<Option<Permit>, Duration> {
-        let Some(guarded) = self.endpoints[index].guards.get(guard) else {
+        let Some(active_breaker) = self.endpoints[index].guards.get(guard) else {
             return Ok(None);
         };
         // An attempt that one endpoint refuses goes to another one, so clients are not told apart here.
-        guarded
-            .admit(&Traits::none, witness.worker, witness.now, dice, |change| {
-                self.breaker_changed(index, guard, change, witness);
+        active_breaker
+            .admit(&Traits::none, event_cx.worker, event_cx.now, rng, |change| {
+                self.breaker_changed(index, guard, change, event_cx);
             })
             .map(Some)
     }
 
     /// True if the breaker of an endpoint needs the end of a response that has just begun.
     pub fn waits_for_end(&self, index: usize, guard: usize, permit: &Permit) -> bool {
-        let guarded = self.endpoints[index].guards.get(guard);
-        guarded.is_some_and(|guarded| guarded.breaker.waits_for_end(&guarded.settings, permit))
+        let active_breaker = self.endpoints[index].guards.get(guard);
+        active_breaker.is_some_and(|active_breaker| {
+            active_breaker
+                .breaker
+                .waits_for_end(&active_breaker.settings, permit)
+        })
     }
 
     /// Passes the result of an attempt to the breaker of its endpoint.
@@ -76,42 +80,47 @@ impl Cluster {
         guard: usize,
         permit: Permit,
         attempted: Attempted,
-        witness: EventContext<'_>,
-        dice: &mut Dice,
+        event_cx: EventContext<'_>,
+        rng: &mut Prng,
     ) {
         let Attempted { outcome, took, .. } = attempted;
-        let Some(guarded) = self.endpoints[index].guards.get(guard) else {
+        let Some(active_breaker) = self.endpoints[index].guards.get(guard) else {
             return;
         };
         let outcome = match outcome {
-            AttemptOutcome::Success if guarded.slow.is_some_and(|slow| took > slow) => AttemptOutcome::Slow,
+            AttemptOutcome::Success if active_breaker.slow.is_some_and(|slow| took > slow) => {
+                AttemptOutcome::Slow
+            }
             outcome => outcome,
         };
-        let change = guarded.breaker.record(
-            &guarded.settings,
+        let change = active_breaker.breaker.record(
+            &active_breaker.settings,
             permit,
             outcome,
             &Traits::none,
-            witness.now,
-            dice,
+            event_cx.now,
+            rng,
         );
         if let Some(change) = &change {
-            self.breaker_changed(index, guard, change, witness);
+            self.breaker_changed(index, guard, change, event_cx);
         }
     }
 
     /// Advances the breakers of all endpoints, and updates the number of breakers in each state.
-    pub(super) fn tick_breakers(&self, witness: EventContext<'_>, dice: &mut Dice) {
+    pub(super) fn tick_breakers(&self, event_cx: EventContext<'_>, rng: &mut Prng) {
         if self.guards.is_empty() {
             return;
         }
         let mut states = [0_u64; BreakerState::ALL.len()];
         for (index, endpoint) in self.endpoints.iter().enumerate() {
-            for (guard, guarded) in endpoint.guards.iter().enumerate() {
-                if let Some(change) = guarded.breaker.tick(&guarded.settings, witness.now, dice) {
-                    self.breaker_changed(index, guard, &change, witness);
+            for (guard, active_breaker) in endpoint.guards.iter().enumerate() {
+                if let Some(change) = active_breaker
+                    .breaker
+                    .tick(&active_breaker.settings, event_cx.now, rng)
+                {
+                    self.breaker_changed(index, guard, &change, event_cx);
                 }
-                let state = guarded.breaker.state();
+                let state = active_breaker.breaker.state();
                 if let Some(place) = BreakerState::ALL.iter().position(|known| *known == state) {
                     states[place] += 1;
                 }
@@ -125,9 +134,9 @@ impl Cluster {
         self.state.any_shut.store(shut, Ordering::Relaxed);
     }
 
-    fn breaker_changed(&self, index: usize, guard: usize, change: &Transition, witness: EventContext<'_>) {
+    fn breaker_changed(&self, index: usize, guard: usize, change: &Transition, event_cx: EventContext<'_>) {
         let endpoint = &self.endpoints[index];
-        let Some(guarded) = endpoint.guards.get(guard) else {
+        let Some(active_breaker) = endpoint.guards.get(guard) else {
             return;
         };
         let is_shared = self.guards.get(guard).is_some_and(|plan| plan.route.is_none());
@@ -141,7 +150,7 @@ impl Cluster {
             self.state.any_shut.store(true, Ordering::Relaxed);
         }
         if change.to == BreakerState::Closed {
-            endpoint.state.starts_anew(witness.now);
+            endpoint.state.starts_anew(event_cx.now);
         }
         // The breaker itself stops the routes that use it; with this opinion the other routes send the endpoint less.
         if let (true, Some((opinion, reason))) = (is_shared, opinion) {
@@ -151,8 +160,8 @@ impl Cluster {
                 reason,
                 evidence: change.cause.name().to_owned(),
             };
-            self.say(index, said, witness);
+            self.say(index, said, event_cx);
         }
-        guarded.changed(witness.worker, witness.events, witness.generation, change);
+        active_breaker.changed(event_cx.worker, event_cx.events, event_cx.generation, change);
     }
 }

@@ -83,18 +83,18 @@ impl RequestQueue {
     /// The reason why no place was found. Dropping the future leaves the queue.
     pub async fn wait<T>(
         &self,
-        patience: QueueOptions,
+        wait_limit: QueueOptions,
         wheel: &Wheel,
         mut enter: impl FnMut() -> Option<T>,
     ) -> Result<T, QueueRejection> {
         self.clock.get_or_init(|| wheel.clock());
         let now = wheel.now();
-        if self.outranks_all(patience.priority, now)
+        if self.outranks_all(wait_limit.priority, now)
             && let Some(entered) = enter()
         {
             return Ok(entered);
         }
-        let standing = self.stand(patience, now).ok_or(QueueRejection::Full)?;
+        let standing = self.stand(wait_limit, now).ok_or(QueueRejection::Full)?;
         let timer = wheel.timer();
         timer.set(standing.spot.until());
         // A newcomer tries only if no waiter is before it; a waiter that was woken tries in any case.
@@ -124,12 +124,12 @@ impl RequestQueue {
     /// Wakes the next waiter after a release.
     pub(super) fn freed(&self) {
         if self.waiting.any_after_release() {
-            self.tell();
+            self.wake_next();
         }
     }
 
     #[cold]
-    fn tell(&self) {
+    fn wake_next(&self) {
         let now = self.clock.get().map_or(Moment::ZERO, Clock::now);
         let mut line = self.line.lock();
         if let Some((_, told)) = line.next(now, |late| QueuedRequest::put_out(&late)) {
@@ -144,13 +144,13 @@ impl RequestQueue {
             .is_none_or(|(spot, _)| spot.class() < priority)
     }
 
-    fn stand(&self, patience: QueueOptions, now: Moment) -> Option<QueueEntry<'_>> {
+    fn stand(&self, wait_limit: QueueOptions, now: Moment) -> Option<QueueEntry<'_>> {
         let told = Arc::<QueuedRequest>::default();
         let QueueOptions {
             priority,
             until,
             capacity,
-        } = patience;
+        } = wait_limit;
         let spot = self
             .line
             .lock()
@@ -192,6 +192,6 @@ impl Drop for QueueEntry<'_> {
         self.gate.line.lock().remove(self.spot);
         self.gate.waiting.leave();
         // A notification that this waiter did not use is for the next one, and there may be room for two.
-        self.gate.tell();
+        self.gate.wake_next();
     }
 }

@@ -30,28 +30,28 @@ pub struct SourceOpinion {
 
 impl Cluster {
     /// States the opinion of a source about an endpoint, and reports it if it has changed.
-    pub fn say(&self, index: usize, said: SourceOpinion, witness: EventContext<'_>) -> AvailabilityChange {
+    pub fn say(&self, index: usize, said: SourceOpinion, event_cx: EventContext<'_>) -> AvailabilityChange {
         let SourceOpinion {
             source,
             opinion,
             reason,
             evidence,
         } = said;
-        self.voice(index, source, witness, || (opinion, reason, evidence))
+        self.control_cx(index, source, event_cx, || (opinion, reason, evidence))
     }
 
     /// As [`Cluster::say`], for a source whose state may change concurrently: see
     /// [`Arbiter::set_to`](bellwether_core::arbiter::Arbiter::set_to).
-    pub(super) fn voice(
+    pub(super) fn control_cx(
         &self,
         index: usize,
         source: OpinionSource,
-        witness: EventContext<'_>,
+        event_cx: EventContext<'_>,
         think: impl FnOnce() -> (Opinion, &'static str, String),
     ) -> AvailabilityChange {
         let arbiter = &self.endpoints[index].state.arbiter;
         let mut grounds = ("", String::new());
-        let change = arbiter.set_to(source, witness.now, || {
+        let change = arbiter.set_to(source, event_cx.now, || {
             let (opinion, reason, evidence) = think();
             // Before requests see the opinion, so that they wait for the next leader.
             let takes_out = matches!(
@@ -65,15 +65,15 @@ impl Cluster {
                 ) | (OpinionSource::Admin, Opinion::Draining)
             );
             if let (true, Some(leadership)) = (takes_out, &self.leadership) {
-                leadership.is_out(self.endpoints[index].state.id, witness.now);
+                leadership.is_out(self.endpoints[index].state.id, event_cx.now);
             }
             grounds = (reason, evidence.clone());
             (opinion, reason, evidence)
         });
-        if self.count(index, source, change, witness) {
+        if self.count(index, source, change, event_cx) {
             let (from, to) = (change.before.opinion_of(source), change.after.opinion_of(source));
             let (reason, evidence) = grounds;
-            self.report(index, from.name(), to.name(), reason, evidence, witness);
+            self.report(index, from.name(), to.name(), reason, evidence, event_cx);
         }
         change
     }
@@ -86,16 +86,16 @@ impl Cluster {
         to: &'static str,
         reason: &'static str,
         evidence: String,
-        witness: EventContext<'_>,
+        event_cx: EventContext<'_>,
     ) {
-        let event = witness.events.push(telemetry::EventDetails {
+        let event = event_cx.events.push(telemetry::EventDetails {
             kind: EventKind::Health,
             subject: format!("{}/{}", self.name, self.endpoints[index].label),
             from: from.to_owned(),
             to: to.to_owned(),
             reason: reason.to_owned(),
             evidence,
-            generation: witness.generation,
+            generation: event_cx.generation,
         });
         let (subject, evidence) = (&*event.subject, &*event.evidence);
         tracing::info!(subject, from, to, reason, evidence, "health");
@@ -108,10 +108,10 @@ impl Cluster {
     }
 
     /// Ends reports of endpoints about themselves that have expired. To be called about once a second.
-    pub fn heed_all(&self, witness: EventContext<'_>) {
+    pub fn heed_all(&self, event_cx: EventContext<'_>) {
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             if endpoint.state.availability().opinion_of(OpinionSource::Agent) != Opinion::Up {
-                self.heed(index, witness);
+                self.heed(index, event_cx);
             }
         }
     }
@@ -123,13 +123,13 @@ impl Cluster {
         index: usize,
         source: OpinionSource,
         change: AvailabilityChange,
-        witness: EventContext<'_>,
+        event_cx: EventContext<'_>,
     ) -> bool {
         let is_news = change.before != change.after;
         let state = &self.endpoints[index].state;
         if change.is_return() {
-            state.starts_anew(witness.now);
-            self.shows_life(witness.now);
+            state.starts_anew(event_cx.now);
+            self.shows_life(event_cx.now);
         }
         if source == OpinionSource::Check
             && change.before.is_down_by(source)
@@ -137,30 +137,34 @@ impl Cluster {
         {
             // Whatever the reason of the ejection was, the process behind the address has probably been replaced: a request may
             // test it at once.
-            state.ejection.invite(witness.now);
-            self.shows_life(witness.now);
+            state.ejection.invite(event_cx.now);
+            self.shows_life(event_cx.now);
         }
         if is_news {
             let to = HealthTo::from(change.after.opinion_of(source));
             self.metrics
-                .health_changed(witness.worker, HealthSource::from(source), to);
+                .health_changed(event_cx.worker, HealthSource::from(source), to);
         }
         if change.is_removal() || change.is_return() {
-            self.weigh(witness);
+            self.weigh(event_cx);
         }
         is_news
     }
 
     /// Begins or ends panic, depending on how many endpoints are available. Picks read the result without waiting for it.
-    pub fn weigh(&self, witness: EventContext<'_>) {
-        self.share_starts(witness.now);
+    pub fn weigh(&self, event_cx: EventContext<'_>) {
+        self.share_starts(event_cx.now);
         let (available, total) = self.standing();
         // Panic ends when its settings are removed meanwhile.
         let settings = self.settings.panic.unwrap_or(panic::PanicSettings {
             threshold: -1.0,
             to: panic::To::Reject,
         });
-        let Some(edge) = self.state.panic.observe(&settings, available, total, witness.now) else {
+        let Some(edge) = self
+            .state
+            .panic
+            .observe(&settings, available, total, event_cx.now)
+        else {
             return;
         };
         let (from, to, evidence) = match edge {
@@ -181,19 +185,19 @@ impl Cluster {
         self.metrics.set_panic(edge == Edge::Began);
         let (cluster, asked) = (&*self.name, settings.to.name());
         tracing::warn!(cluster, evidence, asked, "{to}");
-        witness.events.push(telemetry::EventDetails {
+        event_cx.events.push(telemetry::EventDetails {
             kind: EventKind::Panic,
             subject: String::from(cluster),
             from: from.to_owned(),
             to: to.to_owned(),
             reason: "panic_threshold".to_owned(),
             evidence,
-            generation: witness.generation,
+            generation: event_cx.generation,
         });
     }
 
     /// States for every endpoint that discovery or the configuration lists it. To be called before the cluster serves.
-    pub fn list(&self, witness: EventContext<'_>) {
+    pub fn list(&self, event_cx: EventContext<'_>) {
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             let (opinion, reason) = match endpoint.weight {
                 0 => (Opinion::Draining, reason::WEIGHT_ZERO),
@@ -208,13 +212,13 @@ impl Cluster {
                 reason,
                 evidence: format!("weight {}", endpoint.weight),
             };
-            self.say(index, said, witness);
+            self.say(index, said, event_cx);
         }
     }
 
     /// States that every endpoint whose id is not in `listed` is gone. Requests that still hold this snapshot choose among the
     /// others; if no usable one would be left, nothing is stated, because those requests would have no endpoint.
-    pub fn unlist(&self, listed: &HashSet<u64>, witness: EventContext<'_>) {
+    pub fn unlist(&self, listed: &HashSet<u64>, event_cx: EventContext<'_>) {
         let stays = |endpoint: &super::Endpoint| endpoint.is_usable() && listed.contains(&endpoint.state.id);
         if !self.endpoints.iter().any(stays) {
             return;
@@ -229,7 +233,7 @@ impl Cluster {
                 reason: reason::NOT_LISTED,
                 evidence: String::new(),
             };
-            self.say(index, said, witness);
+            self.say(index, said, event_cx);
         }
     }
 }

@@ -28,17 +28,17 @@ impl Cluster {
     pub fn is_probed(&self, index: usize, settings: &HeartbeatSettings, now: Moment) -> bool {
         let endpoint = &self.endpoints[index];
         let HeartbeatSettings { signs, phi, .. } = settings;
-        let spoke = signs.hears_traffic() && endpoint.state.pulse.answered_within(phi.interval, now);
+        let spoke = signs.hears_traffic() && endpoint.state.last_response.answered_within(phi.interval, now);
         self.hears_probes(index, settings) && !spoke && endpoint.weight > 0
     }
 
     /// Records an answer to a probe or a check as a sign of life.
-    pub fn is_alive(&self, index: usize, witness: EventContext<'_>) {
+    pub fn is_alive(&self, index: usize, event_cx: EventContext<'_>) {
         if let Some(settings) = &self.settings.heartbeat
             && self.hears_probes(index, settings)
         {
             let mut watched = self.endpoints[index].state.watched.lock();
-            watched.detector.beat(&settings.phi, witness.score, witness.now);
+            watched.detector.beat(&settings.phi, event_cx.score, event_cx.now);
         }
     }
 
@@ -51,41 +51,41 @@ impl Cluster {
     }
 
     /// Takes a pushed beat.
-    pub fn receive(&self, index: usize, sender: Sender, beat: &Beat, witness: EventContext<'_>) -> Received {
+    pub fn receive(&self, index: usize, sender: Sender, beat: &Beat, event_cx: EventContext<'_>) -> Received {
         let endpoint = &self.endpoints[index];
         let received = {
             let mut beats = endpoint.state.beats.lock();
-            heartbeat::receive(Some(&mut beats), sender, beat, witness.now)
+            heartbeat::receive(Some(&mut beats), sender, beat, event_cx.now)
         };
         self.metrics
-            .heartbeat_received(witness.worker, HeartbeatResult::from(received));
+            .heartbeat_received(event_cx.worker, HeartbeatResult::from(received));
         if received == Received::Accepted {
             if let Some(settings) = &self.settings.heartbeat {
                 let mut watched = endpoint.state.watched.lock();
-                watched.detector.beat(&settings.phi, witness.score, witness.now);
+                watched.detector.beat(&settings.phi, event_cx.score, event_cx.now);
             }
-            self.heed(index, witness);
+            self.heed(index, event_cx);
         }
         received
     }
 
     /// Takes a state that an endpoint reported in a response header; it holds for `ttl`.
-    pub fn hear(&self, index: usize, word: ReportedState, ttl: Duration, witness: EventContext<'_>) {
+    pub fn hear(&self, index: usize, word: ReportedState, ttl: Duration, event_cx: EventContext<'_>) {
         let endpoint = &self.endpoints[index];
         {
             let mut beats = endpoint.state.beats.lock();
-            if word == ReportedState::Up && beats.heard(witness.now).is_none() {
+            if word == ReportedState::Up && beats.heard(event_cx.now).is_none() {
                 return;
             }
-            beats.hear(word, ttl, witness.now);
+            beats.hear(word, ttl, event_cx.now);
         }
-        self.heed(index, witness);
+        self.heed(index, event_cx);
     }
 
     /// Updates the arbiter with the endpoint's current report about itself, which may have expired.
-    pub fn heed(&self, index: usize, witness: EventContext<'_>) {
+    pub fn heed(&self, index: usize, event_cx: EventContext<'_>) {
         let endpoint = &self.endpoints[index];
-        let now = witness.now;
+        let now = event_cx.now;
         let beats = &endpoint.state.beats;
         {
             let beats = beats.lock();
@@ -95,7 +95,7 @@ impl Cluster {
                 .set_share(beats.share(endpoint.weight, now));
             endpoint.state.ask_at_most(beats.max_in_flight(now));
         }
-        self.voice(index, OpinionSource::Agent, witness, || {
+        self.control_cx(index, OpinionSource::Agent, event_cx, || {
             let beats = beats.lock();
             let opinion = beats.opinion(now);
             let word = match opinion {
@@ -109,21 +109,21 @@ impl Cluster {
     }
 
     /// Judges the silence of all endpoints. To be called once per interval of the detector.
-    pub fn judge_silence(&self, settings: &HeartbeatSettings, witness: EventContext<'_>) {
+    pub fn judge_silence(&self, settings: &HeartbeatSettings, event_cx: EventContext<'_>) {
         let mut greatest = 1.0f32;
         for (index, endpoint) in self.endpoints.iter().enumerate() {
-            self.heed(index, witness);
+            self.heed(index, event_cx);
             greatest = greatest.max(endpoint.state.arbiter.share());
-            let suspicion = self.listen(index, settings, witness);
+            let suspicion = self.listen(index, settings, event_cx);
             endpoint.metrics.set_phi(Some(suspicion.phi));
-            self.suspect(index, settings, &suspicion, witness);
+            self.suspect(index, settings, &suspicion, event_cx);
         }
         self.state.set_greatest_share(greatest);
     }
 
     /// Feeds the detector with the answers to requests since the last evaluation, and returns its judgement.
-    fn listen(&self, index: usize, settings: &HeartbeatSettings, witness: EventContext<'_>) -> Suspicion {
-        let EventContext { score, now, .. } = witness;
+    fn listen(&self, index: usize, settings: &HeartbeatSettings, event_cx: EventContext<'_>) -> Suspicion {
+        let EventContext { score, now, .. } = event_cx;
         let state = &self.endpoints[index].state;
         let mut watched = state.watched.lock();
         let Watched {
@@ -132,7 +132,7 @@ impl Cluster {
             picks,
         } = &mut *watched;
         let asked = std::mem::replace(picks, state.load.picks()) != state.load.picks();
-        let last = state.pulse.answered();
+        let last = state.last_response.answered();
         let has_answered = std::mem::replace(answered, last) != last;
         match (settings.signs.hears_traffic(), last) {
             (true, Some(at)) if has_answered => detector.beat(&settings.phi, score, at),
@@ -149,7 +149,7 @@ impl Cluster {
         index: usize,
         settings: &HeartbeatSettings,
         suspicion: &Suspicion,
-        witness: EventContext<'_>,
+        event_cx: EventContext<'_>,
     ) {
         let endpoint = &self.endpoints[index];
         let was_out = endpoint.state.availability().is_down_by(OpinionSource::Heartbeat);
@@ -158,7 +158,7 @@ impl Cluster {
             Liveness::Alive => (Opinion::Up, reason::HEARTBEAT_FINE),
             Liveness::Degraded => (Opinion::Degraded, reason::HEARTBEAT_LATE),
             Liveness::Dead if was_out => (Opinion::Down, reason::HEARTBEAT_LOST),
-            Liveness::Dead if witness.score.suspends() => (Opinion::Degraded, reason::HEARTBEAT_UNSURE),
+            Liveness::Dead if event_cx.score.suspends() => (Opinion::Degraded, reason::HEARTBEAT_UNSURE),
             Liveness::Dead if !self.may_go(index, settings) => (Opinion::Degraded, reason::HEARTBEAT_KEPT),
             Liveness::Dead => (Opinion::Down, reason::HEARTBEAT_LOST),
         };
@@ -173,7 +173,7 @@ impl Cluster {
             reason: word,
             evidence,
         };
-        self.say(index, said, witness);
+        self.say(index, said, event_cx);
     }
 
     /// True if one more endpoint may be taken out for its silence.
@@ -196,7 +196,7 @@ impl Cluster {
     }
 
     /// Withdraws the opinions of the detector, because it is off.
-    pub fn stop_watching(&self, witness: EventContext<'_>) {
+    pub fn stop_watching(&self, event_cx: EventContext<'_>) {
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             *endpoint.state.watched.lock() = Watched::default();
             endpoint.metrics.set_phi(None);
@@ -207,7 +207,7 @@ impl Cluster {
                     reason: reason::HEARTBEAT_OFF,
                     evidence: String::new(),
                 };
-                self.say(index, said, witness);
+                self.say(index, said, event_cx);
             }
         }
         self.state.set_greatest_share(1.0);

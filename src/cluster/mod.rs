@@ -4,6 +4,7 @@
 //! and is found again by the next snapshot. Picking reads that state in place. Connections belong to one worker each
 //! ([`pool`]), so checking one out takes no lock.
 
+pub mod active_breaker;
 pub mod connect;
 pub mod discovery;
 pub mod endpoint;
@@ -12,7 +13,6 @@ pub mod exchange;
 pub mod fleet;
 pub mod gate;
 pub mod group;
-pub mod guarded;
 pub mod health;
 pub mod heartbeat;
 pub mod http_client;
@@ -34,18 +34,18 @@ use std::sync::atomic::Ordering;
 use bellwether_core::adaptive::{Adaptive, LimitSample, Readings};
 use bellwether_core::arbiter::Availability;
 use bellwether_core::balance::{Balancer, Load};
-use bellwether_core::breaker::Passage;
+use bellwether_core::breaker::AdmissionForecast;
 use bellwether_core::budget::Budget;
 use bellwether_core::ejection::Probe;
 use bellwether_core::group::{Member, Set};
+use bellwether_core::last_response::LastResponse;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::panic;
 pub use bellwether_core::pick::NoPick;
 use bellwether_core::pick::{self, AttemptNeeds, PickReason};
-use bellwether_core::pulse::LastResponse;
 use bellwether_core::shed::Priority;
 use bellwether_core::slow_start::{self, SlowStart};
-use bellwether_core::{Dice, Mode, Moment};
+use bellwether_core::{Mode, Moment, Prng};
 use smallvec::SmallVec;
 
 pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
@@ -53,10 +53,10 @@ use self::group::Leadership;
 pub use self::seat::{ClusterPlaces, ClusterSeat};
 pub use self::settings::{AdaptiveLimit, ClusterSettings, Protocol};
 pub use self::state::ClusterState;
+use active_breaker::BreakerSpec;
 use bellwether_net::tls::ClientTls;
 use bellwether_telemetry::ClusterMetrics;
 pub use endpoint::{Endpoint, EndpointState};
-use guarded::GuardPlan;
 
 /// A named set of equivalent endpoints, in one snapshot.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ pub struct Cluster {
     /// State that outlives the snapshot.
     pub state: Arc<ClusterState>,
     /// Circuit breakers that every endpoint of the cluster has.
-    pub guards: Arc<[GuardPlan]>,
+    pub guards: Arc<[BreakerSpec]>,
     /// Leadership of the group that the endpoints form; `None` where all endpoints are alike.
     pub leadership: Option<Arc<Leadership>>,
     /// Metrics of the cluster.
@@ -116,7 +116,7 @@ pub struct Ask<'a> {
     /// Priority of the request, which decides how much of a limit it may use.
     pub priority: Priority,
     /// Expected duration, which decides under which of the two limits the request counts.
-    pub stay: RequestClass,
+    pub request_class: RequestClass,
     /// Index of the breaker that the attempt has to pass, among those of each endpoint.
     pub guard: Option<usize>,
 }
@@ -169,9 +169,9 @@ impl Cluster {
     }
 
     /// Limit of the cluster as a whole: the configured one, or the adaptive one if that is lower.
-    fn limit(&self, stay: RequestClass) -> Option<u32> {
+    fn limit(&self, request_class: RequestClass) -> Option<u32> {
         let set = self.settings.max_in_flight;
-        match (stay, self.adaptive_limit()) {
+        match (request_class, self.adaptive_limit()) {
             (RequestClass::Brief, Some((found, Mode::Enforce))) => {
                 Some(set.map_or(found, |set| set.min(found)))
             }
@@ -191,11 +191,19 @@ impl Cluster {
     ///
     /// # Errors
     /// All places that this priority may use are taken.
-    pub fn seat(&self, stay: RequestClass, priority: Priority) -> Result<Option<ClusterSeat>, NoPick> {
-        let Some(limit) = self.limit(stay) else {
+    pub fn seat(
+        &self,
+        request_class: RequestClass,
+        priority: Priority,
+    ) -> Result<Option<ClusterSeat>, NoPick> {
+        let Some(limit) = self.limit(request_class) else {
             return Ok(None);
         };
-        let seat = ClusterSeat::take(ClusterPlaces::new(&self.state, None), stay, priority.share(limit));
+        let seat = ClusterSeat::take(
+            ClusterPlaces::new(&self.state, None),
+            request_class,
+            priority.share(limit),
+        );
         seat.map(Some).ok_or(NoPick::AtLimit)
     }
 
@@ -207,10 +215,10 @@ impl Cluster {
         &self,
         ask: &Ask<'_>,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Result<(Option<ClusterSeat>, Picked), NoPick> {
-        let seat = self.seat(ask.stay, ask.priority)?;
-        match self.pick(ask, now, dice) {
+        let seat = self.seat(ask.request_class, ask.priority)?;
+        match self.pick(ask, now, rng) {
             Ok(picked) => Ok((seat, picked)),
             Err(no_pick) => {
                 seat.into_iter().for_each(ClusterSeat::give_back_quietly);
@@ -238,7 +246,7 @@ impl Cluster {
         };
         let endpoint = &self.endpoints[index].state;
         let places = ClusterPlaces::new(&self.state, Some(endpoint));
-        ClusterSeat::take(places, ask.stay, ask.priority.share(limit)).map(Some)
+        ClusterSeat::take(places, ask.request_class, ask.priority.share(limit)).map(Some)
     }
 
     /// Picks the endpoint for the next attempt. An ejected endpoint whose probe is due comes first if the attempt may fail
@@ -246,7 +254,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The reason why no endpoint was picked.
-    pub fn pick(&self, ask: &Ask<'_>, now: Moment, dice: &mut Dice) -> Result<Picked, NoPick> {
+    pub fn pick(&self, ask: &Ask<'_>, now: Moment, rng: &mut Prng) -> Result<Picked, NoPick> {
         let candidates = ClusterCandidates {
             cluster: self,
             ask,
@@ -259,7 +267,7 @@ impl Cluster {
             is_needed: !ask.is_copy,
         };
         let panic = self.settings.panic.as_ref();
-        let picked = pick::pick(&self.balancer, &candidates, panic, wish, now, dice)?;
+        let picked = pick::pick(&self.balancer, &candidates, panic, wish, now, rng)?;
         Ok(Picked {
             index: picked.index,
             probe: match picked.role {
@@ -342,8 +350,8 @@ impl pick::Candidates for ClusterCandidates<'_> {
         self.cluster.endpoints[index].state.availability()
     }
 
-    fn pulse(&self, index: usize) -> &LastResponse {
-        &self.cluster.endpoints[index].state.pulse
+    fn last_response(&self, index: usize) -> &LastResponse {
+        &self.cluster.endpoints[index].state.last_response
     }
 
     fn load(&self, index: usize) -> &Load {
@@ -373,7 +381,9 @@ impl pick::Candidates for ClusterCandidates<'_> {
         let (asked, ask) = (state.asked_at_most(), self.ask);
         let limit = self.cluster.settings.max_in_flight_per_endpoint;
         (asked != u32::MAX && state.load.in_flight() >= asked)
-            || limit.is_some_and(|limit| state.places.of(ask.stay).in_flight() >= ask.priority.share(limit))
+            || limit.is_some_and(|limit| {
+                state.places.of(ask.request_class).in_flight() >= ask.priority.share(limit)
+            })
     }
 
     fn take(&self, index: usize) -> Option<Self::Place> {
@@ -385,20 +395,20 @@ impl pick::Candidates for ClusterCandidates<'_> {
         self.cluster.settings.outlier.is_some() && self.cluster.state.any_out.load(Ordering::Relaxed)
     }
 
-    fn try_probe(&self, index: usize, now: Moment, _: &mut Dice) -> Option<Probe> {
+    fn try_probe(&self, index: usize, now: Moment, _: &mut Prng) -> Option<Probe> {
         let settings = self.cluster.settings.outlier.as_ref()?;
         let ejection = &self.cluster.endpoints[index].state.ejection;
         ejection.try_probe(&settings.ejection, now)
     }
 
-    fn try_early(&self, index: usize, now: Moment, _: &mut Dice) -> Option<Probe> {
+    fn try_early(&self, index: usize, now: Moment, _: &mut Prng) -> Option<Probe> {
         let settings = self.cluster.settings.outlier.as_ref()?;
         let ejection = &self.cluster.endpoints[index].state.ejection;
         ejection.try_early(&settings.ejection, now)
     }
 
-    fn passage(&self, index: usize, now: Moment) -> Passage {
-        self.cluster.endpoints[index].passage(self.guard, now)
+    fn forecast(&self, index: usize, now: Moment) -> AdmissionForecast {
+        self.cluster.endpoints[index].forecast(self.guard, now)
     }
 
     fn may_be_shut(&self) -> bool {

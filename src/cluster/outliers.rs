@@ -15,7 +15,7 @@ use bellwether_core::outlier::{
 };
 use bellwether_core::panic::is_taken_out;
 use bellwether_core::self_health::Score;
-use bellwether_core::{AttemptOutcome, Dice, Moment, Origin};
+use bellwether_core::{AttemptOutcome, Moment, Origin, Prng};
 
 use super::connect::{self, ConnectError};
 use super::state::LINES;
@@ -79,7 +79,7 @@ pub enum CopyResult {
 
 impl Endpoint {
     fn is_paused(&self, now: Moment) -> bool {
-        self.tally.as_ref().is_some_and(|tally| tally.is_paused(now))
+        self.stats.as_ref().is_some_and(|stats| stats.is_paused(now))
     }
 
     /// True if the endpoint is not ejected.
@@ -104,7 +104,7 @@ impl Cluster {
             } else if availability.is_available() {
                 (state.is_suspect() || endpoint.is_paused(now)) && state.ejection.turn(now)
             } else {
-                availability.is_removed_only_by(OpinionSource::Ejection) && state.ejection.rehearse(now)
+                availability.is_removed_only_by(OpinionSource::Ejection) && state.ejection.shadow_probe(now)
             }
         })
     }
@@ -115,8 +115,8 @@ impl Cluster {
         index: usize,
         result: CopyResult,
         began: Moment,
-        witness: EventContext<'_>,
-        dice: &mut Dice,
+        event_cx: EventContext<'_>,
+        rng: &mut Prng,
     ) {
         let state = &self.endpoints[index].state;
         let is_out = state.ejection.is_out();
@@ -132,19 +132,19 @@ impl Cluster {
                 began,
                 took,
             };
-            return self.attempted(index, None, attempted, witness, dice);
+            return self.attempted(index, None, attempted, event_cx, rng);
         }
         if let (CopyResult::Succeeded(took), false) = (result, is_out) {
-            state.recent.record(took, witness.now);
-            state.load.learn(took, witness.now);
+            state.recent.record(took, event_cx.now);
+            state.load.learn(took, event_cx.now);
         }
         let well = matches!(result, CopyResult::Succeeded(took) if !state.is_still_slow(took));
-        if !state.ejection.rehearsed(well, witness.now) {
+        if !state.ejection.rehearsed(well, event_cx.now) {
             return;
         }
         if is_out {
             let evidence = "copies of requests went well";
-            self.tell(index, "ejected", "probe_due", "rehearsed", evidence, witness);
+            self.report_event(index, "ejected", "probe_due", "rehearsed", evidence, event_cx);
         } else {
             // Forget the average, which would need half a minute to show that the endpoint is fast again.
             state.load.forget();
@@ -187,8 +187,8 @@ impl Cluster {
         index: usize,
         probe: Option<Probe>,
         attempted: Attempted,
-        witness: EventContext<'_>,
-        dice: &mut Dice,
+        event_cx: EventContext<'_>,
+        rng: &mut Prng,
     ) {
         let Attempted {
             outcome,
@@ -197,9 +197,9 @@ impl Cluster {
             took,
         } = attempted;
         let endpoint = &self.endpoints[index];
-        let now = witness.now;
+        let now = event_cx.now;
         if matches!(outcome, AttemptOutcome::Failure(_)) {
-            endpoint.state.pulse.unconnected(kind, now);
+            endpoint.state.last_response.unconnected(kind, now);
         }
         let Some(settings) = &self.settings.outlier else {
             return;
@@ -212,10 +212,10 @@ impl Cluster {
             }
             // Only the result of its probe counts for an ejected endpoint.
             if endpoint.is_in_service()
-                && let Some(tally) = &endpoint.tally
-                && tally.record(settings, outcome, kind, began, now)
+                && let Some(stats) = &endpoint.stats
+                && stats.record(settings, outcome, kind, began, now)
             {
-                self.strike(index, witness, dice);
+                self.judge_suspect(index, event_cx, rng);
             }
             return;
         };
@@ -230,40 +230,41 @@ impl Cluster {
             }
             outcome => outcome,
         };
-        match probe.judge(&settings.ejection, outcome, cause, now, dice) {
-            Conclusion::Returned => self.returned(index, "a request went well", witness),
+        match probe.judge(&settings.ejection, outcome, cause, now, rng) {
+            Conclusion::Returned => self.returned(index, "a request went well", event_cx),
             Conclusion::Again(ejected) => {
                 let until = until(&ejected, now);
-                self.show_ejection(index, "probe_failed", &until, witness);
-                self.tell(index, "ejected", "ejected", "probe_failed", &until, witness);
+                self.show_ejection(index, "probe_failed", &until, event_cx);
+                self.report_event(index, "ejected", "ejected", "probe_failed", &until, event_cx);
             }
             Conclusion::Released | Conclusion::Stale => {}
         }
     }
 
     /// Takes the result of a retry at another endpoint, after a failure at `index`.
-    pub fn retried(&self, index: usize, well: bool, witness: EventContext<'_>, dice: &mut Dice) {
+    pub fn retried(&self, index: usize, well: bool, event_cx: EventContext<'_>, rng: &mut Prng) {
         let endpoint = &self.endpoints[index];
-        if let (Some(settings), Some(tally)) = (&self.settings.outlier, &endpoint.tally)
+        if let (Some(settings), Some(stats)) = (&self.settings.outlier, &endpoint.stats)
             && endpoint.is_in_service()
-            && tally.retried(settings, well)
+            && stats.retried(settings, well)
         {
-            self.strike(index, witness, dice);
+            self.judge_suspect(index, event_cx, rng);
         }
     }
 
     /// Lets the referee judge one endpoint that has begun to fail.
-    fn strike(&self, index: usize, witness: EventContext<'_>, dice: &mut Dice) {
+    fn judge_suspect(&self, index: usize, event_cx: EventContext<'_>, rng: &mut Prng) {
         let Some(settings) = &self.settings.outlier else {
             return;
         };
         let (members, place) = (self.members(), self.place(index));
-        let referee = &self.state.referee;
-        let verdict = referee.strike(settings, &members, place, witness.score, witness.now, dice);
+        let outlier_detector = &self.state.outlier_detector;
+        let verdict =
+            outlier_detector.judge_suspect(settings, &members, place, event_cx.score, event_cx.now, rng);
         drop(members);
         match verdict {
-            Some(verdict) => self.announce(index, &verdict, witness),
-            None => self.pause(index, witness.now),
+            Some(verdict) => self.announce(index, &verdict, event_cx),
+            None => self.pause(index, event_cx.now),
         }
     }
 
@@ -273,8 +274,8 @@ impl Cluster {
         if self.settings.rehearsals
             && matches!(self.balancer.policy(), BalancePolicy::PeakEwma)
             && self.has_other_usable(index)
-            && let (Some(settings), Some(tally)) = (&self.settings.outlier, &endpoint.tally)
-            && let Some(until) = tally.pause(settings, now)
+            && let (Some(settings), Some(stats)) = (&self.settings.outlier, &endpoint.stats)
+            && let Some(until) = stats.pause(settings, now)
         {
             endpoint.state.load.avoid(until);
             // Ordering: Relaxed; a hint that the sweep sets right.
@@ -282,15 +283,15 @@ impl Cluster {
         }
     }
 
-    /// Endpoints that are ejected until they accept a connection and that need a test connection now ([`Cluster::knock`]). Claims
+    /// Endpoints that are ejected until they accept a connection and that need a test connection now ([`Cluster::test_connect`]). Claims
     /// the test for the caller.
-    pub fn knocked_at(&self, now: Moment) -> Vec<usize> {
+    pub fn due_for_test_connect(&self, now: Moment) -> Vec<usize> {
         let waits = |index: &usize| {
             let endpoint = &self.endpoints[*index];
             endpoint.weight > 0
-                && endpoint.state.ejection.awaits_knock(now)
+                && endpoint.state.ejection.awaits_test_connect(now)
                 && !is_taken_out(endpoint.state.availability())
-                && endpoint.state.begin_knock()
+                && endpoint.state.begin_test_connect()
         };
         // Ordering: Relaxed; a hint that the sweep sets right.
         if !self.state.any_out.load(Ordering::Relaxed) {
@@ -303,54 +304,61 @@ impl Cluster {
     ///
     /// # Errors
     /// The reason why the connection failed.
-    pub async fn knock(&self, index: usize) -> Result<(), ConnectError> {
+    pub async fn test_connect(&self, index: usize) -> Result<(), ConnectError> {
         let endpoint = &self.endpoints[index];
-        let knocked = connect::knock(self, endpoint).await;
-        endpoint.state.end_knock();
-        knocked
+        let test_connect_ended = connect::test_connect(self, endpoint).await;
+        endpoint.state.end_test_connect();
+        test_connect_ended
     }
 
     /// Takes the result of a test connection.
-    pub fn knocked(&self, index: usize, knocked: Result<&(), &ConnectError>, witness: EventContext<'_>) {
+    pub fn test_connect_ended(
+        &self,
+        index: usize,
+        test_connect_ended: Result<&(), &ConnectError>,
+        event_cx: EventContext<'_>,
+    ) {
         let state = &self.endpoints[index].state;
-        match knocked {
+        match test_connect_ended {
             Ok(()) => {
-                if state.ejection.invite(witness.now) {
+                if state.ejection.invite(event_cx.now) {
                     let evidence = "it accepts connections";
-                    self.tell(index, "ejected", "probe_due", "accepts", evidence, witness);
+                    self.report_event(index, "ejected", "probe_due", "accepts", evidence, event_cx);
                 }
             }
             // A refused connection costs a request no time, one that hangs costs the whole timeout: only the latter is recorded.
-            Err(ConnectError::Timeout) => state.pulse.unconnected(FailureStage::ConnectTimeout, witness.now),
+            Err(ConnectError::Timeout) => state
+                .last_response
+                .unconnected(FailureStage::ConnectTimeout, event_cx.now),
             Err(_) => {}
         }
     }
 
     /// Compares all endpoints and ends ejections whose time is over. To be called about once a second; returns the number of
     /// ejected endpoints.
-    pub fn sweep(&self, witness: EventContext<'_>, dice: &mut Dice) -> u64 {
-        self.tick_breakers(witness, dice);
+    pub fn sweep(&self, event_cx: EventContext<'_>, rng: &mut Prng) -> u64 {
+        self.tick_breakers(event_cx, rng);
         let Some(settings) = &self.settings.outlier else {
-            self.pardon_all(witness);
+            self.pardon_all(event_cx);
             return 0;
         };
         let members = self.members();
         let report = self
             .state
-            .referee
-            .sweep(settings, &members, witness.score, witness.now, dice);
+            .outlier_detector
+            .sweep(settings, &members, event_cx.score, event_cx.now, rng);
         drop(members);
         let indices = self.indices();
         for verdict in &report.verdicts {
             if let Some(index) = indices.get(verdict.index) {
-                self.announce(*index, verdict, witness);
+                self.announce(*index, verdict, event_cx);
             }
         }
         for index in report.returned.iter().filter_map(|place| indices.get(*place)) {
-            self.returned(*index, "time over", witness);
+            self.returned(*index, "time over", event_cx);
         }
         for correlated in &report.correlated {
-            witness.events.push(EventDetails {
+            event_cx.events.push(EventDetails {
                 kind: EventKind::Ejection,
                 subject: String::from(&*self.name),
                 from: String::new(),
@@ -360,23 +368,23 @@ impl Cluster {
                     "{} of {} endpoints fail together",
                     correlated.failing, correlated.size
                 ),
-                generation: witness.generation,
+                generation: event_cx.generation,
             });
         }
-        self.show_ejections(witness);
+        self.show_ejections(event_cx);
         let out = self
             .endpoints
             .iter()
             .filter(|endpoint| !endpoint.is_in_service())
             .count();
         let suspects = match settings.latency_factor {
-            Some(factor) => self.suspect_slow(factor, witness.now),
+            Some(factor) => self.suspect_slow(factor, event_cx.now),
             None => 0,
         };
         let is_any_paused = self
             .endpoints
             .iter()
-            .any(|endpoint| endpoint.is_paused(witness.now));
+            .any(|endpoint| endpoint.is_paused(event_cx.now));
         // Ordering: Relaxed; an ejection that this overwrites is found by the next sweep.
         self.state
             .any_out
@@ -387,7 +395,7 @@ impl Cluster {
     /// Indices of the endpoints that are compared, without those that operators or discovery took out.
     fn indices(&self) -> Vec<usize> {
         let compared = |endpoint: &Endpoint| {
-            endpoint.tally.is_some() && !is_taken_out(endpoint.state.availability()) && endpoint.weight > 0
+            endpoint.stats.is_some() && !is_taken_out(endpoint.state.availability()) && endpoint.weight > 0
         };
         (0..self.endpoints.len())
             .filter(|index| compared(&self.endpoints[*index]))
@@ -398,7 +406,7 @@ impl Cluster {
         let member = |index: usize| {
             let endpoint = &self.endpoints[index];
             Some(JudgedEndpoint {
-                tally: endpoint.tally.as_deref()?,
+                stats: endpoint.stats.as_deref()?,
                 ejection: &endpoint.state.ejection,
                 group: u32::from(endpoint.priority),
                 available: endpoint.state.availability().but_for(OpinionSource::Ejection),
@@ -421,7 +429,7 @@ impl Cluster {
             .unwrap_or(usize::MAX)
     }
 
-    fn announce(&self, index: usize, verdict: &OutlierVerdict, witness: EventContext<'_>) {
+    fn announce(&self, index: usize, verdict: &OutlierVerdict, event_cx: EventContext<'_>) {
         let finding = verdict.finding;
         let (result, to, more) = match verdict.ruling {
             EjectionDecision::Ejected(ejected) => {
@@ -431,64 +439,64 @@ impl Cluster {
                     OutlierEvidence::Latency { bound, .. } => Some(bound),
                     _ => None,
                 });
-                (EjectionResult::Enforced, "ejected", until(&ejected, witness.now))
+                (EjectionResult::Enforced, "ejected", until(&ejected, event_cx.now))
             }
             EjectionDecision::WouldEject(ejected) => (
                 EjectionResult::Observed,
                 "would_be_ejected",
-                until(&ejected, witness.now),
+                until(&ejected, event_cx.now),
             ),
             EjectionDecision::Withheld(why) => (EjectionResult::from(why), "kept", why.name().to_owned()),
         };
         self.metrics
-            .ejected(witness.worker, Detector::from(&finding), result);
+            .ejected(event_cx.worker, Detector::from(&finding), result);
         let evidence = format!("{finding}; {more}");
         if result == EjectionResult::Enforced {
-            self.show_ejection(index, finding.detector(), &evidence, witness);
-            self.log(index, "ejected", &evidence, witness.now);
+            self.show_ejection(index, finding.detector(), &evidence, event_cx);
+            self.log(index, "ejected", &evidence, event_cx.now);
         }
-        self.tell(index, "available", to, finding.detector(), &evidence, witness);
+        self.report_event(index, "available", to, finding.detector(), &evidence, event_cx);
     }
 
-    fn returned(&self, index: usize, why: &str, witness: EventContext<'_>) {
+    fn returned(&self, index: usize, why: &str, event_cx: EventContext<'_>) {
         let endpoint = &self.endpoints[index];
-        if let Some(tally) = &endpoint.tally {
-            tally.clear(witness.now);
+        if let Some(stats) = &endpoint.stats {
+            stats.clear(event_cx.now);
         }
-        self.show_ejection(index, "returned", why, witness);
-        self.log(index, "back in service", why, witness.now);
-        self.tell(index, "ejected", "available", "returned", why, witness);
+        self.show_ejection(index, "returned", why, event_cx);
+        self.log(index, "back in service", why, event_cx.now);
+        self.report_event(index, "ejected", "available", "returned", why, event_cx);
     }
 
     /// Ends all ejections, because outlier detection is off.
-    fn pardon_all(&self, witness: EventContext<'_>) {
+    fn pardon_all(&self, event_cx: EventContext<'_>) {
         for index in 0..self.endpoints.len() {
             let is_shown = self.endpoints[index]
                 .state
                 .availability()
                 .is_down_by(OpinionSource::Ejection);
-            if self.endpoints[index].state.ejection.pardon(witness.now) || is_shown {
-                self.returned(index, "outlier_detection is off", witness);
+            if self.endpoints[index].state.ejection.pardon(event_cx.now) || is_shown {
+                self.returned(index, "outlier_detection is off", event_cx);
             }
         }
     }
 
     /// Reports to the arbiter every ejection that it does not have, for example one taken over from another process.
-    pub fn show_ejections(&self, witness: EventContext<'_>) {
+    pub fn show_ejections(&self, event_cx: EventContext<'_>) {
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             if endpoint.state.availability().is_down_by(OpinionSource::Ejection) == endpoint.is_in_service() {
-                self.show_ejection(index, "taken_over", "", witness);
+                self.show_ejection(index, "taken_over", "", event_cx);
             }
         }
     }
 
     /// Reports the state of the ejection to the arbiter.
-    fn show_ejection(&self, index: usize, reason: &'static str, evidence: &str, witness: EventContext<'_>) {
+    fn show_ejection(&self, index: usize, reason: &'static str, evidence: &str, event_cx: EventContext<'_>) {
         let endpoint = &self.endpoints[index];
         let change = endpoint
             .state
             .arbiter
-            .set_to(OpinionSource::Ejection, witness.now, || {
+            .set_to(OpinionSource::Ejection, event_cx.now, || {
                 let opinion = if endpoint.is_in_service() {
                     Opinion::Up
                 } else {
@@ -496,7 +504,7 @@ impl Cluster {
                 };
                 (opinion, reason, evidence.to_owned())
             });
-        self.count(index, OpinionSource::Ejection, change, witness);
+        self.count(index, OpinionSource::Ejection, change, event_cx);
     }
 
     /// Writes a line to the log, unless this minute has had too many.
@@ -512,23 +520,23 @@ impl Cluster {
         }
     }
 
-    fn tell(
+    fn report_event(
         &self,
         index: usize,
         from: &str,
         to: &str,
         reason: &str,
         evidence: &str,
-        witness: EventContext<'_>,
+        event_cx: EventContext<'_>,
     ) {
-        witness.events.push(EventDetails {
+        event_cx.events.push(EventDetails {
             kind: EventKind::Ejection,
             subject: format!("{}/{}", self.name, self.endpoints[index].label),
             from: from.to_owned(),
             to: to.to_owned(),
             reason: reason.to_owned(),
             evidence: evidence.to_owned(),
-            generation: witness.generation,
+            generation: event_cx.generation,
         });
     }
 }

@@ -10,7 +10,7 @@ use bellwether_core::budget::{self, Budget};
 use bellwether_core::limit::Places;
 use bellwether_core::outlier::OutlierDetector;
 use bellwether_core::panic::Panic;
-use bellwether_core::shelf::Shelf;
+use bellwether_core::versioned::VersionedState;
 
 use super::gate::RequestQueue;
 use super::group::Group;
@@ -21,7 +21,7 @@ pub struct ClusterState {
     pub(super) places: Places,
     pub(super) gate: RequestQueue,
     pub(super) adaptive: OnceLock<Adaptive>,
-    pub(super) referee: OutlierDetector,
+    pub(super) outlier_detector: OutlierDetector,
     /// Panic state, entered when too few endpoints are available.
     pub(super) panic: Panic,
     /// `f32` bits: the greatest multiple of its weight, above 1, that an endpoint has asked for; 0 if none has.
@@ -38,7 +38,7 @@ pub struct ClusterState {
     pub(super) alive: AtomicU64,
     /// Circuit breakers that all routes to the cluster share.
     pub breakers: BreakerPair,
-    pub(super) budgets: Shelf<Budget>,
+    pub(super) budgets: VersionedState<Budget>,
     pub(super) group: OnceLock<Arc<Group>>,
 }
 
@@ -87,7 +87,7 @@ impl ClusterState {
     }
 
     /// Continues with the retry budget of the previous process.
-    pub fn recall_budget(&self, budget: Budget) {
+    pub fn restore_budget(&self, budget: Budget) {
         self.budgets.put(budget);
     }
 }

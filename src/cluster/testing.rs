@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::balance::{BalancePolicy, Balancer, MemberSpec};
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 use http::HeaderValue;
 use tempfile::TempDir;
 use tokio::net::{UnixListener, UnixStream};
@@ -81,7 +81,7 @@ impl World {
             weight: 1,
             priority: 0,
             zone: None,
-            tally: None,
+            stats: None,
             state: Arc::new(EndpointState::new(Moment::ZERO)),
             metrics: recorder.endpoint("app", "endpoint"),
         };
@@ -174,7 +174,7 @@ impl World {
                         max_requests: None,
                     };
                     let (io, settings) = (Io::boxed(stream), Arc::new(settings));
-                    http2::server::serve(io, service, settings, tools, &drain, &mut Dice::new(1)).await
+                    http2::server::serve(io, service, settings, tools, &drain, &mut Prng::new(1)).await
                 });
             }
         });

@@ -28,7 +28,7 @@ pub struct ClientDeadline {
     pub grpc: bool,
 }
 
-/// Removes the client's deadline from the fields and returns it; `grpc-timeout` stays, to be replaced by [`tell`].
+/// Removes the client's deadline from the fields and returns it; `grpc-timeout` stays, to be replaced by [`write_to`].
 pub fn take(headers: &mut HeaderMap, trust: Trust) -> ClientDeadline {
     let mut asked = ClientDeadline::default();
     if let Some(value) = headers.get(&GRPC_TIMEOUT) {
@@ -73,7 +73,7 @@ impl LastDeadline {
 }
 
 /// Writes the remaining time for the next hop. Replaces the value of an earlier attempt.
-pub fn tell(headers: &mut HeaderMap, added: &mut Added, left: Duration, grpc: bool, last: &LastDeadline) {
+pub fn write_to(headers: &mut HeaderMap, added: &mut Added, left: Duration, grpc: bool, last: &LastDeadline) {
     let value = last.value(left);
     match added.last_mut() {
         Some((name, told)) if *name == DEADLINE => *told = value,
@@ -152,14 +152,14 @@ mod tests {
     fn each_try_is_told_what_is_left_then() {
         let mut fields = headers(&[("grpc-timeout", "1S")]);
         let mut added = Added::new();
-        tell(
+        write_to(
             &mut fields,
             &mut added,
             Duration::from_millis(500),
             true,
             &LastDeadline::default(),
         );
-        tell(
+        write_to(
             &mut fields,
             &mut added,
             Duration::from_micros(250_900),
@@ -171,7 +171,7 @@ mod tests {
         let told = parse_grpc_timeout(fields["grpc-timeout"].as_bytes()).unwrap();
         assert!(told <= Duration::from_micros(250_900) && told > Duration::from_millis(250));
         let mut fields = HeaderMap::new();
-        tell(
+        write_to(
             &mut fields,
             &mut added,
             Duration::ZERO,

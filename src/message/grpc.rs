@@ -133,12 +133,12 @@ pub fn trailers_only(code: GrpcCode, message: &str) -> Response<Bytes> {
     let mut response = Response::new(Bytes::new());
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    tell(code, message, headers);
+    write_to(code, message, headers);
     response
 }
 
 /// Writes the result of a call.
-pub fn tell(code: GrpcCode, message: &str, fields: &mut HeaderMap) {
+pub fn write_to(code: GrpcCode, message: &str, fields: &mut HeaderMap) {
     fields.insert(GRPC_STATUS, HeaderValue::from(u16::from(code.0)));
     if !message.is_empty() {
         fields.insert(GRPC_MESSAGE, encode_message(message));

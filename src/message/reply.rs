@@ -113,7 +113,7 @@ impl<'a> ErrorReply<'a> {
     /// Creates the trailers that end a gRPC call whose response has begun.
     pub fn trailers(&self, detail: Detail) -> HeaderMap {
         let mut trailers = HeaderMap::new();
-        grpc::tell(self.grpc_code(), &self.line(detail), &mut trailers);
+        grpc::write_to(self.grpc_code(), &self.line(detail), &mut trailers);
         trailers
     }
 
@@ -346,7 +346,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert("x-request-id", HeaderValue::from_static("01J9Z3"));
         let trusted = crate::forwarded::Trust::Trusted;
-        RequestId::keep_or_make(&headers, trusted, 0, &mut bellwether_core::Dice::new(0))
+        RequestId::keep_or_make(&headers, trusted, 0, &mut bellwether_core::Prng::new(0))
     }
 
     fn show(response: &Response<Bytes>) -> String {

@@ -5,7 +5,7 @@
 //! 80 random bits, as in ULID: ids sort by time and can be read aloud. An id is a name, not a secret: others can be guessed from
 //! a few known ones.
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use super::forwarded::{Added, Trust};
@@ -36,19 +36,19 @@ impl RequestId {
     /// Keeps the id of a request if its peer is trusted and the id can be logged safely; else generates a new one.
     ///
     /// `millis` is the wall clock in milliseconds since 1970.
-    pub fn keep_or_make(headers: &HeaderMap, peer: Trust, millis: u64, dice: &mut Dice) -> Self {
+    pub fn keep_or_make(headers: &HeaderMap, peer: Trust, millis: u64, rng: &mut Prng) -> Self {
         if peer == Trust::Trusted
             && let Some(value) = headers.get(&REQUEST_ID)
             && is_sane(value.as_bytes())
         {
             return Self(RequestIdText::Given(value.clone()));
         }
-        Self::make(millis, dice)
+        Self::make(millis, rng)
     }
 
     /// Generates an id.
-    pub fn make(millis: u64, dice: &mut Dice) -> Self {
-        let (first, second) = (dice.next_u64(), dice.next_u64());
+    pub fn make(millis: u64, rng: &mut Prng) -> Self {
+        let (first, second) = (rng.next_u64(), rng.next_u64());
         let mut text = [0; LENGTH];
         // Five bits per character: ten characters for the time, and sixteen for 80 random bits, which are split into two numbers
         // that fit a register.
@@ -124,9 +124,9 @@ mod tests {
     #[test]
     fn an_id_is_kept_from_trusted_peers_only_and_only_when_it_can_be_logged() {
         let keep =
-            |id: &str, trust| RequestId::keep_or_make(&with(id), trust, 0, &mut Dice::new(1)).to_string();
+            |id: &str, trust| RequestId::keep_or_make(&with(id), trust, 0, &mut Prng::new(1)).to_string();
         assert_eq!(keep("abc-1", Trust::Trusted), "abc-1");
-        let made = RequestId::make(0, &mut Dice::new(1)).to_string();
+        let made = RequestId::make(0, &mut Prng::new(1)).to_string();
         assert_eq!(keep("abc-1", Trust::Untrusted), made);
         for insane in ["", "a b", &"x".repeat(129)] {
             assert_eq!(keep(insane, Trust::Trusted), made);
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_request_has_one_id() {
-        let id = RequestId::make(0, &mut Dice::new(1));
+        let id = RequestId::make(0, &mut Prng::new(1));
         let mut headers = with("another");
         headers.append(REQUEST_ID, "third".parse().unwrap());
         let mut added = Added::new();
@@ -148,13 +148,13 @@ mod tests {
     #[test]
     fn a_new_id_is_a_ulid() {
         // The example of the ULID specification: 01ARZ3NDEK is the 30th of July 2016, 22:36:16.115 UTC.
-        let mut dice = Dice::new(7);
-        let id = RequestId::make(1_469_922_850_259, &mut dice);
+        let mut rng = Prng::new(7);
+        let id = RequestId::make(1_469_922_850_259, &mut rng);
         assert!(id.as_str().starts_with("01ARZ3NDEK"), "{id}");
         assert_eq!(id.as_str().len(), 26);
         assert_eq!(id.to_value(), id.as_str());
-        let later = RequestId::make(1_469_922_850_260, &mut dice);
+        let later = RequestId::make(1_469_922_850_260, &mut rng);
         assert!(id.as_str() < later.as_str());
-        assert_ne!(RequestId::make(5, &mut dice), RequestId::make(5, &mut dice));
+        assert_ne!(RequestId::make(5, &mut rng), RequestId::make(5, &mut rng));
     }
 }

@@ -436,10 +436,10 @@ mod tests {
     #[test]
     fn thousands_of_timers_of_every_length_fire_in_their_order() {
         run(|wheel| async move {
-            let mut dice = bellwether_core::Dice::new(7);
+            let mut rng = bellwether_core::Prng::new(7);
             let mut tasks = Vec::new();
             for _ in 0..3_000 {
-                let wait = Duration::from_millis(u64::from(dice.below(120_000)));
+                let wait = Duration::from_millis(u64::from(rng.below(120_000)));
                 let wheel = wheel.clone();
                 tasks.push(tokio::task::spawn_local(async move {
                     let took = elapsed(&wheel, wait).await;

@@ -48,14 +48,14 @@ pub(super) fn admit(
         rate_limits(cx, route, entered, headers)?;
     }
     let danger = cx.worker.tools.overload.danger();
-    if danger.level >= OverloadLevel::High && !danger.admits(cx.priority, &mut cx.worker.dice.borrow_mut()) {
+    if danger.level >= OverloadLevel::High && !danger.admits(cx.priority, &mut cx.worker.rng.borrow_mut()) {
         // Jitter, so that clients do not all return at once.
-        let jitter = cx.worker.dice.borrow_mut().unit();
+        let jitter = cx.worker.rng.borrow_mut().unit();
         cx.refusal.retry_after = Some(Duration::from_secs_f64(1.0 + jitter));
         return Err(shed(cx, ShedScope::Process, ShedReason::Overload));
     }
     cx.seats.route = route
-        .seat(stay(entered), cx.priority)
+        .seat(request_class(entered), cx.priority)
         .ok_or_else(|| shed(cx, ShedScope::Route, ShedReason::Overflow))?;
     Ok(())
 }
@@ -69,7 +69,7 @@ pub(super) async fn inject(cx: &mut RequestCx, fault: &Fault, headers: &HeaderMa
     {
         return Ok(());
     }
-    let chance = |cx: &RequestCx, share| cx.worker.dice.borrow_mut().chance(share);
+    let chance = |cx: &RequestCx, share| cx.worker.rng.borrow_mut().chance(share);
     if let Some((delay, share)) = fault.delay
         && chance(cx, share)
     {
@@ -144,7 +144,7 @@ pub(super) fn over_limit(cx: &mut RequestCx, refused: &OverRateLimit) -> Reason 
 }
 
 /// Class of a request before its response is known.
-pub(super) fn stay(entered: &Entered) -> RequestClass {
+pub(super) fn request_class(entered: &Entered) -> RequestClass {
     if entered.upgrade.is_some() {
         RequestClass::Lasting
     } else {
@@ -176,7 +176,7 @@ pub(super) fn enter(cx: &mut RequestCx, cluster: &Cluster, ask: &Ask<'_>) -> Opt
     // Waiting requests are not overtaken.
     let crowded = cluster.is_limited() && cluster.state.gate().waiting() > 0;
     if !crowded {
-        let entered = cluster.enter(ask, now, &mut cx.worker.dice.borrow_mut());
+        let entered = cluster.enter(ask, now, &mut cx.worker.rng.borrow_mut());
         match entered {
             Ok((seat, picked)) => {
                 cx.seats.cluster = seat;
@@ -221,20 +221,20 @@ pub(super) async fn queue(
     let worker = Rc::clone(&cx.worker);
     let wheel = &worker.tools.wheel;
     let now = wheel.now();
-    let patience = QueueOptions {
+    let wait_limit = QueueOptions {
         priority: ask.priority,
         until: wait_until(cluster.settings.queue_timeout, deadline, now),
         capacity,
     };
     let enter = || {
-        let entered = cluster.enter(&ask, wheel.recent(), &mut worker.dice.borrow_mut());
+        let entered = cluster.enter(&ask, wheel.recent(), &mut worker.rng.borrow_mut());
         match entered {
             Err(NoPick::AtLimit) => None,
             entered => Some(entered),
         }
     };
     let queued = Queued::begin(cluster, &worker, now);
-    let waited = cluster.state.gate().wait(patience, wheel, enter).await;
+    let waited = cluster.state.gate().wait(wait_limit, wheel, enter).await;
     drop(queued);
     match waited {
         Ok(Ok((seat, picked))) => {

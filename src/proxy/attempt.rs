@@ -236,7 +236,7 @@ async fn check_out(
         Ok(Err(error)) => Err(not_connected(&error).because(endpoint, &error)),
         Err(limit) => {
             let ending = match (limit, limit.ending()) {
-                _ if is_hurried(cx, limit, guard) => Ending::ClientHurried,
+                _ if has_short_deadline(cx, limit, guard) => Ending::ClientDeadlineShort,
                 (_, Ending::TimedOut | Ending::AttemptTimedOut) => Ending::ConnectTimeout,
                 (_, other) => other,
             };
@@ -362,7 +362,7 @@ fn timed_out(
     exchange.abandon(CloseReason::Aborted);
     let ending = match limit {
         // A deadline of the client that is too short says nothing about the endpoint.
-        _ if is_hurried(cx, limit, &guard) => Ending::ClientHurried,
+        _ if has_short_deadline(cx, limit, &guard) => Ending::ClientDeadlineShort,
         _ => limit.ending(),
     };
     guard.ended(ending);
@@ -374,7 +374,7 @@ fn timed_out(
 }
 
 /// True if the client's deadline has left the endpoint no fair chance to respond, also as the share of one attempt.
-fn is_hurried(cx: &RequestCx, limit: TimeLimit, guard: &AttemptGuard) -> bool {
+fn has_short_deadline(cx: &RequestCx, limit: TimeLimit, guard: &AttemptGuard) -> bool {
     let is_clients = match limit {
         TimeLimit::Deadline(_) => true,
         TimeLimit::PerTryTimeout(_) => cx.shares_deadline(),

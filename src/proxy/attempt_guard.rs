@@ -53,12 +53,12 @@ pub(super) fn request_permit(
     index: usize,
     guard: usize,
 ) -> Result<Option<BreakerPermit>, Duration> {
-    let permit = cluster.ask(index, guard, witness(cx), &mut cx.worker.dice.borrow_mut())?;
+    let permit = cluster.ask(index, guard, event_cx(cx), &mut cx.worker.rng.borrow_mut())?;
     Ok(permit.map(|permit| BreakerPermit { guard, permit }))
 }
 
 /// Context for decisions about endpoints: this worker at this moment.
-pub(super) fn witness(cx: &RequestCx) -> EventContext<'_> {
+pub(super) fn event_cx(cx: &RequestCx) -> EventContext<'_> {
     let worker = &cx.worker;
     EventContext {
         worker: worker.id,
@@ -202,7 +202,7 @@ impl AttemptGuard {
         // A head is a sign of life, however long its body takes.
         self.cluster.endpoints[self.index]
             .state
-            .pulse
+            .last_response
             .record(when.of_status(status, None), now);
         if seen.any(HeaderFlags::GRPC)
             && let Some(code) = grpc::GrpcCode::of(headers)
@@ -234,10 +234,10 @@ impl AttemptGuard {
     /// preference: if all endpoints say it, they are used all the same.
     pub(super) fn wishes_to_leave(&self, now: Moment) {
         self.cluster
-            .hear(self.index, ReportedState::Drain, WISH_HOLDS, self.witness(now));
+            .hear(self.index, ReportedState::Drain, WISH_HOLDS, self.event_cx(now));
     }
 
-    fn witness(&self, now: Moment) -> EventContext<'_> {
+    fn event_cx(&self, now: Moment) -> EventContext<'_> {
         EventContext {
             worker: self.worker.id,
             events: &self.worker.events,
@@ -366,23 +366,23 @@ impl AttemptGuard {
 
     /// Reports the result to outlier detection and the breaker, once each.
     fn judge(&mut self, now: Moment) {
-        self.tell_breaker(now);
-        self.tell_ejection(now);
+        self.report_to_breaker(now);
+        self.report_to_ejection(now);
     }
 
-    pub(super) fn tell_ejection(&mut self, now: Moment) {
+    pub(super) fn report_to_ejection(&mut self, now: Moment) {
         if std::mem::replace(&mut self.is_judged, true) {
             return;
         }
         self.cluster.endpoints[self.index]
             .state
-            .pulse
+            .last_response
             .record(self.outcome(), now);
         let probe = self.probe.take();
         let attempted = self.attempted(self.compared(), now);
-        let mut dice = self.worker.dice.borrow_mut();
+        let mut rng = self.worker.rng.borrow_mut();
         self.cluster
-            .attempted(self.index, probe, attempted, self.witness(now), &mut dice);
+            .attempted(self.index, probe, attempted, self.event_cx(now), &mut rng);
     }
 
     /// Outcome that is compared with other endpoints. A request that fails again is ignored: an endpoint that gets the
@@ -411,12 +411,12 @@ impl AttemptGuard {
         if let Some(BreakerPermit { guard, permit }) = &self.permit
             && !self.cluster.waits_for_end(self.index, *guard, permit)
         {
-            self.tell_breaker(self.worker.tools.wheel.recent());
+            self.report_to_breaker(self.worker.tools.wheel.recent());
         }
     }
 
     /// Reports the result to the endpoint's breaker, once.
-    fn tell_breaker(&mut self, now: Moment) {
+    fn report_to_breaker(&mut self, now: Moment) {
         let Some(BreakerPermit { guard, permit }) = self.permit.take() else {
             return;
         };
@@ -429,9 +429,9 @@ impl AttemptGuard {
             _ => self.outcome(),
         };
         let attempted = self.attempted(outcome, now);
-        let mut dice = self.worker.dice.borrow_mut();
+        let mut rng = self.worker.rng.borrow_mut();
         self.cluster
-            .judged(self.index, guard, permit, attempted, self.witness(now), &mut dice);
+            .judged(self.index, guard, permit, attempted, self.event_cx(now), &mut rng);
     }
 
     /// Ends the attempt without a response.
@@ -462,7 +462,7 @@ const fn failure_of(ending: Ending) -> Option<UpstreamFailure> {
         | Ending::ClientLeftAnswer
         | Ending::ClientFailed
         | Ending::ClientStoppedReading
-        | Ending::ClientHurried
+        | Ending::ClientDeadlineShort
         | Ending::StaleConnection
         | Ending::Answered
         | Ending::AnsweredFailure

@@ -23,7 +23,7 @@ use bellwether_core::{Moment, Phase, Reason};
 use http::{HeaderMap, Method};
 
 use super::attempt::{self, AttemptContext, AttemptTarget, FailedAttempt, UpstreamResponse};
-use super::attempt_guard::{request_permit, witness};
+use super::attempt_guard::{event_cx, request_permit};
 use super::body::Streaming;
 use super::cx::RequestCx;
 use super::enter::Entered;
@@ -302,7 +302,7 @@ impl<'a> Forwarding<'a> {
                 Ok((same, Freshness::Fresh))
             }
             None => {
-                let picked = self.cluster.pick(&ask, now, &mut cx.worker.dice.borrow_mut())?;
+                let picked = self.cluster.pick(&ask, now, &mut cx.worker.rng.borrow_mut())?;
                 Ok((picked, Freshness::Any))
             }
         });
@@ -324,10 +324,10 @@ impl<'a> Forwarding<'a> {
             tried: &self.tried,
             among: self.among.as_ref(),
             hash: self.hash,
-            may_probe: self.retries.may_probe(&mut cx.worker.dice.borrow_mut()),
+            may_probe: self.retries.may_probe(&mut cx.worker.rng.borrow_mut()),
             is_copy: false,
             priority,
-            stay: admit::stay(self.entered),
+            request_class: admit::request_class(self.entered),
             guard: self.endpoint_breaker,
         }
     }
@@ -579,8 +579,8 @@ impl<'a> Forwarding<'a> {
     /// Tells outlier detection how a request went here that had failed elsewhere.
     fn compare(&mut self, cx: &RequestCx, index: usize, went_well: bool) {
         if let Some(before) = self.retries.take_failed_elsewhere(index) {
-            let mut dice = cx.worker.dice.borrow_mut();
-            self.cluster.retried(before, went_well, witness(cx), &mut dice);
+            let mut rng = cx.worker.rng.borrow_mut();
+            self.cluster.retried(before, went_well, event_cx(cx), &mut rng);
         }
     }
 
@@ -602,7 +602,7 @@ impl<'a> Forwarding<'a> {
             left: cx.time.clock.borrow().left(cx.worker.tools.wheel.recent()),
         };
         let pay = || pay(cx, self.cluster);
-        let decision = self.retries.decide(&end, pay, &mut cx.worker.dice.borrow_mut());
+        let decision = self.retries.decide(&end, pay, &mut cx.worker.rng.borrow_mut());
         match decision {
             RetryDecision::Retry { after, target } => {
                 if let RetryTarget::Other { .. } = target {
@@ -662,7 +662,7 @@ impl<'a> Forwarding<'a> {
                 && request.upgrade.is_none()
                 && cx.replay.is_empty()
             {
-                copy::rehearse(cx, self.route, self.cluster, &request);
+                copy::shadow_probe(cx, self.route, self.cluster, &request);
             }
         }
         self.forward(cx, response)
@@ -698,7 +698,7 @@ fn choose_cluster(
             let key = first_hash(keys, &entered.key_source(cx, route, headers));
             let choice = match key {
                 Some(key) => split.by_key(key),
-                None => split.by_draw(cx.worker.dice.borrow_mut().next_u64()),
+                None => split.by_draw(cx.worker.rng.borrow_mut().next_u64()),
             };
             clusters.get(choice).copied().ok_or(Reason::NoUpstream)
         }

@@ -62,7 +62,7 @@ type NextFrame = Option<Result<Frame<Bytes>, BodyError>>;
 const PEEK: Duration = Duration::from_millis(250);
 
 /// Timer for reading ahead before the response is passed on.
-fn patience(cx: &RequestCx) -> Timer {
+fn wait_limit(cx: &RequestCx) -> Timer {
     let wheel = &cx.worker.tools.wheel;
     let timer = wheel.timer();
     timer.set(wheel.now().plus(PEEK));
@@ -90,7 +90,7 @@ impl Streaming {
         if self.exchange.is_end_stream() || !self.ahead.is_empty() {
             return;
         }
-        let first = self.next_within(cx, &patience(cx)).await;
+        let first = self.next_within(cx, &wait_limit(cx)).await;
         if let Some(Some(Ok(frame))) = &first
             && let Some(trailers) = frame.trailers_ref()
             && let Some(code) = grpc::GrpcCode::of(trailers)
@@ -111,7 +111,7 @@ impl Streaming {
         for data in read.filter_map(|frame| frame.data_ref()) {
             content.extend_from_slice(data);
         }
-        let timer = patience(cx);
+        let timer = wait_limit(cx);
         loop {
             match self.ahead.back() {
                 Some(None) => break,
@@ -371,7 +371,7 @@ impl Body {
             streaming.verdict = None;
             streaming
                 .attempt
-                .tell_ejection(request.worker.tools.wheel.recent());
+                .report_to_ejection(request.worker.tools.wheel.recent());
         }
         match streaming.poll_next(task) {
             Poll::Ready(Some(Ok(frame))) => {

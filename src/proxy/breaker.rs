@@ -17,7 +17,7 @@ use super::body::Streaming;
 use super::cx::{RequestCx, VerdictAt};
 use bellwether_message::grpc;
 use bellwether_message::operation::Operation;
-use bellwether_snapshot::{FailureWhen, Guarded, Guards};
+use bellwether_snapshot::{ActiveBreaker, FailureWhen, Guards};
 
 /// A gRPC response without a frame for this long after its head is a stream, and counts as a success.
 const FIRST_FRAME: Duration = Duration::from_millis(250);
@@ -46,22 +46,22 @@ impl RequestCx {
 
     /// Asks the breaker for permission.
     pub(super) fn ask_breaker(&mut self, guards: &Guards) -> Result<(), Reason> {
-        let guarded = guards.of(self.operation());
+        let active_breaker = guards.of(self.operation());
         let worker = &self.worker;
         let now = worker.tools.wheel.recent();
         let generation = self.view.snapshot.generation;
-        if guarded.breaker.state() != BreakerState::Closed
+        if active_breaker.breaker.state() != BreakerState::Closed
             && let Some(cluster) = self.cluster.and_then(|id| self.view.snapshot.cluster(id))
-            && let Some(change) = guarded.breaker.heed(cluster.last_sign_of_life(), now)
+            && let Some(change) = active_breaker.breaker.heed(cluster.last_sign_of_life(), now)
         {
-            guarded.changed(worker.id, &worker.events, generation, &change);
+            active_breaker.changed(worker.id, &worker.events, generation, &change);
         }
-        let admitted = guarded.admit(
+        let admitted = active_breaker.admit(
             &|| self.traits(),
             worker.id,
             now,
-            &mut worker.dice.borrow_mut(),
-            |change| guarded.changed(worker.id, &worker.events, generation, change),
+            &mut worker.rng.borrow_mut(),
+            |change| active_breaker.changed(worker.id, &worker.events, generation, change),
         );
         match admitted {
             Ok(permit) => {
@@ -133,7 +133,7 @@ impl RequestCx {
         let Some(permit) = self.breaker.permit.take() else {
             return;
         };
-        let Some((when, guarded)) = self.guarded() else {
+        let Some((when, active_breaker)) = self.active_breaker() else {
             return;
         };
         let outcome = self.breaker_outcome(when);
@@ -141,43 +141,45 @@ impl RequestCx {
         let is_tunnel = self.record.status == 101 || self.method == Method::CONNECT;
         if outcome == AttemptOutcome::Success
             && !is_tunnel
-            && guarded.breaker.waits_for_end(&guarded.settings, &permit)
+            && active_breaker
+                .breaker
+                .waits_for_end(&active_breaker.settings, &permit)
         {
             self.breaker.permit = Some(permit);
             self.breaker.verdict = VerdictAt::End;
         } else {
-            self.judge(permit, guarded, outcome, self.worker.tools.wheel.recent());
+            self.judge(permit, active_breaker, outcome, self.worker.tools.wheel.recent());
         }
     }
 
     /// Reports the result of the request, if that has not been done.
-    pub(super) fn tell_breaker(&mut self, now: Moment) {
+    pub(super) fn report_to_breaker(&mut self, now: Moment) {
         let Some(permit) = self.breaker.permit.take() else {
             return;
         };
-        if let Some((when, guarded)) = self.guarded() {
-            self.judge(permit, guarded, self.breaker_outcome(when), now);
+        if let Some((when, active_breaker)) = self.active_breaker() {
+            self.judge(permit, active_breaker, self.breaker_outcome(when), now);
         }
     }
 
     /// Breaker of this request, and the failures that its route defines.
-    fn guarded(&self) -> Option<(&FailureWhen, &Guarded)> {
+    fn active_breaker(&self) -> Option<(&FailureWhen, &ActiveBreaker)> {
         let route = self.route(&self.view)?;
         let guards = route.breakers.toward(self.cluster?)?;
         Some((&route.failure_when, guards.of(self.operation())))
     }
 
-    fn judge(&self, permit: Permit, guarded: &Guarded, outcome: AttemptOutcome, now: Moment) {
+    fn judge(&self, permit: Permit, active_breaker: &ActiveBreaker, outcome: AttemptOutcome, now: Moment) {
         let waited = self.record.ttfb.unwrap_or_else(|| now.since(self.started));
         // Delays caused by this proxy or by the client are not the service's.
         let waited = waited.saturating_sub(self.before_service());
-        let slow = guarded.slow.is_some_and(|slow| waited > slow);
+        let slow = active_breaker.slow.is_some_and(|slow| waited > slow);
         let outcome = match outcome {
             AttemptOutcome::Success if slow => AttemptOutcome::Slow,
             // Where slow responses open the breaker, a client that gave up on one counts like the response.
             AttemptOutcome::Ignored
                 if slow
-                    && guarded.settings.slow_rate.is_some()
+                    && active_breaker.settings.slow_rate.is_some()
                     && self.record.reason == Some(Reason::ClientClosed) =>
             {
                 AttemptOutcome::Slow
@@ -186,12 +188,12 @@ impl RequestCx {
         };
         let worker = &self.worker;
         let who = || self.traits();
-        let mut dice = worker.dice.borrow_mut();
-        let breaker = &guarded.breaker;
-        let change = breaker.record(&guarded.settings, permit, outcome, &who, now, &mut dice);
-        drop(dice);
+        let mut rng = worker.rng.borrow_mut();
+        let breaker = &active_breaker.breaker;
+        let change = breaker.record(&active_breaker.settings, permit, outcome, &who, now, &mut rng);
+        drop(rng);
         if let Some(change) = &change {
-            guarded.changed(worker.id, &worker.events, self.view.snapshot.generation, change);
+            active_breaker.changed(worker.id, &worker.events, self.view.snapshot.generation, change);
         }
     }
 

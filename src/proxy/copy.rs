@@ -143,7 +143,7 @@ impl Copied {
 /// Sends a copy to the mirror of the route, if there is one, and ignores the result.
 pub(super) fn mirror(view: &ConnectionView, cx: &RequestCx, route: &Route, request: &UpstreamRequest<'_>) {
     let Some(mirror) = &route.mirror else { return };
-    if request.upgrade.is_some() || !cx.worker.dice.borrow_mut().chance(mirror.share) {
+    if request.upgrade.is_some() || !cx.worker.rng.borrow_mut().chance(mirror.share) {
         return;
     }
     // Copies are only made of bodies that have arrived and are kept.
@@ -162,10 +162,10 @@ pub(super) fn mirror(view: &ConnectionView, cx: &RequestCx, route: &Route, reque
             is_copy: true,
             // Mirrors are the first to be dropped.
             priority: Priority::Low,
-            stay: RequestClass::Brief,
+            request_class: RequestClass::Brief,
             guard: None,
         };
-        let entered = cluster.enter(&ask, now, &mut worker.dice.borrow_mut());
+        let entered = cluster.enter(&ask, now, &mut worker.rng.borrow_mut());
         let Ok((_seat, picked)) = entered else { return };
         let Picked {
             index, seat: _place, ..
@@ -175,7 +175,7 @@ pub(super) fn mirror(view: &ConnectionView, cx: &RequestCx, route: &Route, reque
 }
 
 /// Sends a copy to an ejected or avoided endpoint, if one is due.
-pub(super) fn rehearse(
+pub(super) fn shadow_probe(
     cx: &RequestCx,
     route: &Arc<Route>,
     cluster: &Arc<Cluster>,
@@ -192,13 +192,13 @@ pub(super) fn rehearse(
         let result = copied
             .send(&worker, &cluster, index, Some(&route.failure_when), COUNTED)
             .await;
-        let witness = EventContext {
+        let event_cx = EventContext {
             worker: worker.id,
             events: &worker.events,
             generation,
             now: worker.tools.wheel.recent(),
             score: worker.vitals.score(),
         };
-        cluster.rehearsed(index, result, began, witness, &mut worker.dice.borrow_mut());
+        cluster.rehearsed(index, result, began, event_cx, &mut worker.rng.borrow_mut());
     });
 }

@@ -203,7 +203,7 @@ impl RequestCx {
             head.headers(),
             view.hop.trust(),
             millis,
-            &mut worker.dice.borrow_mut(),
+            &mut worker.rng.borrow_mut(),
         );
         let client_ip = match view.hop.trust() {
             Trust::Trusted => view.listener.trusted.client_ip(client, head.headers()),

@@ -17,7 +17,7 @@ pub(super) const EXPECT: (HeaderName, HeaderValue) =
     (header::EXPECT, HeaderValue::from_static("100-continue"));
 
 /// Time that an endpoint has for its 100. Most clients send after a second without one, and some never do.
-const PATIENCE: Duration = Duration::from_millis(400);
+const CONTINUE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Makes the client wait for the endpoint's 100. The timer that is returned ends that, unless [`settle`] does: at most half
 /// of the time for the response is spent on it.
@@ -30,7 +30,7 @@ pub(super) fn ask(cx: &RequestCx, endpoint: &Endpoint) -> Option<Timer> {
     let now = wheel.now();
     let left = cx.time.timer.deadline();
     let timer = wheel.timer();
-    timer.set(now.plus(left.map_or(PATIENCE, |ends| PATIENCE.min(ends.since(now) / 2))));
+    timer.set(now.plus(left.map_or(CONTINUE_TIMEOUT, |ends| CONTINUE_TIMEOUT.min(ends.since(now) / 2))));
     Some(timer)
 }
 

@@ -79,7 +79,7 @@ pub(super) async fn fall_back(
 /// Resets the context for the fallback, after reporting the result of the first cluster.
 fn start_over(cx: &mut RequestCx, reason: Reason, began: Moment) {
     cx.record.reason = Some(reason);
-    cx.tell_breaker(cx.worker.tools.wheel.recent());
+    cx.report_to_breaker(cx.worker.tools.wheel.recent());
     cx.count_routed();
     cx.record.reason = None;
     cx.refusal.retry_after = None;

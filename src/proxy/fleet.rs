@@ -73,7 +73,7 @@ pub(super) struct StoredSession {
 
 impl StoredSession {
     /// Asks for the tokens of a client; none if the route keeps them elsewhere.
-    pub(super) async fn recall(
+    pub(super) async fn restore(
         cx: &RequestCx,
         terms: &SessionTerms,
         route: &Arc<Route>,

@@ -176,7 +176,7 @@ fn another(cx: &RequestCx, cluster: &Cluster, asked: &[usize], ask: Ask<'_>) -> 
     tried.extend(asked.iter().filter_map(|index| u32::try_from(*index).ok()));
     let now = cx.worker.tools.wheel.recent();
     let ask = Ask { tried: &tried, ..ask };
-    let picked = cluster.pick(&ask, now, &mut cx.worker.dice.borrow_mut()).ok()?;
+    let picked = cluster.pick(&ask, now, &mut cx.worker.rng.borrow_mut()).ok()?;
     let permit = match ask.guard {
         Some(breaker) => request_permit(cx, cluster, picked.index, breaker).ok()?,
         None => None,

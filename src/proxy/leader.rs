@@ -112,8 +112,9 @@ impl GroupRequest {
         }
         let stored = match route.session.as_ref().filter(|terms| terms.fleet.is_some()) {
             Some(terms) => {
-                let recalled = StoredSession::recall(cx, terms, route, &cluster.name, entered, headers);
-                recalled.await?
+                let restored_counts =
+                    StoredSession::restore(cx, terms, route, &cluster.name, entered, headers);
+                restored_counts.await?
             }
             None => None,
         };
@@ -123,7 +124,7 @@ impl GroupRequest {
             RequestSession::open(cx, terms, leadership, cluster, &tokens, client, stored)
         });
         if let Some(session) = &session {
-            session.tell(headers);
+            session.write_to(headers);
         }
         let position_in = route.session.as_ref().and_then(|terms| terms.position.clone());
         let position_in = position_in.or_else(|| leadership.answers.clone());

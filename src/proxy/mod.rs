@@ -133,7 +133,7 @@ impl Frontend {
         let entered = enter::enter(view, cx, request)?;
         let headers = request.headers_mut();
         if !hygiene::may_go_on(&cx.method, headers) {
-            return Ok(ClientResponse::Local(last_word(&cx.method)));
+            return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
         }
         cx.phase.set(Phase::Route);
         let route = cx.route(view).ok_or(Reason::NoRoute)?;
@@ -212,7 +212,7 @@ fn send_internal(request: transaction::InternalRequest) -> LocalFuture<Reply<Bod
 }
 
 /// Response to `OPTIONS` and `TRACE` that may not be forwarded (`Max-Forwards: 0`).
-fn last_word(method: &Method) -> Response<Bytes> {
+fn max_forwards_response(method: &Method) -> Response<Bytes> {
     // Methods that a gateway forwards, without extension methods. Services decide about TRACE themselves.
     const ALLOWED: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
     let mut response = Response::new(Bytes::new());
@@ -257,7 +257,7 @@ impl Service for Frontend {
                 }
             };
             let level = worker.tools.level();
-            if level >= OverloadLevel::High && !level.keeps_alive(&mut worker.dice.borrow_mut()) {
+            if level >= OverloadLevel::High && !level.keeps_alive(&mut worker.rng.borrow_mut()) {
                 // HTTP/1.1 then closes the connection; HTTP/2 has no such header and drops it.
                 let close = HeaderValue::from_static("close");
                 reply.head.headers.insert(header::CONNECTION, close);

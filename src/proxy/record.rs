@@ -207,7 +207,7 @@ impl Drop for RequestCx {
         }
         let now = self.worker.tools.wheel.now();
         let total = now.since(self.started);
-        self.tell_breaker(now);
+        self.report_to_breaker(now);
         self.count_routed();
         let metrics = self.metrics();
         if self.route.is_none() {

@@ -67,7 +67,7 @@ impl RequestCx {
     /// Writes the headers about the client's rate limits.
     pub(super) fn write_rate_limit(&self, headers: &mut HeaderMap) {
         if let (Some(standing), Some(route)) = (&self.rate_limit, self.route(&self.view)) {
-            standing.tell(&route.rate_limits, &route.shared_limits, headers);
+            standing.write_to(&route.rate_limits, &route.shared_limits, headers);
         }
     }
 }

@@ -147,7 +147,7 @@ impl<'a> RequestHead<'a> {
         let due = cx.answer_due().map_or(Deadline::NEVER, Deadline::at);
         if let Some(left) = due.forwarded(now) {
             let last = &cx.worker.deadline;
-            deadline::tell(self.headers, self.added, left, self.asked.grpc, last);
+            deadline::write_to(self.headers, self.added, left, self.asked.grpc, last);
         }
     }
 

@@ -204,7 +204,7 @@ impl GroupRequest {
         let past = match at {
             Some(at) => session.read(&self.leadership, epoch, at),
             // Only the leader is certain not to be behind what has just been shown.
-            None if self.leadership.tells_positions() => session.wrote(&self.leadership, epoch, None),
+            None if self.leadership.reports_positions() => session.wrote(&self.leadership, epoch, None),
             None => Past::Kept,
         };
         if past == Past::Lost {
@@ -241,7 +241,7 @@ impl GroupRequest {
 
     /// Asks a member for its position.
     async fn ask_position(&self, cx: &RequestCx, member: Member) -> Option<(Lineage, Position)> {
-        if !self.leadership.tells_positions() {
+        if !self.leadership.reports_positions() {
             return None;
         }
         let wheel = &cx.worker.tools.wheel;

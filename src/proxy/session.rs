@@ -68,7 +68,7 @@ impl RequestSession {
         let group = GroupId::of(&cluster.name);
         let is_new = token.is_none();
         let mut token = token.unwrap_or_else(|| {
-            let session = worker.dice.borrow_mut().next_u64().to_be_bytes();
+            let session = worker.rng.borrow_mut().next_u64().to_be_bytes();
             let mut own = [0; 6];
             own.copy_from_slice(&session[..6]);
             Token::new(0, now, own)
@@ -80,7 +80,7 @@ impl RequestSession {
         });
         let known = stored.as_ref().map(|_| token.of(group).cloned());
         if (hash.is_some() || !is_new)
-            && let Some(seen) = leadership.group.sessions.recall(number)
+            && let Some(seen) = leadership.group.sessions.restore(number)
         {
             token.see(seen);
         }
@@ -97,7 +97,7 @@ impl RequestSession {
             None if is_doubtful => Needed::Leader,
             None => Needed::Nothing,
             Some(entry)
-                if entry.pinned && (leadership.tells_positions() || !token.is_older_than(pin, now)) =>
+                if entry.pinned && (leadership.reports_positions() || !token.is_older_than(pin, now)) =>
             {
                 Needed::Leader
             }
@@ -145,7 +145,7 @@ impl RequestSession {
     }
 
     /// Tells endpoints what the session must see, where they understand that.
-    pub(super) fn tell(&self, headers: &mut HeaderMap) {
+    pub(super) fn write_to(&self, headers: &mut HeaderMap) {
         let Some(name) = &self.terms.told else { return };
         match &self.need {
             Needed::Position(_, position) => {

@@ -64,9 +64,9 @@ pub(super) fn translate(request: &UpstreamRequest<'_>, http2: bool, worker: &Wor
         (true, false) => {
             let mut headers = request.headers.clone();
             let mut nonce = [0; 16];
-            let mut dice = worker.dice.borrow_mut();
-            nonce[..8].copy_from_slice(&dice.next_u64().to_be_bytes());
-            nonce[8..].copy_from_slice(&dice.next_u64().to_be_bytes());
+            let mut rng = worker.rng.borrow_mut();
+            nonce[..8].copy_from_slice(&rng.next_u64().to_be_bytes());
+            nonce[8..].copy_from_slice(&rng.next_u64().to_be_bytes());
             if let Ok(key) = HeaderValue::from_str(&BASE64_STANDARD.encode(nonce)) {
                 headers.insert(header::SEC_WEBSOCKET_KEY, key);
             }

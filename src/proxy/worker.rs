@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 
 use super::leader_lease::LeaderLeases;
 use bellwether_cluster::fleet::link::FleetLink;
@@ -30,7 +30,7 @@ pub struct Worker {
     /// Connections to endpoints.
     pub pools: Pools,
     /// Random numbers, seeded once.
-    pub dice: RefCell<Dice>,
+    pub rng: RefCell<Prng>,
     /// Current snapshot.
     pub reader: SnapshotReader,
     /// Access log.
@@ -71,7 +71,7 @@ impl Worker {
     /// Creates a request ID for input that could not be parsed.
     pub(super) fn fresh_id(&self, now: Moment) -> RequestId {
         let millis = u64::try_from(self.since_epoch(now).as_millis()).unwrap_or(0);
-        RequestId::make(millis, &mut self.dice.borrow_mut())
+        RequestId::make(millis, &mut self.rng.borrow_mut())
     }
 }
 

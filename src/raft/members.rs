@@ -104,13 +104,14 @@ pub(crate) async fn replace(
             "the proxy at {address} has the `address` {own}: use that"
         ));
     }
-    let stay = || voters().filter(|(id, member)| member.name != name && *id != new.id);
-    let wanted: BTreeSet<u64> = stay().map(|(id, _)| id).chain([new.id]).collect();
+    let request_class = || voters().filter(|(id, member)| member.name != name && *id != new.id);
+    let wanted: BTreeSet<u64> = request_class().map(|(id, _)| id).chain([new.id]).collect();
     let keeps_size = membership
         .get_joint_config()
         .iter()
         .all(|voters| voters.len() == wanted.len());
-    if !keeps_size || stay().any(|(_, member)| member.name == new.name || member.address == address) {
+    if !keeps_size || request_class().any(|(_, member)| member.name == new.name || member.address == address)
+    {
         return Err(format!(
             "{} ({address}) is another voter already, or another replacement is unfinished",
             new.name

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use bytes::BytesMut;
 
 use super::ConnectionPlace;
@@ -54,7 +54,7 @@ pub async fn serve(
     };
     let shared = Arc::clone(&accepted.place.shared);
     if let Err(refusal) = run(worker, source, listener, accepted, drain).await {
-        refusal.tell(&open.listener, &shared, &open.worker);
+        refusal.record(&open.listener, &shared, &open.worker);
     }
     drop(open);
 }
@@ -129,7 +129,7 @@ async fn run(
     };
     drop(timer);
     let tools = worker.tools.clone();
-    let mut dice: Dice = worker.dice.borrow_mut().split();
+    let mut rng: Prng = worker.rng.borrow_mut().split();
     let settings = (listener.http1.clone(), listener.http2.clone());
     let client = peer.client();
     let service = Rc::new(Frontend::new(worker, source, listener, peer, place.crowd()));
@@ -138,14 +138,14 @@ async fn run(
     match (http2, settings) {
         (true, (_, Some(settings))) => {
             let ended = Box::pin(http2::server::serve(
-                io, service, settings, tools, &drain, &mut dice,
+                io, service, settings, tools, &drain, &mut rng,
             ))
             .await;
             tracing::trace!(?ended, "connection");
             refusal_of(&ended, client)?;
         }
         (false, (Some(settings), _)) => {
-            let ended = http1::server::serve(io, service, settings, tools, &drain, &mut dice).await;
+            let ended = http1::server::serve(io, service, settings, tools, &drain, &mut rng).await;
             tracing::trace!(?ended, "connection");
         }
         (true, (_, None)) | (false, (None, _)) => {}

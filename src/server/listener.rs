@@ -169,7 +169,7 @@ impl Accepting {
     pub fn serve(self: &Rc<Self>, mut io: Io, peer: PeerInfo) {
         let (source, listener) = self.look();
         let Some(place) = self.shared.enter(listener.max_connections) else {
-            ConnectionRefusal::new(RefusalCause::Full, &peer).tell(&listener, &self.shared, &self.worker);
+            ConnectionRefusal::new(RefusalCause::Full, &peer).record(&listener, &self.shared, &self.worker);
             if listener.tcp.is_some() {
                 // An orderly close would look like an empty response.
                 io.abort();

@@ -66,7 +66,7 @@ impl ConnectionRefusal {
     }
 
     /// Counts the refusal and logs it.
-    pub(super) fn tell(&self, listener: &Listener, shared: &ListenerCounts, worker: &Worker) {
+    pub(super) fn record(&self, listener: &Listener, shared: &ListenerCounts, worker: &Worker) {
         let reason = match &self.cause {
             RefusalCause::Full => ConnectionRejection::Limit,
             RefusalCause::TooManyOfOne => ConnectionRejection::LimitPerIp,

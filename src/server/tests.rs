@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, header};
 use tempfile::TempDir;
@@ -105,7 +105,7 @@ impl World {
             id,
             tools: tools.clone(),
             pools: Pools::new(tools.clone(), id),
-            dice: RefCell::new(Dice::new(1)),
+            rng: RefCell::new(Prng::new(1)),
             reader: SnapshotReader::new(Arc::new(SnapshotCell::new(Arc::clone(&snapshot)))),
             log: log.writer(id),
             metrics: recorder.process(),
@@ -170,14 +170,14 @@ impl World {
             while let Ok((stream, _)) = listener.accept().await {
                 let (io, tools, service) = (Io::boxed(stream), tools.clone(), Rc::clone(&service));
                 tokio::task::spawn_local(async move {
-                    let (drain, mut dice) = (Rc::<Drain>::default(), Dice::new(1));
+                    let (drain, mut rng) = (Rc::<Drain>::default(), Prng::new(1));
                     match speaks {
                         Speaks::Http1 => {
-                            http1::server::serve(io, service, Arc::new(of_http1()), tools, &drain, &mut dice)
+                            http1::server::serve(io, service, Arc::new(of_http1()), tools, &drain, &mut rng)
                                 .await;
                         }
                         Speaks::Http2 => {
-                            http2::server::serve(io, service, Arc::new(of_http2()), tools, &drain, &mut dice)
+                            http2::server::serve(io, service, Arc::new(of_http2()), tools, &drain, &mut rng)
                                 .await;
                         }
                     }

@@ -12,9 +12,9 @@ use http::HeaderValue;
 
 use super::Snapshot;
 use super::registry::StateStore;
+use bellwether_cluster::active_breaker::{ActiveBreaker, BreakerSpec};
 use bellwether_cluster::discovery::DiscoveredEndpoint;
 use bellwether_cluster::group::Leadership;
-use bellwether_cluster::guarded::{GuardPlan, Guarded};
 use bellwether_cluster::{Cluster, ClusterSettings, Endpoint, EndpointState};
 use bellwether_net::tls::ClientTls;
 use bellwether_net::{Address, SocketAddress};
@@ -33,7 +33,7 @@ pub struct Blueprint {
     /// See [`Cluster::transport`].
     pub transport: u64,
     /// Circuit breakers that every endpoint has.
-    pub guards: Arc<[GuardPlan]>,
+    pub guards: Arc<[BreakerSpec]>,
     /// See [`Cluster::leadership`].
     pub leadership: Option<Arc<Leadership>>,
 }
@@ -120,11 +120,11 @@ impl Blueprint {
         Endpoint {
             guards,
             address: member.address.clone(),
-            tally: self
+            stats: self
                 .settings
                 .outlier
                 .as_ref()
-                .map(|settings| state.tally(settings)),
+                .map(|settings| state.stats(settings)),
             metrics: registry.recorder().endpoint(&self.name, &label),
             state,
             label,
@@ -142,11 +142,11 @@ impl Blueprint {
     /// A circuit breaker of an endpoint, with its earlier state if it existed before.
     fn guard(
         &self,
-        plan: &GuardPlan,
+        plan: &BreakerSpec,
         label: &str,
         state: &Arc<EndpointState>,
         registry: &StateStore,
-    ) -> Guarded {
+    ) -> ActiveBreaker {
         let now = registry.now();
         let (breaker, name, scope) = match &plan.route {
             None => (
@@ -161,7 +161,7 @@ impl Blueprint {
             ),
         };
         let route = plan.route.as_deref().unwrap_or("");
-        Guarded {
+        ActiveBreaker {
             name: name.into(),
             settings: plan.settings.clone(),
             slow: plan.slow,

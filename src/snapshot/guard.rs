@@ -7,7 +7,7 @@
 use bellwether_core::Moment;
 
 use super::{ClusterId, Snapshot};
-pub use bellwether_cluster::guarded::Guarded;
+pub use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_message::operation::Operation;
 use bellwether_telemetry::{Events, WorkerId};
 
@@ -15,21 +15,21 @@ use bellwether_telemetry::{Events, WorkerId};
 #[derive(Debug, Clone)]
 pub struct Guards {
     /// Breaker of writes, and also of reads if they have none of their own.
-    pub writes: Guarded,
+    pub writes: ActiveBreaker,
     /// Breaker of reads in a cluster with a leader.
-    pub reads: Option<Box<Guarded>>,
+    pub reads: Option<Box<ActiveBreaker>>,
 }
 
 impl Guards {
     /// Breaker for requests with this operation.
-    pub fn of(&self, operation: Operation) -> &Guarded {
+    pub fn of(&self, operation: Operation) -> &ActiveBreaker {
         match (operation, &self.reads) {
             (Operation::Read, Some(reads)) => reads,
             (Operation::Read, None) | (Operation::Write, _) => &self.writes,
         }
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Guarded> {
+    fn iter(&self) -> impl Iterator<Item = &ActiveBreaker> {
         std::iter::once(&self.writes).chain(self.reads.as_deref())
     }
 }
@@ -98,7 +98,7 @@ impl Breakers {
     }
 
     /// All breakers of the route and its clusters. The breakers of endpoints belong to their clusters.
-    pub fn iter(&self) -> impl Iterator<Item = &Guarded> {
+    pub fn iter(&self) -> impl Iterator<Item = &ActiveBreaker> {
         let (one, more): (_, &[(ClusterId, Guards)]) = match self {
             Self::Off | Self::Endpoint(_) | Self::RouteEndpoint(_) => (None, &[]),
             Self::Route(guards) => (Some(guards), &[]),

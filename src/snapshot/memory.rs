@@ -97,7 +97,7 @@ struct OfMember {
 
 /// Number of restored records, for the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Recalled {
+pub struct RestoredCounts {
     /// Circuit breakers that are not closed.
     pub breakers: usize,
     /// Endpoints that are ejected.
@@ -163,15 +163,15 @@ impl StateStore {
 
     /// Restores what another process saved at the moment that is `then` on the clock of this one. To be called before the
     /// first use of the registry, since existing records are not changed.
-    pub fn recall(&self, memory: &SavedState, then: Moment) -> Recalled {
-        let mut recalled = Recalled::default();
+    pub fn restore(&self, memory: &SavedState, then: Moment) -> RestoredCounts {
+        let mut restored_counts = RestoredCounts::default();
         if let Ok(secret) = from_base64url(memory.session_secret.as_bytes())
             && !secret.is_empty()
         {
-            self.recall_session_secret(secret);
+            self.restore_session_secret(secret);
         }
         let mut breaker = |saved: &OfBreaker| {
-            recalled.breakers += usize::from(saved.0.state != BreakerState::Closed);
+            restored_counts.breakers += usize::from(saved.0.state != BreakerState::Closed);
             Breaker::restored(&saved.0, then)
         };
         for (name, of_route) in &memory.routes {
@@ -185,7 +185,7 @@ impl StateStore {
             let breakers = breakers.map(|saved| saved.as_ref().map(&mut breaker));
             cluster.breakers.restore(breakers);
             if let Some(saved) = &of_cluster.budget {
-                cluster.recall_budget(Budget::restored(&saved.0, then));
+                cluster.restore_budget(Budget::restored(&saved.0, then));
             }
             if let Some(durable) = of_cluster.leaders.as_ref().and_then(LeaderRecord::read) {
                 cluster.group(then).restore(durable, then);
@@ -203,10 +203,10 @@ impl StateStore {
                 let Some(address) = address_of(address) else {
                     continue;
                 };
-                recalled.endpoints += 1;
-                recalled.ejected += usize::from(saved.ejection.left.is_some());
+                restored_counts.endpoints += 1;
+                restored_counts.ejected += usize::from(saved.ejection.left.is_some());
                 if let Some(OfBreaker(saved)) = &saved.breaker {
-                    recalled.breakers += usize::from(saved.state != BreakerState::Closed);
+                    restored_counts.breakers += usize::from(saved.state != BreakerState::Closed);
                 }
                 endpoints.entry(address).or_insert_with(|| {
                     let state = EndpointState::restored(&saved.saved(), then);
@@ -220,13 +220,13 @@ impl StateStore {
                     .and_then(|address| known.endpoints.get(cluster)?.get(&address))
                     .map(|kept| &kept.value);
                 if let (Some(endpoint), Some(route)) = (endpoint, known.routes.get(name)) {
-                    recalled.breakers += usize::from(saved.state != BreakerState::Closed);
+                    restored_counts.breakers += usize::from(saved.state != BreakerState::Closed);
                     let breaker = Breaker::restored(saved, then);
-                    route.value.recall_breaker_of(endpoint, breaker);
+                    route.value.restore_breaker_of(endpoint, breaker);
                 }
             }
         }
-        recalled
+        restored_counts
     }
 }
 

@@ -32,7 +32,7 @@ pub use blueprint::with_members;
 pub use compile::{Compiled, Plan, check_restart_only, compile, dry_run};
 pub use diff::{Outline, SnapshotDiff};
 pub use failure::FailureWhen;
-pub use guard::{Breakers, Guarded, Guards};
+pub use guard::{ActiveBreaker, Breakers, Guards};
 pub use rate::RateLimit;
 pub use registry::StateStore;
 pub use shared_rate::SharedLimits;

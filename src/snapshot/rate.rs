@@ -193,7 +193,12 @@ impl RateLimit {
 impl RateLimitStatus {
     /// Adds the response headers with the remaining quota, after any such headers of the service. `shared` are the limits that
     /// the route has besides its own.
-    pub fn tell(&self, limits: &[RateLimit], shared: &Option<Box<SharedLimits>>, headers: &mut HeaderMap) {
+    pub fn write_to(
+        &self,
+        limits: &[RateLimit],
+        shared: &Option<Box<SharedLimits>>,
+        headers: &mut HeaderMap,
+    ) {
         let others = || shared.as_ref()?.limits.get(self.limit - limits.len());
         let Some(limit) = limits.get(self.limit).or_else(others) else {
             return;
@@ -287,7 +292,7 @@ pub(super) mod tests {
         ask_as(&limits, "a")
             .unwrap()
             .unwrap()
-            .tell(&limits, &None, &mut headers);
+            .write_to(&limits, &None, &mut headers);
         assert_eq!(headers["ratelimit-policy"], "\"header:x-user\";q=3;w=60");
         assert_eq!(headers["ratelimit"], "\"header:x-user\";r=2;t=20");
     }

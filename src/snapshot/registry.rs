@@ -142,7 +142,7 @@ impl StateStore {
     }
 
     /// Takes over the secret of the previous process.
-    pub(super) fn recall_session_secret(&self, secret: Vec<u8>) {
+    pub(super) fn restore_session_secret(&self, secret: Vec<u8>) {
         // Always empty before: a process restores its state first.
         self.session_secret.set(secret).unwrap_or(());
     }

@@ -12,7 +12,7 @@ use bellwether_core::hedge::{self, Hedge};
 use bellwether_core::limit::{PlaceOwner, Places, RequestClass, Seat};
 use bellwether_core::retry::RetryPolicy;
 use bellwether_core::shed::Priority;
-use bellwether_core::shelf::Shelf;
+use bellwether_core::versioned::VersionedState;
 use http::{HeaderName, Method, StatusCode};
 use parking_lot::Mutex;
 
@@ -256,7 +256,7 @@ pub struct RouteState {
 }
 
 /// Circuit breakers of an endpoint, for as long as the endpoint is in use elsewhere.
-type WeakEndpointBreakers = (Weak<EndpointState>, Shelf<Breaker>);
+type WeakEndpointBreakers = (Weak<EndpointState>, VersionedState<Breaker>);
 
 /// Limit for refusals because of an expired deadline: a fifth of the requests that have a deadline. A client with a wrong
 /// clock can then not make a service unreachable.
@@ -287,10 +287,10 @@ impl RouteState {
     ) -> Arc<Breaker> {
         let mut known = self.of_endpoints.lock();
         known.retain(|_, (endpoint, _)| endpoint.strong_count() > 0);
-        let (_, shelf) = known
+        let (_, versioned) = known
             .entry(endpoint.id)
-            .or_insert_with(|| (Arc::downgrade(endpoint), Shelf::default()));
-        shelf.breaker(settings, now)
+            .or_insert_with(|| (Arc::downgrade(endpoint), VersionedState::default()));
+        versioned.breaker(settings, now)
     }
 
     /// The buckets of a rate limit of the route.
@@ -304,15 +304,15 @@ impl RouteState {
         let known = self.of_endpoints.lock();
         let breakers = known
             .iter()
-            .filter_map(|(id, (_, shelf))| Some((*id, shelf.last()?)));
+            .filter_map(|(id, (_, versioned))| Some((*id, versioned.last()?)));
         breakers.collect()
     }
 
     /// Restores the circuit breaker of an endpoint from another process.
-    pub(super) fn recall_breaker_of(&self, endpoint: &Arc<EndpointState>, breaker: Breaker) {
-        let shelf = Shelf::default();
-        shelf.put(breaker);
-        let kept = (Arc::downgrade(endpoint), shelf);
+    pub(super) fn restore_breaker_of(&self, endpoint: &Arc<EndpointState>, breaker: Breaker) {
+        let versioned = VersionedState::default();
+        versioned.put(breaker);
+        let kept = (Arc::downgrade(endpoint), versioned);
         self.of_endpoints.lock().insert(endpoint.id, kept);
     }
 }
@@ -329,11 +329,11 @@ impl PlaceOwner for RouteState {
 impl Route {
     /// Takes a place under the limit of the route. The outer none means that the limit is full, the inner one that there
     /// is no limit.
-    pub fn seat(&self, stay: RequestClass, priority: Priority) -> Option<Option<RouteSeat>> {
+    pub fn seat(&self, request_class: RequestClass, priority: Priority) -> Option<Option<RouteSeat>> {
         let Some(limit) = self.max_in_flight else {
             return Some(None);
         };
-        Seat::take(Arc::clone(&self.state), stay, priority.share(limit)).map(Some)
+        Seat::take(Arc::clone(&self.state), request_class, priority.share(limit)).map(Some)
     }
 
     /// True if the fallback can send requests to another cluster.

@@ -19,7 +19,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use bellwether_core::{Dice, Reason};
+use bellwether_core::{Prng, Reason};
 use parking_lot::Mutex;
 
 use super::access_line::{self, AccessRecord, LogDateCache};
@@ -201,7 +201,7 @@ impl AccessLog {
             count: 0,
             date: LogDateCache::default(),
             // Seeded by the worker: the sample need not be secret, only independent of the traffic.
-            dice: Dice::new(worker.index() as u64),
+            rng: Prng::new(worker.index() as u64),
         };
         AccessWriter {
             shared: Arc::clone(&self.shared),
@@ -229,12 +229,12 @@ impl AccessLog {
         }
     }
 
-    /// Waits until all buffers handed over so far are written; false if that takes longer than `patience`. Blocks the
+    /// Waits until all buffers handed over so far are written; false if that takes longer than `wait_limit`. Blocks the
     /// thread, so it is only for the end of the process and not for workers.
-    pub fn settle(&self, patience: Duration) -> bool {
+    pub fn settle(&self, wait_limit: Duration) -> bool {
         const PAUSE: Duration = Duration::from_millis(2);
         let (sender, receiver) = sync_channel(1);
-        let mut left = patience;
+        let mut left = wait_limit;
         loop {
             match self.shared.queue.try_send(LogMessage::Written(sender.clone())) {
                 Ok(()) => return receiver.recv_timeout(left).is_ok(),
@@ -255,7 +255,7 @@ struct Page {
     lines: Vec<u8>,
     count: u64,
     date: LogDateCache,
-    dice: Dice,
+    rng: Prng,
 }
 
 /// Access log of one worker.
@@ -271,7 +271,7 @@ impl AccessWriter {
     pub fn write(&self, settings: &AccessSettings, record: &AccessRecord<'_>) {
         let mut page = self.page.borrow_mut();
         let page = &mut *page;
-        if !wants(settings, record, &mut page.dice) {
+        if !wants(settings, record, &mut page.rng) {
             return;
         }
         match settings.format {
@@ -316,14 +316,14 @@ impl Drop for AccessWriter {
     }
 }
 
-fn wants(settings: &AccessSettings, record: &AccessRecord<'_>, dice: &mut Dice) -> bool {
+fn wants(settings: &AccessSettings, record: &AccessRecord<'_>, rng: &mut Prng) -> bool {
     let error = is_error(record.status, record.grpc_status, record.reason);
     let listed = match settings.only {
         AccessFilter::All => true,
         AccessFilter::Errors => error,
         AccessFilter::Slow(than) => record.t_total > than,
     };
-    listed && (error || settings.sample >= 1.0 || dice.chance(settings.sample))
+    listed && (error || settings.sample >= 1.0 || rng.chance(settings.sample))
 }
 
 /// Body of the writer thread.
@@ -383,7 +383,7 @@ mod tests {
     use super::super::{Recorder, RecorderSettings};
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIME_LIMIT: Duration = Duration::from_secs(30);
     const W0: WorkerId = WorkerId::new(0);
 
     fn log(path: &std::path::Path, queue: usize) -> (AccessLog, Recorder) {
@@ -424,7 +424,7 @@ mod tests {
             );
         }
         writer.flush();
-        assert!(log.settle(PATIENCE));
+        assert!(log.settle(TIME_LIMIT));
         let text = fs::read_to_string(&path).unwrap();
         for (n, line) in text.lines().enumerate() {
             let line: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -448,7 +448,7 @@ mod tests {
             &status(200),
         );
         drop(writer);
-        assert!(log.settle(PATIENCE));
+        assert!(log.settle(TIME_LIMIT));
         assert!(fs::read_to_string(&path).unwrap().contains("\"GET / "));
     }
 
@@ -484,7 +484,7 @@ mod tests {
         let writer = log.writer(W0);
         writer.write(&AccessSettings::default(), &status(200));
         writer.flush();
-        assert!(log.settle(PATIENCE));
+        assert!(log.settle(TIME_LIMIT));
         assert_eq!(dropped(&recorder), 1);
     }
 
@@ -497,7 +497,7 @@ mod tests {
         let line = |status: u16| {
             writer.write(&AccessSettings::default(), &self::status(status));
             writer.flush();
-            assert!(log.settle(PATIENCE));
+            assert!(log.settle(TIME_LIMIT));
         };
         line(201);
         fs::rename(&path, dir.path().join("access.log.1")).unwrap();
@@ -514,7 +514,7 @@ mod tests {
 
     #[test]
     fn errors_are_never_sampled_away_and_only_means_only() {
-        let mut dice = Dice::new(1);
+        let mut rng = Prng::new(1);
         let mut wants = |only, sample, record: &AccessRecord<'_>| {
             let settings = AccessSettings {
                 format: AccessFormat::Json,
@@ -522,7 +522,7 @@ mod tests {
                 sample,
             };
             (0..1000)
-                .filter(|_| super::wants(&settings, record, &mut dice))
+                .filter(|_| super::wants(&settings, record, &mut rng))
                 .count()
         };
         let refused = AccessRecord {

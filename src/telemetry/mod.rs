@@ -37,4 +37,4 @@ pub use labels::*;
 pub use process::{Descriptors, ProcessUsage};
 pub use recorder::{BuildInfo, Recorder, RecorderSettings};
 pub use transactions::TransactionMetrics;
-pub use vitals::{AWAKE, SAMPLE, VitalSigns, Vitals};
+pub use vitals::{SAMPLE, VitalSigns, Vitals, WORKER_HEARTBEAT};

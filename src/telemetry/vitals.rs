@@ -16,7 +16,7 @@ use super::cells::WorkerId;
 pub const SAMPLE: Duration = Duration::from_millis(250);
 
 /// Interval at which a worker reports that it is awake.
-pub const AWAKE: Duration = Duration::from_millis(100);
+pub const WORKER_HEARTBEAT: Duration = Duration::from_millis(100);
 
 /// A single measurement of the process.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -83,7 +83,7 @@ impl Vitals {
         }
     }
 
-    /// Reports that a worker is awake, `late` after the time for which it was scheduled. To be called every [`AWAKE`].
+    /// Reports that a worker is awake, `late` after the time for which it was scheduled. To be called every [`WORKER_HEARTBEAT`].
     pub fn awake(&self, worker: WorkerId, late: Duration, now: Moment) {
         if let Some(known) = self.loops.get(worker.index()) {
             known.awake.store(now.as_nanos(), Ordering::Relaxed);
@@ -98,7 +98,10 @@ impl Vitals {
             let was = Duration::from_nanos(known.late.swap(0, Ordering::Relaxed));
             match known.awake.load(Ordering::Relaxed) {
                 0 => was,
-                awake => was.max(now.since(Moment::from_nanos(awake)).saturating_sub(AWAKE)),
+                awake => was.max(
+                    now.since(Moment::from_nanos(awake))
+                        .saturating_sub(WORKER_HEARTBEAT),
+                ),
             }
         });
         late.max().unwrap_or_default()

@@ -475,7 +475,7 @@ async fn scenario_34_a_service_at_three_times_its_capacity_does_what_it_can() {
         let cluster = format!("    outlier_detection: off\n{limits}");
         with(route, &cluster, &[held.address()]).replace("  web: 127.0.0.1:0\n", TRUSTING)
     };
-    let guarded = proxy(&config("    limits: { max_in_flight: 100, max_queue: 0 }\n")).await;
+    let active_breaker = proxy(&config("    limits: { max_in_flight: 100, max_queue: 0 }\n")).await;
     // The least important come first, and then the most important: either way all of the service is used, and not more.
     let [low, normal, high] = CLASSES;
     for rush in [
@@ -484,7 +484,7 @@ async fn scenario_34_a_service_at_three_times_its_capacity_does_what_it_can() {
     ] {
         let mut admitted = Vec::new();
         for (class, room) in rush {
-            let asked: Vec<_> = (0..100).map(|_| sent(guarded.web(), class)).collect();
+            let asked: Vec<_> = (0..100).map(|_| sent(active_breaker.web(), class)).collect();
             let shed = 100 - (room - admitted.len());
             eventually("the rest is refused", || {
                 asked.iter().filter(|answer| answer.is_finished()).count() == shed
@@ -506,7 +506,7 @@ async fn scenario_34_a_service_at_three_times_its_capacity_does_what_it_can() {
         held.holds(0).await;
         // A place is given back when the answer is complete, which its client may know a moment earlier.
         eventually_async("every place is free again", || async {
-            let metrics = guarded.metrics().await;
+            let metrics = active_breaker.metrics().await;
             metrics.sum("bellwether_requests_in_flight", &[("route", "route-1")]) == 0.0
         })
         .await;

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, Command, Output, Stdio};
 use std::sync::Arc;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use parking_lot::Mutex;
 
 use crate::support::eventually;
@@ -110,9 +110,9 @@ async fn keys_strike_the_leader_and_the_terminal_is_left_as_it_was() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_in_any_order_cost_no_client_an_answer() {
     let seed = 0x5eed;
-    let mut dice = Dice::new(seed);
+    let mut rng = Prng::new(seed);
     let keys: String = (0..20)
-        .map(|_| ['k', 'f', 'p', 'r'][dice.below(4) as usize])
+        .map(|_| ['k', 'f', 'p', 'r'][rng.below(4) as usize])
         .collect();
     let strikes = keys.chars().filter(|key| *key != 'r').count();
     let (_terminal, mut terminal, said) = Terminal::demo("");

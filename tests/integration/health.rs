@@ -931,14 +931,14 @@ async fn heartbeats_need_their_token_where_there_is_one_and_it_opens_nothing_els
         beat(&proxy, "authorization: Bearer wrong\r\n", &body(1)).await,
         401
     );
-    let pulse = "authorization: Bearer pulse\r\n";
-    assert_eq!(beat(&proxy, pulse, &body(1)).await, 200);
+    let last_response = "authorization: Bearer pulse\r\n";
+    assert_eq!(beat(&proxy, last_response, &body(1)).await, 200);
     assert_eq!(
         beat(&proxy, "authorization: Bearer operators\r\n", &body(2)).await,
         200
     );
     let fields = format!(
-        "host: {}\r\ncontent-type: application/json\r\nx-bellwether-admin: 1\r\n{pulse}",
+        "host: {}\r\ncontent-type: application/json\r\nx-bellwether-admin: 1\r\n{last_response}",
         proxy.admin()
     );
     for path in ["/api/v1/clusters", "/metrics"] {

@@ -5,7 +5,7 @@ use bellwether_checkers::{
     history::{Effect, Notes},
 };
 
-use crate::register::Dice;
+use crate::register::Prng;
 
 /// Whether some order of these operations explains all answers.
 pub fn exists(history: &History, numbers: &[usize]) -> bool {
@@ -52,38 +52,38 @@ fn extend(operations: &[&Operation], placed: &mut Vec<bool>, content: Option<u64
 
 /// Up to seven operations on one key, whose answers are chance: good ones, bad ones, and all that is near the border.
 pub fn random(seed: u64, values: u32, unique: bool) -> History {
-    let mut dice = Dice(seed);
+    let mut rng = Prng(seed);
     let mut history = History::new();
-    let count = 1 + dice.below(7);
+    let count = 1 + rng.below(7);
     let mut fresh = 0;
-    let mut value = |dice: &mut Dice| {
+    let mut value = |rng: &mut Prng| {
         if unique {
             fresh += 1;
             fresh
         } else {
-            u64::from(1 + dice.below(values))
+            u64::from(1 + rng.below(values))
         }
     };
-    let content = |dice: &mut Dice| match dice.below(values + 1) {
+    let content = |rng: &mut Prng| match rng.below(values + 1) {
         0 => None,
         value => Some(u64::from(value)),
     };
     for number in 0..count {
-        let call = u64::from(dice.below(20));
-        let ret = call + u64::from(dice.below(12));
-        let kind = match dice.below(8) {
+        let call = u64::from(rng.below(20));
+        let ret = call + u64::from(rng.below(12));
+        let kind = match rng.below(8) {
             0..3 => Kind::Read,
-            3..6 => Kind::Write(value(&mut dice)),
+            3..6 => Kind::Write(value(&mut rng)),
             _ => Kind::Cas {
-                expected: content(&mut dice),
-                new: value(&mut dice),
+                expected: content(&mut rng),
+                new: value(&mut rng),
             },
         };
-        let outcome = match (kind, dice.below(6)) {
+        let outcome = match (kind, rng.below(6)) {
             (Kind::Write(_) | Kind::Cas { .. }, 0) => Outcome::Unknown,
-            (Kind::Write(_), 1) if dice.chance(0.3) => Outcome::NotExecuted,
+            (Kind::Write(_), 1) if rng.chance(0.3) => Outcome::NotExecuted,
             (Kind::Cas { .. }, 1 | 2) => Outcome::CasFailed,
-            (Kind::Read, _) => Outcome::Saw(content(&mut dice)),
+            (Kind::Read, _) => Outcome::Saw(content(&mut rng)),
             _ => Outcome::Done,
         };
         let operation = Operation {

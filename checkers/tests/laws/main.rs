@@ -18,7 +18,7 @@ use bellwether_checkers::{
 };
 use proptest::prelude::*;
 
-use crate::register::{Dice, Run, run};
+use crate::register::{Prng, Run, run};
 
 fn runs() -> impl Strategy<Value = Run> {
     (any::<u64>(), 1..9u32, 1..4u32, 1..120u32, 0..4u32).prop_map(
@@ -67,7 +67,7 @@ fn pick(history: &History, seed: u64, fits: impl Fn(usize, &Operation) -> bool) 
     let numbers: Vec<usize> = (0..history.operations().len())
         .filter(|number| fits(*number, &history.operations()[*number]))
         .collect();
-    let at = Dice(seed).below(numbers.len().max(1) as u32);
+    let at = Prng(seed).below(numbers.len().max(1) as u32);
     numbers.get(at as usize).copied()
 }
 
@@ -194,7 +194,7 @@ proptest! {
         if applied.is_empty() {
             return Ok(());
         }
-        let at = Dice(seed).below(applied.len() as u32) as usize;
+        let at = Prng(seed).below(applied.len() as u32) as usize;
         let (entry, write) = (&applied[at], writer(&applied[at]));
         let known = history.operations()[write].outcome == Outcome::Done;
 

@@ -9,9 +9,9 @@ use bellwether_checkers::{
 };
 
 /// SplitMix64.
-pub struct Dice(pub u64);
+pub struct Prng(pub u64);
 
-impl Dice {
+impl Prng {
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -47,41 +47,41 @@ struct Planned {
 
 /// Plays a run: plans when everything happens, then lets it happen in that order.
 pub fn run(run: &Run) -> History {
-    let mut dice = Dice(run.seed);
+    let mut rng = Prng(run.seed);
     let mut free = vec![0_u64; run.clients as usize];
     let mut planned: Vec<Planned> = (0..run.operations)
         .map(|number| {
-            let client = dice.below(run.clients) as usize;
-            let call = free[client] + 1 + u64::from(dice.below(50));
-            let length = 2 + u64::from(dice.below(100));
+            let client = rng.below(run.clients) as usize;
+            let call = free[client] + 1 + u64::from(rng.below(50));
+            let length = 2 + u64::from(rng.below(100));
             let mut ret = call + length;
             free[client] = ret;
-            let mut effect = Some(call + 1 + dice.next() % (length - 1));
+            let mut effect = Some(call + 1 + rng.next() % (length - 1));
             let mut outcome = Outcome::Done;
-            if dice.chance(run.trouble) {
-                (outcome, effect) = match dice.below(8) {
+            if rng.chance(run.trouble) {
+                (outcome, effect) = match rng.below(8) {
                     0 => (Outcome::NotExecuted, None),
                     1 => (Outcome::Refused, None),
                     2 => (Outcome::StaleLeader, effect),
                     3 => (Outcome::Unreplicated, effect),
                     4 => (Outcome::Unknown, None),
                     5 => (Outcome::Unknown, effect),
-                    _ => (Outcome::Unknown, Some(ret + u64::from(dice.below(3_000)))),
+                    _ => (Outcome::Unknown, Some(ret + u64::from(rng.below(3_000)))),
                 };
-                if outcome == Outcome::Unknown && dice.chance(0.2) {
+                if outcome == Outcome::Unknown && rng.chance(0.2) {
                     ret = NEVER;
                 }
             }
             // Every write has a value of its own. What a compare-and-set expects is chosen when it takes effect.
             let new = u64::from(number) + 1;
-            let kind = match dice.below(10) {
+            let kind = match rng.below(10) {
                 0..5 => Kind::Read,
                 5..8 => Kind::Write(new),
                 _ => Kind::Cas { expected: None, new },
             };
             let operation = Operation {
                 session: client as u64,
-                key: format!("k{}", dice.below(run.keys)),
+                key: format!("k{}", rng.below(run.keys)),
                 kind,
                 call,
                 ret,
@@ -102,7 +102,7 @@ pub fn run(run: &Run) -> History {
         let mut takes = operation.kind.writes();
         if let Kind::Cas { expected, .. } = &mut operation.kind {
             // Most guess right, some expect what never was.
-            *expected = match dice.below(4) {
+            *expected = match rng.below(4) {
                 0 => Some(u64::MAX - 1),
                 _ => *content,
             };

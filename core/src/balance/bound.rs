@@ -15,7 +15,7 @@ use std::{
 };
 
 use super::{Members, tier::Tier};
-use crate::{dice::Dice, moment::Moment};
+use crate::{moment::Moment, rng::Prng};
 
 #[derive(Debug)]
 pub(super) struct LoadBound {
@@ -38,7 +38,7 @@ impl LoadBound {
         tier: &Tier,
         members: &impl Members,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<usize> {
         let mut preferred = None;
         let mut room = None;
@@ -61,7 +61,7 @@ impl LoadBound {
                 break;
             }
         }
-        preferred.or_else(|| tier.any(None, members, dice))
+        preferred.or_else(|| tier.any(None, members, rng))
     }
 
     fn total(&self, tier: &Tier, members: &impl Members, now: Moment) -> u64 {

@@ -11,8 +11,8 @@
 //! one to three milliseconds (measured, 3 to 3000 members). With more members than places, some have none.
 
 use super::{MemberSpec, tier::Tier};
-use crate::dice::scramble;
 use crate::hash;
+use crate::rng::scramble;
 
 #[derive(Debug)]
 pub(super) struct Maglev {

@@ -32,7 +32,7 @@ use self::{
     bound::LoadBound, maglev::Maglev, peak_ewma::Typical, ring::HashRing, round_robin::RoundRobin,
     tier::Tier, zone::ZoneShare,
 };
-use crate::{dice::Dice, moment::Moment};
+use crate::{moment::Moment, rng::Prng};
 
 /// Rule by which a member is chosen among equals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -209,30 +209,30 @@ impl Balancer {
         members: &impl Members,
         hash: Option<u64>,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<usize> {
         self.levels.iter().find_map(|level| match level {
-            PriorityMembers::Together(group) => group.pick(members, hash, now, dice),
+            PriorityMembers::Together(group) => group.pick(members, hash, now, rng),
             PriorityMembers::Apart {
                 here,
                 elsewhere,
                 gate,
             } => {
-                let (first, second) = match gate.keeps(&here.tier, &elsewhere.tier, members, now, dice) {
+                let (first, second) = match gate.keeps(&here.tier, &elsewhere.tier, members, now, rng) {
                     true => (here, elsewhere),
                     false => (elsewhere, here),
                 };
                 first
-                    .pick(members, hash, now, dice)
-                    .or_else(|| second.pick(members, hash, now, dice))
+                    .pick(members, hash, now, rng)
+                    .or_else(|| second.pick(members, hash, now, rng))
             }
         })
     }
 }
 
 impl BalancedGroup {
-    fn pick(&self, members: &impl Members, hash: Option<u64>, now: Moment, dice: &mut Dice) -> Option<usize> {
-        let slot = self.method.pick(&self.tier, members, hash, now, dice)?;
+    fn pick(&self, members: &impl Members, hash: Option<u64>, now: Moment, rng: &mut Prng) -> Option<usize> {
+        let slot = self.method.pick(&self.tier, members, hash, now, rng)?;
         Some(self.tier.member(slot))
     }
 }
@@ -267,30 +267,30 @@ impl PolicyState {
         members: &impl Members,
         hash: Option<u64>,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<usize> {
         if tier.len() == 1 {
             return tier.is_eligible(0, members).then_some(0);
         }
         match self {
-            Self::RoundRobin(turns) => turns.pick(tier, members, now, dice),
+            Self::RoundRobin(turns) => turns.pick(tier, members, now, rng),
             Self::Random => tier
-                .draw_taking(members, now, dice)
-                .or_else(|| tier.any(None, members, dice)),
-            Self::LeastRequest => tier.cheaper(members, now, dice, least_request::cost),
+                .draw_taking(members, now, rng)
+                .or_else(|| tier.any(None, members, rng)),
+            Self::LeastRequest => tier.cheaper(members, now, rng, least_request::cost),
             Self::PeakEwma(typical) => {
-                let typical = typical.get(tier, members, now, dice);
-                tier.cheaper(members, now, dice, |load, weight| {
+                let typical = typical.get(tier, members, now, rng);
+                tier.cheaper(members, now, rng, |load, weight| {
                     peak_ewma::cost(load, weight, typical, now)
                 })
             }
             Self::RingHash(ring, bound) => {
-                let key = hash.unwrap_or_else(|| dice.next_u64());
-                bound.pick(ring.walk(key), tier, members, now, dice)
+                let key = hash.unwrap_or_else(|| rng.next_u64());
+                bound.pick(ring.walk(key), tier, members, now, rng)
             }
             Self::Maglev(maglev, bound) => {
-                let key = hash.unwrap_or_else(|| dice.next_u64());
-                bound.pick(maglev.walk(key), tier, members, now, dice)
+                let key = hash.unwrap_or_else(|| rng.next_u64());
+                bound.pick(maglev.walk(key), tier, members, now, rng)
             }
         }
     }

@@ -23,7 +23,7 @@ use std::{
 };
 
 use super::{Load, Members, tier::Tier};
-use crate::{dice::Dice, moment::Moment};
+use crate::{moment::Moment, rng::Prng};
 
 /// The cost of one more request on an endpoint, in seconds.
 #[must_use]
@@ -64,7 +64,7 @@ impl Typical {
     }
 
     /// Present value, updated first if it is due.
-    pub(super) fn get(&self, tier: &Tier, members: &impl Members, now: Moment, dice: &mut Dice) -> f32 {
+    pub(super) fn get(&self, tier: &Tier, members: &impl Members, now: Moment, rng: &mut Prng) -> f32 {
         // Ordering: Relaxed; both are lone values, and one refresh more or less changes nothing. The exchange lets one
         // worker do the work.
         let due = self.due.load(Ordering::Relaxed);
@@ -74,7 +74,7 @@ impl Typical {
                 .due
                 .compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
-                && let Some(median) = median(tier, members, self.rest(), now, dice)
+                && let Some(median) = median(tier, members, self.rest(), now, rng)
             {
                 self.value.store(median.to_bits(), Ordering::Relaxed);
             }
@@ -87,10 +87,10 @@ impl Typical {
 ///
 /// The estimates count as they are *now*: with their original values, a majority that never gets requests would hold the
 /// median up and with it the level towards which it decays itself, and would never become attractive again.
-fn median(tier: &Tier, members: &impl Members, rest: f32, now: Moment, dice: &mut Dice) -> Option<f32> {
+fn median(tier: &Tier, members: &impl Members, rest: f32, now: Moment, rng: &mut Prng) -> Option<f32> {
     let mut seen = [0.0f32; SAMPLE];
     let mut len = 0;
-    let start = dice.below(tier.len() as u32) as usize;
+    let start = rng.below(tier.len() as u32) as usize;
     for step in 0..tier.len().min(SAMPLE) {
         let member = tier.member((start + step) % tier.len());
         if let Some(estimate) = members.load(member).estimate(now, rest) {

@@ -10,8 +10,8 @@
 //! heaviest passes a power of two. Keys of two members must differ; with equal ones the first takes all.
 
 use super::{MemberSpec, tier::Tier};
-use crate::dice::scramble;
 use crate::hash;
+use crate::rng::scramble;
 
 #[derive(Debug)]
 pub(super) struct HashRing {

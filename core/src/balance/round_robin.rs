@@ -11,7 +11,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{MemberSpec, Members, tier::Tier};
-use crate::{dice::Dice, moment::Moment};
+use crate::{moment::Moment, rng::Prng};
 
 #[derive(Debug)]
 pub(super) struct RoundRobin {
@@ -29,7 +29,7 @@ impl RoundRobin {
             .collect();
         let round = (!tier.is_uniform()).then(|| round(&weights));
         let len = round.as_ref().map_or(tier.len(), |round| round.len());
-        let start = Dice::new(seed).below(len as u32) as usize;
+        let start = Prng::new(seed).below(len as u32) as usize;
         Self {
             round,
             next: AtomicUsize::new(start),
@@ -41,15 +41,15 @@ impl RoundRobin {
         tier: &Tier,
         members: &impl Members,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<usize> {
         for _ in 0..TRIES {
             let slot = self.turn(tier.len());
-            if tier.takes(slot, members, now, dice) {
+            if tier.takes(slot, members, now, rng) {
                 return Some(slot);
             }
         }
-        tier.any(None, members, dice)
+        tier.any(None, members, rng)
     }
 
     fn turn(&self, len: usize) -> usize {

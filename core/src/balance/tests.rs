@@ -71,11 +71,11 @@ fn balancer(policy: BalancePolicy, weights: &[u32]) -> Balancer {
 /// Shares of `n` picks without any traffic in flight.
 fn idle_shares(policy: BalancePolicy, weights: &[u32], fixture: &Fixture, n: u32) -> Vec<f64> {
     let balancer = balancer(policy, weights);
-    let mut dice = Dice::new(1);
+    let mut rng = Prng::new(1);
     let mut counts = vec![0u32; weights.len()];
     for _ in 0..n {
-        let hash = Some(dice.next_u64());
-        counts[balancer.pick(fixture, hash, Moment::ZERO, &mut dice).unwrap()] += 1;
+        let hash = Some(rng.next_u64());
+        counts[balancer.pick(fixture, hash, Moment::ZERO, &mut rng).unwrap()] += 1;
     }
     counts
         .iter()
@@ -84,7 +84,7 @@ fn idle_shares(policy: BalancePolicy, weights: &[u32], fixture: &Fixture, n: u32
 }
 
 /// Response time and outcome of a request to a member.
-type Behaviour = fn(usize, &mut Dice) -> (Duration, AttemptOutcome);
+type Behaviour = fn(usize, &mut Prng) -> (Duration, AttemptOutcome);
 
 /// Simulates requests that arrive at random `rate` times a second for `seconds`. Returns the share of each member.
 fn simulate(
@@ -96,24 +96,24 @@ fn simulate(
 ) -> Vec<f64> {
     let fixture = Fixture::new(weights.len());
     let balancer = balancer(policy, weights);
-    let mut dice = Dice::new(99);
+    let mut rng = Prng::new(99);
     let mut now = Moment::ZERO;
     let mut counts = vec![0u32; weights.len()];
     let mut running: BinaryHeap<std::cmp::Reverse<(Moment, u64, usize, Moment)>> = BinaryHeap::new();
     let mut outcomes = std::collections::BTreeMap::new();
     let mut id = 0;
     while now.as_nanos() < (seconds * 1e9) as u64 {
-        now = now.plus(Duration::from_secs_f64(-(1.0 - dice.unit()).ln() / rate));
+        now = now.plus(Duration::from_secs_f64(-(1.0 - rng.unit()).ln() / rate));
         while running.peek().is_some_and(|next| next.0.0 <= now) {
             let std::cmp::Reverse((end, id, member, begun)) = running.pop().unwrap();
             fixture.loads[member].heard(end);
             fixture.loads[member].finish(end.since(begun), outcomes.remove(&id).unwrap(), end);
         }
-        let hash = Some(dice.next_u64());
-        let member = balancer.pick(&fixture, hash, now, &mut dice).unwrap();
+        let hash = Some(rng.next_u64());
+        let member = balancer.pick(&fixture, hash, now, &mut rng).unwrap();
         counts[member] += 1;
         fixture.loads[member].begin(now);
-        let (rtt, outcome) = behaviour(member, &mut dice);
+        let (rtt, outcome) = behaviour(member, &mut rng);
         outcomes.insert(id, outcome);
         running.push(std::cmp::Reverse((now.plus(rtt), id, member, now)));
         id += 1;
@@ -126,9 +126,9 @@ fn simulate(
 }
 
 /// A member that needs 8 to 12 ms and never fails.
-fn steady(_: usize, dice: &mut Dice) -> (Duration, AttemptOutcome) {
+fn steady(_: usize, rng: &mut Prng) -> (Duration, AttemptOutcome) {
     (
-        Duration::from_micros(8_000 + u64::from(dice.below(4_000))),
+        Duration::from_micros(8_000 + u64::from(rng.below(4_000))),
         AttemptOutcome::Success,
     )
 }
@@ -176,7 +176,7 @@ fn a_lightly_used_cluster_is_shared_roughly_by_weight() {
 
 #[test]
 fn peak_ewma_turns_away_from_the_slow_one() {
-    let slow = |member: usize, _: &mut Dice| {
+    let slow = |member: usize, _: &mut Prng| {
         (
             Duration::from_millis(if member == 0 { 50 } else { 10 }),
             AttemptOutcome::Success,
@@ -189,7 +189,7 @@ fn peak_ewma_turns_away_from_the_slow_one() {
 
 #[test]
 fn failing_fast_swallows_least_request_but_not_peak_ewma() {
-    let black_hole = |member: usize, _: &mut Dice| match member {
+    let black_hole = |member: usize, _: &mut Prng| match member {
         0 => (Duration::from_millis(1), AttemptOutcome::Failure(Origin::Remote)),
         _ => (Duration::from_millis(10), AttemptOutcome::Success),
     };
@@ -207,7 +207,7 @@ fn failing_fast_swallows_least_request_but_not_peak_ewma() {
 
 #[test]
 fn a_failing_heavy_member_is_left_too() {
-    let black_hole = |member: usize, _: &mut Dice| match member {
+    let black_hole = |member: usize, _: &mut Prng| match member {
         0 => (Duration::from_millis(1), AttemptOutcome::Failure(Origin::Local)),
         _ => (Duration::from_millis(10), AttemptOutcome::Success),
     };
@@ -228,7 +228,7 @@ fn a_member_that_hangs_is_picked_no_more_once_it_has_been_silent_for_longer_than
         load.finish(Duration::from_millis(10), AttemptOutcome::Success, at(10));
     }
     let balancer = balancer(BalancePolicy::PeakEwma, &[1, 1, 1]);
-    let mut dice = Dice::new(5);
+    let mut rng = Prng::new(5);
     // One request hangs at the first member; the others have five each, and respond all the time.
     fixture.loads[0].begin(at(1000));
     for load in &fixture.loads[1..] {
@@ -236,7 +236,7 @@ fn a_member_that_hangs_is_picked_no_more_once_it_has_been_silent_for_longer_than
     }
     let mut picks = |now| {
         (0..100)
-            .filter(|_| balancer.pick(&fixture, None, now, &mut dice) == Some(0))
+            .filter(|_| balancer.pick(&fixture, None, now, &mut rng) == Some(0))
             .count()
     };
     assert_eq!(picks(at(1000)), 100, "the least busy one");
@@ -304,7 +304,7 @@ fn a_first_answer_that_was_slow_is_forgotten_even_by_a_majority() {
         })
         .collect();
     let balancer = Balancer::new(BalancePolicy::PeakEwma, &specs, 7);
-    let mut dice = Dice::new(7);
+    let mut rng = Prng::new(7);
     let mut asked = [0_u32; 3];
     let mut now = Moment::from_nanos(1_000_000_000);
     // The first answer of two of them paid for a connection; from then on all are equally quick.
@@ -316,11 +316,11 @@ fn a_first_answer_that_was_slow_is_forgotten_even_by_a_majority() {
     for _ in 0..12_000 {
         now = now.plus(Duration::from_millis(10));
         let picked = balancer
-            .pick(&fixture, None, now, &mut dice)
+            .pick(&fixture, None, now, &mut rng)
             .expect("somebody is eligible");
         asked[picked] += 1;
         fixture.loads[picked].begin(Moment::ZERO);
-        let jitter = Duration::from_micros(u64::from(dice.below(200)));
+        let jitter = Duration::from_micros(u64::from(rng.below(200)));
         fixture.loads[picked].unheard();
         fixture.loads[picked].finish(Duration::from_millis(2) + jitter, AttemptOutcome::Success, now);
     }
@@ -356,11 +356,11 @@ fn a_hot_key_stays_within_its_bound() {
             let weights = vec![1; len];
             let fixture = Fixture::new(len);
             let balancer = balancer(policy, &weights);
-            let mut dice = Dice::new(5);
+            let mut rng = Prng::new(5);
             let requests = 40 * len;
             for i in 0..requests {
                 let now = Moment::from_nanos(i as u64 * 10_000);
-                fixture.loads[balancer.pick(&fixture, Some(7), now, &mut dice).unwrap()].begin(Moment::ZERO);
+                fixture.loads[balancer.pick(&fixture, Some(7), now, &mut rng).unwrap()].begin(Moment::ZERO);
             }
             let most = fixture.loads.iter().map(Load::in_flight).max().unwrap();
             assert!(most <= 51, "{policy:?} {len}: {most} of {requests}");
@@ -373,11 +373,11 @@ fn a_key_keeps_its_member() {
     for policy in [BalancePolicy::RingHash, BalancePolicy::Maglev] {
         let fixture = Fixture::new(7);
         let balancer = balancer(policy, &[1, 2, 3, 1, 2, 3, 1]);
-        let mut dice = Dice::new(5);
+        let mut rng = Prng::new(5);
         for key in 0..100 {
-            let first = balancer.pick(&fixture, Some(key), Moment::ZERO, &mut dice);
+            let first = balancer.pick(&fixture, Some(key), Moment::ZERO, &mut rng);
             for _ in 0..5 {
-                assert_eq!(balancer.pick(&fixture, Some(key), Moment::ZERO, &mut dice), first);
+                assert_eq!(balancer.pick(&fixture, Some(key), Moment::ZERO, &mut rng), first);
             }
         }
     }
@@ -394,11 +394,11 @@ fn moved(policy: BalancePolicy, len: usize, gone: usize) -> f64 {
     rest.reverse();
     let after = Balancer::new(policy, &specs(&rest, &weights), 2);
     let fixture = Fixture::new(len);
-    let mut dice = Dice::new(0);
+    let mut rng = Prng::new(0);
     let (mut stayed, mut lost) = (0u32, 0u32);
     for key in 0..20_000 {
-        let was = before.pick(&fixture, Some(key), Moment::ZERO, &mut dice).unwrap();
-        let is = after.pick(&fixture, Some(key), Moment::ZERO, &mut dice).unwrap();
+        let was = before.pick(&fixture, Some(key), Moment::ZERO, &mut rng).unwrap();
+        let is = after.pick(&fixture, Some(key), Moment::ZERO, &mut rng).unwrap();
         if was != gone {
             stayed += 1;
             lost += u32::from(all[was] != rest[is]);
@@ -437,12 +437,9 @@ fn an_excluded_member_moves_only_its_own_keys() {
     for policy in [BalancePolicy::RingHash, BalancePolicy::Maglev] {
         let fixture = Fixture::new(10);
         let balancer = balancer(policy, &[1; 10]);
-        let mut dice = Dice::new(0);
-        let mut pick = |fixture: &Fixture, key| {
-            balancer
-                .pick(fixture, Some(key), Moment::ZERO, &mut dice)
-                .unwrap()
-        };
+        let mut rng = Prng::new(0);
+        let mut pick =
+            |fixture: &Fixture, key| balancer.pick(fixture, Some(key), Moment::ZERO, &mut rng).unwrap();
         let before: Vec<usize> = (0..5000).map(|key| pick(&fixture, key)).collect();
         fixture.eligible[3].set(false);
         for (key, &was) in (0..).zip(&before) {
@@ -482,9 +479,9 @@ fn the_higher_priority_number_waits_until_nobody_else_is_left() {
         specs[1].priority = 9;
         let balancer = Balancer::new(policy, &specs, 0);
         let fixture = Fixture::new(4);
-        let mut dice = Dice::new(3);
+        let mut rng = Prng::new(3);
         let mut picked =
-            |fixture: &Fixture| balancer.pick(fixture, Some(dice.next_u64()), Moment::ZERO, &mut dice);
+            |fixture: &Fixture| balancer.pick(fixture, Some(rng.next_u64()), Moment::ZERO, &mut rng);
         assert!((0..100).all(|_| picked(&fixture) >= Some(2)));
         fixture.eligible[2].set(false);
         assert!((0..100).all(|_| picked(&fixture) == Some(3)));
@@ -496,13 +493,13 @@ fn the_higher_priority_number_waits_until_nobody_else_is_left() {
 #[test]
 fn a_drained_or_empty_cluster_has_nobody() {
     for policy in ALL {
-        let mut dice = Dice::new(0);
-        let pick = |weights: &[u32], dice: &mut Dice| {
-            balancer(policy, weights).pick(&Fixture::new(2), None, Moment::ZERO, dice)
+        let mut rng = Prng::new(0);
+        let pick = |weights: &[u32], rng: &mut Prng| {
+            balancer(policy, weights).pick(&Fixture::new(2), None, Moment::ZERO, rng)
         };
-        assert_eq!(pick(&[], &mut dice), None);
-        assert_eq!(pick(&[0, 0], &mut dice), None);
-        assert_eq!(pick(&[0, 1], &mut dice), Some(1));
+        assert_eq!(pick(&[], &mut rng), None);
+        assert_eq!(pick(&[0, 0], &mut rng), None);
+        assert_eq!(pick(&[0, 1], &mut rng), Some(1));
     }
 }
 
@@ -530,12 +527,12 @@ proptest! {
         for policy in ALL {
             let balancer = Balancer::new(policy, &specs, seed);
             let twin = Balancer::new(policy, &specs, seed);
-            let mut dice = Dice::new(seed);
-            let mut same = Dice::new(seed);
+            let mut rng = Prng::new(seed);
+            let mut same = Prng::new(seed);
             for round in 0..20u64 {
                 let hash = (round % 2 == 0).then_some(round);
                 let now = Moment::from_nanos(round << 24);
-                let picked = balancer.pick(&fixture, hash, now, &mut dice);
+                let picked = balancer.pick(&fixture, hash, now, &mut rng);
                 prop_assert_eq!(picked.map(|i| members[i].1), first, "{:?}", policy);
                 prop_assert!(picked.is_none_or(possible), "{:?}", policy);
                 prop_assert_eq!(twin.pick(&fixture, hash, now, &mut same), picked, "{:?}", policy);
@@ -550,44 +547,44 @@ proptest! {
 fn the_share_of_the_odd_one() {
     const MS: Duration = Duration::from_millis(1);
     const FAILURE: AttemptOutcome = AttemptOutcome::Failure(Origin::Remote);
-    fn noisy(slow: u32, errors: f64, dice: &mut Dice) -> (Duration, AttemptOutcome) {
+    fn noisy(slow: u32, errors: f64, rng: &mut Prng) -> (Duration, AttemptOutcome) {
         (
             10 * slow * MS,
-            if dice.chance(errors) {
+            if rng.chance(errors) {
                 FAILURE
             } else {
                 AttemptOutcome::Success
             },
         )
     }
-    fn failing(member: usize, share: f64, dice: &mut Dice) -> (Duration, AttemptOutcome) {
-        if member == 0 && dice.chance(share) {
+    fn failing(member: usize, share: f64, rng: &mut Prng) -> (Duration, AttemptOutcome) {
+        if member == 0 && rng.chance(share) {
             (MS, FAILURE)
         } else {
             (10 * MS, AttemptOutcome::Success)
         }
     }
     let cases: [(&str, f64, Behaviour); 7] = [
-        ("1000/s, 5x slower", 1000.0, |m, dice| {
-            noisy(if m == 0 { 5 } else { 1 }, 0.0, dice)
+        ("1000/s, 5x slower", 1000.0, |m, rng| {
+            noisy(if m == 0 { 5 } else { 1 }, 0.0, rng)
         }),
-        ("1000/s, 5x slower, 0.1 % errors everywhere", 1000.0, |m, dice| {
-            noisy(if m == 0 { 5 } else { 1 }, 0.001, dice)
+        ("1000/s, 5x slower, 0.1 % errors everywhere", 1000.0, |m, rng| {
+            noisy(if m == 0 { 5 } else { 1 }, 0.001, rng)
         }),
-        ("1000/s, 5x slower, 1 % errors everywhere", 1000.0, |m, dice| {
-            noisy(if m == 0 { 5 } else { 1 }, 0.01, dice)
+        ("1000/s, 5x slower, 1 % errors everywhere", 1000.0, |m, rng| {
+            noisy(if m == 0 { 5 } else { 1 }, 0.01, rng)
         }),
-        ("100/s, 5x slower, 1 % errors everywhere", 100.0, |m, dice| {
-            noisy(if m == 0 { 5 } else { 1 }, 0.01, dice)
+        ("100/s, 5x slower, 1 % errors everywhere", 100.0, |m, rng| {
+            noisy(if m == 0 { 5 } else { 1 }, 0.01, rng)
         }),
-        ("1000/s, fails at once 100 %", 1000.0, |m, dice| {
-            failing(m, 1.0, dice)
+        ("1000/s, fails at once 100 %", 1000.0, |m, rng| {
+            failing(m, 1.0, rng)
         }),
-        ("1000/s, fails at once 50 %", 1000.0, |m, dice| {
-            failing(m, 0.5, dice)
+        ("1000/s, fails at once 50 %", 1000.0, |m, rng| {
+            failing(m, 0.5, rng)
         }),
-        ("1000/s, fails at once 5 %", 1000.0, |m, dice| {
-            failing(m, 0.05, dice)
+        ("1000/s, fails at once 5 %", 1000.0, |m, rng| {
+            failing(m, 0.05, rng)
         }),
     ];
     for (name, rate, behaviour) in cases {
@@ -619,14 +616,14 @@ fn the_cost_of_a_pick() {
                 load.finish(Duration::from_millis(10), AttemptOutcome::Success, Moment::ZERO);
                 load.begin(Moment::ZERO);
             }
-            let mut dice = Dice::new(1);
+            let mut rng = Prng::new(1);
             let picks = 2_000_000u64;
             let begun = clock();
             let mut sum = 0;
             for i in 0..picks {
-                let hash = Some(dice.next_u64());
+                let hash = Some(rng.next_u64());
                 sum += balancer
-                    .pick(&fixture, hash, Moment::from_nanos(i * 1000), &mut dice)
+                    .pick(&fixture, hash, Moment::from_nanos(i * 1000), &mut rng)
                     .unwrap();
             }
             let each = begun.elapsed().unwrap().as_nanos() as f64 / picks as f64;
@@ -663,11 +660,11 @@ fn in_three_zones(policy: BalancePolicy) -> Balancer {
 }
 
 fn shares_of(balancer: &Balancer, fixture: &Fixture, now: Moment) -> Vec<f64> {
-    let mut dice = Dice::new(3);
+    let mut rng = Prng::new(3);
     let mut counts = [0u32; 6];
     for _ in 0..12_000 {
         counts[balancer
-            .pick(fixture, Some(dice.next_u64()), now, &mut dice)
+            .pick(fixture, Some(rng.next_u64()), now, &mut rng)
             .unwrap()] += 1;
     }
     counts.iter().map(|&count| f64::from(count) / 12_000.0).collect()
@@ -711,10 +708,10 @@ fn a_key_has_one_place_seen_from_every_zone() {
         let (zoned, plain) = (in_three_zones(policy), balancer(policy, &[1; 6]));
         let fixture = Fixture::new(6);
         for key in 0..200 {
-            let mut dice = Dice::new(1);
+            let mut rng = Prng::new(1);
             let pick =
-                |balancer: &Balancer, dice: &mut Dice| balancer.pick(&fixture, Some(key), Moment::ZERO, dice);
-            assert_eq!(pick(&zoned, &mut dice), pick(&plain, &mut dice));
+                |balancer: &Balancer, rng: &mut Prng| balancer.pick(&fixture, Some(key), Moment::ZERO, rng);
+            assert_eq!(pick(&zoned, &mut rng), pick(&plain, &mut rng));
         }
     }
 }

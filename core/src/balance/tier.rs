@@ -8,7 +8,7 @@
 //! eligible, every way of picking ends in one, at worst through [`Tier::any`], which checks all of them.
 
 use super::{Load, MemberSpec, Members};
-use crate::{dice::Dice, moment::Moment};
+use crate::{moment::Moment, rng::Prng};
 
 #[derive(Debug)]
 pub(super) struct Tier {
@@ -72,39 +72,34 @@ impl Tier {
     }
 
     /// True if a slot may be picked now: it must be eligible, and in slow start it accepts only its share of the picks.
-    pub(super) fn takes(&self, slot: usize, members: &impl Members, now: Moment, dice: &mut Dice) -> bool {
+    pub(super) fn takes(&self, slot: usize, members: &impl Members, now: Moment, rng: &mut Prng) -> bool {
         if !self.is_eligible(slot, members) {
             return false;
         }
         let share = members.slow_start(self.member(slot), now);
-        share >= 1.0 || dice.chance(f64::from(share))
+        share >= 1.0 || rng.chance(f64::from(share))
     }
 
     /// Draws a slot by weight, eligible or not.
-    pub(super) fn draw(&self, dice: &mut Dice) -> usize {
-        let slot = dice.below(self.members.len() as u32) as usize;
+    pub(super) fn draw(&self, rng: &mut Prng) -> usize {
+        let slot = rng.below(self.members.len() as u32) as usize;
         match &self.alias {
             None => slot,
-            Some(table) if (dice.next_u64() as u32) < table[slot].keep => slot,
+            Some(table) if (rng.next_u64() as u32) < table[slot].keep => slot,
             Some(table) => table[slot].other as usize,
         }
     }
 
     /// Draws a slot by weight that accepts a request, if a few draws find one.
-    pub(super) fn draw_taking(&self, members: &impl Members, now: Moment, dice: &mut Dice) -> Option<usize> {
+    pub(super) fn draw_taking(&self, members: &impl Members, now: Moment, rng: &mut Prng) -> Option<usize> {
         (0..TRIES).find_map(|_| {
-            let slot = self.draw(dice);
-            self.takes(slot, members, now, dice).then_some(slot)
+            let slot = self.draw(rng);
+            self.takes(slot, members, now, rng).then_some(slot)
         })
     }
 
     /// An eligible slot by weight, other than `except`, found by checking all of them.
-    pub(super) fn any(
-        &self,
-        except: Option<usize>,
-        members: &impl Members,
-        dice: &mut Dice,
-    ) -> Option<usize> {
+    pub(super) fn any(&self, except: Option<usize>, members: &impl Members, rng: &mut Prng) -> Option<usize> {
         let mut total = 0.0;
         let mut chosen = None;
         for slot in 0..self.members.len() {
@@ -114,7 +109,7 @@ impl Tier {
             // A reservoir of one: each takes over with its share of the weight so far.
             let weight = f64::from(self.weights[slot]);
             total += weight;
-            if chosen.is_none() || dice.unit() * total < weight {
+            if chosen.is_none() || rng.unit() * total < weight {
                 chosen = Some(slot);
             }
         }
@@ -130,15 +125,15 @@ impl Tier {
         &self,
         members: &impl Members,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
         cost: impl Fn(&Load, f32) -> f32,
     ) -> Option<usize> {
         let cost_of = |slot: usize| cost(self.load(slot, members), self.weight(slot));
 
-        let drawn = self.draw_taking(members, now, dice);
+        let drawn = self.draw_taking(members, now, rng);
         let first = match drawn {
             Some(slot) => slot,
-            None => self.any(None, members, dice)?,
+            None => self.any(None, members, rng)?,
         };
         let margin = if self.is_uniform() { 1.0 } else { 0.5 };
         let mut best = first;
@@ -155,19 +150,19 @@ impl Tier {
         if len <= SMALL {
             for step in 1..len {
                 let slot = (first + step) % len;
-                if self.takes(slot, members, now, dice) {
+                if self.takes(slot, members, now, rng) {
                     challenge(slot);
                 }
             }
         } else if drawn.is_none() {
             // Most are ineligible: draws would only find the same one again.
-            if let Some(slot) = self.any(Some(first), members, dice) {
+            if let Some(slot) = self.any(Some(first), members, rng) {
                 challenge(slot);
             }
         } else {
             for _ in 0..TRIES {
-                let slot = self.draw(dice);
-                if slot != first && self.takes(slot, members, now, dice) && challenge(slot) {
+                let slot = self.draw(rng);
+                if slot != first && self.takes(slot, members, now, rng) && challenge(slot) {
                     break;
                 }
             }

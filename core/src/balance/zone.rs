@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::{Members, tier::Tier};
-use crate::{dice::Dice, moment::Moment};
+use crate::{moment::Moment, rng::Prng};
 
 /// Place of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -56,7 +56,7 @@ impl ZoneShare {
         elsewhere: &Tier,
         members: &impl Members,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> bool {
         // Ordering: Relaxed; both are lone values, and one computation more or less changes nothing. The exchange lets
         // one worker compute.
@@ -76,7 +76,7 @@ impl ZoneShare {
             self.share.store(share.to_bits(), Ordering::Relaxed);
         }
         let share = f32::from_bits(self.share.load(Ordering::Relaxed));
-        share >= 1.0 || dice.chance(f64::from(share))
+        share >= 1.0 || rng.chance(f64::from(share))
     }
 }
 

@@ -19,7 +19,7 @@ pub struct Traits {
 }
 
 /// Computes the traits, which is done only where they matter: after failures, and while a breaker refuses calls.
-pub type Who<'a> = &'a dyn Fn() -> Traits;
+pub type LazyTraits<'a> = &'a dyn Fn() -> Traits;
 
 const LEVELS: usize = 4;
 const CALLER: usize = LEVELS;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::{Breaker, BreakerSettings};
 use crate::moment::Moment;
-use crate::shelf::Shelf;
+use crate::versioned::VersionedState;
 
-impl Shelf<Breaker> {
+impl VersionedState<Breaker> {
     /// Breaker that fits the settings. A new one continues with the counts of the last one.
     pub fn breaker(&self, settings: &BreakerSettings, now: Moment) -> Arc<Breaker> {
         self.take(
@@ -21,9 +21,9 @@ impl Shelf<Breaker> {
 #[derive(Debug, Default)]
 pub struct BreakerPair {
     /// Breakers of writes, and of reads too if these have none of their own.
-    pub writes: Shelf<Breaker>,
+    pub writes: VersionedState<Breaker>,
     /// Breakers of reads alone.
-    pub reads: Shelf<Breaker>,
+    pub reads: VersionedState<Breaker>,
 }
 
 impl BreakerPair {

@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alike::{Alike, MARKS};
-pub use alike::{Traits, Who};
+pub use alike::{LazyTraits, Traits};
 pub use kept::BreakerPair;
 pub use permit::Permit;
 use permit::PermitKind;
@@ -52,8 +52,8 @@ pub use state::{BreakerCause, BreakerState, CHANGES, Transition};
 use state::{GENERATION_STEP, STATE_BITS};
 
 use crate::backoff::exponential;
-use crate::dice::Dice;
 use crate::moment::Moment;
+use crate::rng::Prng;
 use crate::sync::{AtomicU64, Mutex, Ordering};
 use crate::window::{Window, WindowCounts};
 
@@ -86,7 +86,7 @@ pub struct BreakerRefusal {
 
 /// Expected decision about a call, for callers that can choose between endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Passage {
+pub enum AdmissionForecast {
     /// The call would pass like any other.
     Free,
     /// The call would be a probe, and one is needed: nothing else closes the breaker.
@@ -214,9 +214,9 @@ impl Breaker {
     pub fn admit(
         self: &Arc<Self>,
         settings: &BreakerSettings,
-        who: Who<'_>,
+        traits_of: LazyTraits<'_>,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> BreakerAdmission {
         let view = self.view();
         if view & STATE_BITS == BreakerState::Closed as u64 {
@@ -228,27 +228,29 @@ impl Breaker {
                 change: None,
             };
         }
-        self.admit_slowly(settings, who, now, dice)
+        self.admit_slowly(settings, traits_of, now, rng)
     }
 
     /// Expected decision about a call at `now`. Changes nothing: the call still needs [`Breaker::admit`].
     #[must_use]
-    pub fn passage(&self, settings: &BreakerSettings, now: Moment) -> Passage {
+    pub fn forecast(&self, settings: &BreakerSettings, now: Moment) -> AdmissionForecast {
         let state = self.state();
         if state == BreakerState::Closed {
-            return Passage::Free;
+            return AdmissionForecast::Free;
         }
         let acts = settings.mode.enforces() || state == BreakerState::ForcedOpen;
         match state {
-            BreakerState::Closed | BreakerState::ForcedClosed | BreakerState::Recovering => Passage::Free,
-            _ if !acts => Passage::Free,
-            BreakerState::Open | BreakerState::ForcedOpen if now >= self.until() => Passage::Due,
-            BreakerState::Open | BreakerState::ForcedOpen => Passage::Shut(self.until().since(now)),
+            BreakerState::Closed | BreakerState::ForcedClosed | BreakerState::Recovering => {
+                AdmissionForecast::Free
+            }
+            _ if !acts => AdmissionForecast::Free,
+            BreakerState::Open | BreakerState::ForcedOpen if now >= self.until() => AdmissionForecast::Due,
+            BreakerState::Open | BreakerState::ForcedOpen => AdmissionForecast::Shut(self.until().since(now)),
             BreakerState::HalfOpen => {
                 if self.locked(|inner| inner.has_place(settings, now)) {
-                    Passage::Due
+                    AdmissionForecast::Due
                 } else {
-                    Passage::Shut(Duration::ZERO)
+                    AdmissionForecast::Shut(Duration::ZERO)
                 }
             }
         }
@@ -258,12 +260,12 @@ impl Breaker {
     fn admit_slowly(
         self: &Arc<Self>,
         settings: &BreakerSettings,
-        who: Who<'_>,
+        traits_of: LazyTraits<'_>,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> BreakerAdmission {
         let change = if self.is_due(settings, now) {
-            self.tick(settings, now, dice)
+            self.tick(settings, now, rng)
         } else {
             None
         };
@@ -274,13 +276,15 @@ impl Breaker {
         };
         let verdict = match BreakerState::from_bits(view) {
             BreakerState::Closed | BreakerState::ForcedClosed => Ok(pass(PermitKind::Live)),
-            BreakerState::Open if self.is_stranger(settings, who, now) => Ok(pass(PermitKind::Stranger)),
+            BreakerState::Open if self.is_stranger(settings, traits_of, now) => {
+                Ok(pass(PermitKind::Stranger))
+            }
             BreakerState::Open | BreakerState::ForcedOpen => Err(self.until().since(now)),
-            BreakerState::Recovering if dice.chance(self.share(settings, now)) => Ok(pass(PermitKind::Live)),
+            BreakerState::Recovering if rng.chance(self.share(settings, now)) => Ok(pass(PermitKind::Live)),
             BreakerState::Recovering => Err(Duration::ZERO),
             BreakerState::HalfOpen => match self.take_place(settings, view, now) {
                 Some(place) => Ok(pass(PermitKind::Probe(place))),
-                None if self.is_stranger(settings, who, now) => Ok(pass(PermitKind::Stranger)),
+                None if self.is_stranger(settings, traits_of, now) => Ok(pass(PermitKind::Stranger)),
                 None => Err(Duration::ZERO),
             },
         };
@@ -297,13 +301,13 @@ impl Breaker {
 
     /// True if a call that would be refused may pass, because it is unlike all that failed and the last such call is long
     /// enough ago.
-    fn is_stranger(&self, settings: &BreakerSettings, who: Who<'_>, now: Moment) -> bool {
+    fn is_stranger(&self, settings: &BreakerSettings, traits_of: LazyTraits<'_>, now: Moment) -> bool {
         // Ordering: Relaxed throughout; a call that misses the moment is refused like all others.
         let due = |next: &AtomicU64| now.as_nanos() >= next.load(Ordering::Relaxed);
         if !settings.is_for_outages() || !self.next_stranger.iter().any(due) {
             return false;
         }
-        let traits = who();
+        let traits = traits_of();
         let unlike = self.locked(|inner| inner.alike.unlike(traits));
         let next = now.plus(settings.open).as_nanos();
         unlike.into_iter().zip(&self.next_stranger).any(|(unlike, turn)| {
@@ -328,7 +332,7 @@ impl Breaker {
 
     /// Applies changes that only depend on time. Called by admissions when one is due, and regularly by a timer so that
     /// states change, and gauges are right, without traffic.
-    pub fn tick(&self, settings: &BreakerSettings, now: Moment, dice: &mut Dice) -> Option<Transition> {
+    pub fn tick(&self, settings: &BreakerSettings, now: Moment, rng: &mut Prng) -> Option<Transition> {
         if self.state() == BreakerState::Closed {
             return None;
         }
@@ -344,14 +348,7 @@ impl Breaker {
                     return None;
                 }
                 if !inner.probes.is_empty() {
-                    return Some(self.reopen(
-                        inner,
-                        settings,
-                        BreakerCause::HalfOpenTimeout,
-                        None,
-                        now,
-                        dice,
-                    ));
+                    return Some(self.reopen(inner, settings, BreakerCause::HalfOpenTimeout, None, now, rng));
                 }
                 // Hardly any calls came. The results were good, or there were none: neither is a reason to refuse calls.
                 Some(if inner.passed > 0 {
@@ -440,7 +437,7 @@ impl Breaker {
         cause: BreakerCause,
         hint: Option<Duration>,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Transition {
         if self.state() == BreakerState::Closed {
             let calm = now.since(inner.closed).as_secs() / FORGET_AFTER.as_secs();
@@ -449,7 +446,7 @@ impl Breaker {
                 .saturating_sub(u32::try_from(calm).unwrap_or(u32::MAX));
         }
         let length = exponential(settings.open, inner.openings, settings.max_open);
-        let draw = dice.unit();
+        let draw = rng.unit();
         let jittered = length.mul_f64(1.0 + JITTER * draw);
         let length = if jittered <= settings.max_open {
             jittered
@@ -610,7 +607,7 @@ mod loom_tests {
             let other = Arc::clone(&breaker);
             let ask = |breaker: &Arc<Breaker>| {
                 breaker
-                    .admit(&settings(), &Traits::none, at(2), &mut Dice::new(1))
+                    .admit(&settings(), &Traits::none, at(2), &mut Prng::new(1))
                     .verdict
                     .ok()
             };
@@ -628,7 +625,7 @@ mod loom_tests {
         loom::model(|| {
             let breaker = Arc::new(Breaker::new(Duration::from_secs(10)));
             let live = breaker
-                .admit(&settings(), &Traits::none, at(1), &mut Dice::new(1))
+                .admit(&settings(), &Traits::none, at(1), &mut Prng::new(1))
                 .verdict;
             let other = Arc::clone(&breaker);
             let thread = loom::thread::spawn(move || {
@@ -639,11 +636,11 @@ mod loom_tests {
                     failure,
                     &Traits::none,
                     at(1),
-                    &mut Dice::new(2),
+                    &mut Prng::new(2),
                 );
             });
             let mine = breaker
-                .admit(&settings(), &Traits::none, at(100), &mut Dice::new(3))
+                .admit(&settings(), &Traits::none, at(100), &mut Prng::new(3))
                 .verdict;
             thread.join().expect("no panic");
             drop(mine);

@@ -34,7 +34,7 @@ struct World {
     path: String,
     caller: u8,
     now: u64,
-    dice: Dice,
+    rng: Prng,
     log: Vec<(BreakerState, BreakerState, BreakerCause)>,
 }
 
@@ -46,7 +46,7 @@ impl World {
             path: String::from("/"),
             caller: 1,
             now: 1_000,
-            dice: Dice::new(7),
+            rng: Prng::new(7),
             log: Vec::new(),
         }
     }
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    fn who(&self) -> Traits {
+    fn traits_of(&self) -> Traits {
         Traits::of("GET", &self.path, self.caller)
     }
 
@@ -74,23 +74,23 @@ impl World {
     }
 
     fn admit(&mut self) -> Result<Permit, BreakerRefusal> {
-        let who = self.who();
+        let traits_of = self.traits_of();
         let admission = self
             .breaker
-            .admit(&self.settings, &|| who, at(self.now), &mut self.dice);
+            .admit(&self.settings, &|| traits_of, at(self.now), &mut self.rng);
         self.note(admission.change);
         admission.verdict
     }
 
     fn end(&mut self, permit: Permit, outcome: AttemptOutcome) {
-        let who = self.who();
+        let traits_of = self.traits_of();
         let change = self.breaker.record(
             &self.settings,
             permit,
             outcome,
-            &|| who,
+            &|| traits_of,
             at(self.now),
-            &mut self.dice,
+            &mut self.rng,
         );
         self.note(change);
     }
@@ -114,7 +114,7 @@ impl World {
     }
 
     fn tick(&mut self) {
-        let change = self.breaker.tick(&self.settings, at(self.now), &mut self.dice);
+        let change = self.breaker.tick(&self.settings, at(self.now), &mut self.rng);
         self.note(change);
     }
 
@@ -309,7 +309,7 @@ fn scenario_05_fifty_breakers_do_not_probe_in_step() {
     let mut due = Vec::new();
     for seed in 0..50 {
         let mut world = World::new(rates());
-        world.dice = Dice::new(seed);
+        world.rng = Prng::new(seed);
         due.push(world.open().report().until);
     }
     let first = due.iter().min().expect("fifty");
@@ -464,28 +464,32 @@ fn who_can_choose_sees_beforehand_what_a_call_would_meet() {
         ..rates()
     };
     let mut world = World::new(settings.clone());
-    let passage = |world: &World| world.breaker.passage(&world.settings, at(world.now));
-    assert_eq!(passage(&world), Passage::Free);
+    let forecast = |world: &World| world.breaker.forecast(&world.settings, at(world.now));
+    assert_eq!(forecast(&world), AdmissionForecast::Free);
     world = world.open();
-    assert!(matches!(passage(&world), Passage::Shut(left) if left > Duration::ZERO));
+    assert!(matches!(forecast(&world), AdmissionForecast::Shut(left) if left > Duration::ZERO));
     assert!(world.admit().is_err());
     world.wait_until_due();
     for _ in 0..settings.probes {
-        assert_eq!(passage(&world), Passage::Due, "a probe is wanted");
+        assert_eq!(forecast(&world), AdmissionForecast::Due, "a probe is wanted");
         let probe = world.admit().unwrap();
         assert!(probe.is_probe());
-        assert_eq!(passage(&world), Passage::Shut(Duration::ZERO), "one at a time");
+        assert_eq!(
+            forecast(&world),
+            AdmissionForecast::Shut(Duration::ZERO),
+            "one at a time"
+        );
         world.end(probe, AttemptOutcome::Success);
     }
-    assert_eq!(passage(&world), Passage::Free);
+    assert_eq!(forecast(&world), AdmissionForecast::Free);
 
     world = world.open();
     world.wait_until_due();
     let stuck = world.admit().unwrap();
     world.wait(settings.probe_timeout.as_millis() as u64);
     assert_eq!(
-        passage(&world),
-        Passage::Due,
+        forecast(&world),
+        AdmissionForecast::Due,
         "a probe that never ends hides nothing"
     );
     drop(stuck);
@@ -495,12 +499,19 @@ fn who_can_choose_sees_beforehand_what_a_call_would_meet() {
         ..settings
     })
     .open();
-    assert_eq!(passage(&observed), Passage::Free, "an observer keeps nobody away");
+    assert_eq!(
+        forecast(&observed),
+        AdmissionForecast::Free,
+        "an observer keeps nobody away"
+    );
     let change = observed
         .breaker
         .force(Force::Open, at(observed.now + 1_000), at(observed.now));
     observed.note(change);
-    assert!(matches!(passage(&observed), Passage::Shut(_)), "an operator does");
+    assert!(
+        matches!(forecast(&observed), AdmissionForecast::Shut(_)),
+        "an operator does"
+    );
 }
 
 #[test]
@@ -579,7 +590,7 @@ proptest! {
             }
         };
         let mut saved = World::new(settings.clone());
-        saved.dice = Dice::new(seed);
+        saved.rng = Prng::new(seed);
         // An order now and then.
         for (kind, wait) in before {
             step(&mut saved, if kind == 1 && wait > 1_000 { 5 } else { kind }, wait);
@@ -587,8 +598,8 @@ proptest! {
         let mut restored = World::new(settings);
         restored.now = saved.now + SHIFT;
         restored.breaker = Arc::new(Breaker::restored(&saved.breaker.save(at(saved.now)), at(restored.now)));
-        saved.dice = Dice::new(seed ^ 1);
-        restored.dice = Dice::new(seed ^ 1);
+        saved.rng = Prng::new(seed ^ 1);
+        restored.rng = Prng::new(seed ^ 1);
         saved.log.clear();
         for (kind, wait) in after {
             step(&mut saved, kind, wait);
@@ -682,11 +693,11 @@ fn scenario_45_threads_leave_nothing_behind() {
         for seed in 0..4u64 {
             let (breaker, settings) = (&breaker, &settings);
             scope.spawn(move || {
-                let mut dice = Dice::new(seed);
+                let mut rng = Prng::new(seed);
                 for step in 0..20_000u64 {
                     let now = Moment::from_nanos(step * 10);
-                    if let Ok(permit) = breaker.admit(settings, &Traits::none, now, &mut dice).verdict {
-                        let outcome = match dice.below(4) {
+                    if let Ok(permit) = breaker.admit(settings, &Traits::none, now, &mut rng).verdict {
+                        let outcome = match rng.below(4) {
                             0 => {
                                 drop(permit);
                                 continue;
@@ -694,7 +705,7 @@ fn scenario_45_threads_leave_nothing_behind() {
                             1 => FAILURE,
                             _ => AttemptOutcome::Success,
                         };
-                        breaker.record(settings, permit, outcome, &Traits::none, now, &mut dice);
+                        breaker.record(settings, permit, outcome, &Traits::none, now, &mut rng);
                     }
                     assert!(breaker.report(settings, now).probes <= 1);
                 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::Breaker;
-use super::alike::Who;
+use super::alike::LazyTraits;
 use super::permit::{Permit, PermitKind, ProbePlace};
 use super::settings::{BreakerSettings, OUTAGE_FAILURES};
 use super::state::{BreakerCause, BreakerState, STATE_BITS, Transition};
-use crate::dice::Dice;
 use crate::moment::Moment;
 use crate::outcome::AttemptOutcome;
+use crate::rng::Prng;
 use crate::sync::Ordering;
 use crate::window::CallResult;
 
@@ -21,9 +21,9 @@ impl Breaker {
         settings: &BreakerSettings,
         permit: Permit,
         outcome: AttemptOutcome,
-        who: Who<'_>,
+        traits_of: LazyTraits<'_>,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<Transition> {
         let view = self.view();
         match permit.kind {
@@ -42,7 +42,7 @@ impl Breaker {
                 let row = if sample == CallResult::Failed {
                     let row = self.row.fail(now);
                     if settings.is_for_outages() {
-                        let traits = who();
+                        let traits = traits_of();
                         self.locked(|inner| inner.alike.failed_in(row.began, traits));
                     }
                     row.at(now)
@@ -51,27 +51,34 @@ impl Breaker {
                     (0, Duration::ZERO)
                 };
                 match BreakerState::from_bits(view) {
-                    BreakerState::Closed => self.judge(settings, view, row, outcome, now, dice),
+                    BreakerState::Closed => self.judge(settings, view, row, outcome, now, rng),
                     BreakerState::Recovering => {
                         if sample != CallResult::Failed {
                             self.locked(|inner| inner.ramp_success = true);
                         }
-                        self.judge(settings, view, row, outcome, now, dice)
-                            .or_else(|| self.tick(settings, now, dice))
+                        self.judge(settings, view, row, outcome, now, rng)
+                            .or_else(|| self.tick(settings, now, rng))
                     }
                     _ => None,
                 }
             }
             PermitKind::Probe(place) => {
-                let change =
-                    self.judge_probe(settings, permit.generation, Some(&place), outcome, who, now, dice);
+                let change = self.judge_probe(
+                    settings,
+                    permit.generation,
+                    Some(&place),
+                    outcome,
+                    traits_of,
+                    now,
+                    rng,
+                );
                 drop(place);
                 change
             }
             PermitKind::Stranger => {
-                self.judge_probe(settings, permit.generation, None, outcome, who, now, dice)
+                self.judge_probe(settings, permit.generation, None, outcome, traits_of, now, rng)
             }
-            PermitKind::Live => self.judge_late(settings, outcome, who, now),
+            PermitKind::Live => self.judge_late(settings, outcome, traits_of, now),
             PermitKind::Shadow => None,
         }
     }
@@ -110,7 +117,7 @@ impl Breaker {
         row: (u32, Duration),
         outcome: AttemptOutcome,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<Transition> {
         let (failures, lasting) = row;
         let cause = if settings.consecutive.is_some_and(|most| failures >= most) {
@@ -122,7 +129,7 @@ impl Breaker {
         };
         self.locked(|inner| {
             // True unless another call changed the state first.
-            (self.view() == view).then(|| self.reopen(inner, settings, cause, hint(outcome), now, dice))
+            (self.view() == view).then(|| self.reopen(inner, settings, cause, hint(outcome), now, rng))
         })
     }
 
@@ -162,9 +169,9 @@ impl Breaker {
         generation: u64,
         place: Option<&ProbePlace>,
         outcome: AttemptOutcome,
-        who: Who<'_>,
+        traits_of: LazyTraits<'_>,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<Transition> {
         let is_good = match outcome {
             AttemptOutcome::Ignored => return None,
@@ -172,7 +179,7 @@ impl Breaker {
             AttemptOutcome::Slow => settings.slow_rate.is_none(),
             AttemptOutcome::Failure(_) | AttemptOutcome::Pushback(_) => false,
         };
-        let traits = (!is_good && settings.is_for_outages()).then(who);
+        let traits = (!is_good && settings.is_for_outages()).then(traits_of);
         self.locked(|inner| {
             let view = self.view();
             let state = BreakerState::from_bits(view);
@@ -206,7 +213,7 @@ impl Breaker {
                     BreakerCause::ProbeFailed,
                     hint(outcome),
                     now,
-                    dice,
+                    rng,
                 )
             })
         })
@@ -219,7 +226,7 @@ impl Breaker {
         &self,
         settings: &BreakerSettings,
         outcome: AttemptOutcome,
-        who: Who<'_>,
+        traits_of: LazyTraits<'_>,
         now: Moment,
     ) -> Option<Transition> {
         if !settings.is_for_outages() {
@@ -235,7 +242,7 @@ impl Breaker {
             }
             AttemptOutcome::Failure(_) => {
                 if self.state().is_outage() {
-                    let traits = who();
+                    let traits = traits_of();
                     self.locked(|inner| inner.alike.failed(traits));
                 }
                 None

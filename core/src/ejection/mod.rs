@@ -5,7 +5,7 @@
 //! one request at a time may pass. If it succeeds, the endpoint is back in service and begins its slow start.
 //!
 //! *The cause decides about the return* ([`EjectionCause`]). If an endpoint refused connections, the proxy itself tries to
-//! connect to it once a second, and no request waits for that: [`Ejection::awaits_knock`] says whether such a try is
+//! connect to it once a second, and no request waits for that: [`Ejection::awaits_test_connect`] says whether such a try is
 //! needed, and when one succeeds, [`Ejection::invite`] makes the probe due. An endpoint that failed after the connection
 //! is out for longer each time ([`EjectionSettings::delay`]), jittered so that many proxies do not probe together, and
 //! time spent in service shortens the next ejection again.
@@ -19,8 +19,8 @@
 //!
 //! *Rehearsals.* A time out of service that doubles is right for an endpoint that keeps failing and long for one that has
 //! recovered, and every failed probe costs a client its request. So while an endpoint is out for its responses, copies of
-//! requests that are safe to repeat are sent to it, ten a second, and no client waits for them: [`Ejection::rehearse`]
-//! gives the right to one. [`REHEARSALS`] successes in a row bring the probe forward; they do not replace it. So many of
+//! requests that are safe to repeat are sent to it, ten a second, and no client waits for them: [`Ejection::shadow_probe`]
+//! gives the right to one. [`SHADOW_PROBES`] successes in a row bring the probe forward; they do not replace it. So many of
 //! them also find an endpoint that fails only now and then. A failed one puts the probe off by a second: an endpoint that
 //! fails three requests of ten would pass most probes and cost users a request each time. This at most doubles the time
 //! out of service, because copies may fail where other requests would not.
@@ -38,10 +38,10 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use crate::backoff::exponential;
-use crate::dice::Dice;
 use crate::mode::Mode;
 use crate::moment::Moment;
 use crate::outcome::AttemptOutcome;
+use crate::rng::Prng;
 use crate::sync::{AtomicU32, AtomicU64, Mutex, MutexGuard, Ordering};
 
 /// Duration of ejections.
@@ -77,12 +77,12 @@ impl EjectionSettings {
     /// Room for the jitter is left below the maximum, so endpoints that are out for the longest time are not probed in
     /// phase either.
     #[must_use]
-    pub fn delay(&self, nth: u32, dice: &mut Dice) -> Duration {
+    pub fn delay(&self, nth: u32, rng: &mut Prng) -> Duration {
         let jitter = self.jitter.clamp(0.0, 1.0);
         let max = self.max.max(self.base);
         let longest = max.div_f64(1.0 + jitter);
         let grown = exponential(self.base, nth.saturating_sub(1), longest);
-        grown.mul_f64(1.0 + jitter * dice.unit()).min(max)
+        grown.mul_f64(1.0 + jitter * rng.unit()).min(max)
     }
 }
 
@@ -99,7 +99,7 @@ pub enum EjectionCause {
 /// Ejection state of one endpoint, shared by all workers.
 #[derive(Debug)]
 pub struct Ejection {
-    /// 0 in service, else the end of the ejection in nanoseconds with [`OUT`] and perhaps [`SHADOW`] or [`KNOCK`] in its
+    /// 0 in service, else the end of the ejection in nanoseconds with [`OUT`] and perhaps [`SHADOW`] or [`TEST_CONNECT`] in its
     /// low bits.
     word: AtomicU64,
     /// End of the running probe's right to its slot, in nanoseconds; 0 or past when the slot is free.
@@ -248,7 +248,7 @@ impl Ejection {
         cause: EjectionCause,
         mode: Mode,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<Ejected> {
         let mut history = self.lock();
         if self.is_out() {
@@ -257,7 +257,7 @@ impl Ejection {
         let forgotten = now.since(history.returned_at).as_nanos() / settings.forget_after.as_nanos().max(1);
         let forgotten = u32::try_from(forgotten).unwrap_or(u32::MAX);
         history.nth = history.nth.saturating_sub(forgotten);
-        Some(self.put_out_for(cause, Duration::ZERO, settings, &mut history, mode, now, dice))
+        Some(self.put_out_for(cause, Duration::ZERO, settings, &mut history, mode, now, rng))
     }
 
     /// Right to probe the endpoint, if a probe is due and none is running.
@@ -297,17 +297,17 @@ impl Ejection {
 
     /// True if the endpoint is out until it accepts a connection, which the proxy has to try itself.
     #[must_use]
-    pub fn awaits_knock(&self, now: Moment) -> bool {
+    pub fn awaits_test_connect(&self, now: Moment) -> bool {
         // Ordering: Relaxed, as in `standing`.
         let word = self.word.load(Ordering::Relaxed);
-        word & KNOCK != 0 && now < end_of(word)
+        word & TEST_CONNECT != 0 && now < end_of(word)
     }
 
     /// True, for exactly one caller at a time, if a copy of a request may be sent to the endpoint now: it is out for its
-    /// responses, no probe is due yet, and the last rehearsal began at least [`REHEARSE_AFTER`] ago.
+    /// responses, no probe is due yet, and the last rehearsal began at least [`SHADOW_PROBE_AFTER`] ago.
     #[must_use]
-    pub fn rehearse(&self, now: Moment) -> bool {
-        self.standing(now) == EjectionStatus::Out && !self.awaits_knock(now) && self.turn(now)
+    pub fn shadow_probe(&self, now: Moment) -> bool {
+        self.standing(now) == EjectionStatus::Out && !self.awaits_test_connect(now) && self.turn(now)
     }
 
     /// True, for exactly one caller at a time, if the next rehearsal may begin. Also used for endpoints in service that
@@ -321,7 +321,7 @@ impl Ejection {
                 .rehearsal
                 .compare_exchange(
                     due,
-                    now.plus(REHEARSE_AFTER).as_nanos(),
+                    now.plus(SHADOW_PROBE_AFTER).as_nanos(),
                     Ordering::Relaxed,
                     Ordering::Relaxed,
                 )
@@ -339,7 +339,7 @@ impl Ejection {
             return false;
         }
         let before = self.rehearsed.fetch_add(1, Ordering::Relaxed);
-        if before + 1 < REHEARSALS {
+        if before + 1 < SHADOW_PROBES {
             return false;
         }
         self.rehearsed.store(0, Ordering::Relaxed);
@@ -350,7 +350,7 @@ impl Ejection {
         let history = self.lock();
         // Ordering: Relaxed, as in `put_out`.
         let word = self.word.load(Ordering::Relaxed);
-        if word == IN || word & (SHADOW | KNOCK) != 0 || end_of(word) <= now {
+        if word == IN || word & (SHADOW | TEST_CONNECT) != 0 || end_of(word) <= now {
             return;
         }
         let last = history.until.plus(history.until.since(history.ejected_at));
@@ -455,16 +455,18 @@ impl Ejection {
         history: &mut EjectionHistory,
         mode: Mode,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Ejected {
         let (delay, flags) = match (cause, mode) {
-            (EjectionCause::Connections, Mode::Enforce) => (settings.max.max(settings.base), OUT | KNOCK),
+            (EjectionCause::Connections, Mode::Enforce) => {
+                (settings.max.max(settings.base), OUT | TEST_CONNECT)
+            }
             // The proxy does not try to connect to an endpoint that is ejected in `Mode::Observe`.
-            (EjectionCause::Connections, Mode::Observe) => (settings.delay(1, dice), OUT | SHADOW),
+            (EjectionCause::Connections, Mode::Observe) => (settings.delay(1, rng), OUT | SHADOW),
             (EjectionCause::Answers, mode) => {
                 history.nth = history.nth.saturating_add(1);
                 let shadow = if mode.enforces() { 0 } else { SHADOW };
-                (settings.delay(history.nth, dice).max(least), OUT | shadow)
+                (settings.delay(history.nth, rng).max(least), OUT | shadow)
             }
         };
         let until = self.put_out(history, now.plus(delay), flags, now);
@@ -500,13 +502,13 @@ impl Ejection {
 
 /// Successful rehearsals in a row that bring the probe forward: an endpoint that fails three requests of ten has one such
 /// row in fifty seconds.
-pub const REHEARSALS: u32 = 14;
+pub const SHADOW_PROBES: u32 = 14;
 
 /// Least time between the starts of two rehearsals.
-pub const REHEARSE_AFTER: Duration = Duration::from_millis(100);
+pub const SHADOW_PROBE_AFTER: Duration = Duration::from_millis(100);
 
 /// Time between two tries to connect to an endpoint that refused connections.
-pub const KNOCK_EVERY: Duration = Duration::from_secs(1);
+pub const TEST_CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time by which a failed rehearsal puts off the probe.
 const PUT_OFF: Duration = Duration::from_secs(1);
@@ -520,7 +522,7 @@ impl Probe {
         outcome: AttemptOutcome,
         cause: EjectionCause,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Conclusion {
         let hint = match outcome {
             AttemptOutcome::Success | AttemptOutcome::Slow => None,
@@ -541,7 +543,7 @@ impl Probe {
             }
             Some(hint) => {
                 let mode = Mode::Enforce;
-                Conclusion::Again(ejection.put_out_for(cause, hint, settings, &mut history, mode, now, dice))
+                Conclusion::Again(ejection.put_out_for(cause, hint, settings, &mut history, mode, now, rng))
             }
         }
     }
@@ -583,7 +585,7 @@ const IN: u64 = 0;
 const OUT: u64 = 0b01;
 const SHADOW: u64 = 0b10;
 /// Set while the proxy tries to connect to the endpoint.
-const KNOCK: u64 = 0b100;
+const TEST_CONNECT: u64 = 0b100;
 const FLAGS: u64 = 0b111;
 
 const fn pack(until: Moment, flags: u64) -> u64 {
@@ -592,9 +594,9 @@ const fn pack(until: Moment, flags: u64) -> u64 {
 
 /// Earliest time at which a probe may be due: each try to connect may succeed.
 fn next_probe(word: u64, now: Moment) -> Moment {
-    match word & KNOCK {
+    match word & TEST_CONNECT {
         0 => end_of(word),
-        _ => end_of(word).min(now.plus(KNOCK_EVERY)),
+        _ => end_of(word).min(now.plus(TEST_CONNECT_INTERVAL)),
     }
 }
 
@@ -624,7 +626,7 @@ mod loom_tests {
                 EjectionCause::Answers,
                 Mode::Enforce,
                 now,
-                &mut Dice::new(1),
+                &mut Prng::new(1),
             );
             let due = ejected.expect("in service").until;
             let other = Arc::clone(&ejection);

@@ -27,7 +27,7 @@ fn out(ejection: &Ejection, now: Moment) -> Ejected {
             EjectionCause::Answers,
             Mode::Enforce,
             now,
-            &mut Dice::new(1),
+            &mut Prng::new(1),
         )
         .expect("it was in service")
 }
@@ -60,7 +60,7 @@ fn who_fails_its_rehearsals_stays_out_for_at_most_twice_the_time() {
             AttemptOutcome::Success,
             EjectionCause::Answers,
             late(1002),
-            &mut Dice::new(1)
+            &mut Prng::new(1)
         ),
         Conclusion::Returned
     );
@@ -79,32 +79,35 @@ fn who_fails_its_rehearsals_stays_out_for_at_most_twice_the_time() {
 #[test]
 fn good_rehearsals_in_a_row_bring_the_probe_forward_and_replace_it_not() {
     let ejection = Arc::new(Ejection::new());
-    assert!(!ejection.rehearse(at(0)), "it is in service");
+    assert!(!ejection.shadow_probe(at(0)), "it is in service");
     out(&ejection, at(0));
     let mut now = 0;
-    let mut rehearse = |well: bool| {
+    let mut shadow_probe = |well: bool| {
         now += 100;
-        assert!(ejection.rehearse(at(now)));
-        assert!(!ejection.rehearse(at(now + 50)), "the next one has to wait");
+        assert!(ejection.shadow_probe(at(now)));
+        assert!(!ejection.shadow_probe(at(now + 50)), "the next one has to wait");
         (ejection.rehearsed(well, at(now)), ejection.standing(at(now)))
     };
-    for _ in 1..REHEARSALS {
-        assert_eq!(rehearse(true), (false, EjectionStatus::Out));
+    for _ in 1..SHADOW_PROBES {
+        assert_eq!(shadow_probe(true), (false, EjectionStatus::Out));
     }
     assert_eq!(
-        rehearse(false),
+        shadow_probe(false),
         (false, EjectionStatus::Out),
         "one that fails begins the row anew"
     );
-    for _ in 1..REHEARSALS {
-        assert_eq!(rehearse(true), (false, EjectionStatus::Out));
+    for _ in 1..SHADOW_PROBES {
+        assert_eq!(shadow_probe(true), (false, EjectionStatus::Out));
     }
-    assert_eq!(rehearse(true), (true, EjectionStatus::Due));
-    assert!(!ejection.rehearse(at(now + 300)), "what is due is no rehearsal");
+    assert_eq!(shadow_probe(true), (true, EjectionStatus::Due));
+    assert!(
+        !ejection.shadow_probe(at(now + 300)),
+        "what is due is no rehearsal"
+    );
     let serving = Ejection::new();
     assert!(serving.turn(at(0)) && !serving.turn(at(99)) && serving.turn(at(100)));
     assert_eq!(
-        (1..=2 * REHEARSALS)
+        (1..=2 * SHADOW_PROBES)
             .filter(|_| serving.rehearsed(true, at(0)))
             .count(),
         2
@@ -115,7 +118,7 @@ fn good_rehearsals_in_a_row_bring_the_probe_forward_and_replace_it_not() {
         FAILURE,
         EjectionCause::Answers,
         at(now + 300),
-        &mut Dice::new(1),
+        &mut Prng::new(1),
     );
     assert!(
         matches!(again, Conclusion::Again(Ejected { nth: 2, .. })),
@@ -141,7 +144,7 @@ fn an_invitation_is_for_those_who_are_really_out() {
         EjectionCause::Answers,
         Mode::Observe,
         at(0),
-        &mut Dice::new(1),
+        &mut Prng::new(1),
     );
     assert!(!shown.invite(at(1)), "out for show");
 }
@@ -173,7 +176,7 @@ fn an_endpoint_comes_back_by_one_request_that_succeeds() {
         AttemptOutcome::Slow,
         EjectionCause::Answers,
         at(6500),
-        &mut Dice::new(1),
+        &mut Prng::new(1),
     );
     assert_eq!(conclusion, Conclusion::Returned);
     assert_eq!(ejection.standing(at(6500)), EjectionStatus::In);
@@ -186,7 +189,7 @@ fn each_failed_probe_doubles_the_time() {
     for expected in [10, 20, 40, 80, 160, 300, 300] {
         let now = ejected.until;
         let probe = ejection.try_probe(&plain(), now).expect("due");
-        let conclusion = probe.judge(&plain(), FAILURE, EjectionCause::Answers, now, &mut Dice::new(1));
+        let conclusion = probe.judge(&plain(), FAILURE, EjectionCause::Answers, now, &mut Prng::new(1));
         let Conclusion::Again(again) = conclusion else {
             panic!("{conclusion:?}");
         };
@@ -208,7 +211,7 @@ fn a_probe_that_says_nothing_frees_its_slot() {
         AttemptOutcome::Ignored,
         EjectionCause::Answers,
         due,
-        &mut Dice::new(1),
+        &mut Prng::new(1),
     );
     assert_eq!(conclusion, Conclusion::Released);
     assert_eq!(ejection.standing(due), EjectionStatus::Due);
@@ -228,7 +231,7 @@ fn a_lost_probe_blocks_no_longer_than_its_timeout() {
         FAILURE,
         EjectionCause::Answers,
         later,
-        &mut Dice::new(1),
+        &mut Prng::new(1),
     );
     assert!(matches!(first, Conclusion::Again(Ejected { nth: 2, .. })));
     let late = second.judge(
@@ -236,7 +239,7 @@ fn a_lost_probe_blocks_no_longer_than_its_timeout() {
         AttemptOutcome::Success,
         EjectionCause::Answers,
         later,
-        &mut Dice::new(1),
+        &mut Prng::new(1),
     );
     assert_eq!(late, Conclusion::Stale);
     assert_eq!(ejection.standing(later), EjectionStatus::Out);
@@ -255,7 +258,7 @@ fn a_verdict_about_an_earlier_time_out_decides_nothing() {
             AttemptOutcome::Success,
             EjectionCause::Answers,
             again.until,
-            &mut Dice::new(1)
+            &mut Prng::new(1)
         ),
         Conclusion::Stale
     );
@@ -268,7 +271,7 @@ fn pushback_keeps_it_out_as_long_as_it_asked() {
     let due = out(&ejection, at(0)).until;
     let probe = ejection.try_probe(&plain(), due).expect("due");
     let asked = AttemptOutcome::Pushback(Some(Duration::from_secs(60)));
-    let conclusion = probe.judge(&plain(), asked, EjectionCause::Answers, due, &mut Dice::new(1));
+    let conclusion = probe.judge(&plain(), asked, EjectionCause::Answers, due, &mut Prng::new(1));
     let Conclusion::Again(again) = conclusion else {
         panic!("{conclusion:?}");
     };
@@ -289,7 +292,7 @@ fn time_in_service_is_forgiving() {
             AttemptOutcome::Success,
             EjectionCause::Answers,
             now,
-            &mut Dice::new(1),
+            &mut Prng::new(1),
         );
         assert_eq!(conclusion, Conclusion::Returned);
     }
@@ -310,7 +313,7 @@ fn who_is_out_for_show_is_in_service_and_ends_by_time() {
             EjectionCause::Answers,
             Mode::Observe,
             at(0),
-            &mut Dice::new(1),
+            &mut Prng::new(1),
         )
         .expect("it was in service");
     assert!(ejection.is_out() && ejection.is_shadow());
@@ -352,7 +355,7 @@ proptest! {
         prop_assert_eq!(ejection.is_out(), left.is_some());
         let day = now.plus(Duration::from_secs(86_401));
         if let Some(probe) = ejection.try_probe(&EjectionSettings::default(), day) {
-            let verdict = probe.judge(&EjectionSettings::default(), AttemptOutcome::Success, EjectionCause::Answers, day, &mut Dice::new(1));
+            let verdict = probe.judge(&EjectionSettings::default(), AttemptOutcome::Success, EjectionCause::Answers, day, &mut Prng::new(1));
             prop_assert_eq!(verdict, Conclusion::Returned);
         }
         prop_assert!(!ejection.is_out());
@@ -366,7 +369,7 @@ proptest! {
             jitter,
             ..EjectionSettings::default()
         };
-        let delay = settings.delay(nth, &mut Dice::new(seed));
+        let delay = settings.delay(nth, &mut Prng::new(seed));
         prop_assert!(delay <= settings.max);
         // Truncation to nanoseconds may take one away.
         let least = Duration::from_secs_f64(base as f64 / (1.0 + jitter));
@@ -377,21 +380,21 @@ proptest! {
     #[test]
     fn it_cannot_wedge(steps in prop::collection::vec((0u8..5, 0u64..40_000), 1..100), seed: u64) {
         let settings = EjectionSettings::default();
-        let mut dice = Dice::new(seed);
+        let mut rng = Prng::new(seed);
         let ejection = Arc::new(Ejection::new());
         let mut now = at(1);
         let mut probes = Vec::new();
         for (step, wait) in steps {
             now = now.plus(Duration::from_millis(wait));
             match step {
-                0 => drop(ejection.eject(&settings, EjectionCause::Answers, Mode::Enforce, now, &mut dice)),
+                0 => drop(ejection.eject(&settings, EjectionCause::Answers, Mode::Enforce, now, &mut rng)),
                 1 => probes.extend(ejection.try_probe(&settings, now)),
                 // A probe without a result.
                 2 => drop(probes.pop()),
                 _ => {
                     if let Some(probe) = probes.pop() {
-                        let outcome = [FAILURE, AttemptOutcome::Ignored, AttemptOutcome::Success][(dice.below(3)) as usize];
-                        let _verdict = probe.judge(&settings, outcome, EjectionCause::Answers, now, &mut dice);
+                        let outcome = [FAILURE, AttemptOutcome::Ignored, AttemptOutcome::Success][(rng.below(3)) as usize];
+                        let _verdict = probe.judge(&settings, outcome, EjectionCause::Answers, now, &mut rng);
                     }
                 }
             }
@@ -400,7 +403,7 @@ proptest! {
             let late = now.plus(settings.max).plus(settings.probe_timeout);
             let probe = ejection.try_probe(&settings, late);
             prop_assert!(probe.is_some());
-            let verdict = probe.unwrap().judge(&settings, AttemptOutcome::Success, EjectionCause::Answers, late, &mut dice);
+            let verdict = probe.unwrap().judge(&settings, AttemptOutcome::Success, EjectionCause::Answers, late, &mut rng);
             prop_assert_eq!(verdict, Conclusion::Returned);
         }
         prop_assert_eq!(ejection.standing(now.plus(Duration::from_secs(1000))), EjectionStatus::In);
@@ -426,7 +429,7 @@ fn scenario_45_of_many_workers_one_gets_the_probe_and_one_verdict_counts() {
                             AttemptOutcome::Success,
                             EjectionCause::Answers,
                             due,
-                            &mut Dice::new(seed),
+                            &mut Prng::new(seed),
                         );
                         (1, u32::from(verdict == Conclusion::Returned))
                     })
@@ -460,7 +463,7 @@ fn scenario_45_the_last_word_is_about_the_last_state() {
                     EjectionCause::Answers,
                     Mode::Enforce,
                     at(1),
-                    &mut Dice::new(1),
+                    &mut Prng::new(1),
                 );
                 tell();
             });
@@ -506,7 +509,7 @@ fn who_made_no_connections_is_knocked_at_and_a_request_probes_when_it_opens() {
             EjectionCause::Connections,
             Mode::Enforce,
             now,
-            &mut Dice::new(1),
+            &mut Prng::new(1),
         )
     };
     let mut now = at(0);
@@ -518,11 +521,14 @@ fn who_made_no_connections_is_knocked_at_and_a_request_probes_when_it_opens() {
             "nothing adds up"
         );
         let later = now.plus(Duration::from_secs(60));
-        assert!(ejection.awaits_knock(later) && ejection.try_probe(&plain(), later).is_none());
-        assert!(!ejection.rehearse(later), "a copy would find no connection");
-        assert_eq!(ejection.view(later).until, Some(later.plus(KNOCK_EVERY)));
+        assert!(ejection.awaits_test_connect(later) && ejection.try_probe(&plain(), later).is_none());
+        assert!(!ejection.shadow_probe(later), "a copy would find no connection");
+        assert_eq!(
+            ejection.view(later).until,
+            Some(later.plus(TEST_CONNECT_INTERVAL))
+        );
         assert!(ejection.invite(later));
-        assert!(!ejection.awaits_knock(later));
+        assert!(!ejection.awaits_test_connect(later));
         // The endpoint accepts a connection, and is gone again before the request.
         let probe = ejection.try_probe(&plain(), later).expect("due");
         let again = probe.judge(
@@ -530,20 +536,20 @@ fn who_made_no_connections_is_knocked_at_and_a_request_probes_when_it_opens() {
             FAILURE,
             EjectionCause::Connections,
             later,
-            &mut Dice::new(1),
+            &mut Prng::new(1),
         );
         assert!(
             matches!(again, Conclusion::Again(Ejected { nth: 1, .. })),
             "{again:?}"
         );
-        assert!(ejection.awaits_knock(later) && ejection.invite(later));
+        assert!(ejection.awaits_test_connect(later) && ejection.invite(later));
         let probe = ejection.try_probe(&plain(), later).expect("due");
         let back = probe.judge(
             &plain(),
             AttemptOutcome::Success,
             EjectionCause::Answers,
             later,
-            &mut Dice::new(1),
+            &mut Prng::new(1),
         );
         assert_eq!(back, Conclusion::Returned);
         now = later;
@@ -552,16 +558,16 @@ fn who_made_no_connections_is_knocked_at_and_a_request_probes_when_it_opens() {
     eject(now).expect("it was in service");
     ejection.invite(now);
     let probe = ejection.try_probe(&plain(), now).expect("due");
-    let again = probe.judge(&plain(), FAILURE, EjectionCause::Answers, now, &mut Dice::new(1));
+    let again = probe.judge(&plain(), FAILURE, EjectionCause::Answers, now, &mut Prng::new(1));
     let Conclusion::Again(Ejected { until, .. }) = again else {
         panic!("{again:?}");
     };
     assert_eq!(until.since(now), plain().base);
-    assert!(!ejection.awaits_knock(now));
+    assert!(!ejection.awaits_test_connect(now));
     // The next process tests by a request.
     ejection.pardon(now);
     eject(now).expect("it was in service");
-    assert_eq!(ejection.save(now).left, Some(KNOCK_EVERY));
+    assert_eq!(ejection.save(now).left, Some(TEST_CONNECT_INTERVAL));
 }
 
 #[test]
@@ -578,7 +584,7 @@ fn an_early_probe_brings_back_and_keeps_nobody_out() {
             FAILURE,
             EjectionCause::Answers,
             at(1_001),
-            &mut Dice::new(1),
+            &mut Prng::new(1),
         );
         assert_eq!(failed, Conclusion::Released);
         assert_eq!(
@@ -593,7 +599,7 @@ fn an_early_probe_brings_back_and_keeps_nobody_out() {
         AttemptOutcome::Success,
         EjectionCause::Answers,
         at(1_003),
-        &mut Dice::new(1),
+        &mut Prng::new(1),
     );
     assert_eq!(back, Conclusion::Returned);
     assert!(

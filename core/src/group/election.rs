@@ -216,7 +216,7 @@ impl Election {
     pub fn next_question(&self, lasts: Duration, now: Moment) -> Moment {
         let next = match self.held(now) {
             Some(last) if now < last.ends => now.plus(last.lease.lasts / LOOKS).min(last.ends),
-            _ => now.plus(HURRIED),
+            _ => now.plus(FAST_POLL),
         };
         next.min(now.plus(lasts / LOOKS))
     }
@@ -227,7 +227,7 @@ const RENEWED: f64 = 0.75;
 /// Number of questions per duration of a lease.
 const LOOKS: u32 = 8;
 /// Time between two questions while nobody holds the lease.
-const HURRIED: Duration = Duration::from_millis(200);
+const FAST_POLL: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::referee::{JudgedEndpoint, groups};
-use super::tally::{MIN_FAILURES, failed_in};
+use super::outlier_detector::{JudgedEndpoint, groups};
+use super::stats::{MIN_FAILURES, failed_in};
 use super::{OutlierEvidence, OutlierSettings, Standard, statistics};
 use crate::moment::Moment;
 use crate::recent::SortedSamples;
@@ -73,12 +73,12 @@ impl Own {
         if member.ejection.is_out() {
             return None;
         }
-        let window = member.tally.counts(now);
+        let window = member.stats.counts(now);
         let view = member.recent.map(|recent| recent.view(settings.window, now));
         Some(Self {
-            lately: member.tally.lately(settings.lately, now),
+            lately: member.stats.lately(settings.lately, now),
             // A member that gets no requests keeps its last attempts; they are as old as the window at most.
-            last: if window.failed > 0 { member.tally.last() } else { 0 },
+            last: if window.failed > 0 { member.stats.last() } else { 0 },
             window,
             view: view.filter(|view| view.len() >= LATENCY_SAMPLES),
         })
@@ -142,7 +142,7 @@ pub(super) fn finding_of(
     now: Moment,
 ) -> Option<OutlierEvidence> {
     let member = members.get(index)?;
-    if let Some(finding) = member.tally.absolute(settings, score) {
+    if let Some(finding) = member.stats.absolute(settings, score) {
         return Some(finding);
     }
     if settings.standard != Standard::Siblings {
@@ -155,12 +155,12 @@ pub(super) fn finding_of(
             pool.add(&known, settings);
         }
     }
-    member.tally.compare_with(pool.lately.without(own.lately).seen());
+    member.stats.compare_with(pool.lately.without(own.lately).seen());
     let others = |attempts| pool.others(&own, attempts);
-    let tally = member.tally;
-    tally
+    let stats = member.stats;
+    stats
         .row(settings, now, others)
-        .or_else(|| tally.surge(settings, now, others))
+        .or_else(|| stats.surge(settings, now, others))
 }
 
 /// All members in service with a finding against them, each with the first that applies.
@@ -189,21 +189,21 @@ pub(super) fn findings(
         let Some(pool) = pools.iter().find(|pool| pool.group == member.group) else {
             continue;
         };
-        member.tally.compare_with(pool.lately.without(own.lately).seen());
+        member.stats.compare_with(pool.lately.without(own.lately).seen());
         let others = |attempts| pool.others(own, attempts);
-        let tally = member.tally;
+        let stats = member.stats;
         let by_siblings = || {
-            tally
+            stats
                 .row(settings, now, others)
                 .or_else(|| failure_rate(settings, pool, own.window))
                 .or_else(|| relative(settings, pool, own.window))
-                .or_else(|| tally.surge(settings, now, others))
+                .or_else(|| stats.surge(settings, now, others))
         };
         // A member that gets no requests keeps its failures in a row; they are as old as the window at most.
         let by_failures = || match settings.standard {
             _ if own.window.failed == 0 => None,
-            Standard::Siblings => tally.absolute(settings, score).or_else(by_siblings),
-            Standard::Retries => tally.absolute(settings, score),
+            Standard::Siblings => stats.absolute(settings, score).or_else(by_siblings),
+            Standard::Retries => stats.absolute(settings, score),
         };
         let finding = by_failures().or_else(|| latency(settings, pool, own));
         found.extend(finding.map(|finding| (index, finding)));

@@ -1,9 +1,9 @@
 //! Outlier detection: finds endpoints that do much worse than they should, and takes them out of service.
 //!
-//! Two halves. A [`EndpointTally`] per endpoint records every attempt, at the cost of three relaxed loads and one
+//! Two halves. A [`EndpointStats`] per endpoint records every attempt, at the cost of three relaxed loads and one
 //! exchange for a good one. A [`OutlierDetector`] per cluster decides, rarely and under a lock, because a cap on
 //! ejections holds only if one decision is made at a time: at once when a tally suspects something
-//! ([`OutlierDetector::strike`]), and about every second over everything else ([`OutlierDetector::sweep`]).
+//! ([`OutlierDetector::judge_suspect`]), and about every second over everything else ([`OutlierDetector::sweep`]).
 //!
 //! *Failed connections* count by themselves: an endpoint that refuses three in a row is ejected, whatever the others do.
 //! *Everything after the connection* (resets, timeouts, truncated responses, statuses) is as likely to be the fault of
@@ -28,16 +28,16 @@
 //!
 //! With [`Mode::Observe`] the same verdicts are reached, but all endpoints stay in service.
 //!
-//! Usage: `tally.record` once per attempt, when it is *over* (at the end of the body: a truncated body is a failure, and
-//! a success recorded at the head would have ended the row). If it returns true, call `referee.strike`. While an endpoint
+//! Usage: `stats.record` once per attempt, when it is *over* (at the end of the body: a truncated body is a failure, and
+//! a success recorded at the head would have ended the row). If it returns true, call `outlier_detector.judge_suspect`. While an endpoint
 //! is out only the result of its probe counts, for [`crate::ejection::Probe::judge`]; when it returns, clear the tally.
 //! Attempts that began before then no longer count either, or requests that hung would eject the recovered endpoint
 //! again.
 
 mod compare;
-mod referee;
+mod outlier_detector;
 mod statistics;
-mod tally;
+mod stats;
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -45,10 +45,10 @@ use std::time::Duration;
 
 use crate::ejection;
 use crate::mode::Mode;
-pub use referee::{
+pub use outlier_detector::{
     Cap, Correlated, EjectionDecision, JudgedEndpoint, OutlierDetector, OutlierVerdict, SweepReport, Withheld,
 };
-pub use tally::EndpointTally;
+pub use stats::EndpointStats;
 
 /// Conditions for an outlier, and the terms of its ejection.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -71,7 +71,7 @@ pub struct OutlierSettings {
     pub relative: Option<Relative>,
     /// Factor by which an endpoint's p90 must exceed the median of the others'.
     pub latency_factor: Option<f64>,
-    /// Length of the window for shares. A [`EndpointTally`] keeps the window it was made with.
+    /// Length of the window for shares. A [`EndpointStats`] keeps the window it was made with.
     pub window: Duration,
     /// Largest probability with which failures would happen to the siblings too and still count against an endpoint.
     pub improbable: f64,

@@ -1,12 +1,12 @@
 //! Ejection: the tests by number, what is told apart and what is not, caps, and threads.
 
-use super::tally::Rows;
+use super::stats::Rows;
 use super::*;
-use crate::dice::Dice;
 use crate::ejection::Ejection;
 use crate::moment::Moment;
 use crate::outcome::{AttemptOutcome, Origin};
 use crate::recent::Recent;
+use crate::rng::Prng;
 use crate::self_health::Score;
 use crate::window::WindowCounts;
 use proptest::prelude::*;
@@ -29,11 +29,11 @@ fn by_share() -> OutlierSettings {
 }
 
 struct Fleet {
-    hosts: Vec<(EndpointTally, Ejection)>,
+    hosts: Vec<(EndpointStats, Ejection)>,
     recent: Vec<Recent>,
     available: Vec<bool>,
-    referee: OutlierDetector,
-    dice: Dice,
+    outlier_detector: OutlierDetector,
+    rng: Prng,
 }
 
 impl Fleet {
@@ -41,12 +41,12 @@ impl Fleet {
         let window = OutlierSettings::default().window;
         Self {
             hosts: (0..size)
-                .map(|_| (EndpointTally::new(window), Ejection::new()))
+                .map(|_| (EndpointStats::new(window), Ejection::new()))
                 .collect(),
             recent: (0..size).map(|_| Recent::new()).collect(),
             available: vec![true; size],
-            referee: OutlierDetector::new(),
-            dice: Dice::new(11),
+            outlier_detector: OutlierDetector::new(),
+            rng: Prng::new(11),
         }
     }
 
@@ -54,8 +54,8 @@ impl Fleet {
         self.hosts
             .iter()
             .enumerate()
-            .map(|(index, (tally, ejection))| JudgedEndpoint {
-                tally,
+            .map(|(index, (stats, ejection))| JudgedEndpoint {
+                stats,
                 ejection,
                 group: 0,
                 available: self.available[index],
@@ -96,7 +96,7 @@ impl Fleet {
                 if !self.hosts[host].1.is_out()
                     && self.hosts[host].0.record(settings, outcome, kind, began, now)
                 {
-                    self.strike(settings, host, Score::WELL, now);
+                    self.judge_suspect(settings, host, Score::WELL, now);
                 }
             }
             !self.out().is_empty()
@@ -104,25 +104,25 @@ impl Fleet {
     }
 
     fn sweep_at(&mut self, settings: &OutlierSettings, score: Score, now: Moment) -> SweepReport {
-        let mut dice = self.dice.split();
-        self.referee
-            .sweep(settings, &self.members(), score, now, &mut dice)
+        let mut rng = self.rng.split();
+        self.outlier_detector
+            .sweep(settings, &self.members(), score, now, &mut rng)
     }
 
     fn sweep(&mut self, settings: &OutlierSettings, now: Moment) -> SweepReport {
         self.sweep_at(settings, Score::WELL, now)
     }
 
-    fn strike(
+    fn judge_suspect(
         &mut self,
         settings: &OutlierSettings,
         host: usize,
         score: Score,
         now: Moment,
     ) -> Option<OutlierVerdict> {
-        let mut dice = self.dice.split();
-        self.referee
-            .strike(settings, &self.members(), host, score, now, &mut dice)
+        let mut rng = self.rng.split();
+        self.outlier_detector
+            .judge_suspect(settings, &self.members(), host, score, now, &mut rng)
     }
 
     fn out(&self) -> Vec<usize> {
@@ -176,16 +176,16 @@ fn a_page_that_breaks_ejects_nobody() {
     let settings = OutlierSettings::default();
     let mut ejected = 0;
     for seed in 0..300 {
-        let (mut fleet, mut dice) = (Fleet::new(2), Dice::new(seed));
+        let (mut fleet, mut rng) = (Fleet::new(2), Prng::new(seed));
         for request in 0..2_000u64 {
-            let (host, now) = (dice.below(2) as usize, at(request * 10));
-            let outcome = if request >= 1_000 && dice.chance(0.67) {
+            let (host, now) = (rng.below(2) as usize, at(request * 10));
+            let outcome = if request >= 1_000 && rng.chance(0.67) {
                 REMOTE
             } else {
                 SUCCESS
             };
             if fleet.went(host, outcome, FailureStage::Gateway, now) {
-                fleet.strike(&settings, host, Score::WELL, now);
+                fleet.judge_suspect(&settings, host, Score::WELL, now);
             }
             if request % 100 == 0 {
                 fleet.sweep(&settings, now);
@@ -270,8 +270,8 @@ fn what_is_ignored_and_pushback_leave_no_trace() {
     for nothing in [AttemptOutcome::Ignored, AttemptOutcome::Pushback(None)] {
         assert!(!fleet.went(0, nothing, FailureStage::Gateway, at(1)));
     }
-    let tally = &fleet.hosts[0].0;
-    assert_eq!((tally.counts(at(1)).total, tally.rows().unconnected), (2, 2));
+    let stats = &fleet.hosts[0].0;
+    assert_eq!((stats.counts(at(1)).total, stats.rows().unconnected), (2, 2));
 }
 
 #[test]
@@ -289,14 +289,16 @@ fn where_a_key_decides_only_what_went_well_elsewhere_is_held_against_anybody() {
         assert_eq!(fleet.rounds(&settings, 100, &[1], kind, at(1)), None);
     }
     assert_eq!(fleet.sweep(&settings, at(2)).verdicts, []);
-    let tally = &fleet.hosts[1].0;
-    let well = |times: u32| (0..times).filter(|_| tally.retried(&settings, true)).count();
+    let stats = &fleet.hosts[1].0;
+    let well = |times: u32| (0..times).filter(|_| stats.retried(&settings, true)).count();
     assert_eq!(well(4), 0);
-    assert!(!tally.retried(&settings, false), "it fails elsewhere too");
+    assert!(!stats.retried(&settings, false), "it fails elsewhere too");
     assert_eq!(well(4), 0);
-    assert!(!tally.record(&settings, SUCCESS, FailureStage::Other, at(3), at(3)));
+    assert!(!stats.record(&settings, SUCCESS, FailureStage::Other, at(3), at(3)));
     assert_eq!(well(6), 1, "one is told");
-    let verdict = fleet.strike(&settings, 1, Score::WELL, at(3)).expect("a verdict");
+    let verdict = fleet
+        .judge_suspect(&settings, 1, Score::WELL, at(3))
+        .expect("a verdict");
     assert_eq!(verdict.finding.detector(), "retried");
     assert_eq!(fleet.out(), [1]);
     let refused = (0..3).filter(|_| fleet.went(2, LOCAL, FailureStage::ConnectFailed, at(4)));
@@ -314,7 +316,9 @@ fn who_refuses_is_out_at_once() {
     let mut fleet = Fleet::new(3);
     let told = (0..4).map(|_| fleet.went(1, LOCAL, FailureStage::ConnectFailed, at(5)));
     assert_eq!(told.collect::<Vec<_>>(), [false, false, true, false]);
-    let verdict = fleet.strike(&settings, 1, Score::WELL, at(5)).expect("a verdict");
+    let verdict = fleet
+        .judge_suspect(&settings, 1, Score::WELL, at(5))
+        .expect("a verdict");
     assert_eq!(
         verdict.finding,
         OutlierEvidence::Connections {
@@ -326,9 +330,12 @@ fn who_refuses_is_out_at_once() {
         panic!("{verdict:?}");
     };
     assert_eq!(ejected.cause, ejection::EjectionCause::Connections);
-    assert!(fleet.hosts[1].1.awaits_knock(at(60_000)), "until it accepts one");
     assert!(
-        fleet.strike(&settings, 1, Score::WELL, at(6)).is_none(),
+        fleet.hosts[1].1.awaits_test_connect(at(60_000)),
+        "until it accepts one"
+    );
+    assert!(
+        fleet.judge_suspect(&settings, 1, Score::WELL, at(6)).is_none(),
         "late results"
     );
     assert_eq!(fleet.out(), [1]);
@@ -337,16 +344,16 @@ fn who_refuses_is_out_at_once() {
 #[test]
 fn attempts_from_before_the_last_return_say_nothing() {
     let settings = OutlierSettings::default();
-    let tally = EndpointTally::new(settings.window);
-    let late = |began, now| tally.record(&settings, LOCAL, FailureStage::ConnectFailed, at(began), at(now));
+    let stats = EndpointStats::new(settings.window);
+    let late = |began, now| stats.record(&settings, LOCAL, FailureStage::ConnectFailed, at(began), at(now));
     assert_eq!([late(1, 100), late(2, 200)], [false, false]);
-    tally.clear(at(5_000));
+    stats.clear(at(5_000));
     // The endpoint hung, was ejected, came back, and now the deadlines of that time pass.
     assert!((0..10).all(|_| !late(4_999, 6_000)));
-    assert_eq!(tally.counts(at(6_000)), WindowCounts::default());
+    assert_eq!(stats.counts(at(6_000)), WindowCounts::default());
     assert_eq!([late(5_000, 6_000), late(5_001, 6_000)], [false, false]);
     assert!(late(5_002, 6_000), "those from after it count");
-    let after = EndpointTally::after(Some(&tally), &settings);
+    let after = EndpointStats::after(Some(&stats), &settings);
     assert!(!after.record(&settings, SUCCESS, FailureStage::Other, at(4_999), at(7_000)));
     assert_eq!(
         after.counts(at(7_000)).total,
@@ -474,10 +481,10 @@ fn scenario_13_five_of_ten_together_are_not_their_own_fault() {
         allowed: 5,
     };
     assert_eq!(raised, [correlated], "it is told once");
-    assert!(fleet.referee.is_correlated());
+    assert!(fleet.outlier_detector.is_correlated());
     let quiet = at(70_000);
     assert_eq!(fleet.sweep(&settings, quiet), SweepReport::default());
-    assert!(!fleet.referee.is_correlated(), "it ends by itself");
+    assert!(!fleet.outlier_detector.is_correlated(), "it ends by itself");
 }
 
 #[test]
@@ -503,7 +510,9 @@ fn scenario_13_hard_failures_are_ejected_up_to_the_cap() {
     for host in 0..7 {
         for _ in 0..3 {
             if fleet.went(host, LOCAL, FailureStage::ConnectFailed, at(5)) {
-                let verdict = fleet.strike(&settings, host, Score::WELL, at(5)).expect("news");
+                let verdict = fleet
+                    .judge_suspect(&settings, host, Score::WELL, at(5))
+                    .expect("news");
                 withheld += usize::from(verdict.ruling == EjectionDecision::Withheld(Withheld::Cap));
             }
         }
@@ -537,7 +546,7 @@ fn scenario_14_the_table_of_allowed_ejections() {
             for _ in 0..3 {
                 fleet.went(host, LOCAL, FailureStage::ConnectFailed, at(5));
             }
-            fleet.strike(&settings, host, Score::WELL, at(5));
+            fleet.judge_suspect(&settings, host, Score::WELL, at(5));
         }
         fleet.sweep(&settings, at(6));
         assert_eq!(fleet.out().len(), allowed, "{size} at {percent} %");
@@ -555,7 +564,9 @@ fn scenario_14_what_others_took_out_counts_as_missing() {
     for _ in 0..3 {
         fleet.went(0, LOCAL, FailureStage::ConnectFailed, at(5));
     }
-    let verdict = fleet.strike(&settings, 0, Score::WELL, at(5)).expect("news");
+    let verdict = fleet
+        .judge_suspect(&settings, 0, Score::WELL, at(5))
+        .expect("news");
     assert_eq!(
         verdict.ruling,
         EjectionDecision::Withheld(Withheld::LastAvailable)
@@ -584,15 +595,15 @@ fn the_cap_is_spent_on_the_worst() {
 
 /// Rounds until one of three hosts with these shares of failures is ejected, after `past` good ones; at most `most`.
 fn ejected_after(past: u32, fails: [f64; 3], most: u32, seed: u64) -> Option<u32> {
-    let (mut fleet, mut dice) = (Fleet::new(3), Dice::new(seed));
+    let (mut fleet, mut rng) = (Fleet::new(3), Prng::new(seed));
     let settings = OutlierSettings::default();
     (0..3).for_each(|host| fleet.feed(host, 0, past, at(1)));
     (1..=most).find(|round| {
         let now = at(1 + u64::from(*round) * 10);
         for (host, share) in fails.into_iter().enumerate() {
-            let outcome = if dice.chance(share) { REMOTE } else { SUCCESS };
+            let outcome = if rng.chance(share) { REMOTE } else { SUCCESS };
             if fleet.went(host, outcome, FailureStage::ServerError, now) {
-                fleet.strike(&settings, host, Score::WELL, now);
+                fleet.judge_suspect(&settings, host, Score::WELL, now);
             }
         }
         if round % 100 == 0 {
@@ -636,7 +647,7 @@ fn many_that_begin_to_fail_together_are_not_ejected_for_it() {
             let fails = host < 3 && round % 4 > 0;
             let outcome = if fails { REMOTE } else { SUCCESS };
             if fleet.went(host, outcome, FailureStage::ServerError, at(2)) {
-                let verdict = fleet.strike(&settings, host, Score::WELL, at(2));
+                let verdict = fleet.judge_suspect(&settings, host, Score::WELL, at(2));
                 reasons.extend(verdict.map(|verdict| verdict.ruling));
             }
         }
@@ -722,17 +733,13 @@ fn what_is_slow_everywhere_now_and_then_ejects_nobody() {
         ..OutlierSettings::default()
     };
     let mut fleet = Fleet::new(5);
-    let mut dice = Dice::new(3);
+    let mut rng = Prng::new(3);
     for second in 1..=1000 {
         let now = at(second * 1000);
         for host in 0..5 {
             fleet.feed(host, 0, 40, now);
             for _ in 0..40 {
-                let millis = if dice.chance(0.05) {
-                    900
-                } else {
-                    10 + dice.below(10)
-                };
+                let millis = if rng.chance(0.05) { 900 } else { 10 + rng.below(10) };
                 fleet.recent[host].record(Duration::from_millis(u64::from(millis)), now);
             }
         }
@@ -751,14 +758,14 @@ fn scenario_15_an_unwell_proxy_is_patient_and_ejects_nobody() {
         fleet.went(0, LOCAL, FailureStage::ConnectFailed, at(5));
     }
     assert!(
-        fleet.strike(&settings, 0, Score::new(2), at(5)).is_none(),
+        fleet.judge_suspect(&settings, 0, Score::new(2), at(5)).is_none(),
         "six are needed"
     );
     for _ in 0..30 {
         fleet.went(0, LOCAL, FailureStage::ConnectFailed, at(6));
     }
     let verdict = fleet
-        .strike(&settings, 0, Score::SUSPENDING, at(6))
+        .judge_suspect(&settings, 0, Score::SUSPENDING, at(6))
         .expect("news");
     assert_eq!(verdict.ruling, EjectionDecision::Withheld(Withheld::SelfHealth));
     assert!(fleet.out().is_empty());
@@ -818,18 +825,18 @@ fn a_change_of_mode_brings_back_who_was_out() {
 #[test]
 fn a_changed_window_keeps_the_rows() {
     let settings = OutlierSettings::default();
-    let tally = EndpointTally::new(settings.window);
+    let stats = EndpointStats::new(settings.window);
     for _ in 0..2 {
-        let _told = tally.record(&settings, LOCAL, FailureStage::ConnectFailed, at(1), at(1));
+        let _told = stats.record(&settings, LOCAL, FailureStage::ConnectFailed, at(1), at(1));
     }
     let shorter = OutlierSettings {
         window: Duration::from_secs(10),
         ..settings
     };
-    assert!(tally.fits(&settings) && !tally.fits(&shorter));
-    let tally = EndpointTally::after(Some(&tally), &shorter);
-    assert!(tally.fits(&shorter));
-    assert!(tally.record(&shorter, LOCAL, FailureStage::ConnectFailed, at(2), at(2)));
+    assert!(stats.fits(&settings) && !stats.fits(&shorter));
+    let stats = EndpointStats::after(Some(&stats), &shorter);
+    assert!(stats.fits(&shorter));
+    assert!(stats.record(&shorter, LOCAL, FailureStage::ConnectFailed, at(2), at(2)));
 }
 
 #[test]
@@ -870,7 +877,7 @@ proptest! {
                         if fleet.went(host, LOCAL, FailureStage::ConnectFailed, now) {
                             let before = fleet.out();
                             let available = fleet.members().iter().filter(|m| m.is_available()).count();
-                            let verdict = fleet.strike(&settings, host, Score::WELL, now);
+                            let verdict = fleet.judge_suspect(&settings, host, Score::WELL, now);
                             if fleet.out() != before {
                                 prop_assert!(matches!(verdict.unwrap().ruling, EjectionDecision::Ejected(_)));
                                 prop_assert!(available > 1 || !fleet.available[host]);
@@ -920,13 +927,13 @@ fn scenario_45_workers_count_together_and_one_of_them_is_told() {
         failure_rate: None,
         ..OutlierSettings::default()
     };
-    let tally = EndpointTally::new(settings.window);
+    let stats = EndpointStats::new(settings.window);
     let told: usize = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..4)
             .map(|_| {
                 scope.spawn(|| {
                     (0..5_000)
-                        .filter(|_| tally.record(&settings, LOCAL, FailureStage::ConnectFailed, at(1), at(1)))
+                        .filter(|_| stats.record(&settings, LOCAL, FailureStage::ConnectFailed, at(1), at(1)))
                         .count()
                 })
             })
@@ -937,7 +944,7 @@ fn scenario_45_workers_count_together_and_one_of_them_is_told() {
             .sum()
     });
     assert_eq!(
-        (told, tally.rows().unconnected, tally.counts(at(1)).failed),
+        (told, stats.rows().unconnected, stats.counts(at(1)).failed),
         (1, 20_000, 20_000)
     );
 }
@@ -954,13 +961,18 @@ fn scenario_45_racing_workers_respect_the_cap() {
             for host in 0..4 {
                 let fleet = &fleet;
                 scope.spawn(move || {
-                    let mut dice = Dice::new(round);
+                    let mut rng = Prng::new(round);
                     for _ in 0..3 {
                         if fleet.went(host, LOCAL, FailureStage::ConnectFailed, at(5)) {
                             let members = fleet.members();
-                            fleet
-                                .referee
-                                .strike(&settings, &members, host, Score::WELL, at(5), &mut dice);
+                            fleet.outlier_detector.judge_suspect(
+                                &settings,
+                                &members,
+                                host,
+                                Score::WELL,
+                                at(5),
+                                &mut rng,
+                            );
                         }
                     }
                 });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::group::election::{Election, ElectionAction, ElectionCandidate, LeasePromise};
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 
 use crate::Mistake;
 use crate::registry::{Order, Registry, Reply, Request};
@@ -27,10 +27,10 @@ struct LocalClock {
 
 impl LocalClock {
     /// The slowest clock runs at 0.82 of the fastest.
-    fn draw(dice: &mut Dice) -> Self {
+    fn draw(rng: &mut Prng) -> Self {
         Self {
-            rate: 0.91 + dice.unit() * 0.18,
-            offset: 1000 + u64::from(dice.below(1_000_000)),
+            rate: 0.91 + rng.unit() * 0.18,
+            offset: 1000 + u64::from(rng.below(1_000_000)),
         }
     }
 
@@ -101,7 +101,7 @@ struct Belief {
 }
 
 pub struct World {
-    dice: Dice,
+    rng: Prng,
     clock: LocalClock,
     registry: Registry,
     nodes: Vec<Node>,
@@ -114,12 +114,12 @@ pub struct World {
 
 impl World {
     pub fn play(seed: u64, mistake: Option<Mistake>) -> Self {
-        let mut dice = Dice::new(seed);
-        let lasts = Duration::from_secs(2 + u64::from(dice.below(7)));
-        let nodes = (0..2 + dice.below(3)).map(|_| Node::new(&mut dice)).collect();
-        let apps = (0..2 + dice.below(2)).map(|place| App {
+        let mut rng = Prng::new(seed);
+        let lasts = Duration::from_secs(2 + u64::from(rng.below(7)));
+        let nodes = (0..2 + rng.below(3)).map(|_| Node::new(&mut rng)).collect();
+        let apps = (0..2 + rng.below(2)).map(|place| App {
             name: format!("10.0.0.{place}:80").into(),
-            clock: LocalClock::draw(&mut dice),
+            clock: LocalClock::draw(&mut rng),
             next: 0,
             stopped_until: 0,
             question: None,
@@ -127,15 +127,15 @@ impl World {
         });
         let apps = apps.collect();
         let mut world = Self {
-            clock: LocalClock::draw(&mut dice),
-            registry: Registry::new(lasts, dice.chance(0.5), mistake),
+            clock: LocalClock::draw(&mut rng),
+            registry: Registry::new(lasts, rng.chance(0.5), mistake),
             nodes,
             apps,
             flying: Vec::new(),
             sent: 0,
             beliefs: Vec::new(),
             mistake,
-            dice,
+            rng,
         };
         for now in (0..RUN).step_by(STEP as usize) {
             world.harm(now);
@@ -152,20 +152,20 @@ impl World {
 
     /// Something goes wrong every three seconds.
     fn harm(&mut self, now: Millis) {
-        if !self.dice.chance(STEP as f64 / 3000.0) {
+        if !self.rng.chance(STEP as f64 / 3000.0) {
             return;
         }
-        let until = now + 100 + u64::from(self.dice.below(10_000));
-        let node = self.dice.below(self.nodes.len() as u32) as usize;
-        let app = self.dice.below(self.apps.len() as u32) as usize;
-        match self.dice.below(7) {
+        let until = now + 100 + u64::from(self.rng.below(10_000));
+        let node = self.rng.below(self.nodes.len() as u32) as usize;
+        let app = self.rng.below(self.apps.len() as u32) as usize;
+        match self.rng.below(7) {
             0 => self.nodes[node].stopped_until = until,
             1 => {
                 let clock = self.nodes[node].clock;
                 self.nodes[node] = Node {
                     clock,
                     stopped_until: until,
-                    ..Node::new(&mut self.dice)
+                    ..Node::new(&mut self.rng)
                 };
             }
             2 => self.nodes[node].cut_until = until,
@@ -181,9 +181,9 @@ impl World {
 
     /// Most messages take some milliseconds, a few take seconds.
     fn delay(&mut self) -> Millis {
-        match self.dice.chance(0.03) {
-            true => u64::from(self.dice.below(4000)),
-            false => 1 + u64::from(self.dice.below(20)),
+        match self.rng.chance(0.03) {
+            true => u64::from(self.rng.below(4000)),
+            false => 1 + u64::from(self.rng.below(20)),
         }
     }
 
@@ -209,7 +209,7 @@ impl World {
         let node = &mut self.nodes[from];
         node.doing = Doing::Awaits(self.sent, order.clone(), node.clock.at(now));
         let (version, is_cut) = (node.version, now < node.cut_until);
-        if is_cut || self.dice.chance(0.02) {
+        if is_cut || self.rng.chance(0.02) {
             return;
         }
         let message = Flying {
@@ -218,7 +218,7 @@ impl World {
             request: Request { order, version },
             arrives: now + self.delay(),
             reply: None,
-            is_lost: self.dice.chance(0.02),
+            is_lost: self.rng.chance(0.02),
         };
         self.flying.push(message);
     }
@@ -323,7 +323,7 @@ impl World {
                 self.apps[place].answer = Some((asked, now + self.delay(), promise, left));
             }
         }
-        let node = self.dice.below(self.nodes.len() as u32) as usize;
+        let node = self.rng.below(self.nodes.len() as u32) as usize;
         let delay = self.delay();
         let app = &mut self.apps[place];
         if now < app.stopped_until {
@@ -384,9 +384,9 @@ impl World {
 }
 
 impl Node {
-    fn new(dice: &mut Dice) -> Self {
+    fn new(rng: &mut Prng) -> Self {
         Self {
-            clock: LocalClock::draw(dice),
+            clock: LocalClock::draw(rng),
             election: Election::default(),
             doing: Doing::Nothing,
             version: 0,

@@ -39,7 +39,7 @@ use std::fmt::Write as _;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 
 use crate::settings::{Rule, Settings};
 use crate::sim::{Sim, Tally};
@@ -52,9 +52,9 @@ const PARTS: u64 = 4;
 const TAIL: usize = 80;
 
 fn run(seed: u64, without: Option<Rule>, trace: bool) -> Sim {
-    let mut dice = Dice::new(seed);
-    let settings = Settings::draw(&mut dice, without);
-    nemesis::play(settings, dice.split(), trace)
+    let mut rng = Prng::new(seed);
+    let settings = Settings::draw(&mut rng, without);
+    nemesis::play(settings, rng.split(), trace)
 }
 
 /// Report of a failed run, which is run again for its trace.
@@ -116,7 +116,7 @@ parts! {
 /// Results that equal seeds must agree on: everything that clients were told.
 fn told(sim: &Sim) -> (Tally, Vec<String>) {
     let operations = sim.ops.iter().map(|op| op.operation.to_string());
-    (sim.tally, operations.collect())
+    (sim.stats, operations.collect())
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn equal_seeds_give_equal_runs() {
 fn the_worlds_are_eventful() {
     let mut sum = Tally::default();
     for seed in 0..60 {
-        sum.add(&run(seed, None, false).tally);
+        sum.add(&run(seed, None, false).stats);
     }
     println!("{sum:?}");
     assert!(sum.done > 10_000 && sum.read > 10_000, "{sum:?}");
@@ -157,7 +157,7 @@ fn replay() {
     for line in sim.trace.iter().flatten() {
         println!("{line}");
     }
-    println!("seed {seed}: {:?}", sim.tally);
+    println!("seed {seed}: {:?}", sim.stats);
 }
 
 /// The mutations: each leaves out one rule of the proxy, and the simulator must notice.

@@ -4,7 +4,7 @@
 //! is made while a proxy reaches only the old one, and then that proxy starts anew.
 
 use bellwether_checkers::model::{MS, Time};
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use bellwether_core::group::{GroupEvent, GroupPhase, Set};
 
 use crate::judge::judge;
@@ -12,9 +12,9 @@ use crate::settings::{Kind, Settings};
 use crate::sim::{Event, Sim, member, nanos};
 
 /// All of a seed: the storm, the mending, and the verdict.
-pub fn play(settings: Settings, dice: Dice, trace: bool) -> Sim {
+pub fn play(settings: Settings, rng: Prng, trace: bool) -> Sim {
     let [storm, recovery, calm] = [settings.storm, settings.recovery, settings.calm].map(nanos);
-    let mut sim = Sim::new(settings, dice, trace);
+    let mut sim = Sim::new(settings, rng, trace);
     sim.schedule(3000 * MS, Event::Strike);
     sim.schedule(storm, Event::Heal);
     // Who leads now, while somebody is about to be deposed behind the back of a proxy.
@@ -30,14 +30,14 @@ pub fn play(settings: Settings, dice: Dice, trace: bool) -> Sim {
             if let Some(successor) = plot.take() {
                 forget(sim, successor);
             } else {
-                plot = strike(sim);
+                plot = judge_suspect(sim);
             }
             let longest = match (plot, sim.settings.kind) {
                 (Some(_), _) => 2_500,
                 (None, Kind::Quorum) => 4_000,
                 (None, Kind::Async { .. }) => 15_000,
             };
-            let pause = Time::from(200 + sim.dice.below(longest)) * MS;
+            let pause = Time::from(200 + sim.rng.below(longest)) * MS;
             sim.schedule(pause, Event::Strike);
         }
     });
@@ -49,23 +49,23 @@ pub fn play(settings: Settings, dice: Dice, trace: bool) -> Sim {
 
 /// Cuts one proxy off from the new leader, and restarts it.
 fn forget(sim: &mut Sim, successor: usize) {
-    let proxy = sim.dice.below(sim.proxies.len() as u32) as usize;
+    let proxy = sim.rng.below(sim.proxies.len() as u32) as usize;
     sim.cut
         .extend([(proxy, successor, false), (proxy, successor, true)]);
     sim.restart(proxy);
 }
 
-fn strike(sim: &mut Sim) -> Option<usize> {
+fn judge_suspect(sim: &mut Sim) -> Option<usize> {
     let nodes = sim.settings.nodes;
-    let any = sim.dice.below(nodes as u32) as usize;
-    let other = sim.dice.below(nodes as u32) as usize;
+    let any = sim.rng.below(nodes as u32) as usize;
+    let other = sim.rng.below(nodes as u32) as usize;
     let leader = sim.upstream.leader().unwrap_or(any);
-    let proxy = sim.dice.below(sim.proxies.len() as u32) as usize;
-    let length = Time::from(sim.dice.below(20_000)) * MS;
-    let which = sim.dice.below(24);
+    let proxy = sim.rng.below(sim.proxies.len() as u32) as usize;
+    let length = Time::from(sim.rng.below(20_000)) * MS;
+    let which = sim.rng.below(24);
     sim.note(|| format!("nemesis   {which}: leader {leader}, node {any}, other {other}, proxy {proxy}"));
-    let mut dice = sim.dice.split();
-    let chance = &mut |below| dice.below(below);
+    let mut rng = sim.rng.split();
+    let chance = &mut |below| rng.below(below);
     match which {
         0 | 1 => sim.upstream.pause(leader, chance),
         2 => sim.upstream.pause(any, chance),
@@ -83,7 +83,7 @@ fn strike(sim: &mut Sim) -> Option<usize> {
             sim.cut.extend([(proxy, leader, false), (proxy, leader, true)]);
         }
         13 => {
-            let way = sim.dice.below(2) == 0;
+            let way = sim.rng.below(2) == 0;
             sim.cut.insert((proxy, leader, way));
         }
         14 => {
@@ -98,12 +98,12 @@ fn strike(sim: &mut Sim) -> Option<usize> {
         }
         18 => sim.restart(proxy),
         19 => {
-            let member = member(if sim.dice.below(2) == 0 { leader } else { any });
+            let member = member(if sim.rng.below(2) == 0 { leader } else { any });
             sim.proxies[proxy].ejected.insert(member);
         }
         20 => {
             // Half an hour, either way: less than a token lives.
-            let ahead = i64::from(sim.dice.below(3600)) - 1800;
+            let ahead = i64::from(sim.rng.below(3600)) - 1800;
             sim.proxies[proxy].ahead = ahead;
             sim.upstream.set_clock(any, ahead * 2);
         }
@@ -113,16 +113,16 @@ fn strike(sim: &mut Sim) -> Option<usize> {
 }
 
 pub fn isolate(sim: &mut Sim, node: usize) {
-    let mut dice = sim.dice.split();
+    let mut rng = sim.rng.split();
     for other in (0..sim.settings.nodes).filter(|other| *other != node) {
-        sim.upstream.cut(node, other, &mut |below| dice.below(below));
-        sim.upstream.cut(other, node, &mut |below| dice.below(below));
+        sim.upstream.cut(node, other, &mut |below| rng.below(below));
+        sim.upstream.cut(other, node, &mut |below| rng.below(below));
     }
 }
 
 pub fn mend(sim: &mut Sim) {
-    let mut dice = sim.dice.split();
-    let chance = &mut |below| dice.below(below);
+    let mut rng = sim.rng.split();
+    let chance = &mut |below| rng.below(below);
     sim.upstream.heal(chance);
     for node in 0..sim.settings.nodes {
         sim.upstream.start(node, chance);
@@ -142,7 +142,7 @@ pub fn operate(sim: &mut Sim) {
         let here = &mut sim.proxies[p];
         if here.view.phase != GroupPhase::Steady && sim.upstream.went_back {
             here.books.accept(here.state.highest());
-            sim.tally.accepted += 1;
+            sim.stats.accepted += 1;
             sim.tell(p, GroupEvent::AcceptEpoch);
         }
     }

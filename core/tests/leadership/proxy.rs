@@ -195,8 +195,8 @@ impl Sim {
         self.note(|| format!("proxy {p}   {effect:?}"));
         match effect {
             Effect::Persist(number, durable) => {
-                let slow = if self.dice.below(20) == 0 { 400 } else { 10 };
-                let takes = MS + Time::from(self.dice.below(slow)) * MS;
+                let slow = if self.rng.below(20) == 0 { 400 } else { 10 };
+                let takes = MS + Time::from(self.rng.below(slow)) * MS;
                 let here = &mut self.proxies[p];
                 here.disk_free = here.disk_free.max(self.now) + takes;
                 let after = here.disk_free - self.now;
@@ -208,7 +208,7 @@ impl Sim {
                     *turn = OVERDUE;
                 }
             }
-            Effect::LeaderChanged(_) => self.tally.changes += 1,
+            Effect::LeaderChanged(_) => self.stats.changes += 1,
             Effect::Fenced(why) => {
                 let went_back = self.upstream.went_back;
                 self.must(went_back, "a group is fenced only if it went back", || {
@@ -225,7 +225,7 @@ impl Sim {
             let mut now = durable.epochs.iter();
             !now.any(|now| now.kind == before.kind && now >= before)
         });
-        let lower = lower.copied().filter(|_| self.tally.accepted == 0);
+        let lower = lower.copied().filter(|_| self.stats.accepted == 0);
         self.must(lower.is_none(), "an epoch on the disk never goes back", || {
             format!("{lower:?} before {durable:?}")
         });
@@ -279,7 +279,7 @@ impl Sim {
 
     /// Whether this is the answer that is waited for; then the next question may be put.
     fn is_awaited(&mut self, p: usize, node: usize, sent_at: Moment) -> bool {
-        let stretch = self.dice.unit().mul_add(0.2, 0.9);
+        let stretch = self.rng.unit().mul_add(0.2, 0.9);
         let turn = &mut self.proxies[p].turns[node];
         let awaited = turn.asked == Some(sent_at);
         if awaited {

@@ -184,7 +184,7 @@ impl Sim {
     pub fn go(&mut self, p: usize, ids: Vec<Id>) {
         for id in ids {
             if let Some(request) = self.proxies[p].requests.get(&id) {
-                let (step, soon) = (request.step, Time::from(self.dice.below(50)) * (MS / 1000));
+                let (step, soon) = (request.step, Time::from(self.rng.below(50)) * (MS / 1000));
                 self.later(p, soon, Input::Go(id, step));
             }
         }
@@ -359,7 +359,7 @@ impl Sim {
             }
             HoldDecision::Refuse(_) => self.finish(p, id, Outcome::NotExecuted, None),
             HoldDecision::Wait(end, _) => {
-                self.tally.held += 1;
+                self.stats.held += 1;
                 self.later(p, nanos(end.min(until).since(now)), Input::Late(id, step));
             }
         }
@@ -389,10 +389,10 @@ impl Sim {
             // Ejected ones are asked rather than nobody.
             candidates = among.iter().collect();
         }
-        let target = candidates[self.dice.below(candidates.len() as u32) as usize];
+        let target = candidates[self.rng.below(candidates.len() as u32) as usize];
         // Places under limits, connections: it may take a while before it is sent.
-        let longest = if self.dice.below(20) == 0 { 800_000 } else { 1000 };
-        let takes = Time::from(self.dice.below(longest)) * (MS / 1000);
+        let longest = if self.rng.below(20) == 0 { 800_000 } else { 1000 };
+        let takes = Time::from(self.rng.below(longest)) * (MS / 1000);
         let Some(request) = self.proxies[p].requests.get_mut(&id) else {
             return;
         };
@@ -460,7 +460,7 @@ impl Sim {
         let ending = Input::Ended(id, step, Ending::Unreached);
         if self.upstream.is_dead(node) {
             self.later(p, MS / 5, ending);
-        } else if is_cut && self.dice.below(2) == 0 {
+        } else if is_cut && self.rng.below(2) == 0 {
             // There was no connection left, and none comes about.
             self.later(p, 1000 * MS, ending);
         } else {
@@ -533,7 +533,7 @@ impl Sim {
         request.step += 1;
         request.stage = Stage::Placing;
         let step = request.step;
-        let pause = Time::from(self.dice.below(30)) * MS;
+        let pause = Time::from(self.rng.below(30)) * MS;
         self.later(p, pause, Input::Go(id, step));
     }
 
@@ -577,14 +577,14 @@ impl Sim {
             && (!routing.has_barrier() || *routing.basis() == Basis::Unproven)
             && !self.settings.lacks(Rule::CheckedAnswers)
         {
-            self.tally.checked += 1;
+            self.stats.checked += 1;
             let here_at = Position::U64(position);
             let answer = here
                 .view
                 .forks
                 .satisfies((entry.lineage, &here_at), (wanted, needed));
             if answer != Coverage::Covered {
-                self.tally.again += 1;
+                self.stats.again += 1;
                 let target = request.target;
                 return self.again(p, id, |request| {
                     request.routing.lacked(target);

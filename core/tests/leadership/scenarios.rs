@@ -8,7 +8,7 @@ use std::time::Duration;
 use bellwether_checkers::model::patroni::Manner;
 use bellwether_checkers::model::{MS, Time};
 use bellwether_checkers::{Kind as Asked, Outcome, loss};
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use bellwether_core::group::hold::HoldLimits;
 use bellwether_core::group::state::HISTORY;
 use bellwether_core::group::{ConsistencyLevel, GroupPhase, Member};
@@ -22,7 +22,7 @@ const SECOND: Time = 1000 * MS;
 
 /// A world in which nothing goes wrong by itself.
 fn world(kind: Kind, seed: u64, change: impl FnOnce(&mut Settings)) -> Sim {
-    let mut dice = Dice::new(seed);
+    let mut rng = Prng::new(seed);
     let mut settings = Settings {
         nodes: 3,
         proxies: 1,
@@ -30,10 +30,10 @@ fn world(kind: Kind, seed: u64, change: impl FnOnce(&mut Settings)) -> Sim {
         timeout: Duration::from_millis(200),
         within: Duration::from_secs(15),
         hold: HoldLimits::default(),
-        ..Settings::of(kind, &mut dice, None)
+        ..Settings::of(kind, &mut rng, None)
     };
     change(&mut settings);
-    Sim::new(settings, dice.split(), false)
+    Sim::new(settings, rng.split(), false)
 }
 
 /// Lets so many seconds pass.
@@ -44,8 +44,8 @@ fn pass(sim: &mut Sim, seconds: u64) {
 }
 
 fn chance(seed: u64) -> impl FnMut(u32) -> u32 {
-    let mut dice = Dice::new(seed);
-    move |below| dice.below(below)
+    let mut rng = Prng::new(seed);
+    move |below| rng.below(below)
 }
 
 /// Member that a proxy believes to lead.
@@ -201,13 +201,13 @@ fn leadership_09_a_key_that_is_stolen_back_fences_the_group_until_somebody_accep
         pass(&mut sim, 5);
         assert!(sim.upstream.went_back, "seed {seed}");
         assert_eq!(sim.proxies[0].view.phase, GroupPhase::Fenced, "seed {seed}");
-        let written = sim.tally.done;
+        let written = sim.stats.done;
         pass(&mut sim, 5);
-        assert_eq!(sim.tally.done, written, "nothing is written");
+        assert_eq!(sim.stats.done, written, "nothing is written");
         operate(&mut sim);
         pass(&mut sim, 10);
         assert_eq!(believed(&sim, 0), Some(old), "seed {seed}");
-        assert!(sim.tally.done > written);
+        assert!(sim.stats.done > written);
         lost += loss::against_log(&history(&sim, |_| true)).len();
         all_is_well(&mut sim);
     }
@@ -227,7 +227,7 @@ fn leadership_10_the_term_of_a_candidate_deposes_nobody() {
     assert!(term > leader.epoch.term + 10, "{term}");
     let present = sim.proxies[0].view.incumbent.expect("it leads");
     assert_eq!((present.member, present.epoch), (leader.member, leader.epoch));
-    assert_eq!(sim.tally.changes, 1);
+    assert_eq!(sim.stats.changes, 1);
     all_is_well(&mut sim);
 }
 
@@ -246,7 +246,7 @@ fn leadership_11_what_a_promoted_replica_did_not_have_is_lost_and_is_said_to_be(
         assert_eq!(believed(&sim, 0), Some(behind), "seed {seed}");
         recover(&mut sim);
         lost += loss::against_log(&history(&sim, |_| true)).len();
-        told += sim.tally.lost;
+        told += sim.stats.lost;
         all_is_well(&mut sim);
     }
     assert!(
@@ -288,7 +288,7 @@ fn leadership_13_wall_clocks_that_jump_change_nothing() {
         pass(&mut sim, 12);
         assert_eq!(believed(&sim, 0), leader);
     }
-    assert_eq!(sim.tally.changes, 1);
+    assert_eq!(sim.stats.changes, 1);
     all_is_well(&mut sim);
 }
 
@@ -303,8 +303,8 @@ fn leadership_14_sessions_and_strong_reads_hold_through_proxies_that_disagree() 
         for other in (0..3).filter(|node| *node != old) {
             sim.cut.extend([(0, other, false), (0, other, true)]);
         }
-        let dice = &mut chance(seed);
-        sim.upstream.pause(old, dice);
+        let rng = &mut chance(seed);
+        sim.upstream.pause(old, rng);
         for _ in 0..20 {
             pass(&mut sim, 1);
             let (one, other) = (believed(&sim, 0), believed(&sim, 1));
@@ -330,9 +330,9 @@ fn leadership_15_a_leader_that_changes_all_the_time_is_followed_and_found_soon_a
         pass(&mut sim, 2);
     }
     assert!(
-        (5..45).contains(&sim.tally.changes),
+        (5..45).contains(&sim.stats.changes),
         "ever more slowly: {:?}",
-        sim.tally
+        sim.stats
     );
     assert!(sim.proxies[0].state.history().count() <= HISTORY);
     pass(&mut sim, 11);
@@ -364,6 +364,6 @@ fn leadership_23_sessions_read_from_the_leader_while_all_replicas_are_far_behind
         reads && level(&sim, op) == ConsistencyLevel::ReadYourWrites && op.at.is_some()
     });
     assert!(own.any(|op| op.at == Some(leader)));
-    assert_eq!(sim.tally.excluded, 0, "nobody is refused for it");
+    assert_eq!(sim.stats.excluded, 0, "nobody is refused for it");
     all_is_well(&mut sim);
 }

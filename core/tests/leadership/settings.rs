@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bellwether_checkers::model::patroni::Manner;
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use bellwether_core::group::consistency::{StalenessBound, Strong};
 use bellwether_core::group::hold::HoldLimits;
 use bellwether_core::group::{
@@ -82,18 +82,18 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn draw(dice: &mut Dice, without: Option<Rule>) -> Self {
-        let kind = match dice.below(4) {
+    pub fn draw(rng: &mut Prng, without: Option<Rule>) -> Self {
+        let kind = match rng.below(4) {
             0 | 1 => Kind::Quorum,
             2 => Kind::Async { registry: false },
             _ => Kind::Async { registry: true },
         };
-        Self::of(kind, dice, without)
+        Self::of(kind, rng, without)
     }
 
-    pub fn of(kind: Kind, dice: &mut Dice, without: Option<Rule>) -> Self {
-        let interval = millis(200 + 200 * dice.below(5));
-        let timeout = millis(100 << dice.below(5));
+    pub fn of(kind: Kind, rng: &mut Prng, without: Option<Rule>) -> Self {
+        let interval = millis(200 + 200 * rng.below(5));
+        let timeout = millis(100 << rng.below(5));
         let quorum = kind == Kind::Quorum;
         let group = Group {
             durability: if quorum {
@@ -102,25 +102,25 @@ impl Settings {
                 Durability::Async
             },
             registry: kind == Kind::Async { registry: true },
-            registry_grace: seconds(5 + dice.below(10)),
+            registry_grace: seconds(5 + rng.below(10)),
             answers_within: (without != Some(Rule::AskedFirst)).then_some(PATIENCE),
             // An agent hears from its registry every ten seconds, and what it says is as old as that.
-            claim_ttl: seconds(if quorum { 2 } else { 12 } + dice.below(6)),
+            claim_ttl: seconds(if quorum { 2 } else { 12 } + rng.below(6)),
             // As it is compiled for epochs that grow with every election.
             takeover_delay: Some(Duration::ZERO),
             ..Group::default()
         };
         let hold = HoldLimits {
-            max_wait: seconds(2 + dice.below(12)),
-            max_requests: 1 + dice.below(8),
-            max_bytes: u64::from(200 + dice.below(400)),
+            max_wait: seconds(2 + rng.below(12)),
+            max_requests: 1 + rng.below(8),
+            max_bytes: u64::from(200 + rng.below(400)),
             max_body: 90,
-            max_failover: (dice.below(3) > 0).then(|| seconds(10 + dice.below(30))),
-            min_between: seconds(dice.below(60)),
-            drain_concurrency: 1 + dice.below(4),
-            drain_ramp: millis(100 + dice.below(1000)),
+            max_failover: (rng.below(3) > 0).then(|| seconds(10 + rng.below(30))),
+            min_between: seconds(rng.below(60)),
+            drain_concurrency: 1 + rng.below(4),
+            drain_ramp: millis(100 + rng.below(1000)),
         };
-        let bound = StalenessBound::Age(interval * 2 + millis(500 + dice.below(3000)));
+        let bound = StalenessBound::Age(interval * 2 + millis(500 + rng.below(3000)));
         let levels = [
             ConsistencyLevel::Strong,
             ConsistencyLevel::ReadYourWrites,
@@ -131,15 +131,15 @@ impl Settings {
             ConsistencyLevel::Leader,
             ConsistencyLevel::Eventual,
         ];
-        let wait = millis(50 + dice.below(400));
+        let wait = millis(50 + rng.below(400));
         let sessions = levels.map(|level| ReadPolicy {
             level,
-            choice: if dice.below(5) == 0 {
+            choice: if rng.below(5) == 0 {
                 CapPreference::Ap
             } else {
                 CapPreference::Cp
             },
-            verifiable: dice.below(2) == 0,
+            verifiable: rng.below(2) == 0,
             wait,
             interval,
             ..ReadPolicy::default()
@@ -149,10 +149,10 @@ impl Settings {
         Self {
             kind,
             manner: Manner::Compares,
-            nodes: if quorum { 3 + 2 * dice.below(2) as usize } else { 3 },
-            proxies: 1 + dice.below(2) as usize,
+            nodes: if quorum { 3 + 2 * rng.below(2) as usize } else { 3 },
+            proxies: 1 + rng.below(2) as usize,
             group,
-            strong: match dice.below(4) {
+            strong: match rng.below(4) {
                 0 => Strong::Native,
                 1 => Strong::LeaderReads,
                 // Only a quorum can confirm a position.
@@ -162,7 +162,7 @@ impl Settings {
             interval,
             timeout,
             hold,
-            within: seconds(8 + dice.below(12)),
+            within: seconds(8 + rng.below(12)),
             sessions: sessions.to_vec(),
             storm,
             recovery,

@@ -14,7 +14,7 @@ use bellwether_core::group::consistency::Strong;
 use bellwether_core::group::state::Durable;
 use bellwether_core::group::token::{MAC, Past, Token, TokenEntry, seal};
 use bellwether_core::group::{Lineage, Member, Position, Role};
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 
 use crate::line::Id;
 use crate::proxy::Proxy;
@@ -177,7 +177,7 @@ impl Tally {
 pub struct Sim {
     pub now: Time,
     pub settings: Settings,
-    pub dice: Dice,
+    pub rng: Prng,
     pub upstream: Upstream,
     pub proxies: Vec<Proxy>,
     pub sessions: Vec<Session>,
@@ -192,7 +192,7 @@ pub struct Sim {
     /// Questions that lie in the socket of a paused node.
     pub unread: Vec<Parcel>,
     pub wrong: Option<Wrong>,
-    pub tally: Tally,
+    pub stats: Tally,
     /// The last things that happened, if somebody wants to read them.
     pub trace: Option<VecDeque<String>>,
     pub healed: Option<Time>,
@@ -201,9 +201,9 @@ pub struct Sim {
 }
 
 impl Sim {
-    pub fn new(settings: Settings, mut dice: Dice, trace: bool) -> Self {
+    pub fn new(settings: Settings, mut rng: Prng, trace: bool) -> Self {
         let upstream = Upstream::new(settings.kind, settings.manner, settings.nodes, &mut |below| {
-            dice.below(below)
+            rng.below(below)
         });
         let session = |_| Session {
             token: None,
@@ -217,7 +217,7 @@ impl Sim {
                 .collect(),
             sessions: settings.sessions.iter().map(session).collect(),
             settings,
-            dice,
+            rng,
             upstream,
             ops: Vec::new(),
             cut: BTreeSet::new(),
@@ -226,7 +226,7 @@ impl Sim {
             confirming: BTreeMap::new(),
             unread: Vec::new(),
             wrong: None,
-            tally: Tally::default(),
+            stats: Tally::default(),
             trace: trace.then(VecDeque::new),
             healed: None,
             queue: BTreeMap::new(),
@@ -236,14 +236,14 @@ impl Sim {
             sim.turn(proxy);
         }
         for session in 0..sim.sessions.len() {
-            let first = Time::from(sim.dice.below(1000)) * MS;
+            let first = Time::from(sim.rng.below(1000)) * MS;
             sim.schedule(first, Event::Ask(session));
         }
         sim
     }
 
     /// Lets everything happen until then, or until something is wrong.
-    pub fn run(&mut self, until: Time, mut strike: impl FnMut(&mut Self, &Event)) {
+    pub fn run(&mut self, until: Time, mut judge_suspect: impl FnMut(&mut Self, &Event)) {
         while self.wrong.is_none() {
             let queued = self.queue.first_key_value().map_or(Time::MAX, |((at, _), _)| *at);
             let next = queued.min(self.upstream.next().max(self.now + 1));
@@ -264,7 +264,7 @@ impl Sim {
                     Event::At(proxy, process, input) => self.at(proxy, process, input),
                     Event::Reach(parcel) => self.reach(parcel),
                     Event::GoOn(proxy) => self.go_on(proxy),
-                    event @ (Event::Strike | Event::Heal | Event::Operate) => strike(self, &event),
+                    event @ (Event::Strike | Event::Heal | Event::Operate) => judge_suspect(self, &event),
                 }
             }
         }
@@ -272,8 +272,8 @@ impl Sim {
 
     /// Takes what upstreams have answered.
     pub fn settle_upstream(&mut self) {
-        let dice = &mut self.dice;
-        let answers = self.upstream.tick(self.now, &mut |below| dice.below(below));
+        let rng = &mut self.rng;
+        let answers = self.upstream.tick(self.now, &mut |below| rng.below(below));
         for (ticket, response) in answers {
             if let Some((proxy, process, node, sent_at)) = self.confirming.remove(&ticket) {
                 let heard = match (response, self.upstream.says(node, self.now)) {
@@ -331,7 +331,7 @@ impl Sim {
 
     fn travel(&mut self, proxy: usize, node: usize) -> Time {
         let slow = self.slow.get(&(proxy, node)).copied().unwrap_or(0);
-        MS / 10 + Time::from(self.dice.below(1000)) * (MS / 1000) + slow
+        MS / 10 + Time::from(self.rng.below(1000)) * (MS / 1000) + slow
     }
 
     /// Sends something to a node.
@@ -404,8 +404,8 @@ impl Sim {
 
     /// A node goes on. What lay in its socket is answered first, with what it still believes.
     pub fn resume(&mut self, node: usize) {
-        let dice = &mut self.dice;
-        self.upstream.resume(node, &mut |below| dice.below(below));
+        let rng = &mut self.rng;
+        self.upstream.resume(node, &mut |below| rng.below(below));
         let (read, unread) = std::mem::take(&mut self.unread)
             .into_iter()
             .partition(|parcel| parcel.node == node);
@@ -420,9 +420,9 @@ impl Sim {
 
     fn ask(&mut self, number: usize) {
         let policy = self.settings.sessions[number];
-        let proxy = self.dice.below(self.proxies.len() as u32) as usize;
+        let proxy = self.rng.below(self.proxies.len() as u32) as usize;
         let session = &mut self.sessions[number];
-        let writes = self.dice.below(5) < 2;
+        let writes = self.rng.below(5) < 2;
         let kind = if writes {
             session.wrote += 1;
             Kind::Write((number as u64) << 32 | session.wrote)
@@ -431,7 +431,7 @@ impl Sim {
         };
         let operation = Operation {
             session: number as u64,
-            key: format!("k{}", self.dice.below(3)),
+            key: format!("k{}", self.rng.below(3)),
             kind,
             call: self.now,
             ret: NEVER,
@@ -453,8 +453,8 @@ impl Sim {
         });
         let id = (self.ops.len() - 1) as Id;
         self.later(proxy, MS / 10, Input::Come(id));
-        if self.healed.is_none() && self.dice.below(40) == 0 {
-            let patience = Time::from(self.dice.below(4000)) * MS;
+        if self.healed.is_none() && self.rng.below(40) == 0 {
+            let patience = Time::from(self.rng.below(4000)) * MS;
             self.later(proxy, patience, Input::Leave(id));
         }
     }
@@ -491,25 +491,25 @@ impl Sim {
         op.operation.outcome = outcome;
         op.labelled = lost || label == Label::Degraded;
         match outcome {
-            Outcome::Done => self.tally.done += 1,
-            Outcome::Saw(_) => self.tally.read += 1,
-            Outcome::StaleLeader => self.tally.stale += 1,
-            Outcome::Unknown | Outcome::Unreplicated if writes => self.tally.unknown += 1,
-            Outcome::NotExecuted | Outcome::Refused if writes => self.tally.excluded += 1,
+            Outcome::Done => self.stats.done += 1,
+            Outcome::Saw(_) => self.stats.read += 1,
+            Outcome::StaleLeader => self.stats.stale += 1,
+            Outcome::Unknown | Outcome::Unreplicated if writes => self.stats.unknown += 1,
+            Outcome::NotExecuted | Outcome::Refused if writes => self.stats.excluded += 1,
             _ => {}
         }
-        self.tally.labelled += u32::from(op.labelled);
-        self.tally.lost += u32::from(lost);
+        self.stats.labelled += u32::from(op.labelled);
+        self.stats.lost += u32::from(lost);
         let (number, operation) = (op.session, op.operation.clone());
         self.note(|| format!("client    #{id} {operation}"));
         let think = self.settings.think.as_millis() as u32;
-        let think = Time::from(1 + self.dice.below(think)) * MS;
+        let think = Time::from(1 + self.rng.below(think)) * MS;
         self.schedule(think, Event::Ask(number));
     }
 
     /// A proxy's process is gone, and another one takes its place.
     pub fn restart(&mut self, proxy: usize) {
-        self.tally.restarts += 1;
+        self.stats.restarts += 1;
         self.note(|| format!("proxy {proxy}   starts anew"));
         let old = &mut self.proxies[proxy];
         let disk = old.disk.clone();
@@ -538,7 +538,7 @@ impl Sim {
         self.note(|| format!("proxy {proxy}   goes on"));
         let missed = std::mem::take(&mut self.proxies[proxy].missed);
         for input in missed {
-            let soon = Time::from(self.dice.below(1000)) * (MS / 1000);
+            let soon = Time::from(self.rng.below(1000)) * (MS / 1000);
             self.later(proxy, soon, input);
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_core::blame::{Ending, EndingVerdict, blame};
 use bellwether_core::breaker::{Breaker, BreakerSettings, BreakerState, Traits};
-use bellwether_core::{AttemptOutcome, Dice, Moment, Origin};
+use bellwether_core::{AttemptOutcome, Moment, Origin, Prng};
 
 use crate::world::{Answer, Call, Crowd, End, Sight, World};
 
@@ -135,7 +135,7 @@ fn what_fails_in_part_is_not_made_to_fail_as_a_whole() {
                 seed,
                 Some(settings.clone()),
                 std::slice::from_ref(&crowd),
-                |_, dice| quick(dice.chance(0.4)),
+                |_, rng| quick(rng.chance(0.4)),
             );
             world.run(60.0).percent(&[0], 0.0..60.0, |end| end != End::Good)
         })
@@ -259,7 +259,7 @@ fn streams_close_a_breaker_with_their_heads() {
 }
 
 /// A service that can give 100 answers a second, one after the other, and works on what nobody waits for any more.
-fn queue(patience: f64) -> impl FnMut(&Call, &mut Dice) -> Answer {
+fn queue(patience: f64) -> impl FnMut(&Call, &mut Prng) -> Answer {
     let mut free_at = 0.0_f64;
     move |call, _| {
         free_at = free_at.max(call.at) + 0.01;
@@ -338,12 +338,12 @@ fn streams_that_are_ended_because_they_are_quiet_open_no_breaker() {
             EndingVerdict::Good => AttemptOutcome::Success,
             EndingVerdict::Failed | EndingVerdict::Unreachable => AttemptOutcome::Failure(Origin::Local),
         };
-        let (settings, mut dice) = (BreakerSettings::default(), Dice::new(1));
+        let (settings, mut rng) = (BreakerSettings::default(), Prng::new(1));
         let breaker = Arc::new(Breaker::new(settings.window));
         for ended in 1..=30 {
             let now = Moment::ZERO.plus(Duration::from_millis(ended * 200));
-            if let Ok(permit) = breaker.admit(&settings, &Traits::default, now, &mut dice).verdict {
-                breaker.record(&settings, permit, outcome, &Traits::default, now, &mut dice);
+            if let Ok(permit) = breaker.admit(&settings, &Traits::default, now, &mut rng).verdict {
+                breaker.record(&settings, permit, outcome, &Traits::default, now, &mut rng);
             }
         }
         assert_eq!(breaker.state() == BreakerState::Open, opens, "{verdict:?}");

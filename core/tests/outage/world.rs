@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::breaker::{Breaker, BreakerSettings, BreakerState, Force, Permit, Traits, Transition};
-use bellwether_core::{AttemptOutcome, Dice, Moment, Origin};
+use bellwether_core::{AttemptOutcome, Moment, Origin, Prng};
 
 /// Some who call: how often, for what, and from where.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ enum Event {
 }
 
 /// What answers.
-type Service<'s> = Box<dyn FnMut(&Call, &mut Dice) -> Answer + 's>;
+type Service<'s> = Box<dyn FnMut(&Call, &mut Prng) -> Answer + 's>;
 
 pub struct World<'s> {
     breaker: Option<Arc<Breaker>>,
@@ -74,7 +74,7 @@ pub struct World<'s> {
     crowds: Vec<Crowd>,
     service: Service<'s>,
     now: Moment,
-    dice: Dice,
+    rng: Prng,
     events: BinaryHeap<Reverse<(Moment, u64, Event)>>,
     sequence: u64,
     under_way: Vec<Option<(Call, Answer, Option<Permit>)>>,
@@ -88,7 +88,7 @@ impl<'s> World<'s> {
         seed: u64,
         settings: Option<BreakerSettings>,
         crowds: &[Crowd],
-        service: impl FnMut(&Call, &mut Dice) -> Answer + 's,
+        service: impl FnMut(&Call, &mut Prng) -> Answer + 's,
     ) -> Self {
         let mut world = Self {
             breaker: settings
@@ -99,7 +99,7 @@ impl<'s> World<'s> {
             crowds: crowds.to_vec(),
             service: Box::new(service),
             now: START,
-            dice: Dice::new(seed),
+            rng: Prng::new(seed),
             events: BinaryHeap::new(),
             sequence: 0,
             under_way: Vec::new(),
@@ -134,7 +134,7 @@ impl<'s> World<'s> {
                 Event::Answered(call) => self.answered(call),
                 Event::Tick => {
                     if let Some(breaker) = &self.breaker {
-                        let change = breaker.tick(&self.settings, self.now, &mut self.dice);
+                        let change = breaker.tick(&self.settings, self.now, &mut self.rng);
                         self.changes.extend(change);
                     }
                     self.plan(self.now.plus(Duration::from_secs(1)), Event::Tick);
@@ -199,7 +199,7 @@ impl<'s> World<'s> {
 
     /// Who does not know of the others comes after an exponential pause.
     fn await_next(&mut self, crowd: usize) {
-        let pause = -(1.0 - self.dice.unit()).ln() / self.crowds[crowd].rate;
+        let pause = -(1.0 - self.rng.unit()).ln() / self.crowds[crowd].rate;
         self.plan(self.now.plus(Duration::from_secs_f64(pause)), Event::Comes(crowd));
     }
 
@@ -214,7 +214,7 @@ impl<'s> World<'s> {
         if !during.contains(&at) {
             return;
         }
-        let mut one_of = |range: Range<u32>| range.start + self.dice.below(range.end - range.start);
+        let mut one_of = |range: Range<u32>| range.start + self.rng.below(range.end - range.start);
         let call = Call {
             at,
             crowd,
@@ -224,7 +224,7 @@ impl<'s> World<'s> {
         let mut permit = None;
         if let Some(breaker) = &self.breaker {
             let who = || traits(&call, self.sight);
-            let admission = breaker.admit(&self.settings, &who, self.now, &mut self.dice);
+            let admission = breaker.admit(&self.settings, &who, self.now, &mut self.rng);
             self.changes.extend(admission.change);
             match admission.verdict {
                 Ok(given) => permit = Some(given),
@@ -234,7 +234,7 @@ impl<'s> World<'s> {
                 }
             }
         }
-        let answer = (self.service)(&call, &mut self.dice);
+        let answer = (self.service)(&call, &mut self.rng);
         self.under_way.push(Some((call, answer, permit)));
         self.plan(
             self.now.plus(answer.after),
@@ -251,7 +251,7 @@ impl<'s> World<'s> {
         self.ends.push((call, end));
         if let (Some(breaker), Some(permit)) = (&self.breaker, permit) {
             let who = || traits(&call, self.sight);
-            let change = breaker.record(&self.settings, permit, outcome, &who, self.now, &mut self.dice);
+            let change = breaker.record(&self.settings, permit, outcome, &who, self.now, &mut self.rng);
             self.changes.extend(change);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 
 use crate::world::Page;
 
@@ -37,39 +37,39 @@ pub struct Order {
 }
 
 impl Clients {
-    pub fn draw(dice: &mut Dice) -> Self {
+    pub fn draw(rng: &mut Prng) -> Self {
         Self {
-            rate: [4.0, 8.0, 15.0, 30.0][dice.below(4) as usize],
-            posts: [0.2, 0.2, 0.5][dice.below(3) as usize],
-            leavers: [0.0, 0.02, 0.2][dice.below(3) as usize],
-            hurried: [0.0, 0.0, 0.1][dice.below(3) as usize],
+            rate: [4.0, 8.0, 15.0, 30.0][rng.below(4) as usize],
+            posts: [0.2, 0.2, 0.5][rng.below(3) as usize],
+            leavers: [0.0, 0.02, 0.2][rng.below(3) as usize],
+            hurried: [0.0, 0.0, 0.1][rng.below(3) as usize],
             broken: (0.0, Page::Fine),
         }
     }
 
     /// Pause before the next request: exponential, so requests come in bunches.
-    pub fn pause(&self, dice: &mut Dice) -> Duration {
-        Duration::from_secs_f64(-(1.0 - dice.unit()).ln() / self.rate)
+    pub fn pause(&self, rng: &mut Prng) -> Duration {
+        Duration::from_secs_f64(-(1.0 - rng.unit()).ln() / self.rate)
     }
 
-    pub fn order(&self, dice: &mut Dice) -> Order {
-        let get = !dice.chance(self.posts);
+    pub fn order(&self, rng: &mut Prng) -> Order {
+        let get = !rng.chance(self.posts);
         let (share, broken) = self.broken;
-        let is_broken = share > 0.0 && dice.chance(share);
-        let millis = |dice: &mut Dice, most| Duration::from_millis(1 + u64::from(dice.below(most)));
+        let is_broken = share > 0.0 && rng.chance(share);
+        let millis = |rng: &mut Prng, most| Duration::from_millis(1 + u64::from(rng.below(most)));
         Order {
             get,
             // An idempotency key makes a POST repeatable.
-            repeatable: get || dice.chance(0.1),
-            deadline: dice.chance(self.hurried).then(|| millis(dice, 400)),
-            leaves: dice.chance(self.leavers).then(|| {
-                let most = if dice.chance(0.5) { 30 } else { 3_000 };
-                millis(dice, most)
+            repeatable: get || rng.chance(0.1),
+            deadline: rng.chance(self.hurried).then(|| millis(rng, 400)),
+            leaves: rng.chance(self.leavers).then(|| {
+                let most = if rng.chance(0.5) { 30 } else { 3_000 };
+                millis(rng, most)
             }),
             key: if is_broken {
                 0
             } else {
-                1 + u64::from(dice.below(50))
+                1 + u64::from(rng.below(50))
             },
             page: if is_broken { broken } else { Page::Fine },
         }

@@ -13,7 +13,7 @@ use bellwether_core::breaker::{
     Transition,
 };
 use bellwether_core::ejection::{Conclusion, Ejected};
-use bellwether_core::{AttemptOutcome, Dice, Moment, budget};
+use bellwether_core::{AttemptOutcome, Moment, Prng, budget};
 
 use crate::trace::{Note, Trace};
 
@@ -86,8 +86,8 @@ impl Watched {
         )
     }
 
-    pub fn admit(&mut self, now: Moment, dice: &mut Dice, trace: &mut Trace) -> Result<Held, Duration> {
-        let admission = self.breaker.admit(&self.settings, &Traits::none, now, dice);
+    pub fn admit(&mut self, now: Moment, rng: &mut Prng, trace: &mut Trace) -> Result<Held, Duration> {
+        let admission = self.breaker.admit(&self.settings, &Traits::none, now, rng);
         self.changed(admission.change, now, trace);
         let permit = match admission.verdict {
             Ok(permit) => permit,
@@ -153,14 +153,14 @@ impl Watched {
         held: Held,
         outcome: AttemptOutcome,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
         trace: &mut Trace,
     ) {
         let late = held.epoch != self.epoch;
         let before = self.report(now);
         let change = self
             .breaker
-            .record(&self.settings, held.permit, outcome, &Traits::none, now, dice);
+            .record(&self.settings, held.permit, outcome, &Traits::none, now, rng);
         if late {
             assert!(change.is_none(), "a late result decides nothing: {change:?}");
             let after = self.report(now);
@@ -189,8 +189,8 @@ impl Watched {
         self.check(now);
     }
 
-    pub fn tick(&mut self, now: Moment, dice: &mut Dice, trace: &mut Trace) {
-        let change = self.breaker.tick(&self.settings, now, dice);
+    pub fn tick(&mut self, now: Moment, rng: &mut Prng, trace: &mut Trace) {
+        let change = self.breaker.tick(&self.settings, now, rng);
         self.changed(change, now, trace);
         self.check(now);
         if self.state == BreakerState::HalfOpen {

@@ -34,7 +34,7 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 
 use crate::proxy::{Scores, Sim};
 
@@ -55,12 +55,12 @@ struct Outcome {
 }
 
 fn run(seed: u64, tail: usize) -> Result<Outcome, String> {
-    let mut sim = nemesis::world(&mut Dice::new(seed), tail);
+    let mut sim = nemesis::world(&mut Prng::new(seed), tail);
     let result = catch_unwind(AssertUnwindSafe(|| nemesis::run(&mut sim)));
     match result {
         Ok(()) => Ok(Outcome {
             fingerprint: sim.trace.get_mut().fingerprint(),
-            scores: sim.tally,
+            scores: sim.stats,
             gentle: sim.settings.gentle,
             losses: sim.gentle_losses,
         }),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bellwether_core::breaker::Force;
 use bellwether_core::heartbeat;
 use bellwether_core::self_health::SelfMeasurements;
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 
 use crate::invariants::TICK;
 use crate::proxy::{Event, Sim};
@@ -20,17 +20,17 @@ const CALM: f64 = 6.0;
 const LOSSES: u32 = 40;
 
 /// The world of a seed, in which nothing has happened.
-pub fn world(dice: &mut Dice, tail: usize) -> Sim {
-    let settings = Settings::draw(dice);
+pub fn world(rng: &mut Prng, tail: usize) -> Sim {
+    let settings = Settings::draw(rng);
     let size = settings.members.len();
     let servers = (0..size)
         .map(|index| {
-            let pace = Duration::from_millis(u64::from(2 + dice.below(30)));
-            let listed = settings.gentle || index == 0 || dice.chance(0.9);
+            let pace = Duration::from_millis(u64::from(2 + rng.below(30)));
+            let listed = settings.gentle || index == 0 || rng.chance(0.9);
             Server::new(pace, listed)
         })
         .collect();
-    Sim::new(settings, servers, dice.split(), tail)
+    Sim::new(settings, servers, rng.split(), tail)
 }
 
 /// All of it.
@@ -41,11 +41,11 @@ pub fn run(sim: &mut Sim) {
     sim.schedule(TICK, Event::Second);
     for server in 0..sim.servers.len() {
         if let Some(checks) = sim.settings.checks {
-            let first = checks.first_pause(&mut sim.dice);
+            let first = checks.first_pause(&mut sim.rng);
             sim.schedule(first, Event::Check(server));
         }
         if sim.settings.beats.is_some() {
-            let phase = Duration::from_secs_f64(sim.dice.unit());
+            let phase = Duration::from_secs_f64(sim.rng.unit());
             sim.schedule(phase, Event::Beat(server));
         }
     }
@@ -62,7 +62,7 @@ pub fn run(sim: &mut Sim) {
             if sim.settings.gentle {
                 strike_gently(sim);
             } else {
-                strike(sim);
+                judge_suspect(sim);
             }
             let pause = pause(sim, storm);
             sim.schedule(pause, Event::Nemesis);
@@ -77,7 +77,7 @@ pub fn run(sim: &mut Sim) {
 }
 
 fn pause(sim: &mut Sim, storm: Duration) -> Duration {
-    storm.mul_f64((0.2 + 1.6 * sim.dice.unit()) / 12.0)
+    storm.mul_f64((0.2 + 1.6 * sim.rng.unit()) / 12.0)
 }
 
 /// One endpoint is unwell, or none.
@@ -95,26 +95,26 @@ fn strike_gently(sim: &mut Sim) {
         return;
     }
     let server = any(sim);
-    if sim.dice.chance(0.1) {
+    if sim.rng.chance(0.1) {
         return sim.restart(server);
     }
-    let fault = Fault::draw(&mut sim.dice);
+    let fault = Fault::draw(&mut sim.rng);
     sim.set_fault(server, fault);
 }
 
-fn strike(sim: &mut Sim) {
+fn judge_suspect(sim: &mut Sim) {
     let server = any(sim);
-    match sim.dice.below(100) {
+    match sim.rng.below(100) {
         0..45 => {
-            let fault = Fault::draw(&mut sim.dice);
+            let fault = Fault::draw(&mut sim.rng);
             sim.set_fault(server, fault);
         }
         45..60 => sim.set_fault(server, Fault::None),
         60..70 => {
             // Several, in the same way.
-            let fault = Fault::draw(&mut sim.dice);
+            let fault = Fault::draw(&mut sim.rng);
             for server in 0..sim.servers.len() {
-                if sim.dice.chance(0.6) {
+                if sim.rng.chance(0.6) {
                     sim.set_fault(server, fault);
                 }
             }
@@ -129,8 +129,8 @@ fn strike(sim: &mut Sim) {
             sim.drain(server, drained);
         }
         88..92 => {
-            let force = *of(&mut sim.dice, &[Some(Force::Open), Some(Force::Closed), None]);
-            let length = Duration::from_millis(u64::from(sim.dice.below(10_000)));
+            let force = *of(&mut sim.rng, &[Some(Force::Open), Some(Force::Closed), None]);
+            let length = Duration::from_millis(u64::from(sim.rng.below(10_000)));
             sim.order(force, length);
         }
         92..95 => {
@@ -144,7 +144,7 @@ fn strike(sim: &mut Sim) {
         95..98 => sim.servers[server].muted ^= true,
         _ => {
             let (drain, down) = (heartbeat::ReportedState::Drain, heartbeat::ReportedState::Down);
-            sim.servers[server].wants = *of(&mut sim.dice, &[heartbeat::ReportedState::Up, drain, down]);
+            sim.servers[server].wants = *of(&mut sim.rng, &[heartbeat::ReportedState::Up, drain, down]);
         }
     }
 }
@@ -163,5 +163,5 @@ fn heal(sim: &mut Sim) {
 }
 
 fn any(sim: &mut Sim) -> usize {
-    sim.dice.below(sim.servers.len() as u32) as usize
+    sim.rng.below(sim.servers.len() as u32) as usize
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_core::balance::BalancePolicy;
 use bellwether_core::retry::{PerTry, RetryOn, RetryPolicy};
-use bellwether_core::{Dice, Mode, breaker, budget, ejection, health, hedge, outlier, panic, phi};
+use bellwether_core::{Mode, Prng, breaker, budget, ejection, health, hedge, outlier, panic, phi};
 
 use crate::client::Clients;
 
@@ -34,26 +34,26 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn draw(dice: &mut Dice) -> Self {
-        let gentle = dice.chance(0.3);
+    pub fn draw(rng: &mut Prng) -> Self {
+        let gentle = rng.chance(0.3);
         let size = if gentle {
-            3 + dice.below(5)
+            3 + rng.below(5)
         } else {
-            1 + dice.below(8)
+            1 + rng.below(8)
         };
-        let tiers = !gentle && dice.chance(0.2);
-        let weighted = dice.chance(0.3);
+        let tiers = !gentle && rng.chance(0.2);
+        let weighted = rng.chance(0.3);
         let members = (0..size)
             .map(|_| {
-                let weight = if weighted { 1 + dice.below(4) } else { 1 };
-                let priority = if tiers { dice.below(2) as u8 } else { 0 };
+                let weight = if weighted { 1 + rng.below(4) } else { 1 };
+                let priority = if tiers { rng.below(2) as u8 } else { 0 };
                 (weight, priority)
             })
             .collect();
-        let wild = |dice: &mut Dice, share: f64| !gentle && dice.chance(share);
-        let timeout = millis(*of(dice, &[1_000, 2_000, 5_000]));
+        let wild = |rng: &mut Prng, share: f64| !gentle && rng.chance(share);
+        let timeout = millis(*of(rng, &[1_000, 2_000, 5_000]));
         let policy = *of(
-            dice,
+            rng,
             &[
                 BalancePolicy::PeakEwma,
                 BalancePolicy::PeakEwma,
@@ -68,102 +68,102 @@ impl Settings {
             gentle,
             members,
             policy,
-            clients: Clients::draw(dice),
+            clients: Clients::draw(rng),
             timeout,
             retry: retry(RetryPolicy {
-                num_retries: *of(dice, &[0, 1, 1, 1, 2, 3]),
+                num_retries: *of(rng, &[0, 1, 1, 1, 2, 3]),
                 on: RetryOn {
-                    server_error: dice.chance(0.3),
-                    statuses: if dice.chance(0.3) { vec![429] } else { Vec::new() },
-                    per_try_timeout: gentle || dice.chance(0.7),
+                    server_error: rng.chance(0.3),
+                    statuses: if rng.chance(0.3) { vec![429] } else { Vec::new() },
+                    per_try_timeout: gentle || rng.chance(0.7),
                     ..usual_failures()
                 },
-                retry_after_max: seconds(*of(dice, &[0, 1, 3])),
+                retry_after_max: seconds(*of(rng, &[0, 1, 3])),
                 ..usual_retry()
             }),
-            budget: dice.chance(0.9).then(|| budget::BudgetSettings {
-                share: *of(dice, &[0.0, 0.1, 0.2, 0.2, 0.5]),
-                per_second: *of(dice, &[0, 1, 3, 3]),
-                window: seconds(*of(dice, &[1, 10])),
+            budget: rng.chance(0.9).then(|| budget::BudgetSettings {
+                share: *of(rng, &[0.0, 0.1, 0.2, 0.2, 0.5]),
+                per_second: *of(rng, &[0, 1, 3, 3]),
+                window: seconds(*of(rng, &[1, 10])),
             }),
-            route_breaker: dice.chance(0.8).then(|| breaker::BreakerSettings {
-                mode: mode(dice),
+            route_breaker: rng.chance(0.8).then(|| breaker::BreakerSettings {
+                mode: mode(rng),
                 // One endpoint of three is no reason to break the route of a gentle world.
-                failure_rate: Some(if gentle { 0.95 } else { *of(dice, &[0.3, 0.5, 0.9]) }),
-                consecutive: wild(dice, 0.3).then_some(8),
-                min_requests: if gentle { 20 } else { *of(dice, &[5, 20, 20]) },
-                window: seconds(*of(dice, &[1, 10, 10])),
-                open: seconds(*of(dice, &[1, 5])),
-                max_open: seconds(*of(dice, &[5, 30])),
-                probes: 1 + dice.below(3),
-                max_in_flight: 1 + dice.below(2),
+                failure_rate: Some(if gentle { 0.95 } else { *of(rng, &[0.3, 0.5, 0.9]) }),
+                consecutive: wild(rng, 0.3).then_some(8),
+                min_requests: if gentle { 20 } else { *of(rng, &[5, 20, 20]) },
+                window: seconds(*of(rng, &[1, 10, 10])),
+                open: seconds(*of(rng, &[1, 5])),
+                max_open: seconds(*of(rng, &[5, 30])),
+                probes: 1 + rng.below(3),
+                max_in_flight: 1 + rng.below(2),
                 // Of the same length as the longest request, or shorter.
-                probe_timeout: *of(dice, &[timeout, timeout + seconds(10), millis(700)]),
-                ramp: dice.chance(0.7).then(|| seconds(*of(dice, &[2, 10]))),
+                probe_timeout: *of(rng, &[timeout, timeout + seconds(10), millis(700)]),
+                ramp: rng.chance(0.7).then(|| seconds(*of(rng, &[2, 10]))),
                 ..breaker::BreakerSettings::default()
             }),
-            endpoint_breaker: wild(dice, 0.4).then(|| breaker::BreakerSettings {
-                mode: mode(dice),
-                consecutive: Some(*of(dice, &[3, 5])),
-                open: seconds(*of(dice, &[1, 5])),
-                max_open: seconds(*of(dice, &[5, 30])),
-                probes: 1 + dice.below(3),
-                probe_timeout: *of(dice, &[timeout + seconds(10), millis(700)]),
+            endpoint_breaker: wild(rng, 0.4).then(|| breaker::BreakerSettings {
+                mode: mode(rng),
+                consecutive: Some(*of(rng, &[3, 5])),
+                open: seconds(*of(rng, &[1, 5])),
+                max_open: seconds(*of(rng, &[5, 30])),
+                probes: 1 + rng.below(3),
+                probe_timeout: *of(rng, &[timeout + seconds(10), millis(700)]),
                 // Slow start is the ramp of an endpoint.
                 ramp: None,
                 ..breaker::BreakerSettings::default()
             }),
-            outlier: dice.chance(0.9).then(|| outlier::OutlierSettings {
-                mode: mode(dice),
+            outlier: rng.chance(0.9).then(|| outlier::OutlierSettings {
+                mode: mode(rng),
                 standard: match policy.is_hashing() {
                     true => outlier::Standard::Retries,
                     false => outlier::Standard::Siblings,
                 },
-                consecutive_gateway_errors: NonZeroU32::new(*of(dice, &[3, 5, 5])),
-                consecutive_local_errors: NonZeroU32::new(*of(dice, &[0, 3, 3, 5])),
-                consecutive_5xx: NonZeroU32::new(*of(dice, &[0, 0, 5])),
-                failure_rate: dice.chance(0.8).then_some(0.5),
-                relative: dice.chance(0.8).then(outlier::Relative::default),
-                window: seconds(*of(dice, &[5, 30])),
-                max_ejection_percent: *of(dice, &[0.1, 0.5, 0.5, 1.0]),
+                consecutive_gateway_errors: NonZeroU32::new(*of(rng, &[3, 5, 5])),
+                consecutive_local_errors: NonZeroU32::new(*of(rng, &[0, 3, 3, 5])),
+                consecutive_5xx: NonZeroU32::new(*of(rng, &[0, 0, 5])),
+                failure_rate: rng.chance(0.8).then_some(0.5),
+                relative: rng.chance(0.8).then(outlier::Relative::default),
+                window: seconds(*of(rng, &[5, 30])),
+                max_ejection_percent: *of(rng, &[0.1, 0.5, 0.5, 1.0]),
                 ejection: ejection::EjectionSettings {
-                    base: seconds(*of(dice, &[1, 5])),
-                    max: seconds(*of(dice, &[10, 30])),
-                    probe_timeout: *of(dice, &[seconds(30), millis(700)]),
+                    base: seconds(*of(rng, &[1, 5])),
+                    max: seconds(*of(rng, &[10, 30])),
+                    probe_timeout: *of(rng, &[seconds(30), millis(700)]),
                     ..ejection::EjectionSettings::default()
                 },
                 ..outlier::OutlierSettings::default()
             }),
-            checks: dice.chance(0.6).then(|| health::HealthSettings {
-                interval: seconds(*of(dice, &[1, 5])),
-                timeout: millis(*of(dice, &[500, 2_000])),
+            checks: rng.chance(0.6).then(|| health::HealthSettings {
+                interval: seconds(*of(rng, &[1, 5])),
+                timeout: millis(*of(rng, &[500, 2_000])),
                 ..health::HealthSettings::default()
             }),
-            beats: wild(dice, 0.3).then(|| phi::PhiSettings {
-                timeout: dice.chance(0.3).then_some(seconds(4)),
+            beats: wild(rng, 0.3).then(|| phi::PhiSettings {
+                timeout: rng.chance(0.3).then_some(seconds(4)),
                 ..phi::PhiSettings::default()
             }),
             panic: panic::PanicSettings {
-                threshold: if wild(dice, 0.2) { 0.5 } else { 0.0 },
-                to: if wild(dice, 0.1) {
+                threshold: if wild(rng, 0.2) { 0.5 } else { 0.0 },
+                to: if wild(rng, 0.1) {
                     panic::To::Reject
                 } else {
                     panic::To::All
                 },
             },
-            slow_start: dice.chance(0.5).then_some(seconds(10)),
-            hedge: dice.chance(0.3).then(|| {
+            slow_start: rng.chance(0.5).then_some(seconds(10)),
+            hedge: rng.chance(0.3).then(|| {
                 let delay = *of(
-                    dice,
+                    rng,
                     &[
                         hedge::Delay::Quantile(0.95),
                         hedge::Delay::After(Duration::from_millis(50)),
                     ],
                 );
-                (delay, *of(dice, &[0.05, 0.2]))
+                (delay, *of(rng, &[0.05, 0.2]))
             }),
-            max_in_flight: wild(dice, 0.3).then(|| 1 + dice.below(30)),
-            max_in_flight_per_endpoint: wild(dice, 0.3).then(|| 1 + dice.below(10)),
+            max_in_flight: wild(rng, 0.3).then(|| 1 + rng.below(30)),
+            max_in_flight_per_endpoint: wild(rng, 0.3).then(|| 1 + rng.below(10)),
         }
     }
 
@@ -245,16 +245,16 @@ fn usual_failures() -> RetryOn {
     }
 }
 
-fn mode(dice: &mut Dice) -> Mode {
-    if dice.chance(0.15) {
+fn mode(rng: &mut Prng) -> Mode {
+    if rng.chance(0.15) {
         Mode::Observe
     } else {
         Mode::Enforce
     }
 }
 
-pub fn of<'a, T>(dice: &mut Dice, choices: &'a [T]) -> &'a T {
-    &choices[dice.below(choices.len() as u32) as usize]
+pub fn of<'a, T>(rng: &mut Prng, choices: &'a [T]) -> &'a T {
+    &choices[rng.below(choices.len() as u32) as usize]
 }
 
 const fn seconds(n: u64) -> Duration {

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bellwether_core::balance::BalancePolicy;
-use bellwether_core::{Dice, outlier, panic};
+use bellwether_core::{Prng, outlier, panic};
 
 use crate::client::Clients;
 use crate::invariants::TICK;
@@ -36,7 +36,7 @@ fn run(settings: Settings, seconds: f64, script: Script<'_>, seed: u64) -> Sim {
     let servers = servers
         .map(|_| Server::new(Duration::from_millis(20), true))
         .collect();
-    let mut sim = Sim::new(settings, servers, Dice::new(seed), 60);
+    let mut sim = Sim::new(settings, servers, Prng::new(seed), 60);
     sim.closes = sim.now.plus(Duration::from_secs_f64(seconds));
     sim.schedule(Duration::ZERO, Event::Arrive);
     sim.schedule(TICK, Event::Second);
@@ -65,7 +65,7 @@ fn a_page_that_is_broken_everywhere_ejects_nobody() {
                 posts: 0.5,
                 ..posts(30.0)
             };
-            run(Settings::usual(2, clients), 60.0, &[], seed).tally.ejections
+            run(Settings::usual(2, clients), 60.0, &[], seed).stats.ejections
         };
         assert_eq!(of_all(everywhere), [0; SEEDS as usize], "{page:?}");
     }
@@ -77,7 +77,7 @@ fn a_page_that_is_broken_everywhere_ejects_nobody() {
     let one = |seed| {
         let settings = Settings::usual(2, posts(30.0));
         let sim = run(settings, 10.0, &[(5.0, &|sim| sim.set_fault(0, fault))], seed);
-        sim.tally.ejections
+        sim.stats.ejections
     };
     assert!(of_all(one).iter().all(|ejections| *ejections >= 1));
 }
@@ -106,7 +106,7 @@ fn a_rolling_restart_loses_nothing_while_one_is_well() {
                 (8.6, &goes(1)),
                 (11.9, &comes(1)),
             ];
-            run(settings, 15.0, script, seed).tally.unserved
+            run(settings, 15.0, script, seed).stats.unserved
         }
     };
     assert_eq!(of_all(lost(panic::To::All)), [0; SEEDS as usize]);
@@ -133,7 +133,7 @@ fn where_a_key_decides_a_broken_page_moves_no_key() {
     };
     for seed in 0..SEEDS {
         let sim = run(hashing(), 600.0, &[], seed);
-        assert_eq!(sim.tally.ejections, 0);
+        assert_eq!(sim.stats.ejections, 0);
         for key in 0..=50 {
             let tries = (0..3).map(|server| sim.homes.get(&(key, server)).copied().unwrap_or(0));
             let (all, most) = (tries.clone().sum::<u32>(), tries.max().unwrap_or(0));
@@ -145,7 +145,7 @@ fn where_a_key_decides_a_broken_page_moves_no_key() {
     }
     let refuses = |seed| {
         let script: Script<'_> = &[(5.0, &|sim| sim.set_fault(0, Fault::Refusing))];
-        run(hashing(), 15.0, script, seed).tally.ejections
+        run(hashing(), 15.0, script, seed).stats.ejections
     };
     assert_eq!(
         of_all(refuses),
@@ -160,7 +160,7 @@ fn lost_to_one_of_three(fault: Fault, outlier: Option<outlier::OutlierSettings>)
         settings.outlier = outlier;
         settings.policy = BalancePolicy::RoundRobin;
         let script: Script<'_> = &[(10.0, &|sim| sim.set_fault(0, fault))];
-        run(settings, 70.0, script, seed).tally.failed
+        run(settings, 70.0, script, seed).stats.failed
     }
 }
 
@@ -201,11 +201,11 @@ fn one_that_is_well_again_stays() {
                 (10.0, &|sim| sim.set_fault(0, fault)),
                 (15.0, &|sim| {
                     sim.set_fault(0, Fault::None);
-                    mended.set(sim.tally.ejections);
+                    mended.set(sim.stats.ejections);
                 }),
             ];
             let sim = run(settings, 75.0, script, seed);
-            (mended.get(), sim.tally.ejections - mended.get())
+            (mended.get(), sim.stats.ejections - mended.get())
         }
     };
     for share in [0.0, 0.02] {
@@ -259,7 +259,7 @@ fn vary_the_comparison() {
                     usual.outlier = Some(settings);
                     let script: Script<'_> =
                         &[(15.0, &|sim| sim.settings.clients.broken.1 = Page::Fails(503))];
-                    wrongly += run(usual, 25.0, script, seed).tally.ejections;
+                    wrongly += run(usual, 25.0, script, seed).stats.ejections;
                     times += 1;
                 }
             }

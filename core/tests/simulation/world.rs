@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_core::health::{CheckFailure, CheckResult};
 use bellwether_core::heartbeat;
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 
 /// A fault of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -171,17 +171,17 @@ impl Server {
     }
 
     /// Determines the steps of a request that is sent now.
-    pub fn serve(&mut self, page: Page, now: Moment, dice: &mut Dice) -> Plan {
-        let connect = Duration::from_micros(100 + u64::from(dice.below(400)));
-        if self.stale > 0 && now < self.unnoticed && dice.chance(0.7) {
+    pub fn serve(&mut self, page: Page, now: Moment, rng: &mut Prng) -> Plan {
+        let connect = Duration::from_micros(100 + u64::from(rng.below(400)));
+        if self.stale > 0 && now < self.unnoticed && rng.chance(0.7) {
             self.stale -= 1;
-            let sent = dice.chance(0.7);
+            let sent = rng.chance(0.7);
             // Of what had left the proxy the dead process has seen nothing.
             return [Some((connect, Step::Stale { sent })), None, None];
         }
-        let answer = connect + self.pace.mul_f64(0.5 + dice.unit());
-        let end = answer + self.pace.mul_f64(0.5 * dice.unit());
-        let mut percent = |share: u8| dice.below(100) < u32::from(share);
+        let answer = connect + self.pace.mul_f64(0.5 + rng.unit());
+        let end = answer + self.pace.mul_f64(0.5 * rng.unit());
+        let mut percent = |share: u8| rng.below(100) < u32::from(share);
         let seen = Some((connect, Step::Seen));
         let head = |after, status| Some((after, Step::Head { status, wait: None }));
         let whole = |status| [seen, head(answer, status), Some((end, Step::End))];
@@ -243,13 +243,13 @@ impl Server {
 
 impl Fault {
     /// Any fault.
-    pub fn draw(dice: &mut Dice) -> Self {
-        let percent = 10 + 10 * dice.below(10) as u8;
-        match dice.below(12) {
-            0 => Self::Slow(100 + 100 * dice.below(40) as u16),
+    pub fn draw(rng: &mut Prng) -> Self {
+        let percent = 10 + 10 * rng.below(10) as u8;
+        match rng.below(12) {
+            0 => Self::Slow(100 + 100 * rng.below(40) as u16),
             1 | 2 => Self::Failing {
                 percent,
-                status: [500, 502, 503, 504][dice.below(4) as usize],
+                status: [500, 502, 503, 504][rng.below(4) as usize],
             },
             3 => Self::HalfDead,
             4 => Self::Hanging,
@@ -257,11 +257,11 @@ impl Fault {
             6 => Self::ResetsHead(percent),
             7 => Self::ResetsBody(percent),
             8 => Self::Stalling,
-            9 => Self::Overloaded(dice.below(6) as u8),
+            9 => Self::Overloaded(rng.below(6) as u8),
             10 => Self::GoingAway,
-            _ => match dice.below(2) {
+            _ => match rng.below(2) {
                 0 => Self::Dead,
-                _ => Self::Flapping(200 + 200 * dice.below(20) as u16),
+                _ => Self::Flapping(200 + 200 * rng.below(20) as u16),
             },
         }
     }

@@ -29,7 +29,7 @@ const PACE: Duration = Duration::from_millis(25);
 /// Maximum number of requests in flight; above it, no new ones are sent.
 const MOST: usize = 200;
 /// Time limit of a client, longer than that of the proxy.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIME_LIMIT: Duration = Duration::from_secs(20);
 /// Time after which a confirmed write must be visible to reads, according to the route.
 pub(super) const MAX_STALENESS: Duration = Duration::from_secs(5);
 
@@ -238,7 +238,7 @@ impl DemoClients {
     /// Sends a request, and returns the position and the node of the response, or a message about the failure.
     async fn ask(&self, method: Method, entry: &str) -> Result<(u64, String), String> {
         let exchange = self.exchange(method, entry);
-        match timeout(PATIENCE, exchange).await {
+        match timeout(TIME_LIMIT, exchange).await {
             Ok(Ok(result)) => result,
             Ok(Err(error)) => Err(error.to_string()),
             Err(_elapsed) => Err("no answer".to_owned()),

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use clap::{Args, ValueEnum};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
@@ -296,7 +296,7 @@ fn start(
         })
         .collect::<io::Result<Vec<_>>>()?;
     let (shop, shop_sockets) = DemoShop::bind().ok().unzip();
-    let ledger = Arc::new(Ledger::bind(&mut Dice::new(run::entropy()))?);
+    let ledger = Arc::new(Ledger::bind(&mut Prng::new(run::entropy()))?);
     let services = Services {
         apps: apps
             .iter()

@@ -23,7 +23,7 @@ pub(super) struct DemoStage {
 /// Time after the last key press at which the clients stop, so that a forgotten demo causes no load.
 const QUIET: Duration = Duration::from_secs(30);
 /// Time limit for an election, and for everything else that the script waits for.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Maximum number of key presses that wait; more are ignored.
 const MOST_ORDERS: usize = 32;
 
@@ -109,7 +109,7 @@ impl DemoStage {
     /// Kills, freezes and cuts off one leader after the other, with pauses of this length, and prints the results. True
     /// if no client has seen an error and no entry is lost.
     pub(super) async fn chaos(&self, calm: Duration) -> bool {
-        match timeout(PATIENCE * 4, self.perform(calm)).await {
+        match timeout(TIME_LIMIT * 4, self.perform(calm)).await {
             Ok(Ok(())) => {}
             Ok(Err(problem)) => {
                 say(&problem);
@@ -127,16 +127,16 @@ impl DemoStage {
     }
 
     async fn perform(&self, calm: Duration) -> Result<(), String> {
-        let late = |what: &str| format!("failed: {what} for {}s", PATIENCE.as_secs());
+        let late = |what: &str| format!("failed: {what} for {}s", TIME_LIMIT.as_secs());
         for condition in [NodeCondition::Dead, NodeCondition::Frozen, NodeCondition::CutOff] {
-            let ready = timeout(PATIENCE, self.ready()).await;
+            let ready = timeout(TIME_LIMIT, self.ready()).await;
             ready.map_err(|_elapsed| late("the proxy has not found leader and replicas"))?;
             self.load.open(true);
             sleep(calm).await;
             // On a busy machine, another election may have happened.
             let leader = self.ledger.elected(0).await;
             let at = self.strike(leader, condition).await;
-            let followed = timeout(PATIENCE, self.follow(leader, at)).await;
+            let followed = timeout(TIME_LIMIT, self.follow(leader, at)).await;
             followed.map_err(|_elapsed| late("no leader was elected"))?;
             sleep(calm).await;
             self.revive().await;
@@ -144,7 +144,7 @@ impl DemoStage {
         sleep(calm).await;
         self.load.open(false);
         self.load.is_quiet().await;
-        let agreed = timeout(PATIENCE, self.ledger.agreed()).await;
+        let agreed = timeout(TIME_LIMIT, self.ledger.agreed()).await;
         agreed.map_err(|_elapsed| late("the nodes have not agreed"))
     }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -128,7 +128,7 @@ impl FixedSettings {
 
 /// Runs until the receiver of the events is closed.
 pub async fn run(settings: FixedSettings, task: Task) {
-    let mut dice = Dice::new(task.seed);
+    let mut rng = Prng::new(task.seed);
     let (steps, mut heard) = mpsc::channel(16);
     // Dropped with this task, which ends all followers.
     let mut followers = JoinSet::new();
@@ -142,7 +142,7 @@ pub async fn run(settings: FixedSettings, task: Task) {
                 keep: settings.keep,
                 resolver: settings.resolver.clone(),
             };
-            followers.spawn(dns::follow(at, dns, dice.next_u64(), steps.clone()));
+            followers.spawn(dns::follow(at, dns, rng.next_u64(), steps.clone()));
         }
     }
     drop(steps);

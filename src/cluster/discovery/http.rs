@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use http::header::{ACCEPT, CONNECTION, ETAG, HOST, IF_NONE_MATCH, USER_AGENT};
 use http::{HeaderValue, Request, StatusCode, Uri};
 use http_body_util::Full;
@@ -79,7 +79,7 @@ struct KnownList {
 
 /// Runs until the receiver of the events is closed.
 pub async fn run(settings: HttpSourceSettings, task: Task) {
-    let mut dice = Dice::new(task.seed);
+    let mut rng = Prng::new(task.seed);
     let mut keeper = MemberKeeper::default();
     let mut known = None;
     let mut told = None;
@@ -95,7 +95,7 @@ pub async fn run(settings: HttpSourceSettings, task: Task) {
             Err(_elapsed) => SourceAnswer::Failed(format!("no answer within {:?}", settings.timeout).into()),
         };
         let at = Instant::now();
-        let step = keeper.take(&settings.keep, answer, at, dice.next_u64());
+        let step = keeper.take(&settings.keep, answer, at, rng.next_u64());
         let event = DiscoveryEvent {
             cluster: task.cluster.clone(),
             source: SourceKind::Http,

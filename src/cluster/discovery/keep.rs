@@ -256,7 +256,7 @@ pub(crate) fn jittered(base: Duration, share: u32, draw: u64) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_core::Dice;
+    use bellwether_core::Prng;
     use proptest::prelude::*;
 
     use super::*;
@@ -273,7 +273,7 @@ mod tests {
     struct Story {
         keeper: MemberKeeper,
         now: Instant,
-        dice: Dice,
+        rng: Prng,
         settings: KeepSettings,
     }
 
@@ -282,7 +282,7 @@ mod tests {
             Self {
                 keeper: MemberKeeper::default(),
                 now: Instant::now(),
-                dice: Dice::new(7),
+                rng: Prng::new(7),
                 settings: SETTINGS,
             }
         }
@@ -290,7 +290,7 @@ mod tests {
         fn hear(&mut self, answer: SourceAnswer) -> AnswerEffect {
             let step = self
                 .keeper
-                .take(&self.settings, answer, self.now, self.dice.next_u64());
+                .take(&self.settings, answer, self.now, self.rng.next_u64());
             self.now += step.next;
             step
         }
@@ -520,10 +520,10 @@ mod tests {
 
     #[test]
     fn jitter_stays_within_its_share() {
-        let mut dice = bellwether_core::Dice::new(1);
+        let mut rng = bellwether_core::Prng::new(1);
         let (mut least, mut most) = (Duration::MAX, Duration::ZERO);
         for _ in 0..10_000 {
-            let wait = jittered(Duration::from_secs(10), 10, dice.next_u64());
+            let wait = jittered(Duration::from_secs(10), 10, rng.next_u64());
             least = least.min(wait);
             most = most.max(wait);
         }

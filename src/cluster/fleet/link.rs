@@ -246,8 +246,8 @@ impl LinkKeeper {
         let access = &store.settings.access;
         let client = RedisClient {
             access,
-            timeout: PATIENCE,
-            interval: PATIENCE,
+            timeout: TIME_LIMIT,
+            interval: TIME_LIMIT,
             most: MOST,
         };
         let primary = match &access.sentinel {
@@ -369,7 +369,7 @@ async fn prepare(
 }
 
 /// Time for everything that no request waits for.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIME_LIMIT: Duration = Duration::from_secs(1);
 /// Greatest number of bytes that are read after a question: answers to all questions of a busy worker.
 const MOST: usize = 16 << 20;
 /// Number of problems that are remembered.

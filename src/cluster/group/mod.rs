@@ -101,7 +101,7 @@ impl Leadership {
     }
 
     /// True if responses or probes name the positions of members.
-    pub fn tells_positions(&self) -> bool {
+    pub fn reports_positions(&self) -> bool {
         let asked = self.sources.question.as_ref();
         self.answers.is_some() || asked.is_some_and(|question| question.reading.position.is_some())
     }

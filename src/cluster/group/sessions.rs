@@ -58,7 +58,7 @@ pub const GENERATION: usize = 32_768;
 
 impl Remembered {
     /// State that a session has seen, if remembered.
-    pub fn recall(&self, session: u64) -> Option<TokenEntry> {
+    pub fn restore(&self, session: u64) -> Option<TokenEntry> {
         let mut generations = self.generations.lock();
         let [young, old] = &mut *generations;
         if let Some(entry) = young.get(&session) {
@@ -118,8 +118,8 @@ mod tests {
         let forks = Forks::new();
         assert_eq!(remembered.note(7, &read(20), &forks), read(20));
         assert_eq!(remembered.note(7, &read(10), &forks), read(20));
-        assert_eq!(remembered.recall(7), Some(read(20)));
-        assert_eq!(remembered.recall(8), None);
+        assert_eq!(remembered.restore(7), Some(read(20)));
+        assert_eq!(remembered.restore(8), None);
     }
 
     #[test]
@@ -128,10 +128,10 @@ mod tests {
         let most = GENERATION as u64;
         for session in 0..most * 3 {
             remembered.note(session, &read(1), &Forks::new());
-            assert!(remembered.recall(0).is_some(), "it comes all the time");
+            assert!(remembered.restore(0).is_some(), "it comes all the time");
         }
-        assert_eq!(remembered.recall(1), None);
-        assert!(remembered.recall(most * 3 - 2).is_some());
+        assert_eq!(remembered.restore(1), None);
+        assert!(remembered.restore(most * 3 - 2).is_some());
         let [young, old] = &*remembered.generations.lock();
         assert!(young.len() <= GENERATION && old.len() <= GENERATION);
     }

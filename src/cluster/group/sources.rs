@@ -8,7 +8,7 @@ use bellwether_core::group::position::PositionType;
 
 use super::question::Question;
 use super::registry::Registry;
-use super::registry::report::{HURRIED, RegistryTiming};
+use super::registry::report::{FAST_POLL, RegistryTiming};
 
 /// Sources that name the leader.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl LeaderSources {
 
     /// Interval of the probes while no leader is known.
     pub fn hurried(&self) -> Duration {
-        self.interval.min(HURRIED)
+        self.interval.min(FAST_POLL)
     }
 
     /// Pace of the queries to registries.

@@ -95,7 +95,7 @@ pub async fn fetch(
 ) -> Result<Response<Bytes>, CheckOutcome> {
     let fetching = async {
         let (io, host) = dial(target, port, tls, &[Alpn::Http1]).await?;
-        let request = dressed(request, &host)?;
+        let request = with_own_headers(request, &host)?;
         let mut client = HttpClient::new(io).await.map_err(broken)?;
         client.fetch(request, most).await.map_err(broken)
     };
@@ -199,7 +199,7 @@ impl CheckTarget {
 }
 
 /// Adds the fields that all requests of the proxy itself have. Fields that are already set win, except `connection`.
-fn dressed<B>(mut request: Request<B>, host: &str) -> Result<Request<B>, CheckOutcome> {
+fn with_own_headers<B>(mut request: Request<B>, host: &str) -> Result<Request<B>, CheckOutcome> {
     let Ok(host) = HeaderValue::from_str(host) else {
         return Err(CheckOutcome::Broken(
             format!("`{host}` cannot be sent as host").into(),
@@ -223,7 +223,10 @@ async fn ask(io: Io, host: &str, check: &HttpCheck) -> Result<Checked, CheckOutc
     *request.uri_mut() = check.path.clone();
     request.headers_mut().clone_from(&check.headers);
     let mut client = HttpClient::new(io).await.map_err(broken)?;
-    let response = client.send(dressed(request, host)?).await.map_err(broken)?;
+    let response = client
+        .send(with_own_headers(request, host)?)
+        .await
+        .map_err(broken)?;
     let word = Some(fail::said(response.headers()).unwrap_or(ReportedState::Up));
     let status = response.status();
     let outcome = if !check.expects(status) {
@@ -304,7 +307,7 @@ mod tests {
                         Err(_closed) => break,
                     }
                 }
-                let _nobody_listens = heads.send(String::from_utf8(head).unwrap()).is_err();
+                let _is_closed = heads.send(String::from_utf8(head).unwrap()).is_err();
                 let _cut = stream.write_all(answer).await.is_err();
             }
         });
@@ -509,8 +512,8 @@ mod tests {
             let (_, said) = tokio::join!(checking, said(LOCAL.len()));
             assert_eq!(said, LOCAL, "{:?}", settings.kind);
         }
-        let (_, knocked) = tokio::join!(connect(&target, Duration::from_secs(30)), said(64));
-        assert_eq!(knocked, LOCAL);
+        let (_, test_connect_ended) = tokio::join!(connect(&target, Duration::from_secs(30)), said(64));
+        assert_eq!(test_connect_ended, LOCAL);
         // The same socket, but as the port for checks of an endpoint that serves elsewhere.
         let port = target.address.ip().unwrap().port();
         target.address = SocketAddress::Ip(([127, 0, 0, 1], 1).into());

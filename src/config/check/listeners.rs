@@ -241,7 +241,7 @@ fn overlap(a: &ConfigAddress, b: &ConfigAddress) -> bool {
 /// E0604: an admin listener that is reachable from other machines without a token.
 fn admin(config: &Config, out: &mut Diagnostics) {
     let Some(admin) = &config.admin.value else { return };
-    let guarded = admin.read_only.value
+    let active_breaker = admin.read_only.value
         || admin.auth.as_ref().is_some_and(|auth| {
             auth.bearer_token
                 .as_ref()
@@ -252,7 +252,7 @@ fn admin(config: &Config, out: &mut Diagnostics) {
         .auth
         .as_ref()
         .is_some_and(|auth| out.has_errors_within(auth.span));
-    if !admin.address.is_local() && !guarded && !is_broken {
+    if !admin.address.is_local() && !active_breaker && !is_broken {
         out.push(
             Diagnostic::error("E0604", format!("the admin listener on {} can be reached without a token", admin.address.written()))
                 .at(admin.address.span, "not a loopback address, no `auth`, not `read_only`")

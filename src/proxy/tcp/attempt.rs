@@ -79,23 +79,23 @@ impl Attempt {
             }
         }
         state.load.went(took, outcome, now);
-        state.pulse.record(outcome, now);
+        state.last_response.record(outcome, now);
         let attempted = Attempted {
             outcome,
             kind,
             began: self.began,
             took,
         };
-        let witness = EventContext {
+        let event_cx = EventContext {
             worker: self.worker.id,
             events: &self.worker.events,
             generation: self.generation,
             now,
             score: self.worker.vitals.score(),
         };
-        let mut dice = self.worker.dice.borrow_mut();
+        let mut rng = self.worker.rng.borrow_mut();
         self.cluster
-            .attempted(self.index, self.probe.take(), attempted, witness, &mut dice);
+            .attempted(self.index, self.probe.take(), attempted, event_cx, &mut rng);
         self.verdict = Some(outcome);
     }
 }

@@ -50,13 +50,13 @@ impl ConnectionCx {
         self.worker.leases.follow(&cluster.name, &leadership.group);
         let mut news = leadership.group.subscribe();
         let terms = &self.tcp.terms;
-        let (policy, patience) = (leadership.policy(&terms.policy), leadership.max_wait());
+        let (policy, wait_limit) = (leadership.policy(&terms.policy), leadership.max_wait());
         let mut routing = LeaderRouting::new(
             terms.operation,
             policy,
             self.started,
             Moment::FAR_FUTURE,
-            patience,
+            wait_limit,
         );
         let is_for_replicas = routing.is_for_replicas(Need::Nothing);
         if is_for_replicas && tried.is_empty() {

@@ -178,7 +178,7 @@ impl ConnectionCx {
                 may_probe: true,
                 is_copy: false,
                 priority: Priority::Normal,
-                stay: RequestClass::Lasting,
+                request_class: RequestClass::Lasting,
                 guard: None,
             };
             let picked = match self.attempts {
@@ -187,7 +187,7 @@ impl ConnectionCx {
                     picked
                 }),
                 _ => cluster
-                    .pick(&ask, wheel.recent(), &mut worker.dice.borrow_mut())
+                    .pick(&ask, wheel.recent(), &mut worker.rng.borrow_mut())
                     .map_err(NoPick::reason),
             };
             let picked = match (picked, last) {
@@ -239,8 +239,7 @@ impl ConnectionCx {
     fn admit(&self) -> Result<(), Reason> {
         let worker = &self.worker;
         let danger = worker.tools.overload.danger();
-        if danger.level < OverloadLevel::High
-            || danger.admits(Priority::Normal, &mut worker.dice.borrow_mut())
+        if danger.level < OverloadLevel::High || danger.admits(Priority::Normal, &mut worker.rng.borrow_mut())
         {
             return Ok(());
         }
@@ -285,7 +284,7 @@ impl ConnectionCx {
     async fn enter(&self, cluster: &Cluster, ask: &Ask<'_>) -> Result<(Option<ClusterSeat>, Picked), Reason> {
         let worker = &self.worker;
         let wheel = &worker.tools.wheel;
-        let enter = || cluster.enter(ask, wheel.recent(), &mut worker.dice.borrow_mut());
+        let enter = || cluster.enter(ask, wheel.recent(), &mut worker.rng.borrow_mut());
         // New connections do not overtake waiting ones.
         let crowded = cluster.is_limited() && cluster.state.gate().waiting() > 0;
         if !crowded {
@@ -299,7 +298,7 @@ impl ConnectionCx {
             return Err(self.shed(ShedScope::Cluster, ShedReason::Overflow));
         }
         let now = wheel.now();
-        let patience = QueueOptions {
+        let wait_limit = QueueOptions {
             priority: ask.priority,
             until: wait_until(cluster.settings.queue_timeout, Deadline::NEVER, now),
             capacity,
@@ -309,7 +308,7 @@ impl ConnectionCx {
             entered => Some(entered.map_err(NoPick::reason)),
         };
         let queued = super::admit::Queued::begin(cluster, worker, now);
-        let waited = cluster.state.gate().wait(patience, wheel, try_again).await;
+        let waited = cluster.state.gate().wait(wait_limit, wheel, try_again).await;
         drop(queued);
         match waited {
             Ok(entered) => entered,

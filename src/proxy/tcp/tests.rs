@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::net::SocketAddr;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use bellwether_core::group::{
     Authority, Effect, Epoch, EpochKind, GroupEvent, Observation, ObservationSource, Operation, Role,
 };
@@ -84,7 +84,7 @@ impl Group {
             id,
             tools: tools.clone(),
             pools: Pools::new(tools.clone(), id),
-            dice: RefCell::new(Dice::new(1)),
+            rng: RefCell::new(Prng::new(1)),
             reader: SnapshotReader::new(cell),
             log: log.writer(id),
             metrics: recorder.process(),

@@ -12,8 +12,8 @@ use bellwether_core::group::Operation;
 
 use super::policy::mode;
 use super::{CompileContext, route};
-use crate::{Action, Breakers, ClusterId, Fallback, FallbackTo, Guarded, Guards, RouteState};
-use bellwether_cluster::guarded::GuardPlan;
+use crate::{Action, ActiveBreaker, Breakers, ClusterId, Fallback, FallbackTo, Guards, RouteState};
+use bellwether_cluster::active_breaker::BreakerSpec;
 use bellwether_config::policy as written;
 use bellwether_telemetry::{BreakerMetrics, Recorder};
 
@@ -23,7 +23,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 const SILENCE_OF_ENDPOINT: Duration = Duration::from_secs(30);
 
 /// Settings of the endpoints' breakers, by cluster.
-pub(super) type BreakerPlans = HashMap<ClusterId, Vec<GuardPlan>>;
+pub(super) type BreakerPlans = HashMap<ClusterId, Vec<BreakerSpec>>;
 
 /// Collects the breakers of endpoints that the routes require. Routes with equal settings share a breaker.
 pub(super) fn plans(cx: &CompileContext<'_>) -> BreakerPlans {
@@ -48,14 +48,14 @@ pub(super) fn plans(cx: &CompileContext<'_>) -> BreakerPlans {
 }
 
 /// Breaker that a route requires for each endpoint; none if its breaker has another scope.
-fn plan(policy: &written::Policy, route: &Arc<str>) -> Option<GuardPlan> {
+fn plan(policy: &written::Policy, route: &Arc<str>) -> Option<BreakerSpec> {
     let written = policy.circuit_breaker.value.as_ref()?;
     let route = match written.scope.value {
         written::BreakerScope::Endpoint => None,
         written::BreakerScope::RouteEndpoint => Some(Arc::clone(route)),
         written::BreakerScope::Route | written::BreakerScope::Cluster => return None,
     };
-    Some(GuardPlan {
+    Some(BreakerSpec {
         route,
         settings: breaker::BreakerSettings {
             // An endpoint that hangs gets as few probes as possible, because others can serve.
@@ -93,9 +93,9 @@ pub(super) fn of_route(
     let guards = |subject: BreakerSubject<'_>, breakers: &BreakerPair, has_leader: bool| {
         let now = cx.registry.now();
         let settings = settings(written);
-        let guarded = |operation, breaker| {
+        let active_breaker = |operation, breaker| {
             let (name, metrics) = subject.report(operation, cx.registry.recorder());
-            Guarded {
+            ActiveBreaker {
                 name: name.into(),
                 settings: settings.clone(),
                 slow: slow(policy, written),
@@ -106,14 +106,14 @@ pub(super) fn of_route(
         let writes = breakers.writes.breaker(&settings, now);
         if !has_leader {
             return Guards {
-                writes: guarded(None, writes),
+                writes: active_breaker(None, writes),
                 reads: None,
             };
         }
         let reads = breakers.reads.breaker(&settings, now);
         Guards {
-            writes: guarded(Some(Operation::Write), writes),
-            reads: Some(guarded(Some(Operation::Read), reads).into()),
+            writes: active_breaker(Some(Operation::Write), writes),
+            reads: Some(active_breaker(Some(Operation::Read), reads).into()),
         }
     };
     match written.scope.value {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, StatusCode, Version, header, response};
 use http_body::{Body, Frame, SizeHint};
@@ -80,7 +80,7 @@ pub async fn serve<S: Service>(
     settings: Arc<Http1Settings>,
     tools: Toolbox,
     drain: &Rc<Drain>,
-    dice: &mut Dice,
+    rng: &mut Prng,
 ) -> Http1End {
     let now = tools.wheel.clock().now();
     let connection = Http1ServerConnection {
@@ -102,7 +102,7 @@ pub async fn serve<S: Service>(
         }),
         old_at: settings
             .max_age
-            .map(|age| now.plus(age.mul_f64(0.9 + 0.2 * dice.unit()))),
+            .map(|age| now.plus(age.mul_f64(0.9 + 0.2 * rng.unit()))),
         requests: 0,
         drain: drain.join(),
         settings,

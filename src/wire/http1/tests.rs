@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use proptest::prelude::*;
@@ -46,8 +46,8 @@ fn serve_with<S: Service>(
     let drain = Rc::<Drain>::default();
     let (tools, service, joined) = (tools.clone(), Rc::clone(service), Rc::clone(&drain));
     let ended = tokio::task::spawn_local(async move {
-        let mut dice = Dice::new(1);
-        server::serve(far, service, Arc::new(settings), tools, &joined, &mut dice).await
+        let mut rng = Prng::new(1);
+        server::serve(far, service, Arc::new(settings), tools, &joined, &mut rng).await
     });
     Served {
         raw: Raw { io: near },
@@ -729,15 +729,8 @@ fn an_idle_connection_is_small() {
     run(|tools| async move {
         let (_near, far) = memory::pair(64);
         let drain = Rc::<Drain>::default();
-        let mut dice = Dice::new(1);
-        let future = server::serve(
-            far,
-            echo(),
-            Arc::new(settings()),
-            tools.clone(),
-            &drain,
-            &mut dice,
-        );
+        let mut rng = Prng::new(1);
+        let future = server::serve(far, echo(), Arc::new(settings()), tools.clone(), &drain, &mut rng);
         let size = size_of_val(&future);
         assert!(size <= 2048, "{size} bytes");
     });

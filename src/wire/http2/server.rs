@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
@@ -126,7 +126,7 @@ pub async fn serve<S: Service>(
     settings: Arc<Http2Settings>,
     tools: Toolbox,
     drain: &Rc<Drain>,
-    dice: &mut Dice,
+    rng: &mut Prng,
 ) -> Http2End {
     let wheel = tools.wheel.clone();
     let timer = wheel.timer();
@@ -141,7 +141,7 @@ pub async fn serve<S: Service>(
     };
     let old_at = settings
         .max_age
-        .map(|age| now.plus(age.mul_f64(0.9 + 0.2 * dice.unit())));
+        .map(|age| now.plus(age.mul_f64(0.9 + 0.2 * rng.unit())));
     let idle_at = now.plus(settings.keep_alive);
     timer.set(old_at.map_or(idle_at, |old| old.min(idle_at)));
     let mut served = ServedConnection {

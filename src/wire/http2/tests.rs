@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use bytes::Bytes;
 use h2::Reason;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
@@ -43,8 +43,8 @@ fn serve<S: Service>(tools: &Toolbox, service: &Rc<S>) -> Served {
     let drain = Rc::<Drain>::default();
     let (tools, service, joined) = (tools.clone(), Rc::clone(service), Rc::clone(&drain));
     let ended = tokio::task::spawn_local(async move {
-        let mut dice = Dice::new(1);
-        server::serve(far, service, Arc::new(settings()), tools, &joined, &mut dice).await
+        let mut rng = Prng::new(1);
+        server::serve(far, service, Arc::new(settings()), tools, &joined, &mut rng).await
     });
     Served {
         raw: Raw { io: near },
@@ -272,7 +272,7 @@ fn a_reset_cancels_the_request_also_while_its_content_is_awaited() {
                 let guard = OnDrop(Rc::clone(&_guard.0));
                 reply(
                     200,
-                    Box::pin(Guarded {
+                    Box::pin(ActiveBreaker {
                         _guard: guard,
                         script: Script::new(&script, [Step::Data(vec![0; 1000].into()), Step::Hang]),
                     }),
@@ -300,12 +300,12 @@ fn a_reset_cancels_the_request_also_while_its_content_is_awaited() {
     });
 }
 
-struct Guarded {
+struct ActiveBreaker {
     _guard: OnDrop,
     script: Script,
 }
 
-impl http_body::Body for Guarded {
+impl http_body::Body for ActiveBreaker {
     type Data = Bytes;
     type Error = BodyError;
 

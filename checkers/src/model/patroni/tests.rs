@@ -63,8 +63,8 @@ struct Run {
 /// they are as long as their writes are taken, the others look up the leader each time, as a check of `GET /primary`
 /// does.
 fn run(seed: u64, manner: Manner, faults: &[(Time, Fault)], end: Time) -> Run {
-    let dice = &mut chance(seed);
-    let mut cluster = Patroni::new(3, manner, dice);
+    let rng = &mut chance(seed);
+    let mut cluster = Patroni::new(3, manner, rng);
     let mut history = History::new();
     let mut busy: BTreeMap<Ticket, (Operation, usize)> = BTreeMap::new();
     let mut free: Vec<(u64, Time, usize)> = (0..6).map(|client| (client, 0, 0)).collect();
@@ -74,12 +74,12 @@ fn run(seed: u64, manner: Manner, faults: &[(Time, Fault)], end: Time) -> Run {
     while cluster.now < end {
         let now = cluster.now;
         while let Some((_, fault)) = faults.pop_front_if(|(at, _)| *at <= now) {
-            cluster.fault(fault, dice);
+            cluster.fault(fault, rng);
         }
         while let Some(at) = free.iter().position(|(_, at, _)| *at <= now) {
             let (session, _, node) = free.swap_remove(at);
-            let (kind, ticket) = if dice(4) == 0 {
-                (Kind::Read, cluster.handle(dice(3) as usize, read(true)))
+            let (kind, ticket) = if rng(4) == 0 {
+                (Kind::Read, cluster.handle(rng(3) as usize, read(true)))
             } else {
                 fresh += 1;
                 (Kind::Write(fresh), cluster.handle(node, write(fresh)))
@@ -100,7 +100,7 @@ fn run(seed: u64, manner: Manner, faults: &[(Time, Fault)], end: Time) -> Run {
             .map(|(_, at, _)| *at)
             .chain(faults.front().map(|(at, _)| *at));
         let next = next.min().unwrap_or(Time::MAX).min(cluster.next()).max(now + 1);
-        for (ticket, response) in cluster.tick(next, dice) {
+        for (ticket, response) in cluster.tick(next, rng) {
             let (mut operation, mut node) = busy.remove(&ticket).expect("asked");
             operation.ret = cluster.now;
             operation.outcome = match response {
@@ -116,12 +116,12 @@ fn run(seed: u64, manner: Manner, faults: &[(Time, Fault)], end: Time) -> Run {
                     let status = cluster.status(*node);
                     status.is_some_and(|status| status.role == Role::Primary && status.running)
                 };
-                let nobody = if refused { dice(3) as usize } else { node };
+                let nobody = if refused { rng(3) as usize } else { node };
                 node = (0..3).find(says_so).unwrap_or(nobody);
             }
             free.push((
                 operation.session,
-                cluster.now + Time::from(20 + dice(200)) * MS,
+                cluster.now + Time::from(20 + rng(200)) * MS,
                 node,
             ));
             history.push(operation).unwrap();
@@ -261,13 +261,13 @@ fn the_tail_of_a_replica_that_lags_is_lost_when_it_is_promoted() {
 #[test]
 fn a_primary_without_its_registry_gives_up_before_another_is_promoted() {
     for seed in 0..30 {
-        let dice = &mut chance(seed);
-        let mut cluster = Patroni::new(3, Manner::Compares, dice);
-        pass(&mut cluster, 20 * SECOND, dice);
-        cluster.fault(Fault::CutRegistry(0), dice);
+        let rng = &mut chance(seed);
+        let mut cluster = Patroni::new(3, Manner::Compares, rng);
+        pass(&mut cluster, 20 * SECOND, rng);
+        cluster.fault(Fault::CutRegistry(0), rng);
         let mut nobody = 0;
         for _ in 0..1_000 {
-            pass(&mut cluster, 50 * MS, dice);
+            pass(&mut cluster, 50 * MS, rng);
             let leads = primaries(&cluster);
             assert!(leads.len() <= 1, "seed {seed}: {leads:?}");
             nobody += usize::from(leads.is_empty());
@@ -285,18 +285,18 @@ fn a_primary_without_its_registry_gives_up_before_another_is_promoted() {
 
 #[test]
 fn a_primary_that_is_cut_from_its_replicas_goes_on_alone() {
-    let dice = &mut chance(3);
-    let mut cluster = Patroni::new(3, Manner::Compares, dice);
-    pass(&mut cluster, SECOND, dice);
+    let rng = &mut chance(3);
+    let mut cluster = Patroni::new(3, Manner::Compares, rng);
+    pass(&mut cluster, SECOND, rng);
     for replica in [1, 2] {
-        cluster.fault(Fault::Cut(0, replica), dice);
+        cluster.fault(Fault::Cut(0, replica), rng);
     }
     let put = cluster.handle(0, write(7));
-    let answers = pass(&mut cluster, 60 * SECOND, dice);
+    let answers = pass(&mut cluster, 60 * SECOND, rng);
     assert_eq!(answers, [(put, Response::Done { position: RECORD })]);
     let old = cluster.handle(1, read(true));
     let refused = [cluster.handle(1, read(false)), cluster.handle(1, write(8))];
-    let answers = pass(&mut cluster, SECOND, dice);
+    let answers = pass(&mut cluster, SECOND, rng);
     let nothing = Response::Saw {
         value: None,
         position: 0,
@@ -310,28 +310,28 @@ fn a_primary_that_is_cut_from_its_replicas_goes_on_alone() {
         answers, expected,
         "a replica answers what it has and takes no writes"
     );
-    cluster.fault(Fault::Heal, dice);
-    pass(&mut cluster, 5 * SECOND, dice);
+    cluster.fault(Fault::Heal, rng);
+    pass(&mut cluster, 5 * SECOND, rng);
     assert_eq!(cluster.status(1).map(|status| status.position), Some(RECORD));
     assert_eq!(primaries(&cluster), [0]);
 }
 
 #[test]
 fn a_node_that_was_paused_with_its_agent_takes_up_what_waited_before_it_learns_that_it_lost() {
-    let dice = &mut chance(5);
-    let mut cluster = Patroni::new(3, Manner::Compares, dice);
-    pass(&mut cluster, SECOND, dice);
-    cluster.fault(Fault::Pause(0), dice);
+    let rng = &mut chance(5);
+    let mut cluster = Patroni::new(3, Manner::Compares, rng);
+    pass(&mut cluster, SECOND, rng);
+    cluster.fault(Fault::Pause(0), rng);
     assert_eq!(cluster.status(0), None);
     let put = cluster.handle(0, write(9));
-    let answers = pass(&mut cluster, 40 * SECOND, dice);
+    let answers = pass(&mut cluster, 40 * SECOND, rng);
     assert_eq!(answers, [(put, Response::TimedOut)]);
     let new = primaries(&cluster);
     assert!(new.len() == 1 && new != [0], "{new:?}");
-    cluster.fault(Fault::Resume(0), dice);
-    pass(&mut cluster, MS, dice);
+    cluster.fault(Fault::Resume(0), rng);
+    pass(&mut cluster, MS, rng);
     assert_eq!(cluster.nodes[0].position(), RECORD, "executed after all");
-    pass(&mut cluster, 20 * SECOND, dice);
+    pass(&mut cluster, 20 * SECOND, rng);
     assert_eq!(
         cluster.status(0).map(|status| (status.role, status.position)),
         Some((Role::Replica, 0))
@@ -344,26 +344,26 @@ fn a_node_that_was_paused_with_its_agent_takes_up_what_waited_before_it_learns_t
 fn whatever_happens_it_only_loses() {
     let mut losses = 0;
     for seed in 0..30 {
-        let dice = &mut chance(seed + 1_000);
+        let rng = &mut chance(seed + 1_000);
         let mut at = 10 * SECOND;
         let mut faults = Vec::new();
         while at < 280 * SECOND {
-            let (node, other) = (dice(3) as usize, dice(3) as usize);
+            let (node, other) = (rng(3) as usize, rng(3) as usize);
             faults.push((
                 at,
-                match dice(9) {
+                match rng(9) {
                     0 => Fault::Pause(node),
                     1 => Fault::PauseAgent(node),
                     2 => Fault::Kill(node),
                     3 => Fault::Cut(node, other),
                     4 => Fault::CutRegistry(node),
-                    5 => Fault::Lag(node, Time::from(dice(3_000)) * MS),
+                    5 => Fault::Lag(node, Time::from(rng(3_000)) * MS),
                     6 => Fault::Promote(node),
                     _ => Fault::Heal,
                 },
             ));
-            at += Time::from(dice(20_000)) * MS;
-            if dice(2) == 0 {
+            at += Time::from(rng(20_000)) * MS;
+            if rng(2) == 0 {
                 faults.extend([0, 1, 2].map(|node| (at, Fault::Resume(node))));
                 faults.extend([0, 1, 2].map(|node| (at, Fault::Start(node))));
             }
@@ -385,10 +385,10 @@ fn equal_seeds_give_equal_runs() {
 
 #[test]
 fn a_node_speaks_as_patroni_does() {
-    let dice = &mut chance(1);
-    let mut cluster = Patroni::new(3, Manner::Blind, dice);
+    let rng = &mut chance(1);
+    let mut cluster = Patroni::new(3, Manner::Blind, rng);
     cluster.handle(0, write(1));
-    pass(&mut cluster, 30 * SECOND, dice);
+    pass(&mut cluster, 30 * SECOND, rng);
     let said = |cluster: &Patroni, node| cluster.status(node).map(|status| status.json()).expect("runs");
     let expected = "{\"state\":\"running\",\"role\":\"master\",\"timeline\":1,\"xlog\":{\"location\":64},\"dcs_last_seen\":";
     assert!(said(&cluster, 0).starts_with(expected), "{}", said(&cluster, 0));
@@ -396,8 +396,8 @@ fn a_node_speaks_as_patroni_does() {
         .replace("master", "replica")
         .replace("location", "replayed_location");
     assert!(said(&cluster, 1).starts_with(&expected), "{}", said(&cluster, 1));
-    cluster.fault(Fault::Promote(1), dice);
-    pass(&mut cluster, 10 * SECOND, dice);
+    cluster.fault(Fault::Promote(1), rng);
+    pass(&mut cluster, 10 * SECOND, rng);
     let history = cluster.status(0).map(|status| status.history_json());
     assert_eq!(
         history.as_deref(),

@@ -69,9 +69,9 @@ fn read(local: bool) -> Request {
 
 /// Half a minute of six clients and random faults.
 fn run(seed: u64, local: bool) -> History {
-    let dice = &mut chance(seed);
-    let nodes = 3 + 2 * dice(2) as usize;
-    let mut raft = Raft::new(nodes, dice);
+    let rng = &mut chance(seed);
+    let nodes = 3 + 2 * rng(2) as usize;
+    let mut raft = Raft::new(nodes, rng);
     let mut history = History::new();
     let mut busy: BTreeMap<Ticket, Operation> = BTreeMap::new();
     let mut free: Vec<(u64, Time)> = (0..6).map(|client| (client, 0)).collect();
@@ -81,21 +81,21 @@ fn run(seed: u64, local: bool) -> History {
     while raft.now < 30_000 * MS {
         let now = raft.now;
         if now >= nemesis {
-            nemesis = now + Time::from(dice(3_000)) * MS;
-            let node = dice(nodes as u32) as usize;
+            nemesis = now + Time::from(rng(3_000)) * MS;
+            let node = rng(nodes as u32) as usize;
             let leader = leader(&raft).unwrap_or(node);
-            match dice(9) {
-                0 => raft.fault(Fault::Pause(leader), dice),
-                1 => isolate(&mut raft, leader, dice),
-                2 => isolate(&mut raft, node, dice),
-                3 => raft.fault(Fault::Cut(leader, node), dice),
-                4 => raft.fault(Fault::Kill(leader), dice),
-                5 => raft.fault(Fault::Campaign(node), dice),
+            match rng(9) {
+                0 => raft.fault(Fault::Pause(leader), rng),
+                1 => isolate(&mut raft, leader, rng),
+                2 => isolate(&mut raft, node, rng),
+                3 => raft.fault(Fault::Cut(leader, node), rng),
+                4 => raft.fault(Fault::Kill(leader), rng),
+                5 => raft.fault(Fault::Campaign(node), rng),
                 _ => {
-                    raft.fault(Fault::Heal, dice);
+                    raft.fault(Fault::Heal, rng);
                     for node in 0..nodes {
-                        raft.fault(Fault::Resume(node), dice);
-                        raft.fault(Fault::Start(node), dice);
+                        raft.fault(Fault::Resume(node), rng);
+                        raft.fault(Fault::Start(node), rng);
                     }
                 }
             }
@@ -103,9 +103,9 @@ fn run(seed: u64, local: bool) -> History {
         let ready = free.iter().position(|(_, at)| *at <= now);
         if let Some(at) = ready {
             let (session, _) = free.swap_remove(at);
-            let key = format!("k{}", dice(2));
+            let key = format!("k{}", rng(2));
             fresh += 1;
-            let (kind, request) = match dice(4) {
+            let (kind, request) = match rng(4) {
                 0 => (
                     Kind::Write(fresh),
                     Request::Write {
@@ -130,7 +130,7 @@ fn run(seed: u64, local: bool) -> History {
                     },
                 ),
             };
-            let ticket = raft.handle(dice(nodes as u32) as usize, request);
+            let ticket = raft.handle(rng(nodes as u32) as usize, request);
             let operation = Operation {
                 session,
                 key,
@@ -144,7 +144,7 @@ fn run(seed: u64, local: bool) -> History {
         }
         let next = free.iter().map(|(_, at)| *at).min().unwrap_or(Time::MAX);
         let next = next.min(raft.next()).min(nemesis).max(now + 1);
-        for (ticket, response) in raft.tick(next, dice) {
+        for (ticket, response) in raft.tick(next, rng) {
             let Some(mut operation) = busy.remove(&ticket) else {
                 continue;
             };
@@ -159,7 +159,7 @@ fn run(seed: u64, local: bool) -> History {
                 Response::NotLeader => Outcome::NotExecuted,
                 Response::TimedOut => Outcome::Unknown,
             };
-            free.push((operation.session, raft.now + Time::from(dice(40)) * MS));
+            free.push((operation.session, raft.now + Time::from(rng(40)) * MS));
             history.push(operation).unwrap();
         }
     }
@@ -213,14 +213,14 @@ fn equal_seeds_give_equal_runs() {
 fn a_leader_that_is_cut_off_claims_to_lead_after_its_successor_for_a_while_and_then_no_more() {
     let mut both = 0;
     for seed in 0..40 {
-        let dice = &mut chance(seed);
-        let (mut raft, old) = elected(3, dice);
-        isolate(&mut raft, old, dice);
+        let rng = &mut chance(seed);
+        let (mut raft, old) = elected(3, rng);
+        isolate(&mut raft, old, rng);
         let mut claimed = false;
         let until = raft.now + 5_000 * MS;
         while raft.now < until {
             let next = raft.now + 10 * MS;
-            pass(&mut raft, next, dice);
+            pass(&mut raft, next, rng);
             let claims = |node: usize| {
                 raft.status(node)
                     .is_some_and(|status| status.leader == Some(node))
@@ -245,23 +245,23 @@ fn a_leader_that_is_cut_off_claims_to_lead_after_its_successor_for_a_while_and_t
 
 #[test]
 fn an_isolated_follower_answers_what_it_has_for_ever_and_nothing_else() {
-    let dice = &mut chance(1);
-    let (mut raft, leader) = elected(3, dice);
+    let rng = &mut chance(1);
+    let (mut raft, leader) = elected(3, rng);
     raft.handle(leader, write(1));
     let next = raft.now + 1_000 * MS;
-    pass(&mut raft, next, dice);
+    pass(&mut raft, next, rng);
     let cut = (leader + 1) % 3;
-    isolate(&mut raft, cut, dice);
+    isolate(&mut raft, cut, rng);
     raft.handle(leader, write(2));
     let next = raft.now + 60_000 * MS;
-    pass(&mut raft, next, dice);
+    pass(&mut raft, next, rng);
     let (local, strong, put) = (
         raft.handle(cut, read(true)),
         raft.handle(cut, read(false)),
         raft.handle(cut, write(3)),
     );
     let next = raft.now + TIMEOUT + MS;
-    let answers = pass(&mut raft, next, dice);
+    let answers = pass(&mut raft, next, rng);
     let old = Response::Saw {
         value: Some(1),
         position: 1,
@@ -281,17 +281,17 @@ fn an_isolated_follower_answers_what_it_has_for_ever_and_nothing_else() {
 fn a_write_that_waited_in_a_paused_leader_is_committed_later_or_never() {
     let (mut late, mut never) = (0, 0);
     for seed in 0..40 {
-        let dice = &mut chance(seed);
-        let (mut raft, old) = elected(3, dice);
-        raft.fault(Fault::Pause(old), dice);
+        let rng = &mut chance(seed);
+        let (mut raft, old) = elected(3, rng);
+        raft.fault(Fault::Pause(old), rng);
         let put = raft.handle(old, write(9));
         let next = raft.now + 4_000 * MS;
-        assert_eq!(pass(&mut raft, next, dice), []);
+        assert_eq!(pass(&mut raft, next, rng), []);
         assert_eq!(raft.status(old), None);
-        raft.fault(Fault::Resume(old), dice);
+        raft.fault(Fault::Resume(old), rng);
         let next = raft.now + TIMEOUT + MS;
         let written = |raft: &Raft| raft.applied().iter().any(|applied| applied.value == 9);
-        match pass(&mut raft, next, dice)[..] {
+        match pass(&mut raft, next, rng)[..] {
             [(ticket, Response::Done { .. })] => {
                 assert_eq!(ticket, put);
                 assert!(written(&raft));

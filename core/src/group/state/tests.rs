@@ -1497,9 +1497,9 @@ proptest! {
         };
         let straight: Vec<usize> = (0..said.len()).collect();
         let mut mixed = straight.clone();
-        let mut dice = crate::dice::Dice::new(seed);
+        let mut rng = crate::rng::Prng::new(seed);
         for n in (1..mixed.len()).rev() {
-            mixed.swap(n, dice.below(n as u32 + 1) as usize);
+            mixed.swap(n, rng.below(n as u32 + 1) as usize);
         }
         prop_assert_eq!(end(&straight), end(&mixed));
     }

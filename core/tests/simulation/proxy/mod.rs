@@ -22,18 +22,18 @@ use bellwether_core::ejection::{Ejection, Probe};
 use bellwether_core::health::{CheckResult, Checks, Initial, Others, Traffic};
 use bellwether_core::heartbeat::{self, Beat, Beats, Received, Sender};
 use bellwether_core::hedge::Hedge;
+use bellwether_core::last_response::LastResponse;
 use bellwether_core::limit::{Places, Seat};
 use bellwether_core::outlier::{
-    EjectionDecision, EndpointTally, FailureStage, JudgedEndpoint, OutlierDetector, OutlierVerdict,
+    EjectionDecision, EndpointStats, FailureStage, JudgedEndpoint, OutlierDetector, OutlierVerdict,
 };
 use bellwether_core::panic::{self, Panic};
 use bellwether_core::phi::{Detector, Liveness};
 use bellwether_core::pick::{self, Candidates};
-use bellwether_core::pulse::LastResponse;
 use bellwether_core::retry::{RetryState, RetryTarget, RetryVeto};
 use bellwether_core::self_health::{Score, SelfMeasurements};
 use bellwether_core::slow_start::SlowStart;
-use bellwether_core::{AttemptOutcome, Dice, Mode, Moment};
+use bellwether_core::{AttemptOutcome, Mode, Moment, Prng};
 
 use crate::client::Order;
 use crate::invariants::{Exile, Held, Ledger, TICK, Watched};
@@ -48,15 +48,15 @@ const IDLE: Duration = Duration::from_secs(5);
 pub struct Sim {
     pub settings: Settings,
     pub trace: RefCell<Trace>,
-    pub dice: Dice,
+    pub rng: Prng,
     pub now: Moment,
     pub servers: Vec<Server>,
     pub score: Score,
     pub signs: SelfMeasurements,
-    pub tally: Scores,
+    pub stats: Scores,
     endpoints: Vec<Endpoint>,
     balancer: Balancer,
-    referee: OutlierDetector,
+    outlier_detector: OutlierDetector,
     panic: Panic,
     breaker: Option<Watched>,
     budget: Option<(Arc<Budget>, Ledger)>,
@@ -98,9 +98,9 @@ pub struct Scores {
 struct Endpoint {
     arbiter: Arbiter,
     ejection: Arc<Ejection>,
-    tally: EndpointTally,
+    stats: EndpointStats,
     load: Load,
-    pulse: LastResponse,
+    last_response: LastResponse,
     breaker: Option<RefCell<Watched>>,
     checks: Option<Checks>,
     beats: Beats,
@@ -237,8 +237,8 @@ impl Candidates for View<'_> {
         self.sim.endpoints[index].arbiter.availability()
     }
 
-    fn pulse(&self, index: usize) -> &LastResponse {
-        &self.sim.endpoints[index].pulse
+    fn last_response(&self, index: usize) -> &LastResponse {
+        &self.sim.endpoints[index].last_response
     }
 
     fn load(&self, index: usize) -> &Load {
@@ -275,7 +275,7 @@ impl Candidates for View<'_> {
         settings.threshold > 0.0 && pick::census(self).is_panic(settings)
     }
 
-    fn try_probe(&self, index: usize, now: Moment, dice: &mut Dice) -> Option<Rights> {
+    fn try_probe(&self, index: usize, now: Moment, rng: &mut Prng) -> Option<Rights> {
         let endpoint = &self.sim.endpoints[index];
         let mut rights = Rights {
             ejection: None,
@@ -294,7 +294,7 @@ impl Candidates for View<'_> {
             let breaker = endpoint.breaker.as_ref()?;
             let held = breaker
                 .borrow_mut()
-                .admit(now, dice, &mut self.sim.trace.borrow_mut());
+                .admit(now, rng, &mut self.sim.trace.borrow_mut());
             match held {
                 Ok(held) => rights.breaker = Some(held),
                 Err(_) => {
@@ -310,7 +310,7 @@ impl Candidates for View<'_> {
         Some(rights)
     }
 
-    fn try_early(&self, index: usize, now: Moment, _: &mut Dice) -> Option<Rights> {
+    fn try_early(&self, index: usize, now: Moment, _: &mut Prng) -> Option<Rights> {
         let endpoint = &self.sim.endpoints[index];
         let settings = &self.sim.settings.outlier.as_ref()?.ejection;
         let probe = endpoint.ejection.try_early(settings, now)?;
@@ -325,7 +325,7 @@ impl Candidates for View<'_> {
 }
 
 impl Sim {
-    pub fn new(settings: Settings, servers: Vec<Server>, dice: Dice, tail: usize) -> Self {
+    pub fn new(settings: Settings, servers: Vec<Server>, rng: Prng, tail: usize) -> Self {
         let keys: Vec<_> = (0..servers.len()).map(|index| index.to_be_bytes()).collect();
         let specs: Vec<_> = keys
             .iter()
@@ -354,9 +354,9 @@ impl Sim {
                 Endpoint {
                     arbiter,
                     ejection: Arc::default(),
-                    tally: EndpointTally::new(settings.window()),
+                    stats: EndpointStats::new(settings.window()),
                     load: Load::new(),
-                    pulse: LastResponse::new(),
+                    last_response: LastResponse::new(),
                     breaker: settings
                         .endpoint_breaker
                         .clone()
@@ -383,14 +383,14 @@ impl Sim {
                 .map(|settings| (Arc::new(Budget::new(settings.window)), Ledger::new(settings))),
             settings,
             trace: RefCell::new(Trace::new(tail)),
-            dice,
+            rng,
             now: Moment::ZERO,
             servers,
             score: Score::WELL,
             signs: SelfMeasurements::default(),
-            tally: Scores::default(),
+            stats: Scores::default(),
             endpoints,
-            referee: OutlierDetector::new(),
+            outlier_detector: OutlierDetector::new(),
             panic: Panic::new(),
             seats: Arc::default(),
             hedge: Hedge::new(),
@@ -464,7 +464,7 @@ impl Sim {
             let endpoint = &self.endpoints[*index];
             let availability = endpoint.arbiter.availability();
             JudgedEndpoint {
-                tally: &endpoint.tally,
+                stats: &endpoint.stats,
                 ejection: &endpoint.ejection,
                 group: endpoint.priority.into(),
                 available: availability.is_available()
@@ -482,7 +482,7 @@ impl Sim {
             EjectionDecision::Ejected(ejected) => {
                 self.mind_ejection(server, indices);
                 self.endpoints[server].exile.borrow_mut().ejected(&ejected);
-                self.tally.ejections += 1;
+                self.stats.ejections += 1;
                 let nth = ejected.nth;
                 self.note(Note::Ejected { server, nth, why });
             }
@@ -499,7 +499,7 @@ impl Sim {
                 });
             }
             EjectionDecision::Withheld(reason) => {
-                self.tally.kept += 1;
+                self.stats.kept += 1;
                 let why = reason.name();
                 self.note(Note::Kept { server, why });
             }
@@ -555,41 +555,41 @@ impl Sim {
     fn second(&mut self) {
         self.schedule(TICK, Event::Second);
         self.score = self.score.after(&self.signs);
-        let (now, mut dice) = (self.now, self.dice.split());
+        let (now, mut rng) = (self.now, self.rng.split());
         if let Some(breaker) = &mut self.breaker {
-            breaker.tick(now, &mut dice, self.trace.get_mut());
+            breaker.tick(now, &mut rng, self.trace.get_mut());
         }
         for index in 0..self.endpoints.len() {
             if let Some(breaker) = &self.endpoints[index].breaker {
                 let trace = &mut self.trace.borrow_mut();
-                breaker.borrow_mut().tick(now, &mut dice, trace);
+                breaker.borrow_mut().tick(now, &mut rng, trace);
             }
             self.sync_breaker(index);
             self.listen(index);
-            self.knock(index);
+            self.test_connect(index);
         }
-        self.sweep(&mut dice);
+        self.sweep(&mut rng);
         self.mind_the_arbiters();
     }
 
     /// The proxy tries itself whether one makes connections again that was ejected for making none.
-    fn knock(&self, index: usize) {
+    fn test_connect(&self, index: usize) {
         let (endpoint, server) = (&self.endpoints[index], &self.servers[index]);
         let opens = server.listed && server.accepts(self.now);
-        if endpoint.ejection.awaits_knock(self.now) && opens {
+        if endpoint.ejection.awaits_test_connect(self.now) && opens {
             assert!(endpoint.ejection.invite(self.now), "who opens is due");
             endpoint.exile.borrow_mut().invited(self.now);
         }
     }
 
-    fn sweep(&mut self, dice: &mut Dice) {
+    fn sweep(&mut self, rng: &mut Prng) {
         let Some(settings) = &self.settings.outlier else {
             return;
         };
         let indices = self.compared();
-        let report = self
-            .referee
-            .sweep(settings, &self.members(&indices), self.score, self.now, dice);
+        let report =
+            self.outlier_detector
+                .sweep(settings, &self.members(&indices), self.score, self.now, rng);
         for verdict in &report.verdicts {
             self.announce(&indices, verdict);
         }
@@ -625,7 +625,7 @@ impl Sim {
         let Some(settings) = self.settings.beats else {
             return;
         };
-        let pause = settings.interval.mul_f64(0.95 + 0.1 * self.dice.unit());
+        let pause = settings.interval.mul_f64(0.95 + 0.1 * self.rng.unit());
         self.schedule(pause, Event::Beat(index));
         let server = &mut self.servers[index];
         if !server.lives() || server.muted || !server.listed {
@@ -645,7 +645,7 @@ impl Sim {
         let received = heartbeat::receive(Some(&mut endpoint.beats), Sender::Verified, &beat, self.now);
         assert_eq!(received, Received::Accepted, "a newer beat is believed");
         endpoint.detector.beat(&settings, self.score, self.now);
-        if self.dice.chance(0.1) {
+        if self.rng.chance(0.1) {
             // The network repeats itself, and somebody lies.
             let endpoint = &mut self.endpoints[index];
             let before = endpoint.beats.clone();
@@ -670,18 +670,21 @@ impl Sim {
         let Some(checks) = &mut endpoint.checks else {
             return;
         };
-        let traffic = if endpoint.pulse.answered_within(settings.interval, self.now) {
+        let traffic = if endpoint
+            .last_response
+            .answered_within(settings.interval, self.now)
+        {
             Traffic::Answered
         } else {
             Traffic::Silent
         };
         if !self.servers[index].listed || checks.skip(traffic) {
-            let pause = checks.pause(&settings, &mut self.dice);
+            let pause = checks.pause(&settings, &mut self.rng);
             return self.schedule(pause, Event::Check(index));
         }
         let timeout = settings.timeout(self.score);
         let (after, result) = self.servers[index].check(timeout, self.now);
-        let cancelled = self.dice.chance(0.02);
+        let cancelled = self.rng.chance(0.02);
         let result = if cancelled { CheckResult::Cancelled } else { result };
         self.schedule(
             after,
@@ -709,7 +712,7 @@ impl Sim {
         };
         checks.apply(&settings, result, others);
         let used = checks.verdict().is_used();
-        let pause = checks.pause(&settings, &mut self.dice);
+        let pause = checks.pause(&settings, &mut self.rng);
         self.say(
             index,
             OpinionSource::Check,
@@ -771,7 +774,7 @@ impl Sim {
     pub fn drain(&mut self, server: usize, drained: bool) {
         self.servers[server].drained = drained;
         let opinion = match drained {
-            true if self.dice.chance(0.5) => Opinion::Draining,
+            true if self.rng.chance(0.5) => Opinion::Draining,
             true => Opinion::Down,
             false => Opinion::Up,
         };

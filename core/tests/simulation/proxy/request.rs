@@ -28,15 +28,15 @@ impl Sim {
         if self.now >= self.closes {
             return;
         }
-        let pause = self.settings.clients.pause(&mut self.dice);
+        let pause = self.settings.clients.pause(&mut self.rng);
         self.schedule(pause, Event::Arrive);
-        let order = self.settings.clients.order(&mut self.dice);
+        let order = self.settings.clients.order(&mut self.rng);
         let id = self.requests.len() as u32;
         self.note(Note::Arrived {
             request: id,
             get: order.get,
         });
-        self.tally.requests += 1;
+        self.stats.requests += 1;
         self.alive += 1;
         let timeout = self.settings.timeout;
         let length = order.deadline.map_or(timeout, |asked| asked.min(timeout));
@@ -60,7 +60,7 @@ impl Sim {
         });
         self.requests.push(None);
         if let Some(breaker) = &mut self.breaker {
-            match breaker.admit(self.now, &mut self.dice, self.trace.get_mut()) {
+            match breaker.admit(self.now, &mut self.rng, self.trace.get_mut()) {
                 Ok(held) => {
                     if held.is_probe() {
                         // It is sent once.
@@ -101,7 +101,7 @@ impl Sim {
             Some(same) if self.may_be_asked(same) => Ok((same, None, "again")),
             Some(_) => Err(NoPick::AllTried),
             None => {
-                let may_probe = request.retries.may_probe(&mut self.dice);
+                let may_probe = request.retries.may_probe(&mut self.rng);
                 self.pick(&request, may_probe, true)
             }
         });
@@ -139,7 +139,7 @@ impl Sim {
             may_probe,
             is_needed,
         };
-        let mut dice = self.dice.split();
+        let mut rng = self.rng.split();
         let due = self.due(request);
         let view = View {
             sim: self,
@@ -151,7 +151,7 @@ impl Sim {
             Some(&self.settings.panic),
             wish,
             self.now,
-            &mut dice,
+            &mut rng,
         );
         let census = pick::census(&view);
         self.mind_the_due(&due, may_probe, &picked);
@@ -161,7 +161,7 @@ impl Sim {
             .observe(&self.settings.panic, census.available, census.total, self.now)
         {
             let began = edge == panic::Edge::Began;
-            self.tally.panics += u64::from(began);
+            self.stats.panics += u64::from(began);
             self.note(Note::Panic { began });
         }
         let PickedMember { index, role, .. } = picked?;
@@ -187,7 +187,7 @@ impl Sim {
             !known.drained,
             "nothing is sent to an endpoint that an operator took out"
         );
-        self.tally.probes += u64::from(role == "probe");
+        self.stats.probes += u64::from(role == "probe");
         self.note(Note::Sent {
             request: id,
             server,
@@ -206,7 +206,7 @@ impl Sim {
                 let mut breaker = breaker.borrow_mut();
                 // Who is asked although its breaker is open (panic, the same again) finds out nothing for it.
                 let closed = !breaker.refuses();
-                closed.then(|| breaker.admit(self.now, &mut self.dice, self.trace.get_mut()).ok())?
+                closed.then(|| breaker.admit(self.now, &mut self.rng, self.trace.get_mut()).ok())?
             }),
         });
         endpoint.load.begin(self.now);
@@ -232,7 +232,7 @@ impl Sim {
             *self.homes.entry((request.order.key, server)).or_default() += 1;
         }
         for (after, step) in self.servers[server]
-            .serve(request.order.page, self.now, &mut self.dice)
+            .serve(request.order.page, self.now, &mut self.rng)
             .into_iter()
             .flatten()
         {
@@ -420,8 +420,12 @@ impl Sim {
         let server = attempt.server;
         self.compare(&mut request, server, false);
         // A client that gives hardly any time says nothing about who did not answer in it.
-        let is_hurried = request.hurried && ending == Ending::AttemptTimedOut;
-        attempt.outcome = said_by(if is_hurried { Ending::ClientHurried } else { ending });
+        let has_short_deadline = request.hurried && ending == Ending::AttemptTimedOut;
+        attempt.outcome = said_by(if has_short_deadline {
+            Ending::ClientDeadlineShort
+        } else {
+            ending
+        });
         self.close(attempt);
         if !request.attempts.is_empty() {
             request.tried.push(server);
@@ -452,8 +456,8 @@ impl Sim {
             .arbiter
             .availability()
             .is_down_by(OpinionSource::Ejection);
-        if !is_out && endpoint.tally.retried(settings, well) {
-            self.strike(before);
+        if !is_out && endpoint.stats.retried(settings, well) {
+            self.judge_suspect(before);
         }
     }
 
@@ -487,11 +491,11 @@ impl Sim {
             ledger.granted(now);
             Ok(Some(spent))
         };
-        match request.retries.decide(&end, pay, &mut self.dice) {
+        match request.retries.decide(&end, pay, &mut self.rng) {
             RetryDecision::Retry { after, target } => {
                 if let RetryTarget::Other { .. } = target {
                     request.tried.push(endpoint);
-                    self.tally.retries += 1;
+                    self.stats.retries += 1;
                     let why = trigger.as_str();
                     self.note(Note::Retry { request: id, why });
                 }
@@ -500,7 +504,7 @@ impl Sim {
             }
             RetryDecision::Stop(veto) => {
                 let by_budget = matches!(veto, Some(RetryVeto::Budget | RetryVeto::InFlightCap));
-                self.tally.vetoed += u64::from(by_budget);
+                self.stats.vetoed += u64::from(by_budget);
                 request.veto = veto;
                 None
             }
@@ -543,7 +547,7 @@ impl Sim {
             return self.forward(id, request, attempt);
         }
         let ending = if request.hurried {
-            Ending::ClientHurried
+            Ending::ClientDeadlineShort
         } else {
             Ending::TimedOut
         };
@@ -605,7 +609,7 @@ impl Sim {
             let picked = self.pick(&request, false, false);
             request.tried.pop();
             if let Ok((server, rights, role)) = picked {
-                self.tally.hedges += 1;
+                self.stats.hedges += 1;
                 self.note(Note::Hedged { request: id });
                 self.send(id, &mut request, server, rights, role);
             }
@@ -623,8 +627,8 @@ impl Sim {
         assert!(request.attempts.is_empty(), "no attempt outlives its request");
         self.alive -= 1;
         let success = matches!(how, "ok" | "left");
-        self.tally.failed += u64::from(!success);
-        self.tally.unserved += u64::from(matches!(how, "connect" | "no_endpoint" | "all_tried"));
+        self.stats.failed += u64::from(!success);
+        self.stats.unserved += u64::from(matches!(how, "connect" | "no_endpoint" | "all_tried"));
         if let (Some(held), Some(breaker)) = (request.permit.take(), &mut self.breaker) {
             let outcome = match how {
                 "ok" => AttemptOutcome::Success,
@@ -638,7 +642,7 @@ impl Sim {
             if how == "left" {
                 breaker.drop(held, self.now);
             } else {
-                breaker.record(held, outcome, self.now, &mut self.dice, self.trace.get_mut());
+                breaker.record(held, outcome, self.now, &mut self.rng, self.trace.get_mut());
             }
         }
         self.mind_the_gentle(&request, how);
@@ -676,16 +680,16 @@ impl Sim {
         endpoint.active -= 1;
         assert_eq!(endpoint.active, endpoint.load.in_flight(), "loads are exact");
         let verdict = outcome.unwrap_or(AttemptOutcome::Ignored);
-        endpoint.pulse.record(verdict, now);
+        endpoint.last_response.record(verdict, now);
         if kind == FailureStage::ConnectFailed {
-            endpoint.pulse.unconnected(kind, now);
+            endpoint.last_response.unconnected(kind, now);
             endpoint.refused = Some(now);
         }
         let Rights { ejection, breaker } = rights;
         if let (Some(held), Some(watched)) = (breaker, &endpoint.breaker) {
             let mut watched = watched.borrow_mut();
             match outcome {
-                Some(outcome) => watched.record(held, outcome, now, &mut self.dice, self.trace.get_mut()),
+                Some(outcome) => watched.record(held, outcome, now, &mut self.rng, self.trace.get_mut()),
                 None => watched.drop(held, now),
             }
         }
@@ -709,7 +713,7 @@ impl Sim {
             true => EjectionCause::Connections,
             false => EjectionCause::Answers,
         };
-        let conclusion = probe.judge(&settings.ejection, outcome, cause, self.now, &mut self.dice);
+        let conclusion = probe.judge(&settings.ejection, outcome, cause, self.now, &mut self.rng);
         let endpoint = &self.endpoints[server];
         endpoint
             .exile
@@ -717,7 +721,7 @@ impl Sim {
             .judged(epoch, ticket, conclusion, outcome, self.now);
         let name = match conclusion {
             Conclusion::Returned => {
-                endpoint.tally.clear(self.now);
+                endpoint.stats.clear(self.now);
                 "returned"
             }
             Conclusion::Again(_) => "again",
@@ -744,12 +748,12 @@ impl Sim {
         {
             return;
         }
-        if endpoint.tally.record(settings, outcome, kind, began, self.now) {
-            self.strike(server);
+        if endpoint.stats.record(settings, outcome, kind, began, self.now) {
+            self.judge_suspect(server);
         }
     }
 
-    fn strike(&mut self, server: usize) {
+    fn judge_suspect(&mut self, server: usize) {
         let Some(settings) = &self.settings.outlier else {
             return;
         };
@@ -757,14 +761,14 @@ impl Sim {
         let Some(place) = indices.iter().position(|index| *index == server) else {
             return;
         };
-        let mut dice = self.dice.split();
-        let verdict = self.referee.strike(
+        let mut rng = self.rng.split();
+        let verdict = self.outlier_detector.judge_suspect(
             settings,
             &self.members(&indices),
             place,
             self.score,
             self.now,
-            &mut dice,
+            &mut rng,
         );
         if let Some(verdict) = verdict {
             self.announce(&indices, &verdict);

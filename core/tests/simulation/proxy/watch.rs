@@ -260,7 +260,7 @@ impl Sim {
             .filter_map(|endpoint| endpoint.breaker.as_ref());
         let opened: u64 = breakers.map(|breaker| breaker.borrow().openings).sum();
         let route = self.breaker.as_ref().map_or(0, |breaker| breaker.openings);
-        self.tally.openings = opened + route;
+        self.stats.openings = opened + route;
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             assert_eq!(endpoint.load.in_flight(), 0, "no attempt leaks");
             assert!(

@@ -15,7 +15,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
@@ -92,20 +92,20 @@ struct LedgerState {
     book: Book,
     /// Time at which each committed position will be read.
     late: VecDeque<(Moment, u64)>,
-    dice: Dice,
+    rng: Prng,
 }
 
 impl Ledger {
     /// Creates nodes with addresses, but does not start them.
-    pub(super) fn bind(dice: &mut Dice) -> io::Result<Self> {
+    pub(super) fn bind(rng: &mut Prng) -> io::Result<Self> {
         let clock = Clock::start();
         let node = |id| {
             let socket = reserve(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
             let state = LedgerState {
-                consensus: consensus::RaftNode::new(id, NODES, dice.split(), clock.now()),
+                consensus: consensus::RaftNode::new(id, NODES, rng.split(), clock.now()),
                 book: Book::default(),
                 late: VecDeque::new(),
-                dice: dice.split(),
+                rng: rng.split(),
             };
             Ok(LedgerNode {
                 address: socket.local_addr()?,
@@ -358,7 +358,7 @@ impl LedgerState {
         answers.extend(self.consensus.tick(now));
         let committed = self.consensus.committed();
         if committed > before {
-            let lag = LAG.0 + LAG.1.mul_f64(self.dice.unit());
+            let lag = LAG.0 + LAG.1.mul_f64(self.rng.unit());
             self.late.push_back((now.plus(lag), committed));
         }
         if self.consensus.leads() {

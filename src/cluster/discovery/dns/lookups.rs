@@ -107,7 +107,7 @@ impl Lookups {
 
     /// Time limit for a query: enough to ask every server as often as the system's settings say, twice, because a search without
     /// a result ends with the name as it was written.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn wait_limit(&self) -> Duration {
         let rounds = self.conf.attempts * u32::try_from(self.servers.len()).unwrap_or(1);
         self.conf.timeout * rounds * 2
     }

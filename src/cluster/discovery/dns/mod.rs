@@ -27,7 +27,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::Dice;
+use bellwether_core::Prng;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -105,13 +105,13 @@ pub(super) async fn follow<K: Clone>(
     seed: u64,
     steps: mpsc::Sender<(K, Instant, AnswerEffect)>,
 ) {
-    let mut dice = Dice::new(seed);
+    let mut rng = Prng::new(seed);
     let mut keeper = MemberKeeper::default();
     let mut memory = KnownHosts::default();
     loop {
         let answer = settings.resolver.ask(&settings.question, &mut memory).await;
         let now = Instant::now();
-        let step = keeper.take(&settings.keep, answer, now, dice.next_u64());
+        let step = keeper.take(&settings.keep, answer, now, rng.next_u64());
         let next = step.next;
         if steps.send((key.clone(), now, step)).await.is_err() {
             return;
@@ -133,14 +133,14 @@ impl Resolver {
             Ok(lookups) => lookups,
             Err(why) => return SourceAnswer::Failed(why),
         };
-        let patience = self.timeout.max(lookups.patience());
+        let wait_limit = self.timeout.max(lookups.wait_limit());
         let asking = async {
             match question {
                 DnsQuestion::Addresses { host, port } => ask_addresses(&lookups, host, *port, memory).await,
-                DnsQuestion::Services { name } => ask_services(lookups, name, patience / 2, memory).await,
+                DnsQuestion::Services { name } => ask_services(lookups, name, wait_limit / 2, memory).await,
             }
         };
-        match tokio::time::timeout(patience, asking).await {
+        match tokio::time::timeout(wait_limit, asking).await {
             Ok(answer) => answer,
             Err(_elapsed) => SourceAnswer::Failed("no answer in time".into()),
         }
@@ -178,7 +178,7 @@ async fn ask_addresses(
 async fn ask_services(
     lookups: Lookups,
     name: &Arc<str>,
-    patience: Duration,
+    wait_limit: Duration,
     memory: &mut KnownHosts,
 ) -> SourceAnswer {
     let (services, mut ttl) = match lookups.services(name).await {
@@ -201,7 +201,7 @@ async fn ask_services(
     memory.hosts.retain(|host, _| targets.contains(host));
     let mut found = BTreeMap::new();
     let mut trouble = None;
-    for (target, (v4, v6)) in look_up_all(lookups, targets, patience).await {
+    for (target, (v4, v6)) in look_up_all(lookups, targets, wait_limit).await {
         let known = memory.hosts.entry(target.clone()).or_default();
         let addresses = match known.merge(&target, v4, v6) {
             LookupResult::Found(addresses, address_ttl) => {
@@ -243,11 +243,11 @@ async fn ask_services(
     }
 }
 
-/// Looks up all targets, several at a time, each within `patience`: a slow target must not cost the others their answer.
+/// Looks up all targets, several at a time, each within `wait_limit`: a slow target must not cost the others their answer.
 async fn look_up_all(
     lookups: Lookups,
     targets: BTreeSet<Arc<str>>,
-    patience: Duration,
+    wait_limit: Duration,
 ) -> Vec<(Arc<str>, (LookupResult<IpAddr>, LookupResult<IpAddr>))> {
     let lookups = Arc::new(lookups);
     let mut waiting = targets.into_iter();
@@ -259,7 +259,7 @@ async fn look_up_all(
         {
             let lookups = lookups.clone();
             running.spawn(async move {
-                let heard = tokio::time::timeout(patience, lookups.target(&target)).await;
+                let heard = tokio::time::timeout(wait_limit, lookups.target(&target)).await;
                 let late = LookupResult::Failed(Arc::from("no answer in time"));
                 (target, heard.unwrap_or_else(|_elapsed| (late.clone(), late)))
             });

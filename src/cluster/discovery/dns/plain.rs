@@ -39,7 +39,7 @@ impl Lookups {
     }
 
     /// Zero, because the C library has its own timeouts.
-    pub(super) const fn patience(&self) -> Duration {
+    pub(super) const fn wait_limit(&self) -> Duration {
         Duration::ZERO
     }
 

@@ -277,12 +277,12 @@ impl EtcdSession<'_> {
             let pause = self.watches.pause(self.report.clock.now());
             if !pause.is_zero() {
                 tenure = Tenure::after(tenure, found.entry.clone());
-                self.tell(found, tenure.as_ref()).await;
+                self.send_report(found, tenure.as_ref()).await;
                 tokio::time::sleep(pause.min(self.pace.interval)).await;
                 continue;
             }
             let from = self.beginning(&found, compacted, &mut tenure);
-            let is_behind = !self.tell(found, tenure.as_ref()).await;
+            let is_behind = !self.send_report(found, tenure.as_ref()).await;
             let mut opened = None;
             let ended = match self.watch(from).await {
                 Ok(mut watch) => {
@@ -347,11 +347,11 @@ impl EtcdSession<'_> {
                     }
                     let found = self.ask(questions).await?;
                     // If the read is ahead of the watch, the watch will deliver more changes.
-                    let _ahead = !self.tell(found, tenure.as_ref()).await;
+                    let _ahead = !self.send_report(found, tenure.as_ref()).await;
                 }
                 Ok(None) => {
                     let found = self.ask(questions).await?;
-                    let is_behind = !self.tell(found, tenure.as_ref()).await;
+                    let is_behind = !self.send_report(found, tenure.as_ref()).await;
                     if is_behind && was_behind {
                         return Ok(WatchEnd::Mute);
                     }
@@ -362,7 +362,7 @@ impl EtcdSession<'_> {
     }
 
     /// Reports what was read, if its epoch is known; returns false otherwise.
-    async fn tell(&self, found: KeyReading, tenure: Option<&Tenure>) -> bool {
+    async fn send_report(&self, found: KeyReading, tenure: Option<&Tenure>) -> bool {
         let Some(entry) = found.entry else {
             self.report.say(RegistryMessage::Nobody(found.sent_at)).await;
             return true;

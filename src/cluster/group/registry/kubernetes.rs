@@ -124,7 +124,7 @@ impl<'a> LeaseFollower<'a> {
             let list = self.in_time(access.read()).await?;
             let version = list["metadata"]["resourceVersion"].as_str().unwrap_or_default();
             self.see(lease(&list["items"][0]), sent_at, SystemTime::now());
-            self.tell().await;
+            self.send_report().await;
             let pause = self.watches.pause(self.report.clock.now());
             if pause.is_zero() {
                 self.watch(&access, version).await;
@@ -173,7 +173,7 @@ impl<'a> LeaseFollower<'a> {
                 }
             };
             self.see(lease, self.report.clock.now(), SystemTime::now());
-            self.tell().await;
+            self.send_report().await;
         }
         None
     }
@@ -198,7 +198,7 @@ impl<'a> LeaseFollower<'a> {
         });
     }
 
-    async fn tell(&self) {
+    async fn send_report(&self) {
         let now = self.report.clock.now();
         let holds = |seen: &&LeaseSeen| now < seen.at.plus(seen.ttl);
         let Some(seen) = self.seen.as_ref().filter(holds) else {
@@ -460,7 +460,7 @@ mod tests {
             let at = began.plus(Duration::from_secs(*second));
             tokio::time::sleep(at.since(clock.now())).await;
             follower.see(lease(written), at, UNIX_EPOCH + Duration::from_secs(*second));
-            follower.tell().await;
+            follower.send_report().await;
             said.push(match heard.recv().await {
                 Some((_, RegistryMessage::Leads(named))) => {
                     Some((named.names[0].to_string(), named.epoch.unwrap()))

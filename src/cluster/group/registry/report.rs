@@ -67,7 +67,7 @@ impl RegistryReports {
     /// Passes a report on.
     pub async fn say(&self, word: RegistryMessage) {
         // An error means that this task has been ended, or is about to be.
-        let _nobody_listens = self.words.send((self.source, word)).await.is_err();
+        let _is_closed = self.words.send((self.source, word)).await.is_err();
     }
 
     pub(super) async fn silent(&self, why: String) {
@@ -81,4 +81,4 @@ impl RegistryReports {
 }
 
 /// Probe interval without a leader: long enough to be cheap, short enough not to delay waiting requests.
-pub(crate) const HURRIED: Duration = Duration::from_millis(200);
+pub(crate) const FAST_POLL: Duration = Duration::from_millis(200);

@@ -11,13 +11,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 
 use super::book::LedgerCommand;
 
 /// Shortest time without a message from a leader after which a node starts an election; the longest is twice as much.
 /// Both are much longer than a message takes, or than a thread waits on a busy machine.
-const PATIENCE: Duration = Duration::from_millis(500);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between two messages of a leader.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 /// Maximum number of entries per message. A node that is far behind gets several messages.
@@ -107,11 +107,11 @@ pub(super) struct RaftNode {
     role: RaftRole,
     /// Time of the next heartbeat for a leader, or of the next election for other nodes.
     due: Moment,
-    dice: Dice,
+    rng: Prng,
 }
 
 impl RaftNode {
-    pub(super) fn new(id: Id, voters: usize, dice: Dice, now: Moment) -> Self {
+    pub(super) fn new(id: Id, voters: usize, rng: Prng, now: Moment) -> Self {
         let mut node = Self {
             id,
             voters,
@@ -121,7 +121,7 @@ impl RaftNode {
             committed: 0,
             role: RaftRole::Follower,
             due: now,
-            dice,
+            rng,
         };
         node.wait(now);
         node
@@ -347,7 +347,7 @@ impl RaftNode {
 
     /// Sets the time of the next election. It is random, so that not all nodes become candidates at once (5.2).
     fn wait(&mut self, now: Moment) {
-        self.due = now.plus(PATIENCE + PATIENCE.mul_f64(self.dice.unit()));
+        self.due = now.plus(ELECTION_TIMEOUT + ELECTION_TIMEOUT.mul_f64(self.rng.unit()));
     }
 
     fn last(&self) -> LogPosition {

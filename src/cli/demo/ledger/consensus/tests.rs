@@ -9,9 +9,9 @@ fn at(millis: u64) -> Moment {
 }
 
 fn nodes(count: usize) -> Vec<RaftNode> {
-    let mut dice = Dice::new(7);
+    let mut rng = Prng::new(7);
     (0..count)
-        .map(|id| RaftNode::new(id, count, dice.split(), at(0)))
+        .map(|id| RaftNode::new(id, count, rng.split(), at(0)))
         .collect()
 }
 
@@ -164,7 +164,7 @@ enum Weather {
 
 struct World {
     seed: u64,
-    dice: Dice,
+    rng: Prng,
     now: u64,
     nodes: Vec<RaftNode>,
     /// On their way, with when they arrive.
@@ -177,13 +177,13 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut dice = Dice::new(seed);
+        let mut rng = Prng::new(seed);
         Self {
             seed,
             nodes: (0..3)
-                .map(|id| RaftNode::new(id, 3, dice.split(), at(0)))
+                .map(|id| RaftNode::new(id, 3, rng.split(), at(0)))
                 .collect(),
-            dice,
+            rng,
             now: 0,
             letters: Vec::new(),
             absent: BTreeMap::new(),
@@ -199,13 +199,13 @@ impl World {
             let now = self.now;
             self.absent
                 .retain(|_, (until, _)| weather == Weather::Storm && *until > now);
-            if weather == Weather::Storm && self.dice.chance(0.01) {
-                let id = self.dice.below(3) as Id;
-                let until = now + u64::from(self.dice.below(3_000));
-                if self.dice.chance(0.3) {
+            if weather == Weather::Storm && self.rng.chance(0.01) {
+                let id = self.rng.below(3) as Id;
+                let until = now + u64::from(self.rng.below(3_000));
+                if self.rng.chance(0.3) {
                     self.nodes[id].restart(at(now));
                 }
-                self.absent.insert(id, (until, self.dice.chance(0.5)));
+                self.absent.insert(id, (until, self.rng.chance(0.5)));
             }
             for id in 0..3 {
                 if self.absent.get(&id).is_some_and(|(_, is_frozen)| *is_frozen) {
@@ -213,7 +213,7 @@ impl World {
                 }
                 let letters = self.nodes[id].tick(at(now));
                 self.send(letters, weather);
-                if self.dice.chance(0.05)
+                if self.rng.chance(0.05)
                     && let Some((_, letters)) = self.nodes[id].propose(write(&now.to_string()), at(now))
                 {
                     self.send(letters, weather);
@@ -236,10 +236,10 @@ impl World {
 
     fn send(&mut self, letters: Vec<RaftLetter>, weather: Weather) {
         for letter in letters {
-            if weather == Weather::Storm && self.dice.chance(0.1) {
+            if weather == Weather::Storm && self.rng.chance(0.1) {
                 continue;
             }
-            let arrives = self.now + u64::from(self.dice.below(60));
+            let arrives = self.now + u64::from(self.rng.below(60));
             self.letters.push((arrives, letter));
         }
     }

@@ -23,7 +23,7 @@ use redis::Value;
 
 use self::answers::{LeaseServer, SENTINEL, TRANSACTION, Trouble};
 pub use self::settings::RedisSettings;
-use super::report::{HURRIED, NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
+use super::report::{FAST_POLL, NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
 use crate::redis::{HUNG_UP, REPLICA, RedisClient};
 use crate::remote::PAUSE;
 use bellwether_net::Address;
@@ -172,7 +172,7 @@ impl RedisSession<'_> {
                 }
                 None => {
                     self.report.say(RegistryMessage::Nobody(sent_at)).await;
-                    pace.interval.min(HURRIED)
+                    pace.interval.min(FAST_POLL)
                 }
             };
             tokio::time::sleep(next.max(LEAST)).await;

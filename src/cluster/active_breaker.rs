@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::breaker::{
-    Breaker, BreakerCause, BreakerReport, BreakerSettings, BreakerState, Permit, Transition, Who,
+    Breaker, BreakerCause, BreakerReport, BreakerSettings, BreakerState, LazyTraits, Permit, Transition,
 };
-use bellwether_core::{Dice, Moment};
+use bellwether_core::{Moment, Prng};
 
 use bellwether_telemetry::{
     BreakerCall, BreakerMetrics, BreakerSeen, EventDetails, EventKind, Events, WorkerId,
@@ -14,7 +14,7 @@ use bellwether_telemetry::{
 
 /// Circuit breaker with its settings in this snapshot.
 #[derive(Debug, Clone)]
-pub struct Guarded {
+pub struct ActiveBreaker {
     /// Name in logs and events: `route`, or `cluster/NAME`.
     pub name: Arc<str>,
     /// Conditions to open and to close.
@@ -29,7 +29,7 @@ pub struct Guarded {
 
 /// A breaker that every endpoint of a cluster is to have.
 #[derive(Debug, Clone, PartialEq)]
-pub struct GuardPlan {
+pub struct BreakerSpec {
     /// Name of the route that has the breaker for itself; `None` when all routes to the cluster share it.
     pub route: Option<Arc<str>>,
     /// Conditions to open and to close.
@@ -38,7 +38,7 @@ pub struct GuardPlan {
     pub slow: Option<Duration>,
 }
 
-impl Guarded {
+impl ActiveBreaker {
     /// Counts a change of state, and writes it to the events and to the log.
     pub fn changed(&self, worker: WorkerId, events: &Events, generation: u64, change: &Transition) {
         self.metrics.changed(worker, change);
@@ -61,13 +61,13 @@ impl Guarded {
     /// Returns the time until the breaker may admit again.
     pub fn admit(
         &self,
-        who: Who<'_>,
+        traits_of: LazyTraits<'_>,
         worker: WorkerId,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
         changed: impl FnOnce(&Transition),
     ) -> Result<Permit, Duration> {
-        let admission = self.breaker.admit(&self.settings, who, now, dice);
+        let admission = self.breaker.admit(&self.settings, traits_of, now, rng);
         if let Some(change) = &admission.change {
             changed(change);
         }

@@ -144,44 +144,44 @@ mod tests {
 
     #[test]
     fn answers_and_refusals_are_told_apart() {
-        let pulse = LastResponse::new();
-        assert_eq!((pulse.answered(), pulse.refused()), (None, None));
-        pulse.record(AttemptOutcome::Ignored, at(1));
-        pulse.record(AttemptOutcome::Failure(Origin::Remote), at(1));
-        assert_eq!((pulse.answered(), pulse.refused()), (None, None));
-        pulse.record(AttemptOutcome::Pushback(None), at(1000));
-        pulse.record(AttemptOutcome::Failure(Origin::Local), at(2000));
-        assert!(pulse.answered_within(Duration::from_millis(101), at(1100)));
-        assert!(!pulse.answered_within(Duration::from_millis(100), at(1100)));
-        assert!(pulse.refused_within(Duration::from_secs(5), at(6999)));
-        assert!(!pulse.refused_within(Duration::from_secs(5), at(7000)));
+        let last_response = LastResponse::new();
+        assert_eq!((last_response.answered(), last_response.refused()), (None, None));
+        last_response.record(AttemptOutcome::Ignored, at(1));
+        last_response.record(AttemptOutcome::Failure(Origin::Remote), at(1));
+        assert_eq!((last_response.answered(), last_response.refused()), (None, None));
+        last_response.record(AttemptOutcome::Pushback(None), at(1000));
+        last_response.record(AttemptOutcome::Failure(Origin::Local), at(2000));
+        assert!(last_response.answered_within(Duration::from_millis(101), at(1100)));
+        assert!(!last_response.answered_within(Duration::from_millis(100), at(1100)));
+        assert!(last_response.refused_within(Duration::from_secs(5), at(6999)));
+        assert!(!last_response.refused_within(Duration::from_secs(5), at(7000)));
     }
 
     #[test]
     fn a_refusal_is_believed_for_a_moment_and_a_connect_that_hangs_for_longer() {
-        let pulse = LastResponse::new();
-        assert!(!pulse.is_shut(at(0)));
-        pulse.unconnected(FailureStage::Gateway, at(1000));
-        assert!(!pulse.is_shut(at(1000)), "it was connected");
-        pulse.unconnected(FailureStage::ConnectFailed, at(1000));
-        assert!(pulse.is_shut(at(1249)) && !pulse.is_shut(at(1250)));
-        assert!(pulse.was_shut(at(6249)) && !pulse.was_shut(at(6250)));
-        pulse.unconnected(FailureStage::ConnectTimeout, at(2000));
-        pulse.unconnected(FailureStage::ConnectFailed, at(2100));
-        assert!(pulse.is_shut(at(3999)) && !pulse.is_shut(at(4000)));
+        let last_response = LastResponse::new();
+        assert!(!last_response.is_shut(at(0)));
+        last_response.unconnected(FailureStage::Gateway, at(1000));
+        assert!(!last_response.is_shut(at(1000)), "it was connected");
+        last_response.unconnected(FailureStage::ConnectFailed, at(1000));
+        assert!(last_response.is_shut(at(1249)) && !last_response.is_shut(at(1250)));
+        assert!(last_response.was_shut(at(6249)) && !last_response.was_shut(at(6250)));
+        last_response.unconnected(FailureStage::ConnectTimeout, at(2000));
+        last_response.unconnected(FailureStage::ConnectFailed, at(2100));
+        assert!(last_response.is_shut(at(3999)) && !last_response.is_shut(at(4000)));
     }
 
     #[test]
     fn a_moment_is_rewritten_once_per_grain() {
-        let pulse = LastResponse::new();
-        pulse.record(AttemptOutcome::Success, at(1000));
-        pulse.record(AttemptOutcome::Success, at(1049));
-        assert_eq!(pulse.answered(), Some(at(1000)));
-        pulse.record(AttemptOutcome::Success, at(1050));
-        assert_eq!(pulse.answered(), Some(at(1050)));
-        pulse.record(AttemptOutcome::Success, at(900));
+        let last_response = LastResponse::new();
+        last_response.record(AttemptOutcome::Success, at(1000));
+        last_response.record(AttemptOutcome::Success, at(1049));
+        assert_eq!(last_response.answered(), Some(at(1000)));
+        last_response.record(AttemptOutcome::Success, at(1050));
+        assert_eq!(last_response.answered(), Some(at(1050)));
+        last_response.record(AttemptOutcome::Success, at(900));
         assert_eq!(
-            pulse.answered(),
+            last_response.answered(),
             Some(at(1050)),
             "a late worker does not turn time back"
         );

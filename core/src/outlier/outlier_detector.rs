@@ -2,12 +2,12 @@
 
 use std::sync::PoisonError;
 
-use super::{EndpointTally, OutlierEvidence, OutlierSettings, compare};
-use crate::dice::Dice;
+use super::{EndpointStats, OutlierEvidence, OutlierSettings, compare};
 use crate::ejection::{Ejected, Ejection};
 use crate::mode::Mode;
 use crate::moment::Moment;
 use crate::recent::Recent;
+use crate::rng::Prng;
 use crate::self_health::Score;
 use crate::sync::{Mutex, MutexGuard};
 
@@ -53,7 +53,7 @@ impl Cap {
 #[derive(Debug, Clone, Copy)]
 pub struct JudgedEndpoint<'a> {
     /// Results of the endpoint's attempts.
-    pub tally: &'a EndpointTally,
+    pub stats: &'a EndpointStats,
     /// Ejection state of the endpoint.
     pub ejection: &'a Ejection,
     /// Number of the group; endpoints of one group replace each other. Those of one priority form a group, not those of
@@ -171,14 +171,14 @@ impl OutlierDetector {
 
     /// Decides at once about the member at `index`, which a tally has just begun to suspect. `None` if there is nothing
     /// new: it is out already, its siblings do no better, or the reason why it stays has been reported.
-    pub fn strike(
+    pub fn judge_suspect(
         &self,
         settings: &OutlierSettings,
         members: &[JudgedEndpoint<'_>],
         index: usize,
         score: Score,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> Option<OutlierVerdict> {
         let _alone = self.lock();
         let member = members.get(index)?;
@@ -193,7 +193,7 @@ impl OutlierDetector {
         } else {
             Ok(())
         };
-        rule(settings, members, index, finding, objection, score, now, dice)
+        rule(settings, members, index, finding, objection, score, now, rng)
     }
 
     /// Decides about all members. Called about once a second.
@@ -203,7 +203,7 @@ impl OutlierDetector {
         members: &[JudgedEndpoint<'_>],
         score: Score,
         now: Moment,
-        dice: &mut Dice,
+        rng: &mut Prng,
     ) -> SweepReport {
         let mut ongoing = self.lock();
         let mut report = SweepReport {
@@ -217,7 +217,7 @@ impl OutlierDetector {
             blameless[index] = false;
         }
         for (member, _) in members.iter().zip(blameless).filter(|(_, blameless)| *blameless) {
-            member.tally.acquit();
+            member.stats.acquit();
         }
 
         let groups = groups(members);
@@ -240,7 +240,7 @@ impl OutlierDetector {
                 Ok(())
             };
             report.verdicts.extend(rule(
-                settings, members, index, finding, objection, score, now, dice,
+                settings, members, index, finding, objection, score, now, rng,
             ));
         }
         report
@@ -276,7 +276,7 @@ fn returns(settings: &OutlierSettings, members: &[JudgedEndpoint<'_>], now: Mome
             ejection.expire(now)
         };
         if ended {
-            member.tally.clear(now);
+            member.stats.clear(now);
             returned.push(index);
         }
     }
@@ -317,7 +317,7 @@ fn fail_together(
 ) -> bool {
     let failing = members
         .iter()
-        .filter(|member| member.group == group && !member.ejection.is_out() && member.tally.is_failing())
+        .filter(|member| member.group == group && !member.ejection.is_out() && member.stats.is_failing())
         .count();
     Correlated::of(settings, members, group, failing, now).is_some()
 }
@@ -336,7 +336,7 @@ impl Correlated {
         let size = of_group().count();
         let allowed = Cap::new(size, settings.max_ejection_percent).size();
         let fallen = of_group()
-            .filter(|member| member.ejection.is_out() && member.tally.fell_within(settings.window, now))
+            .filter(|member| member.ejection.is_out() && member.stats.fell_within(settings.window, now))
             .count();
         let failing = failing + fallen;
         let many = failing > allowed.max(1) || (failing >= MANY && 2 * failing >= size);
@@ -362,7 +362,7 @@ fn rule(
     objection: Result<(), Withheld>,
     score: Score,
     now: Moment,
-    dice: &mut Dice,
+    rng: &mut Prng,
 ) -> Option<OutlierVerdict> {
     let member = &members[index];
     let of_group = || members.iter().filter(|other| other.group == member.group);
@@ -377,7 +377,7 @@ fn rule(
     };
     let ruling = match healthy.and(objection).and_then(|()| cap.admit(out, left)) {
         Err(reason) => {
-            if !member.tally.withhold(reason) {
+            if !member.stats.withhold(reason) {
                 return None;
             }
             EjectionDecision::Withheld(reason)
@@ -386,9 +386,9 @@ fn rule(
             let cause = finding.cause();
             let ejected = member
                 .ejection
-                .eject(&settings.ejection, cause, settings.mode, now, dice)?;
-            member.tally.clear(now);
-            member.tally.falls(finding.is_statistical(), now);
+                .eject(&settings.ejection, cause, settings.mode, now, rng)?;
+            member.stats.clear(now);
+            member.stats.falls(finding.is_statistical(), now);
             match settings.mode {
                 Mode::Enforce => EjectionDecision::Ejected(ejected),
                 Mode::Observe => EjectionDecision::WouldEject(ejected),

@@ -15,7 +15,7 @@ use crate::window::{CallResult, Window, WindowCounts};
 #[derive(Debug)]
 // Two endpoints in one cache line would make workers wait for each other.
 #[repr(align(128))]
-pub struct EndpointTally {
+pub struct EndpointStats {
     /// Failures in a row: four counts of 16 bits, see [`Rows`].
     rows: AtomicU64,
     last: LastAttempts,
@@ -28,7 +28,7 @@ pub struct EndpointTally {
     /// Time at which the tally was last cleared, in nanoseconds: attempts that began earlier say nothing about the time
     /// since.
     since: AtomicU64,
-    /// End of the pause of [`EndpointTally::pause`], in nanoseconds.
+    /// End of the pause of [`EndpointStats::pause`], in nanoseconds.
     paused_until: AtomicU64,
     /// Last reason why an ejection was withheld, so that it is reported once.
     withheld: AtomicU32,
@@ -36,7 +36,7 @@ pub struct EndpointTally {
     fell: AtomicU64,
 }
 
-impl EndpointTally {
+impl EndpointStats {
     /// Tally of an endpoint that never got a request.
     #[must_use]
     pub fn new(window: Duration) -> Self {
@@ -71,7 +71,7 @@ impl EndpointTally {
     }
 
     /// Records an attempt that began at `began` and has ended, with all of its body. True if
-    /// [`super::OutlierDetector::strike`] has to look at the endpoint now.
+    /// [`super::OutlierDetector::judge_suspect`] has to look at the endpoint now.
     #[must_use]
     pub fn record(
         &self,
@@ -481,17 +481,17 @@ mod loom_tests {
                 consecutive_local_errors: NonZeroU32::new(2),
                 ..OutlierSettings::default()
             };
-            let tally = Arc::new(EndpointTally::new(settings.window));
-            let other = Arc::clone(&tally);
-            let tells = |tally: &EndpointTally| {
-                let (before, after) = tally.lengthen(Rows::with_unconnected);
+            let stats = Arc::new(EndpointStats::new(settings.window));
+            let other = Arc::clone(&stats);
+            let tells = |stats: &EndpointStats| {
+                let (before, after) = stats.lengthen(Rows::with_unconnected);
                 before.unconnected < 2 && after.unconnected == 2
             };
             let thread = loom::thread::spawn(move || tells(&other));
-            let mine = tells(&tally);
+            let mine = tells(&stats);
             let theirs = thread.join().expect("no panic");
             assert!(mine != theirs);
-            assert_eq!(tally.rows().unconnected, 2);
+            assert_eq!(stats.rows().unconnected, 2);
         });
     }
 }

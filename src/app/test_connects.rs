@@ -6,18 +6,18 @@
 
 use std::sync::Arc;
 
-use super::voice::ControlContext;
+use super::control_cx::ControlContext;
 use bellwether_cluster::Cluster;
 
 /// Tests all endpoints of `cluster` that are due, each in a separate task that ends with the connect timeout.
-pub(super) fn knock(cluster: &Arc<Cluster>, voice: &ControlContext) {
-    for index in cluster.knocked_at(voice.now()) {
-        let (cluster, voice) = (Arc::clone(cluster), voice.clone());
+pub(super) fn test_connect(cluster: &Arc<Cluster>, control_cx: &ControlContext) {
+    for index in cluster.due_for_test_connect(control_cx.now()) {
+        let (cluster, control_cx) = (Arc::clone(cluster), control_cx.clone());
         tokio::spawn(async move {
-            let knocked = cluster.knock(index).await;
+            let test_connect_ended = cluster.test_connect(index).await;
             let id = cluster.endpoints[index].state.id;
-            voice.about(&cluster.name, id, |cluster, index, witness| {
-                cluster.knocked(index, knocked.as_ref(), witness);
+            control_cx.about(&cluster.name, id, |cluster, index, event_cx| {
+                cluster.test_connect_ended(index, test_connect_ended.as_ref(), event_cx);
             });
         });
     }

@@ -10,15 +10,15 @@ use crate::sync::Mutex;
 
 /// Objects of one name: usually one.
 #[derive(Debug)]
-pub struct Shelf<T>(Mutex<Vec<Arc<T>>>);
+pub struct VersionedState<T>(Mutex<Vec<Arc<T>>>);
 
-impl<T> Default for Shelf<T> {
+impl<T> Default for VersionedState<T> {
     fn default() -> Self {
         Self(Mutex::new(Vec::new()))
     }
 }
 
-impl<T> Shelf<T> {
+impl<T> VersionedState<T> {
     /// The object that fits, or a new one made from the last.
     pub fn take(&self, fits: impl Fn(&T) -> bool, make: impl FnOnce(Option<&Arc<T>>) -> T) -> Arc<T> {
         // A panic while the lock was held left a list of whole objects behind.
@@ -54,8 +54,8 @@ impl<T> Shelf<T> {
 mod tests {
     use super::*;
 
-    fn of(shelf: &Shelf<(u32, u32)>, size: u32) -> Arc<(u32, u32)> {
-        shelf.take(
+    fn of(versioned: &VersionedState<(u32, u32)>, size: u32) -> Arc<(u32, u32)> {
+        versioned.take(
             |known| known.0 == size,
             |last| (size, last.map_or(0, |last| last.1 + 1)),
         )
@@ -63,12 +63,12 @@ mod tests {
 
     #[test]
     fn the_one_in_use_is_found_again_after_a_change_that_was_refused() {
-        let shelf = Shelf::default();
-        let used = of(&shelf, 10);
-        drop(of(&shelf, 30));
-        assert!(Arc::ptr_eq(&of(&shelf, 10), &used));
+        let versioned = VersionedState::default();
+        let used = of(&versioned, 10);
+        drop(of(&versioned, 30));
+        assert!(Arc::ptr_eq(&of(&versioned, 10), &used));
         assert_eq!(
-            of(&shelf, 30).1,
+            of(&versioned, 30).1,
             1,
             "made after the one in use, not found from the refused change"
         );
@@ -76,15 +76,15 @@ mod tests {
 
     #[test]
     fn the_last_one_stays_when_nobody_holds_any() {
-        let shelf = Shelf::default();
-        drop(of(&shelf, 10));
-        assert_eq!(of(&shelf, 10).1, 0);
-        assert_eq!(of(&shelf, 20).1, 1);
-        assert_eq!(shelf.last().map(|last| last.0), Some(20));
-        let held = of(&shelf, 10);
-        drop(of(&shelf, 30));
+        let versioned = VersionedState::default();
+        drop(of(&versioned, 10));
+        assert_eq!(of(&versioned, 10).1, 0);
+        assert_eq!(of(&versioned, 20).1, 1);
+        assert_eq!(versioned.last().map(|last| last.0), Some(20));
+        let held = of(&versioned, 10);
+        drop(of(&versioned, 30));
         assert_eq!(
-            shelf.last().map(|last| last.0),
+            versioned.last().map(|last| last.0),
             Some(held.0),
             "not of a change that was refused"
         );
@@ -92,9 +92,9 @@ mod tests {
 
     #[test]
     fn one_from_elsewhere_is_found_or_followed() {
-        let shelf = Shelf::default();
-        shelf.put((10, 7));
-        assert_eq!(of(&shelf, 10).1, 7);
-        assert_eq!(of(&shelf, 20).1, 8);
+        let versioned = VersionedState::default();
+        versioned.put((10, 7));
+        assert_eq!(of(&versioned, 10).1, 7);
+        assert_eq!(of(&versioned, 20).1, 8);
     }
 }

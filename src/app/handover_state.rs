@@ -22,7 +22,7 @@ use bellwether_admin::AdminContext;
 use bellwether_admin::override_timers::{self, SavedOverride};
 use bellwether_cluster::health::reason;
 use bellwether_snapshot::StateStore;
-use bellwether_snapshot::memory::{Recalled, SavedState, address_of};
+use bellwether_snapshot::memory::{RestoredCounts, SavedState, address_of};
 
 /// Version of the format. Other versions are not read, because a start without state is better than a wrong interpretation.
 const VERSION: u32 = 1;
@@ -61,7 +61,7 @@ impl Supervisor {
     /// Writes the learned state to `runtime.state_file`, if that is configured.
     pub(super) fn remember(&self) -> impl Future<Output = ()> + use<> {
         let path = self.plan.runtime.state_file.clone();
-        let learned = path.is_some().then(|| self.legacy());
+        let learned = path.is_some().then(|| self.handover_state());
         async move {
             let (Some(path), Some(learned)) = (path, learned) else {
                 return;
@@ -75,13 +75,13 @@ impl Supervisor {
     }
 
     /// Serialized state for the next process. If that fails, it is empty, and the log has the reason.
-    pub(super) fn legacy(&self) -> Vec<u8> {
-        let legacy = HandoverState {
+    pub(super) fn handover_state(&self) -> Vec<u8> {
+        let handover_state = HandoverState {
             version: VERSION,
             memory: self.registry.save(self.clock.now()),
             overrides: override_timers::save(&self.admin),
         };
-        legacy.write().unwrap_or_else(|error| {
+        handover_state.write().unwrap_or_else(|error| {
             tracing::warn!("the learned state is not handed over: {error}");
             Vec::new()
         })
@@ -131,8 +131,8 @@ impl HandoverState {
 
     /// Restores the learned state into the registry, before the first snapshot is compiled. `then` is the time at which
     /// it was saved, on the clock of this process.
-    pub(super) fn recall(&self, registry: &StateStore, then: Moment) -> Recalled {
-        let recalled = registry.recall(&self.memory, then);
+    pub(super) fn restore(&self, registry: &StateStore, then: Moment) -> RestoredCounts {
+        let restored_counts = registry.restore(&self.memory, then);
         for entry in &self.overrides {
             if let Some(address) = address_of(&entry.address) {
                 let endpoint = registry.endpoint(&entry.cluster.as_str().into(), &address, Moment::ZERO);
@@ -141,12 +141,12 @@ impl HandoverState {
                 endpoint.arbiter.set(said.0, said.1, said.2, evidence, then);
             }
         }
-        recalled
+        restored_counts
     }
 
     /// Restores the orders of operators, when the process is otherwise ready.
     pub(super) fn go_on(self, admin: &Arc<AdminContext>) {
-        override_timers::recall(admin, self.overrides);
+        override_timers::restore(admin, self.overrides);
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
     use bellwether_core::health::{Checks, HealthVerdict};
     use bellwether_core::mode::Mode;
     use bellwether_core::outcome::{AttemptOutcome, Origin};
-    use bellwether_core::{Dice, budget, ejection};
+    use bellwether_core::{Prng, budget, ejection};
     use proptest::prelude::*;
 
     use super::*;
@@ -197,7 +197,7 @@ mod tests {
 
     /// A world in which something of everything has been learned.
     fn lived(now: Moment) -> HandoverState {
-        let (registry, mut dice) = (registry(), Dice::new(3));
+        let (registry, mut rng) = (registry(), Prng::new(3));
         let settings = rates();
         let route = registry
             .route(&"orders".into())
@@ -205,9 +205,9 @@ mod tests {
             .writes
             .breaker(&settings, now);
         for _ in 0..20 {
-            let admission = route.admit(&settings, &Traits::none, now, &mut dice);
+            let admission = route.admit(&settings, &Traits::none, now, &mut rng);
             let permit = admission.verdict.expect("closed");
-            route.record(&settings, permit, FAILURE, &Traits::none, now, &mut dice);
+            route.record(&settings, permit, FAILURE, &Traits::none, now, &mut rng);
         }
         assert_eq!(route.state(), BreakerState::Open);
         let cluster = registry.cluster(&"app".into());
@@ -226,7 +226,7 @@ mod tests {
             ejection::EjectionCause::Answers,
             Mode::Enforce,
             now,
-            &mut dice,
+            &mut rng,
         );
         *endpoint.checks.lock() = Some(Checks::with(HealthVerdict::Down));
         let own = [
@@ -257,11 +257,11 @@ mod tests {
         let bytes = lived(now).write().expect("small");
         // The successor's clock is another one.
         let (registry, there) = (registry(), Moment::from_nanos(3_600_000_000_000));
-        let legacy = HandoverState::read(&bytes).expect("our own version");
-        let recalled = legacy.recall(&registry, there);
+        let handover_state = HandoverState::read(&bytes).expect("our own version");
+        let restored_counts = handover_state.restore(&registry, there);
         assert_eq!(
-            recalled,
-            Recalled {
+            restored_counts,
+            RestoredCounts {
                 breakers: 4,
                 ejected: 1,
                 endpoints: 2
@@ -322,11 +322,11 @@ mod tests {
     /// Written by the released 0.1.0: a route whose breaker is open for 115 s more, and one that has failed seven times in a row.
     #[test]
     fn what_the_release_before_has_kept_is_read() {
-        let legacy =
+        let handover_state =
             HandoverState::read(include_bytes!("../../tests/stored/state-1.json")).expect("it is read");
         let (registry, there) = (registry(), Moment::from_nanos(3_600_000_000_000));
-        let recalled = legacy.recall(&registry, there);
-        assert_eq!((recalled.breakers, recalled.endpoints), (1, 1));
+        let restored_counts = handover_state.restore(&registry, there);
+        assert_eq!((restored_counts.breakers, restored_counts.endpoints), (1, 1));
         let settings = breaker::BreakerSettings::default();
         let of = |route: &str| {
             let breaker = registry
@@ -383,10 +383,10 @@ mod tests {
                 bytes[at] = byte;
             }
             for bytes in [bytes, noise] {
-                if let Ok(legacy) = HandoverState::read(&bytes) {
+                if let Ok(handover_state) = HandoverState::read(&bytes) {
                     let registry = registry();
-                    legacy.recall(&registry, now);
-                    let again = HandoverState { memory: registry.save(now), ..legacy };
+                    handover_state.restore(&registry, now);
+                    let again = HandoverState { memory: registry.save(now), ..handover_state };
                     prop_assert!(again.write().is_ok());
                 }
             }

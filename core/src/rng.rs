@@ -1,8 +1,8 @@
 //! Dice: the only source of randomness in this crate.
 //!
-//! A run must be repeatable from one number, so no policy has a generator of its own: the shell seeds one [`Dice`] per
+//! A run must be repeatable from one number, so no policy has a generator of its own: the shell seeds one [`Prng`] per
 //! worker and per background task from its entropy, each request splits its own off, and every policy is handed
-//! `&mut Dice`. The generator is SplitMix64 (Steele, Lea, Flood, "Fast Splittable Pseudorandom Number Generators", 2014):
+//! `&mut Prng`. The generator is SplitMix64 (Steele, Lea, Flood, "Fast Splittable Pseudorandom Number Generators", 2014):
 //! one addition and two multiplications, equidistributed over all 64-bit values, and splitting costs one draw. It decides
 //! which endpoint comes first, how long a backoff is, which request is sampled. It guards nothing: an attacker who sees
 //! outputs can predict the next one, so keys, tokens and request ids come from elsewhere.
@@ -11,11 +11,11 @@
 
 /// A seeded sequence of draws.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Dice {
+pub struct Prng {
     state: u64,
 }
 
-impl Dice {
+impl Prng {
     /// The sequence of `seed`. Neighbouring seeds give unrelated sequences.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
@@ -76,8 +76,8 @@ mod tests {
     #[test]
     fn the_sequence_is_the_published_one() {
         // First outputs of SplitMix64 for seed 1234567, as printed with the reference implementation.
-        let mut dice = Dice::new(1_234_567);
-        let drawn: Vec<u64> = (0..5).map(|_| dice.next_u64()).collect();
+        let mut rng = Prng::new(1_234_567);
+        let drawn: Vec<u64> = (0..5).map(|_| rng.next_u64()).collect();
         assert_eq!(
             drawn,
             [
@@ -92,24 +92,24 @@ mod tests {
 
     #[test]
     fn a_die_shows_each_face_about_as_often() {
-        let mut dice = Dice::new(7);
+        let mut rng = Prng::new(7);
         let mut faces = [0u32; 6];
         for _ in 0..60_000 {
-            faces[dice.below(6) as usize] += 1;
+            faces[rng.below(6) as usize] += 1;
         }
         assert!(faces.iter().all(|&n| (9_600..10_400).contains(&n)), "{faces:?}");
     }
 
     #[test]
     fn chance_keeps_its_ends() {
-        let mut dice = Dice::new(1);
-        assert!((0..1000).all(|_| !dice.chance(0.0)));
-        assert!((0..1000).all(|_| dice.chance(1.0)));
+        let mut rng = Prng::new(1);
+        assert!((0..1000).all(|_| !rng.chance(0.0)));
+        assert!((0..1000).all(|_| rng.chance(1.0)));
     }
 
     #[test]
     fn a_split_sequence_differs_from_its_parent() {
-        let mut parent = Dice::new(3);
+        let mut parent = Prng::new(3);
         let mut child = parent.split();
         assert!((0..100).all(|_| parent.next_u64() != child.next_u64()));
     }
@@ -117,17 +117,17 @@ mod tests {
     proptest! {
         #[test]
         fn draws_stay_in_range(seed: u64, n in 1u32..) {
-            let mut dice = Dice::new(seed);
+            let mut rng = Prng::new(seed);
             for _ in 0..16 {
-                prop_assert!(dice.below(n) < n);
-                let unit = dice.unit();
+                prop_assert!(rng.below(n) < n);
+                let unit = rng.unit();
                 prop_assert!((0.0..1.0).contains(&unit));
             }
         }
 
         #[test]
         fn equal_seeds_give_equal_draws(seed: u64) {
-            let (mut a, mut b) = (Dice::new(seed), Dice::new(seed));
+            let (mut a, mut b) = (Prng::new(seed), Prng::new(seed));
             for _ in 0..8 {
                 prop_assert_eq!(a.next_u64(), b.next_u64());
             }

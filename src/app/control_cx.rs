@@ -41,9 +41,9 @@ impl ControlContext {
         id: u64,
         speak: impl FnOnce(&Cluster, usize, EventContext<'_>) -> T,
     ) -> Option<T> {
-        let spoken = self.with(cluster, |cluster, witness| {
+        let spoken = self.with(cluster, |cluster, event_cx| {
             let index = cluster.endpoints.iter().position(|e| e.state.id == id)?;
-            Some(speak(cluster, index, witness))
+            Some(speak(cluster, index, event_cx))
         });
         spoken.flatten()
     }
@@ -56,13 +56,13 @@ impl ControlContext {
     ) -> Option<T> {
         let snapshot = self.cell.load();
         let cluster = snapshot.clusters.iter().find(|known| &*known.name == cluster)?;
-        let witness = EventContext {
+        let event_cx = EventContext {
             worker: WorkerId::CONTROL,
             events: &self.events,
             generation: snapshot.generation,
             now: self.now(),
             score: self.score(),
         };
-        Some(speak(cluster, witness))
+        Some(speak(cluster, event_cx))
     }
 }
