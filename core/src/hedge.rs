@@ -323,7 +323,7 @@ mod tests {
                 .collect();
             threads.into_iter().map(|thread| thread.join().unwrap()).sum()
         });
-        // The purse is never full here, so nothing is lost either.
+        // The budget is never full here, so nothing is lost either.
         assert_eq!(sent * 1000 + hedge.budget(), 160_000 * 50);
     }
 

@@ -1,4 +1,4 @@
-//! Pulse: the times of an endpoint's last response and last failed connection, and whether it accepts connections.
+//! The times of an endpoint's last response and last failed connection, and whether it accepts connections.
 //!
 //! Three decisions need just these times: an active check is superfluous while requests get responses, any response is a
 //! sign of life to the heartbeat detector, and an endpoint that refuses connections right now gets no request at all, not

@@ -1,4 +1,4 @@
-//! Dice: the only source of randomness in this crate.
+//! The only source of randomness in this crate.
 //!
 //! A run must be repeatable from one number, so no policy has a generator of its own: the shell seeds one [`Prng`] per
 //! worker and per background task from its entropy, each request splits its own off, and every policy is handed

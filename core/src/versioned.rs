@@ -1,7 +1,7 @@
-//! Shelf: keeps learned state while the settings that it depends on change.
+//! Keeps learned state while the settings that it depends on change.
 //!
 //! A window of ten seconds cannot become one of thirty, so a changed length means a new object that takes over what it
-//! can. Requests that began before the change still use the old one, and a change may be refused after all. So the shelf
+//! can. Requests that began before the change still use the old one, and a change may be refused after all. So this type
 //! keeps every object in use, and the last one when none is.
 
 use std::sync::Arc;

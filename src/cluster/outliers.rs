@@ -252,7 +252,7 @@ impl Cluster {
         }
     }
 
-    /// Lets the referee judge one endpoint that has begun to fail.
+    /// Lets the detector judge one endpoint that has begun to fail.
     fn judge_suspect(&self, index: usize, event_cx: EventContext<'_>, rng: &mut Prng) {
         let Some(settings) = &self.settings.outlier else {
             return;

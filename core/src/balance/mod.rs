@@ -10,7 +10,7 @@
 //!   (least request, peak EWMA), by share of the keys (ring hash, Maglev);
 //! * only the lowest priority number that has an eligible member is used;
 //! * if any member is eligible, one is picked;
-//! * equal seeds, members and dice give equal picks.
+//! * equal seeds and members give equal picks.
 //!
 //! The usual pick compares two members and costs the same for 3 and for 3000; only when most of a tier is ineligible are
 //! all of its members checked.

@@ -26,7 +26,7 @@ fn rates() -> BreakerSettings {
     }
 }
 
-/// A breaker, its settings, a clock and dice, and everything that happened.
+/// A breaker, its settings, a clock and a random source, and everything that happened.
 struct World {
     breaker: Arc<Breaker>,
     settings: BreakerSettings,

@@ -164,7 +164,7 @@ pub struct Ejected {
 /// Effect of a probe's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Conclusion {
-    /// The endpoint is back in service; its slow start begins, and its tally must be cleared.
+    /// The endpoint is back in service; its slow start begins, and its statistics must be cleared.
     Returned,
     /// The endpoint is ejected again.
     Again(Ejected),

@@ -1,4 +1,4 @@
-//! Ejection: times out, probes, rehearsals, knocks, and threads.
+//! Ejection: times out, probes, rehearsals, test connections, and threads.
 
 use super::*;
 use crate::arbiter::{Arbiter, Opinion, OpinionSource};

@@ -184,7 +184,7 @@ impl Election {
             .map_or(ElectionAction::Wait, |(place, _)| ElectionAction::Acquire(place))
     }
 
-    /// Lease that has not ended: by the registry, or by the patience of candidates.
+    /// Lease that has not ended: by the registry, or by the waiting time of candidates.
     fn held(&self, now: Moment) -> Option<&LastLease> {
         let last = self.last.as_ref().filter(|_| self.is_held)?;
         match last.lease.term {

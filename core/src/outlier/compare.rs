@@ -267,7 +267,7 @@ fn latency(settings: &OutlierSettings, pool: &ComparedGroup, own: &Own) -> Optio
     })
 }
 
-/// Numbers of last attempts: from none to all that a tally remembers.
+/// Numbers of last attempts: from none to all that the statistics keep.
 const STRETCHES: usize = 65;
 
 const LATENCY_REQUESTS: u32 = 50;

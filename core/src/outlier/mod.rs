@@ -2,7 +2,7 @@
 //!
 //! Two halves. A [`EndpointStats`] per endpoint records every attempt, at the cost of three relaxed loads and one
 //! exchange for a good one. A [`OutlierDetector`] per cluster decides, rarely and under a lock, because a cap on
-//! ejections holds only if one decision is made at a time: at once when a tally suspects something
+//! ejections holds only if one decision is made at a time: at once when the statistics look suspicious
 //! ([`OutlierDetector::judge_suspect`]), and about every second over everything else ([`OutlierDetector::sweep`]).
 //!
 //! *Failed connections* count by themselves: an endpoint that refuses three in a row is ejected, whatever the others do.
@@ -30,7 +30,7 @@
 //!
 //! Usage: `stats.record` once per attempt, when it is *over* (at the end of the body: a truncated body is a failure, and
 //! a success recorded at the head would have ended the row). If it returns true, call `outlier_detector.judge_suspect`. While an endpoint
-//! is out only the result of its probe counts, for [`crate::ejection::Probe::judge`]; when it returns, clear the tally.
+//! is out only the result of its probe counts, for [`crate::ejection::Probe::judge`]; when it returns, clear its statistics.
 //! Attempts that began before then no longer count either, or requests that hung would eject the recovered endpoint
 //! again.
 

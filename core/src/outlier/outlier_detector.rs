@@ -1,4 +1,4 @@
-//! Referee: decides about ejections, one at a time and within the cap.
+//! Decides about ejections, one at a time and within the cap.
 
 use std::sync::PoisonError;
 
@@ -49,7 +49,7 @@ impl Cap {
     }
 }
 
-/// An endpoint, as the referee sees it. Endpoints that an operator took out are not among the members.
+/// An endpoint, as the detector sees it. Endpoints that an operator took out are not among the members.
 #[derive(Debug, Clone, Copy)]
 pub struct JudgedEndpoint<'a> {
     /// Results of the endpoint's attempts.
@@ -161,7 +161,7 @@ pub struct OutlierDetector {
 }
 
 impl OutlierDetector {
-    /// A referee for a cluster without failures.
+    /// A detector for a cluster without failures.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -169,7 +169,7 @@ impl OutlierDetector {
         }
     }
 
-    /// Decides at once about the member at `index`, which a tally has just begun to suspect. `None` if there is nothing
+    /// Decides at once about the member at `index`, whose statistics have become suspicious. `None` if there is nothing
     /// new: it is out already, its siblings do no better, or the reason why it stays has been reported.
     pub fn judge_suspect(
         &self,

@@ -1,4 +1,4 @@
-//! Tally: results of the last attempts at one endpoint, shared by all workers.
+//! Results of the last attempts at one endpoint, shared by all workers.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -21,11 +21,11 @@ pub struct EndpointStats {
     last: LastAttempts,
     /// Failures in a row whose retries on other endpoints succeeded.
     retried: AtomicU32,
-    /// Share of failures on the siblings when the referee last looked, as the bits of an `f32`: keeps failures that all
-    /// endpoints have from calling the referee each time.
+    /// Share of failures on the siblings when the detector last looked, as the bits of an `f32`: keeps failures that all
+    /// endpoints have from calling the detector each time.
     others: AtomicU32,
     window: Window,
-    /// Time at which the tally was last cleared, in nanoseconds: attempts that began earlier say nothing about the time
+    /// Time at which the statistics were last cleared, in nanoseconds: attempts that began earlier say nothing about the time
     /// since.
     since: AtomicU64,
     /// End of the pause of [`EndpointStats::pause`], in nanoseconds.
@@ -37,7 +37,7 @@ pub struct EndpointStats {
 }
 
 impl EndpointStats {
-    /// Tally of an endpoint that never got a request.
+    /// Statistics of an endpoint that never got a request.
     #[must_use]
     pub fn new(window: Duration) -> Self {
         Self {
@@ -53,7 +53,7 @@ impl EndpointStats {
         }
     }
 
-    /// A tally with the window that the settings ask for, which takes over the failures in a row from `before`.
+    /// Statistics with the window that the settings ask for, which take over the failures in a row from `before`.
     #[must_use]
     pub fn after(before: Option<&Self>, settings: &OutlierSettings) -> Self {
         let new = Self::new(settings.window);
@@ -156,7 +156,7 @@ impl EndpointStats {
         }
     }
 
-    /// Records the result of a retry on another endpoint, after a failure here. True if the referee has to look.
+    /// Records the result of a retry on another endpoint, after a failure here. True if the detector has to look.
     #[must_use]
     pub fn retried(&self, settings: &OutlierSettings, well: bool) -> bool {
         if settings.standard != Standard::Retries {
@@ -326,7 +326,7 @@ impl EndpointStats {
 
     /// Stores the reason for which an ejection was withheld. True if it is a new one.
     pub(super) fn withhold(&self, reason: Withheld) -> bool {
-        // Ordering: Relaxed; only the referee writes, under its lock.
+        // Ordering: Relaxed; only the detector writes, under its lock.
         self.withheld.swap(reason.code(), Ordering::Relaxed) != reason.code()
     }
 

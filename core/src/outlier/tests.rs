@@ -73,7 +73,7 @@ impl Fleet {
         }
     }
 
-    /// Records one attempt. True if the referee has to look.
+    /// Records one attempt. True if the detector has to look.
     fn went(&self, host: usize, outcome: AttemptOutcome, kind: FailureStage, now: Moment) -> bool {
         let settings = OutlierSettings::default();
         self.hosts[host].0.record(&settings, outcome, kind, now, now)
