@@ -101,10 +101,12 @@ async fn resets_in_mid_body_eject() {
 
 /// Requests of clients, and copies, that reach an endpoint which breaks every response, until it is ejected.
 async fn broken_until_ejected(cluster: &str) -> (usize, usize) {
-    // The good endpoint is so much slower that the balancer prefers the other one.
+    // The good endpoint starts so slowly that the balancer prefers the other one, also after a delay on a busy machine.
     let good = Upstream::each(|mut peer| async move {
         while let Some(request) = peer.request().await? {
-            tokio::time::sleep(Duration::from_millis(120)).await;
+            if request.target == "/warm" {
+                tokio::time::sleep(Duration::from_secs(3)).await;
+            }
             peer.answer(&request, 200, "", b"x").await?;
         }
         Ok(())
