@@ -352,7 +352,7 @@ class Reloads(Scenario):
 
 
 class BinarySize(Scenario):
-    key, title, unit, goal = "size", "size of the executable", "MiB", 24
+    key, title, unit, goal = "size", "size of the executable", "MiB", 16
 
     def run(self, bench):
         return {
