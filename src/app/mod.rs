@@ -11,6 +11,7 @@ mod epochs;
 mod handover_state;
 mod heartbeats;
 mod leaders;
+mod namespaces;
 mod pressure;
 mod registries;
 mod reload;

@@ -214,6 +214,9 @@ impl Supervisor {
 
     fn reconcile_discovery(&mut self) {
         let wanted = self.plan.discovery.clone();
+        self.tasks
+            .namespaces
+            .reconcile(&wanted, &self.registry, &self.outbox.discovery, &mut self.rng);
         self.tasks.discovery.retain(|cluster, (running, cancel)| {
             let keep = wanted
                 .iter()
@@ -245,7 +248,9 @@ impl Supervisor {
                 seed: self.rng.next_u64(),
                 cancel: cancel.clone(),
             };
-            tokio::spawn(discovery::run(source, run));
+            if let Some(source) = source {
+                tokio::spawn(discovery::run(source, run));
+            }
             if self.registry.members(&task.cluster).is_none() {
                 let what = format!("cluster {}: first discovery answer", task.cluster);
                 let awaited = Readiness::wait_for(&self.admin.readiness, what);

@@ -21,6 +21,7 @@ use super::checks;
 use super::control_cx::ControlContext;
 use super::drain::Leaving;
 use super::epochs::Epochs;
+use super::namespaces::NamespaceTasks;
 use super::sockets::{Fresh, Sockets};
 use super::systemd;
 use super::test_connects;
@@ -94,6 +95,7 @@ pub struct Supervisor {
 #[derive(Default)]
 pub(super) struct Tasks {
     pub(super) discovery: HashMap<Arc<str>, (DiscoveryTask, CancellationToken)>,
+    pub(super) namespaces: NamespaceTasks,
     pub(super) probes: HashMap<(Arc<str>, SocketAddress), (ProbePlan, probe::CheckTarget, CancellationToken)>,
     pub(super) heartbeats: HashMap<Arc<str>, HeartbeatWatch>,
     pub(super) leaders: HashMap<Arc<str>, CancellationToken>,

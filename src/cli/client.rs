@@ -348,6 +348,7 @@ fn trust(ca: Option<&Path>) -> Result<Arc<ClientTls>, CommandFailure> {
         ca: ca.map(Path::to_path_buf),
         identity: None,
         min_version: MinVersion::default(),
+        peer_names: Vec::new(),
         insecure_skip_verify: false,
         alpn: Vec::new(),
     };

@@ -369,6 +369,7 @@ mod tests {
                 ca: None,
                 identity: None,
                 min_version: MinVersion::Tls12,
+                peer_names: Vec::new(),
                 insecure_skip_verify: true,
                 alpn: Vec::new(),
             });

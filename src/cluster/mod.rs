@@ -16,6 +16,7 @@ pub mod group;
 pub mod health;
 pub mod heartbeat;
 pub mod http_client;
+pub mod kubernetes;
 mod liveness;
 pub mod outliers;
 pub mod pool;

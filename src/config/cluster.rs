@@ -158,12 +158,22 @@ object! {
 object! {
     /// Endpoints from Kubernetes.
     DiscoveryKubernetes = "discovery.kubernetes" {
-        /// EndpointSlices
+        /// name of the Service whose EndpointSlices are watched
         service: Sp<String> = req;
         /// namespace of the service
         namespace: Option<Sp<String>> = none as "own";
-        /// name or number
-        port: Sp<String> = req;
+        /// name of the port in the Service, or its number in the pod (`targetPort`)
+        port: Option<Sp<String>> = none as "the only one";
+        /// the API server
+        server: Option<Sp<Url>> = none as "that of the proxy's own cluster";
+        /// file with the token for it, read again for each watch
+        token: Option<Sp<FilePath>> = none as "the service account's; none for another `server`";
+        /// authorities that sign its certificate
+        ca: Option<Sp<FilePath>> = none as "the service account's; system roots for another `server`";
+        /// time for which the last endpoints are kept after the Service was deleted
+        hold: Sp<Duration> = "30s" in (0, u32::MAX);
+        /// time after which a watch is renewed, which also detects a dead connection
+        watch_timeout: Sp<Duration> = "290s" in (1_000, 3_600_000);
     }
 }
 
@@ -176,7 +186,7 @@ object! {
         hash_on: Option<Sp<Many<RequestKey>>> = none;
         /// prefers endpoints in the zone of the proxy while they have capacity
         zone_aware: Sp<bool> = "true";
-        /// preference for reads that any member may serve
+        /// with `leader`: the role that serves reads of routes whose `consistency.read_from` is `any` or not set
         prefer: Sp<Prefer> = "none";
     }
 }

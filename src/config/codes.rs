@@ -119,6 +119,8 @@ pub const CODES: &[(&str, &str)] = &[
         "E0611",
         "a descriptor set that is too long, or none, or describes no service",
     ),
+    ("E0620", "not a name or port that Kubernetes allows"),
+    ("E0621", "names of peers that no certificate can match"),
     ("W0501", "a route that can never match"),
     ("W0502", "two durations that do not fit together"),
     ("W0503", "retries that may execute a write twice"),

@@ -5,31 +5,21 @@
 //! fewer errors. A block that is `off` or missing is not refused.
 
 use super::Config;
-use super::cluster::Cluster;
 use super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::listener::{Listener, Protocol};
-use super::table::{Lower, ShownValue, Sp};
+use super::table::Sp;
 
 /// Code of these errors.
 pub const CODE: &str = "E0610";
 
 /// Keys whose defaults are not in force either, so `config show` leaves them out unless they are written.
-pub const UNPERFORMED: &[&str] = &["dashboard", "original_destination", "prefer", "tracing"];
+pub const UNPERFORMED: &[&str] = &["dashboard", "original_destination", "tracing"];
 
 /// Refuses written blocks that this version does not perform.
 pub fn check(config: &Config, out: &mut Diagnostics) {
     let mut refuse = Refuse { out };
     for (_, listener) in config.listeners.iter() {
         of_listener(listener, &mut refuse);
-    }
-    let defaults = config.defaults.cluster.as_deref();
-    for cluster in config
-        .clusters
-        .iter()
-        .map(|(_, cluster)| &cluster.value)
-        .chain(defaults)
-    {
-        of_cluster(cluster, &mut refuse);
     }
     refuse.switch("telemetry.tracing", &config.telemetry.tracing);
 }
@@ -47,13 +37,6 @@ fn of_listener(listener: &Listener, refuse: &mut Refuse<'_>) {
     {
         refuse.at("http3", protocol.span);
     }
-}
-
-fn of_cluster(cluster: &Cluster, refuse: &mut Refuse<'_>) {
-    if let Some(discovery) = &cluster.discovery {
-        refuse.some("discovery.kubernetes", discovery.kubernetes.as_ref());
-    }
-    refuse.unless("load_balancing.prefer", &cluster.load_balancing.prefer, "none");
 }
 
 struct Refuse<'a> {
@@ -79,21 +62,5 @@ impl Refuse<'_> {
     /// Refuses a block unless it is `off`.
     fn switch<T>(&mut self, what: &str, field: &Sp<Option<T>>) {
         self.when(field.value.is_some(), what, field.key);
-    }
-
-    /// Refuses a block if it is written.
-    fn some<T>(&mut self, what: &str, field: Option<&Sp<T>>) {
-        if let Some(field) = field {
-            self.when(true, what, field.key);
-        }
-    }
-
-    /// Refuses a value unless it is equal to the default.
-    fn unless<T: Lower>(&mut self, what: &str, field: &Sp<T>, default: &str) {
-        self.when(
-            field.value.show() != ShownValue::Text(default.to_owned()),
-            what,
-            field.key,
-        );
     }
 }

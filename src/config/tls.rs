@@ -56,11 +56,13 @@ object! {
     ClusterTls = "cluster.tls", short_true true {
         /// SNI and verification
         server_name: Option<Sp<String>> = none as "host of the endpoint";
+        /// SPIFFE IDs or DNS names that endpoints may have, `spiffe://prod/ns/pay/sa/*`; verified instead of `server_name`
+        peer_names: Option<Sp<Many<String>>> = none;
         /// authorities that sign the certificates of endpoints, or these certificates themselves
         ca: Option<Sp<FilePath>> = none as "system roots";
         /// client certificate
         cert: Option<Sp<FilePath>> = none;
-        /// key of the client certificate
+        /// key of the client certificate; may be the same file
         key: Option<Sp<FilePath>> = none;
         /// the oldest version accepted
         min_version: Sp<TlsVersion> = "1.2";

@@ -214,6 +214,7 @@ fn settings(file: &Path) -> VoterSettings {
         ca: Some(authority.ca().to_owned()),
         identity: None,
         min_version: MinVersion::Tls13,
+        peer_names: Vec::new(),
         insecure_skip_verify: false,
         alpn: Vec::new(),
     };

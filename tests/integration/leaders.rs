@@ -32,6 +32,28 @@ async fn writes_go_to_the_leader_and_reads_to_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_preference_of_a_cluster_places_the_reads_that_a_route_leaves_open() {
+    let members = three();
+    members[1].leads(7);
+    for (read_from, prefer, expected) in [
+        ("", "leader", "b"),
+        ("read_from: replica_preferred", "leader", "ac"),
+        ("read_from: any", "replica", "ac"),
+        ("read_from: any", "none", "abc"),
+    ] {
+        let route = format!("    consistency: {{ policy: eventual, {read_from} }}\n");
+        let balancing = format!("    load_balancing: {{ policy: round_robin, prefer: {prefer} }}\n");
+        let proxy = proxy(&(config(&members, &route, "") + &balancing)).await;
+        leader_is(&proxy, &members[1]).await;
+        let mut readers = std::collections::BTreeSet::new();
+        for _ in 0..30 {
+            readers.insert(get(proxy.web(), "/x").await.text());
+        }
+        assert_eq!(String::from_iter(readers), expected, "{read_from}, {prefer}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_a_leader_in_the_configuration_writes_go_anywhere() {
     let members = three();
     members[1].leads(7);

@@ -45,6 +45,7 @@ mod listeners;
 mod nginx;
 mod observability;
 mod outages;
+mod peer_names;
 mod raft;
 mod redis;
 mod refusals;

@@ -89,6 +89,7 @@ impl Site {
                 .cloned()
                 .map(|Issued { cert, key, .. }| Identity { cert, key }),
             min_version: MinVersion::Tls13,
+            peer_names: Vec::new(),
             insecure_skip_verify: false,
             alpn: vec![Alpn::Http2],
         };

@@ -71,6 +71,8 @@ pub enum SourceKind {
     File,
     /// `discovery.http`
     Http,
+    /// `discovery.kubernetes`
+    Kubernetes,
 }
 
 impl SourceKind {
@@ -81,6 +83,7 @@ impl SourceKind {
             Self::Dns => "dns",
             Self::File => "file",
             Self::Http => "http",
+            Self::Kubernetes => "kubernetes",
         }
     }
 }

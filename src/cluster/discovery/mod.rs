@@ -4,6 +4,7 @@
 //! [`DiscoveryEvent`]s. An event always has the result of the query (for metrics and logs), and the *whole* new set of
 //! members when it changed. The consequences of an answer are decided by the pure [`keep::MemberKeeper`], because the
 //! usual outage is not a wrong answer but a resolver that answers nothing: a source that fails never empties a cluster.
+//! [`kubernetes`] sends the same events, from one task for several clusters.
 //!
 //! Invariants: members are sorted and unique by address; an event with members differs from the one before; nothing
 //! here can grow past [`MAX_MEMBERS`].
@@ -15,6 +16,7 @@ pub mod file;
 pub mod fixed;
 pub mod http;
 pub mod keep;
+pub mod kubernetes;
 
 pub use self::event::{DiscoveredEndpoint, DiscoveryEvent, MAX_MEMBERS, QueryResult, SourceKind, Task};
 

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::budget::{self, Spent};
-use bellwether_core::group::consistency::{ReadPolicy, Strong};
+use bellwether_core::group::consistency::{ReadFrom, ReadPolicy, Strong};
 use bellwether_core::group::hold::HoldLimits;
 use bellwether_core::group::position::PositionType;
 use bellwether_core::group::{GroupEvent, GroupSettings, ObservationSource};
@@ -52,6 +52,8 @@ pub struct Leadership {
     pub settings: GroupSettings,
     /// Guarantee behind strong reads; none if there is none.
     pub strong: Option<Strong>,
+    /// Members for the reads of routes that leave the choice open.
+    pub prefer: Option<ReadFrom>,
     /// Addition to strong reads, by which they ask for it.
     pub strong_read: StrongRead,
     /// Addition to reads that may be stale, where replicas otherwise forward them to the leader.
@@ -96,6 +98,7 @@ impl Leadership {
         ReadPolicy {
             strong: self.strong.unwrap_or_default(),
             interval: self.sources.interval,
+            read_from: route.read_from.or(self.prefer),
             ..*route
         }
     }

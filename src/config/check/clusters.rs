@@ -1,12 +1,12 @@
 //! Checks of clusters: sources of endpoints, load balancing, health checks, leaders.
 
-use super::super::cluster::{Cluster, Endpoint, HeartbeatSource, LbPolicy, Role};
+use super::super::cluster::{Cluster, Endpoint, HeartbeatSource, LbPolicy, Prefer, Role};
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::effective::Effective;
 use super::super::leader::{Leader, LeaderGrpc, Preset};
 use super::super::tls::ClusterTls;
 use super::super::{Config, List, Sp};
-use super::{Alternatives, elections};
+use super::{Alternatives, elections, kubernetes};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
     if let Some(defaults) = &config.defaults.cluster {
@@ -25,6 +25,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
         source(&name.value, cluster, name.span, out);
         endpoints(&name.value, cluster, out);
         health_check(cluster, out);
+        preference(cluster, config, out);
         elections::has_registry(&name.value, cluster, config, out);
         if let Some(leader) = &cluster.leader.value {
             leads(&name.value, cluster, leader, out);
@@ -67,6 +68,23 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
     }
 }
 
+fn preference(cluster: &Sp<Cluster>, config: &Config, out: &mut Diagnostics) {
+    let prefer = &cluster.load_balancing.prefer;
+    let defaults = config
+        .defaults
+        .cluster
+        .as_ref()
+        .filter(|_| !cluster.leader.is_written());
+    let has_leader = defaults.unwrap_or(cluster).leader.value.is_some();
+    if prefer.value != Prefer::None && !has_leader && !out.has_errors_within(cluster.span) {
+        out.push(
+            Diagnostic::error("E0202", "`prefer` needs a cluster with `leader`")
+                .at(prefer.key, "the endpoints have no roles")
+                .help("add `leader`; to prefer some endpoints without it, use their `priority` or `zone`"),
+        );
+    }
+}
+
 fn source(name: &str, cluster: &Sp<Cluster>, at: Span, out: &mut Diagnostics) {
     let written = [
         cluster.endpoints.as_ref().map(|field| field.key),
@@ -103,6 +121,9 @@ fn source(name: &str, cluster: &Sp<Cluster>, at: Span, out: &mut Diagnostics) {
             choice.at_most_one(out);
         } else {
             choice.exactly_one(discovery.key, out);
+            if let Some(written) = &discovery.kubernetes {
+                kubernetes::check(written, out);
+            }
         }
     }
 }

@@ -10,6 +10,7 @@ mod clusters;
 mod elections;
 mod fleet;
 mod headers;
+mod kubernetes;
 mod listeners;
 mod promises;
 mod raft;

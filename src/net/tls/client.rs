@@ -3,7 +3,7 @@
 //! One, because sessions can only be resumed with the configuration they began with. A reload with changed files begins with an
 //! empty session cache: a resumed session is not verified again, so it must not outlive the authorities and the identity it was
 //! made with. Invariant: without `insecure_skip_verify`, nothing is sent to an upstream whose certificate was not verified for
-//! the name it was dialled under.
+//! the name it was dialled under, or for one of `peer_names`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -19,6 +19,8 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::TlsConnector;
 
 use super::certificate::{self, CertificateFacts, CertificateFiles, Fingerprint};
+use super::names::NamePattern;
+use super::peer_names::NamedServers;
 use super::pinned::PinnedServers;
 use super::problem::{Material, TlsProblem, TlsProblemKind};
 use super::{
@@ -38,6 +40,8 @@ pub struct ClientSettings {
     pub identity: Option<Identity>,
     /// Oldest accepted TLS version.
     pub min_version: MinVersion,
+    /// Patterns, one of which must match a name in the certificate; if empty, the certificate must have the server name.
+    pub peer_names: Vec<NamePattern>,
     /// True to accept every certificate. For experiments; the configuration check warns about it.
     pub insecure_skip_verify: bool,
     /// Protocols to offer, the preferred one first; empty offers none.
@@ -283,14 +287,19 @@ fn load_verifier(
         material: Material::Authorities,
         kind: TlsProblemKind::Malformed(error.to_string()),
     })?;
-    Ok(match pins {
+    let chain: Arc<dyn ServerCertVerifier> = match pins {
         Some(pins) => Arc::new(PinnedServers {
             pins,
             chain: verifier,
             algorithms,
         }),
         None => verifier,
-    })
+    };
+    if settings.peer_names.is_empty() {
+        return Ok(chain);
+    }
+    let allowed = settings.peer_names.clone();
+    Ok(Arc::new(NamedServers { chain, allowed }))
 }
 
 /// Authorities that the operating system trusts (or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`).

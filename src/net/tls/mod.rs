@@ -7,6 +7,7 @@
 mod certificate;
 mod client;
 mod names;
+mod peer_names;
 mod pinned;
 mod problem;
 mod server;
@@ -223,7 +224,7 @@ impl HandshakeFailure {
                 "name the authority that signed its certificate, or the certificate itself, in `tls.ca`"
             }
             Self::WrongName => {
-                "write a name that its certificate has in `tls.server_name`; if it has none, name the certificate itself in `tls.ca`"
+                "write a name that its certificate has in `tls.server_name`, or its SPIFFE ID in `tls.peer_names`; if it has none, name the certificate itself in `tls.ca`"
             }
             Self::BadCertificate => {
                 "name the certificate itself in `tls.ca`; or make it anew, of version 3, with alternative names, and not as an authority"
@@ -231,8 +232,9 @@ impl HandshakeFailure {
             Self::RefusedByPeer => {
                 "see its log; does it want a client certificate (`tls.cert`, `tls.key`) or another name (`tls.server_name`)?"
             }
-            // Servers always have a certificate, and neither revocation lists nor allowed names apply to them.
-            Self::Io | Self::Protocol | Self::NoCertificate | Self::Revoked | Self::NameNotAllowed => {
+            Self::NameNotAllowed => "if it is the right server, allow its name in `tls.peer_names`",
+            // Servers always have a certificate, and revocation lists do not apply to them.
+            Self::Io | Self::Protocol | Self::NoCertificate | Self::Revoked => {
                 "see its log, and what is between it and us"
             }
         }
@@ -324,6 +326,12 @@ impl HandshakeError {
 
 impl From<io::Error> for HandshakeError {
     fn from(source: io::Error) -> Self {
+        if let Some(refusal) = peer_names::UnexpectedPeer::of(&source) {
+            return Self {
+                failure: HandshakeFailure::NameNotAllowed,
+                source: io::Error::new(source.kind(), refusal.clone()),
+            };
+        }
         Self {
             failure: HandshakeFailure::of(&source),
             source,

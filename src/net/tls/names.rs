@@ -1,4 +1,4 @@
-//! Patterns for allowed names in client certificates.
+//! Patterns for allowed names in the certificates of peers.
 //!
 //! A pattern is for URIs or for DNS names, never both: `spiffe://prod/ns/*/sa/api` must not match a host name that an
 //! attacker could register. `*` stands for one or more characters inside one segment and never crosses a `/` (URI) or a
@@ -25,6 +25,29 @@ impl NamePattern {
             },
             is_uri,
         }
+    }
+
+    /// Advice for a text that can match no name; `None` for a usable pattern.
+    pub fn mistake(text: &str) -> Option<&'static str> {
+        if text.contains([' ', ',']) {
+            return Some("write several names as a list");
+        }
+        let Some((scheme, rest)) = text.split_once("://") else {
+            let is_address = text.parse::<std::net::IpAddr>().is_ok();
+            return (text.is_empty() || text.contains(['/', ':']) || is_address)
+                .then_some("write a DNS name, or an ID such as `spiffe://prod/ns/shop/sa/*`");
+        };
+        if !scheme.eq_ignore_ascii_case("spiffe") {
+            return None;
+        }
+        let (domain, path) = rest.split_once('/').unwrap_or((rest, ""));
+        if domain.is_empty() || path.split('/').any(str::is_empty) {
+            return Some(
+                "write the whole ID, with `*` for each segment that may vary: `spiffe://prod/ns/*/sa/*`",
+            );
+        }
+        (scheme != "spiffe" || domain.contains(char::is_uppercase))
+            .then_some("write the scheme and the trust domain in lower case")
     }
 
     pub(super) fn allows(&self, names: &CertificateNames) -> bool {

@@ -39,6 +39,7 @@ pub(super) fn trusting(authority: &Authority) -> ClientSettings {
         ca: Some(authority.ca().to_owned()),
         identity: None,
         min_version: MinVersion::Tls12,
+        peer_names: Vec::new(),
         insecure_skip_verify: false,
         alpn: vec![Alpn::Http2, Alpn::Http1],
     }

@@ -9,7 +9,7 @@ use bellwether_core::{Moment, adaptive, budget, ejection, health, outlier, panic
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
 use super::policy::mode;
-use super::{CompileContext, DiscoveryTask, ProbePlan, SourcePlan, address, leader, tls};
+use super::{CompileContext, DiscoveryTask, ProbePlan, SourcePlan, address, kubernetes, leader, tls};
 use crate::blueprint::Blueprint;
 use bellwether_cluster::discovery::fixed::{ConfiguredEndpoint, EndpointLocation};
 use bellwether_cluster::discovery::{DiscoveredEndpoint, dns, file, fixed, http as http_source, keep};
@@ -333,6 +333,8 @@ fn source(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> Sourced {
         Some(SourcePlan::File(file::FileSettings {
             path: file.path.path.clone(),
         }))
+    } else if let Some(written) = &discovery.kubernetes {
+        kubernetes::discovery(written, cx)
     } else if let Some(http) = &discovery.http {
         match http_source::HttpSourceSettings::new(&http.url.0, http.interval.value) {
             Ok(settings) => Some(SourcePlan::Http(settings)),

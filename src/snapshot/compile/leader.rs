@@ -46,6 +46,7 @@ pub(super) fn leadership(
         group: cx.registry.cluster(name).group(now),
         settings: group_settings(leader, preset, &sources),
         strong: strong(leader, preset),
+        prefer: super::policy::preference(cluster.load_balancing.prefer.value),
         strong_read: strong_read(leader, preset, cx),
         local_read: preset.and_then(Preset::local_read),
         hold: leader.hold.value.as_ref().map(hold),

@@ -13,6 +13,7 @@ mod breaker;
 mod cluster;
 mod expectations;
 mod fleet;
+mod kubernetes;
 mod leader;
 mod listener;
 mod operation;

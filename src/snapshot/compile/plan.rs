@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::diff::Outline;
-use bellwether_cluster::discovery::{self, DiscoverySource, dns, file, fixed, http, keep};
+use bellwether_cluster::discovery::{self, DiscoverySource, dns, file, fixed, http, keep, kubernetes};
 use bellwether_cluster::probe;
 use bellwether_config as config;
 use bellwether_net::Address;
@@ -74,6 +74,13 @@ pub enum SourcePlan {
     File(file::FileSettings),
     /// An HTTP address.
     Http(http::HttpSourceSettings),
+    /// A Kubernetes service.
+    Kubernetes {
+        /// Watch that has the slices of the service.
+        watch: kubernetes::NamespaceWatch,
+        /// Name and port.
+        service: kubernetes::KubernetesService,
+    },
 }
 
 impl SourcePlan {
@@ -84,6 +91,7 @@ impl SourcePlan {
             Self::Dns { .. } => discovery::SourceKind::Dns,
             Self::File(_) => discovery::SourceKind::File,
             Self::Http(_) => discovery::SourceKind::Http,
+            Self::Kubernetes { .. } => discovery::SourceKind::Kubernetes,
         }
     }
 
@@ -91,17 +99,18 @@ impl SourcePlan {
     pub const fn watched(&self) -> Option<&PathBuf> {
         match self {
             Self::File(settings) => Some(&settings.path),
-            Self::Fixed { .. } | Self::Dns { .. } | Self::Http(_) => None,
+            Self::Fixed { .. } | Self::Dns { .. } | Self::Http(_) | Self::Kubernetes { .. } => None,
         }
     }
 
-    /// Creates the source. `changes` is called only if [`Self::watched`] names a file.
+    /// Creates the source; none for Kubernetes, where clusters share a task. `changes` is called only if
+    /// [`Self::watched`] names a file.
     pub fn source(
         &self,
         resolver: &Arc<dns::Resolver>,
         changes: impl FnOnce() -> file::ChangeNotices,
-    ) -> DiscoverySource {
-        match self {
+    ) -> Option<DiscoverySource> {
+        Some(match self {
             Self::Fixed { entries, keep } => DiscoverySource::Fixed(fixed::FixedSettings {
                 entries: entries.clone(),
                 keep: *keep,
@@ -114,7 +123,8 @@ impl SourcePlan {
             }),
             Self::File(settings) => DiscoverySource::File(settings.clone(), changes()),
             Self::Http(settings) => DiscoverySource::Http(settings.clone()),
-        }
+            Self::Kubernetes { .. } => return None,
+        })
     }
 }
 

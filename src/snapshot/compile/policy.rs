@@ -15,6 +15,7 @@ use http::{HeaderName, Method, StatusCode};
 use super::{CompileContext, cluster};
 use crate::rate::RateLimitHeaders;
 use crate::{FailureWhen, Fault, HedgePlan, RateLimit, Retry, RetryMethods, RouteState, SharedLimits};
+use bellwether_config::cluster::Prefer;
 use bellwether_config::policy as written;
 use bellwether_config::route::HeaderEdits as WrittenEdits;
 use bellwether_config::units::{
@@ -137,6 +138,7 @@ pub(super) fn consistency(written: &written::Consistency) -> group::ReadPolicy {
             written::OnStale::Serve => OnStale::Serve,
         },
         read_from: match written.read_from.value {
+            written::ReadFrom::ReplicaPreferred if !written.read_from.is_written() => ReadFrom::Unset,
             written::ReadFrom::ReplicaPreferred => ReadFrom::ReplicaPreferred,
             written::ReadFrom::Replica => ReadFrom::Replica,
             written::ReadFrom::LeaderPreferred => ReadFrom::LeaderPreferred,
@@ -144,6 +146,15 @@ pub(super) fn consistency(written: &written::Consistency) -> group::ReadPolicy {
         },
         wait: written.wait_for_replica.value.unwrap_or_default(),
         ..group::ReadPolicy::default()
+    }
+}
+
+/// Members that a cluster prefers for reads.
+pub(super) const fn preference(written: Prefer) -> Option<ReadFrom> {
+    match written {
+        Prefer::None => None,
+        Prefer::Leader => Some(ReadFrom::LeaderPreferred),
+        Prefer::Replica => Some(ReadFrom::ReplicaPreferred),
     }
 }
 

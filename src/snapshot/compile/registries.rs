@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{CompileContext, tls};
+use super::{CompileContext, kubernetes, tls};
 use bellwether_cluster::group::registry::http::{RegistryServer, WrittenServer};
 use bellwether_cluster::group::registry::names::By;
-use bellwether_cluster::group::registry::{Password, Registry, dns, etcd, kubernetes, redis};
+use bellwether_cluster::group::registry::{Password, Registry, dns, etcd, redis};
 use bellwether_cluster::redis::{RedisAccess, Tls};
 use bellwether_config::Sp;
 use bellwether_config::diagnostic::Diagnostic;
-use bellwether_config::leader::{KeyMatch, Leader, LeaderDns, LeaderEtcdKey, LeaderLease, LeaderRedisLease};
-use bellwether_config::units::FilePath;
+use bellwether_config::leader::{KeyMatch, Leader, LeaderDns, LeaderEtcdKey, LeaderRedisLease};
 use bellwether_net::tls::Alpn;
 use bellwether_raft::ClusterLease;
 
@@ -20,7 +19,7 @@ pub(super) fn all(name: &Arc<str>, leader: &Leader, cx: &mut CompileContext<'_>)
     let redis = leader.redis_lease.as_ref();
     let redis = redis.and_then(|lease| redis_lease(name, lease, cx));
     let kubernetes = leader.kubernetes_lease.as_ref();
-    let kubernetes = kubernetes.and_then(|lease| kubernetes_lease(lease, cx));
+    let kubernetes = kubernetes.and_then(|lease| kubernetes::lease(lease, cx));
     let dns = leader.dns.as_ref().map(|dns| name_of_leader(dns));
     let raft = cx.raft.clone().filter(|_| leader.is_elected_by_fleet());
     let raft = raft.map(|client| ClusterLease {
@@ -161,41 +160,6 @@ fn redis_lease(
             .map_or_else(|| format!("{key}:fence").into(), text),
         key: key.into(),
         by: by(written.matches.value),
-    })
-}
-
-fn kubernetes_lease(
-    written: &LeaderLease,
-    cx: &mut CompileContext<'_>,
-) -> Option<kubernetes::KubernetesSettings> {
-    let server = match &written.server {
-        None => None,
-        Some(url) => {
-            let usual = if url.value.0.starts_with("https:") {
-                443
-            } else {
-                80
-            };
-            match WrittenServer::parse(&url.value.0, Some(usual)) {
-                Ok(server) => Some(server),
-                Err(why) => {
-                    let message = format!("`{}` is not an API server", url.value.0);
-                    cx.error("E0306", message, url.span, why);
-                    return None;
-                }
-            }
-        }
-    };
-    let path = |file: &Sp<FilePath>| file.path.clone();
-    Some(kubernetes::KubernetesSettings {
-        name: written.name.value.as_str().into(),
-        namespace: written
-            .namespace
-            .as_ref()
-            .map(|namespace| namespace.value.as_str().into()),
-        server,
-        token: written.token.as_ref().map(path),
-        ca: written.ca.as_ref().map(path),
     })
 }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{Certificates, CompileContext};
-use bellwether_config::Sp;
 use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::process::FleetTls;
 use bellwether_config::tls::{ClientAuthMode, ClusterTls, ListenerTls, TlsVersion};
 use bellwether_config::units::FilePath;
+use bellwether_config::{Many, Sp};
 use bellwether_net::tls::{
     Alpn, CertificateFacts, CertificateSource, ClientAuth, ClientSettings, ClientTls, Identity, Material,
     MinVersion, NamePattern, ServerSettings, ServerTls, TlsProblem, TlsProblemKind as Kind,
@@ -131,6 +131,7 @@ pub(super) fn wanted(
         ca: tls.ca.as_ref().map(|file| file.path.clone()),
         identity,
         min_version: min_version(tls.min_version.value),
+        peer_names: peer_names(tls, cx),
         insecure_skip_verify: tls.insecure_skip_verify.value,
         alpn: alpn.to_vec(),
     };
@@ -155,6 +156,41 @@ pub(super) fn wanted(
     }
 }
 
+/// Patterns for the names of servers. Reports those that would verify nothing, or could never match.
+fn peer_names(tls: &ClusterTls, cx: &mut CompileContext<'_>) -> Vec<NamePattern> {
+    let Some(names) = &tls.peer_names else {
+        return Vec::new();
+    };
+    if tls.insecure_skip_verify.value {
+        let message = "`peer_names` is not verified with `insecure_skip_verify`";
+        cx.error(
+            "E0205",
+            message,
+            tls.insecure_skip_verify.key,
+            "remove this, and set `ca`",
+        );
+    }
+    patterns(names, cx)
+}
+
+fn patterns(names: &Sp<Many<String>>, cx: &mut CompileContext<'_>) -> Vec<NamePattern> {
+    if names.is_empty() {
+        cx.error(
+            "E0621",
+            "no peer is allowed",
+            names.span,
+            "write at least one name",
+        );
+    }
+    for name in names.iter() {
+        if let Some(advice) = NamePattern::mistake(name) {
+            let message = format!("`{}` can match no certificate", name.value);
+            cx.error("E0621", message, name.span, advice);
+        }
+    }
+    names.iter().map(|name| NamePattern::new(name)).collect()
+}
+
 /// TLS contexts for both ends of connections between proxies.
 pub(super) fn mutual(
     owner: &str,
@@ -171,6 +207,7 @@ pub(super) fn mutual(
             key: key.path.clone(),
         }),
         min_version: MinVersion::Tls13,
+        peer_names: Vec::new(),
         insecure_skip_verify: false,
         alpn: vec![Alpn::Http2],
     };

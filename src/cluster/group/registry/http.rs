@@ -13,7 +13,7 @@ use http::uri::Authority;
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 
-use crate::http_client::{HttpClient, Incoming};
+use crate::http_client::{HttpClient, Incoming, read_body};
 use crate::remote::dial;
 use bellwether_net::Address;
 use bellwether_net::tls::ClientTls;
@@ -158,17 +158,26 @@ impl RegistryConnection {
     ///
     /// # Errors
     /// Description of the error, also for a response with another status than 200.
-    pub async fn listen(mut self, request: Request<Full<Bytes>>) -> Result<ResponseLines, String> {
-        let response = self.client.send(self.addressed(request)).await?;
-        match response.status() {
-            StatusCode::OK => Ok(ResponseLines {
-                body: response.into_body(),
-                read: BytesMut::new(),
-                searched: 0,
-                _client: self.client,
-            }),
-            status => Err(format!("a watch was answered with {status}")),
+    pub async fn listen(self, request: Request<Full<Bytes>>) -> Result<ResponseLines, String> {
+        match self.stream(request).await? {
+            (StatusCode::OK, lines) => Ok(lines),
+            (status, _) => Err(format!("a watch was answered with {status}")),
         }
+    }
+
+    /// Sends a request, and returns any status with the unread body.
+    pub(crate) async fn stream(
+        mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, ResponseLines), String> {
+        let (head, body) = self.client.send(self.addressed(request)).await?.into_parts();
+        let lines = ResponseLines {
+            body,
+            read: BytesMut::new(),
+            searched: 0,
+            _client: self.client,
+        };
+        Ok((head.status, lines))
     }
 
     fn addressed(&self, mut request: Request<Full<Bytes>>) -> Request<Full<Bytes>> {
@@ -190,6 +199,16 @@ pub struct ResponseLines {
 }
 
 impl ResponseLines {
+    /// Reads the body at once instead of in lines. One of more than `limit` bytes is an error.
+    pub(crate) async fn whole(self, limit: usize) -> Result<Bytes, String> {
+        read_body(self.body, limit).await
+    }
+
+    /// True if the next line exceeds [`MOST`].
+    pub(crate) const fn is_too_long(&self) -> bool {
+        self.searched > MOST
+    }
+
     /// Waits for the next line. Dropping the future loses nothing.
     ///
     /// # Errors
@@ -202,7 +221,7 @@ impl ResponseLines {
                 return Ok(line.freeze());
             }
             self.searched = self.read.len();
-            if self.searched > MOST {
+            if self.is_too_long() {
                 return Err("a line is too long".to_owned());
             }
             match self.body.frame().await {

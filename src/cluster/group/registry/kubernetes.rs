@@ -12,46 +12,32 @@
 //! that are created again.
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_core::Moment;
 use bellwether_core::group::state::tenure::RegistryCount;
 use bellwether_core::group::{Epoch, EpochKind};
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, StatusCode};
 use http_body_util::Full;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::http::{RegistryServer, ResponseLines, WrittenServer};
+use super::http::ResponseLines;
 use super::names::By;
 use super::report::{NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
 use super::watches::Watches;
+use crate::kubernetes::{KubernetesApi, KubernetesClient, encoded};
 use crate::remote::PAUSE;
-use bellwether_net::tls::{Alpn, ClientSettings, ClientTls, MinVersion};
 
 /// Settings of a Kubernetes registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KubernetesSettings {
     /// Name of the lease.
     pub name: Arc<str>,
-    /// Namespace of the lease; `None` for that of this pod.
-    pub namespace: Option<Arc<str>>,
-    /// API server; `None` for that of this pod's cluster.
-    pub server: Option<WrittenServer>,
-    /// File with the token; `None` for the one that every pod gets.
-    pub token: Option<PathBuf>,
-    /// File with the authority of the server's certificate; `None` for the one that every pod gets.
-    pub ca: Option<PathBuf>,
+    /// Server, credentials and namespace.
+    pub api: KubernetesApi,
 }
-
-/// Directory of the credentials that every pod gets.
-const GIVEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-
-/// Characters that do not occur in valid names, and are percent-encoded.
-const OTHERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// State of a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,8 +84,7 @@ struct LeaseFollower<'a> {
 
 /// Parameters of requests to the API server.
 pub(super) struct ApiAccess {
-    server: RegistryServer,
-    bearer: Option<HeaderValue>,
+    client: KubernetesClient,
     /// Path and query of a list that contains at most this lease.
     list: String,
 }
@@ -138,7 +123,7 @@ impl<'a> LeaseFollower<'a> {
     async fn watch(&mut self, access: &ApiAccess, version: &str) {
         let opening = async {
             let request = access.get(&format!("&watch=1&resourceVersion={version}"))?;
-            access.server.open().await?.listen(request).await
+            access.client.server.open().await?.listen(request).await
         };
         let opened = self.in_time(opening).await;
         let since = self.report.clock.now();
@@ -153,7 +138,7 @@ impl<'a> LeaseFollower<'a> {
             },
         };
         let now = self.report.clock.now();
-        self.watches.ended(lived, now, &access.server, &why);
+        self.watches.ended(lived, now, &access.client.server, &why);
     }
 
     /// Processes changes; returns the reason why the watch has ended, or `None` if there were no changes for a while.
@@ -247,14 +232,14 @@ impl KubernetesLease {
 impl ApiAccess {
     /// Reads the list.
     pub(super) async fn read(&self) -> Result<Value, String> {
-        let answer = self.server.open().await?.ask(self.get("")?).await?;
+        let answer = self.client.server.open().await?.ask(self.get("")?).await?;
         let list: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
         if answer.status() == StatusCode::OK && list["metadata"]["resourceVersion"].is_string() {
             return Ok(list);
         }
         Err(format!(
             "{} {}",
-            self.server,
+            self.client.server,
             Self::complaint(answer.status(), &list)
         ))
     }
@@ -268,16 +253,17 @@ impl ApiAccess {
     ) -> Result<(StatusCode, Value), String> {
         let leases = self.list.split('?').next().unwrap_or_default();
         let path = match method == Method::PUT {
-            true => format!("{leases}/{}", utf8_percent_encode(name, OTHERS)),
+            true => format!("{leases}/{}", encoded(name)),
             false => leases.to_owned(),
         };
         let request = self
+            .client
             .request(&path)
             .method(method)
             .header(CONTENT_TYPE, "application/json");
         let request = request.body(Full::from(object.to_string()));
         let request = request.map_err(|error| error.to_string())?;
-        let answer = self.server.open().await?.ask(request).await?;
+        let answer = self.client.server.open().await?.ask(request).await?;
         let said = serde_json::from_slice(answer.body()).unwrap_or_default();
         Ok((answer.status(), said))
     }
@@ -288,109 +274,21 @@ impl ApiAccess {
         format!("answered {status}: {why}")
     }
 
-    fn request(&self, path: &str) -> http::request::Builder {
-        let request = Request::get(path).header(ACCEPT, "application/json");
-        match &self.bearer {
-            Some(bearer) => request.header(AUTHORIZATION, bearer),
-            None => request,
-        }
-    }
-
     fn get(&self, more: &str) -> Result<Request<Full<bytes::Bytes>>, String> {
-        let request = self.request(&format!("{}{more}", self.list));
+        let request = self.client.request(&format!("{}{more}", self.list));
         request.body(Full::default()).map_err(|error| error.to_string())
     }
 }
 
-/// Determines server, token and namespace from the settings or, where they are missing, from the credentials of the pod.
+/// Reads the credentials for requests about the lease.
 pub(super) async fn access(settings: &KubernetesSettings) -> Result<ApiAccess, String> {
-    let given = |name: &str| Path::new(GIVEN).join(name);
-    let written = match &settings.server {
-        Some(written) => written.clone(),
-        None => in_cluster()?,
-    };
-    let token = match (&settings.token, &settings.server) {
-        (Some(token), _) => Some(token.clone()),
-        (None, None) => Some(given("token")),
-        // The pod's credentials are not sent to another server.
-        (None, Some(_)) => None,
-    };
-    let bearer = match token {
-        None => None,
-        Some(file) => {
-            let mut value = HeaderValue::try_from(format!("Bearer {}", text(&file).await?))
-                .map_err(|_invalid| format!("{} holds no token", file.display()))?;
-            value.set_sensitive(true);
-            Some(value)
-        }
-    };
-    let namespace = match &settings.namespace {
-        Some(namespace) => namespace.to_string(),
-        None => text(&given("namespace")).await?,
-    };
-    let tls = match written.is_https {
-        false => None,
-        true => {
-            let ca = settings
-                .ca
-                .clone()
-                .or_else(|| settings.server.is_none().then(|| given("ca.crt")));
-            Some(trusting(ca).await?)
-        }
-    };
-    let encoded = |text: &str| utf8_percent_encode(text, OTHERS).to_string();
-    Ok(ApiAccess {
-        server: RegistryServer::new(&written, tls),
-        bearer,
-        list: format!(
-            "/apis/coordination.k8s.io/v1/namespaces/{}/leases?fieldSelector=metadata.name%3D{}",
-            encoded(&namespace),
-            encoded(&settings.name)
-        ),
-    })
-}
-
-fn in_cluster() -> Result<WrittenServer, String> {
-    let variable =
-        |name: &str| std::env::var(name).map_err(|_unset| format!("this is no pod: {name} is not set"));
-    let (host, port) = (
-        variable("KUBERNETES_SERVICE_HOST")?,
-        variable("KUBERNETES_SERVICE_PORT")?,
+    let client = settings.api.client().await?;
+    let leases = client.collection("coordination.k8s.io", "leases");
+    let list = format!(
+        "{leases}?fieldSelector=metadata.name%3D{}",
+        encoded(&settings.name)
     );
-    Ok(WrittenServer {
-        host: host.as_str().into(),
-        port: port.parse().map_err(|_not| format!("`{port}` is no port"))?,
-        is_https: true,
-    })
-}
-
-async fn text(file: &Path) -> Result<String, String> {
-    match tokio::fs::read_to_string(file).await {
-        Ok(text) => Ok(text.trim().to_owned()),
-        Err(error) => Err(format!("{}: {error}", file.display())),
-    }
-}
-
-/// Loads the authority's certificate, outside the runtime's threads.
-async fn trusting(ca: Option<PathBuf>) -> Result<Arc<ClientTls>, String> {
-    let settings = ClientSettings {
-        server_name: None,
-        ca,
-        identity: None,
-        min_version: MinVersion::Tls12,
-        insecure_skip_verify: false,
-        alpn: vec![Alpn::Http1],
-    };
-    let loaded = tokio::task::spawn_blocking(move || ClientTls::load(&settings)).await;
-    match loaded.map_err(|stopped| stopped.to_string())? {
-        Ok(tls) => Ok(Arc::new(tls)),
-        Err(problems) => {
-            let each = problems
-                .iter()
-                .map(|problem| format!("{}: {}", problem.file.display(), problem.kind));
-            Err(each.collect::<Vec<_>>().join("; "))
-        }
-    }
+    Ok(ApiAccess { client, list })
 }
 
 /// Parses a lease; `None` if it has no holder.
@@ -449,10 +347,7 @@ mod tests {
         };
         let settings = KubernetesSettings {
             name: "db".into(),
-            namespace: None,
-            server: None,
-            token: None,
-            ca: None,
+            api: KubernetesApi::default(),
         };
         let mut follower = LeaseFollower::new(&settings, PACE, &report);
         let mut said = Vec::new();

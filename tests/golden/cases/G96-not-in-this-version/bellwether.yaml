@@ -1,5 +1,5 @@
 listeners:
-  web: 127.0.0.1:8080
+  web: { address: 127.0.0.1:8080, protocols: [http1, http3] }
   db:
     address: :5432
     tcp: { cluster: app, operation: read, consistency: leader, on_leader_change: keep }

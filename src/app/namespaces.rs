@@ -1,0 +1,72 @@
+//! Tasks of Kubernetes discovery: one for each namespace, shared by all clusters with a service there.
+
+use std::sync::Arc;
+
+use bellwether_core::Prng;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use bellwether_cluster::discovery::DiscoveryEvent;
+use bellwether_cluster::discovery::kubernetes::{self, KubernetesService, NamespaceWatch, ServiceFollower};
+use bellwether_snapshot::compile::{DiscoveryTask, SourcePlan};
+use bellwether_snapshot::registry::StateStore;
+
+/// Running watches. Dropping an entry ends its task.
+#[derive(Default)]
+pub(super) struct NamespaceTasks(Vec<(SharedWatch, JoinSet<()>)>);
+
+/// A watch with the clusters that it serves.
+#[derive(PartialEq)]
+struct SharedWatch {
+    settings: NamespaceWatch,
+    clusters: Vec<(Arc<str>, KubernetesService)>,
+}
+
+impl NamespaceTasks {
+    /// Starts and stops watches until they match the plan.
+    pub(super) fn reconcile(
+        &mut self,
+        plan: &[DiscoveryTask],
+        registry: &StateStore,
+        events: &mpsc::Sender<DiscoveryEvent>,
+        rng: &mut Prng,
+    ) {
+        let wanted = shared_watches(plan);
+        self.0.retain(|(running, _)| wanted.contains(running));
+        for watch in wanted {
+            if self.0.iter().any(|(running, _)| *running == watch) {
+                continue;
+            }
+            let clusters = watch.clusters.iter().map(|(cluster, service)| {
+                let inherited = registry.members(cluster).unwrap_or_default();
+                ServiceFollower::new(Arc::clone(cluster), service.clone(), &inherited)
+            });
+            let mut task = JoinSet::new();
+            task.spawn(kubernetes::run(
+                watch.settings.clone(),
+                clusters.collect(),
+                events.clone(),
+                rng.next_u64(),
+            ));
+            self.0.push((watch, task));
+        }
+    }
+}
+
+fn shared_watches(plan: &[DiscoveryTask]) -> Vec<SharedWatch> {
+    let mut watches: Vec<SharedWatch> = Vec::new();
+    for task in plan {
+        let SourcePlan::Kubernetes { watch, service } = &task.source else {
+            continue;
+        };
+        let cluster = (Arc::clone(&task.cluster), service.clone());
+        match watches.iter_mut().find(|known| known.settings == *watch) {
+            Some(known) => known.clusters.push(cluster),
+            None => watches.push(SharedWatch {
+                settings: watch.clone(),
+                clusters: vec![cluster],
+            }),
+        }
+    }
+    watches
+}

@@ -1,0 +1,243 @@
+//! EndpointSlices of a namespace, and the members of a service that follow from them.
+//!
+//! An endpoint can move between slices and be in two of them for a moment. Applying only the difference of each event would
+//! lose it, so slices are kept whole, by name, and the members are computed from all of them. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use serde::Deserialize;
+
+use super::super::event::{DiscoveredEndpoint, MAX_MEMBERS};
+use bellwether_net::SocketAddress;
+
+/// Label that names the service of a slice.
+pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+
+/// Greatest number of slices and endpoints together that are kept for one watch.
+const MAX_ENTRIES: usize = 100_000;
+
+/// Choice among the TCP ports of a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServicePort {
+    /// The only one.
+    Only,
+    /// The port with this name in the Service.
+    Named(String),
+    /// The port with this number in the pods.
+    Target(u16),
+}
+
+/// The fields of an EndpointSlice that are used. The API writes empty lists as `null`.
+#[derive(Debug, Deserialize)]
+pub(super) struct EndpointSlice {
+    pub(super) metadata: ObjectMeta,
+    endpoints: Option<Vec<SliceEndpoint>>,
+    ports: Option<Vec<SlicePort>>,
+}
+
+/// Metadata of a slice, a list or a bookmark.
+#[derive(Debug, Deserialize)]
+pub(super) struct ObjectMeta {
+    #[serde(default)]
+    name: String,
+    #[serde(rename = "resourceVersion")]
+    pub(super) version: String,
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SliceEndpoint {
+    /// Addresses of one pod, of which only the first has a meaning.
+    addresses: Vec<String>,
+    #[serde(default)]
+    conditions: SliceConditions,
+    target_ref: Option<PodReference>,
+    zone: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct SliceConditions {
+    ready: Option<bool>,
+    serving: Option<bool>,
+    terminating: Option<bool>,
+}
+
+#[derive(Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+struct PodReference {
+    name: Option<String>,
+    uid: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct SlicePort {
+    name: Option<String>,
+    port: Option<u16>,
+    protocol: Option<String>,
+}
+
+/// State of a service according to its slices.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ServiceState {
+    /// Members, sorted by address; empty if no pod serves.
+    Members(Vec<DiscoveredEndpoint>),
+    /// The service has no slice.
+    Missing,
+    /// The slices cannot be used, for this reason.
+    Unusable(String),
+}
+
+/// Slices by name.
+#[derive(Debug, Default)]
+pub(super) struct EndpointSlices(BTreeMap<String, EndpointSlice>);
+
+impl EndpointSlices {
+    /// Adds a slice, and returns the one that it replaces.
+    pub(super) fn put(&mut self, slice: EndpointSlice) -> Option<EndpointSlice> {
+        self.0.insert(slice.metadata.name.clone(), slice)
+    }
+
+    pub(super) fn remove(&mut self, slice: &EndpointSlice) -> Option<EndpointSlice> {
+        self.0.remove(&slice.metadata.name)
+    }
+
+    pub(super) fn check_size(&self) -> Result<(), String> {
+        let entries: usize = self.0.values().map(|slice| 1 + slice.endpoints().len()).sum();
+        match entries > MAX_ENTRIES {
+            true => Err(format!(
+                "the services have more than {MAX_ENTRIES} slices and endpoints"
+            )),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn state(&self, service: &str, port: &ServicePort) -> ServiceState {
+        let mut slices: Vec<_> = self
+            .0
+            .values()
+            .filter(|slice| slice.service() == service)
+            .collect();
+        if slices.is_empty() {
+            return ServiceState::Missing;
+        }
+        // The slice of a service without pods has no ports either.
+        slices.retain(|slice| !slice.endpoints().is_empty());
+        if slices.is_empty() {
+            return ServiceState::Members(Vec::new());
+        }
+        if slices.iter().all(|slice| slice.port(port).is_none()) {
+            return ServiceState::Unusable(wrong_port(&slices, port));
+        }
+        // Oldest first: versions are decimal numbers of any length.
+        slices.sort_by_key(|slice| (slice.metadata.version.len(), &slice.metadata.version));
+        union(&slices, port).map_or_else(ServiceState::Unusable, ServiceState::Members)
+    }
+}
+
+/// Members of all slices, which are given oldest first.
+fn union(slices: &[&EndpointSlice], port: &ServicePort) -> Result<Vec<DiscoveredEndpoint>, String> {
+    // For the same pod, the newest slice decides.
+    let mut pods = BTreeMap::new();
+    for slice in slices {
+        let Some(port) = slice.port(port) else { continue };
+        for endpoint in slice.endpoints() {
+            if let Some(Ok(ip)) = endpoint.addresses.first().map(|ip| ip.parse::<IpAddr>()) {
+                pods.insert((SocketAddr::new(ip, port), &endpoint.target_ref), endpoint);
+            }
+        }
+    }
+    if pods.is_empty() {
+        return Err("has host names instead of IP addresses; use `discovery.dns` for them".to_owned());
+    }
+    // A dual-stack service lists every pod once for each family.
+    let is_ipv4 = pods.keys().any(|(address, _)| address.is_ipv4());
+    let mut serving: Vec<_> = pods
+        .into_iter()
+        .filter(|((address, _), _)| address.is_ipv4() == is_ipv4)
+        .filter_map(|((address, _), endpoint)| Some((address, endpoint.priority()?, endpoint)))
+        .collect();
+    // An address that has passed to another pod belongs to the ready one.
+    serving.sort_by_key(|(address, priority, _)| (*address, *priority));
+    serving.dedup_by_key(|(address, ..)| *address);
+    if serving.len() > MAX_MEMBERS {
+        return Err(format!(
+            "has {} endpoints; at most {MAX_MEMBERS} are supported",
+            serving.len()
+        ));
+    }
+    let members = serving.into_iter();
+    Ok(members
+        .map(|(address, priority, endpoint)| endpoint.member(address, priority))
+        .collect())
+}
+
+fn wrong_port(slices: &[&EndpointSlice], wanted: &ServicePort) -> String {
+    let ports = slices.iter().flat_map(|slice| slice.tcp_ports());
+    let ports: BTreeSet<String> = ports
+        .map(|(name, number)| match name {
+            "" => number.to_string(),
+            name => format!("`{name}` ({number})"),
+        })
+        .collect();
+    let problem = match wanted {
+        _ if ports.is_empty() => return "has no TCP port".to_owned(),
+        ServicePort::Only => "has several ports".to_owned(),
+        ServicePort::Named(name) => format!("has no port `{name}`"),
+        ServicePort::Target(number) => format!("has no target port {number}"),
+    };
+    let ports = Vec::from_iter(ports).join(", ");
+    format!("{problem}; set `port` to the name in the Service or the number in the pod: {ports}")
+}
+
+impl EndpointSlice {
+    pub(super) fn service(&self) -> &str {
+        self.metadata.labels.get(SERVICE_LABEL).map_or("", String::as_str)
+    }
+
+    fn endpoints(&self) -> &[SliceEndpoint] {
+        self.endpoints.as_deref().unwrap_or_default()
+    }
+
+    fn tcp_ports(&self) -> impl Iterator<Item = (&str, u16)> {
+        let ports = self.ports.iter().flatten();
+        ports
+            .filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"))
+            .filter_map(|port| Some((port.name.as_deref().unwrap_or_default(), port.port?)))
+    }
+
+    fn port(&self, wanted: &ServicePort) -> Option<u16> {
+        let mut ports = self.tcp_ports();
+        let found = match wanted {
+            ServicePort::Only => ports.next().filter(|_| ports.next().is_none()),
+            ServicePort::Named(wanted) => ports.find(|(name, _)| name == wanted),
+            ServicePort::Target(wanted) => ports.find(|(_, number)| number == wanted),
+        };
+        found.map(|(_, number)| number)
+    }
+}
+
+impl SliceEndpoint {
+    /// Priority of the member; `None` if it gets no requests. A terminating pod is the last resort, as with kube-proxy.
+    fn priority(&self) -> Option<u8> {
+        let is_ready = self.conditions.ready.unwrap_or(true);
+        match self.conditions.terminating.unwrap_or(false) {
+            false => is_ready.then_some(0),
+            true => self.conditions.serving.unwrap_or(is_ready).then_some(1),
+        }
+    }
+
+    fn member(&self, address: SocketAddr, priority: u8) -> DiscoveredEndpoint {
+        let pod = self.target_ref.as_ref().and_then(|pod| pod.name.as_ref());
+        // Leases name their holder by its pod, and registries find endpoints by the label `name`.
+        let label = pod.map(|pod| ("name".to_owned(), pod.clone()));
+        DiscoveredEndpoint {
+            zone: self.zone.as_deref().map(Arc::from),
+            priority,
+            labels: Arc::new(label.into_iter().collect()),
+            ..DiscoveredEndpoint::new(SocketAddress::Ip(address))
+        }
+    }
+}

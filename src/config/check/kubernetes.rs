@@ -1,0 +1,69 @@
+//! Checks of `discovery.kubernetes`. A wrong name would break the selector of a watch that other clusters share.
+
+use super::super::Sp;
+use super::super::cluster::DiscoveryKubernetes;
+use super::super::diagnostic::{Diagnostic, Diagnostics};
+
+pub(super) fn check(written: &DiscoveryKubernetes, out: &mut Diagnostics) {
+    if let Some(error) = wrong_name("Service", &written.service) {
+        out.push(match separate_keys(&written.service.value) {
+            Some(keys) => error.help(format!("write `{keys}`")),
+            None => error,
+        });
+    }
+    let namespace = written
+        .namespace
+        .as_ref()
+        .and_then(|name| wrong_name("namespace", name));
+    for error in namespace
+        .into_iter()
+        .chain(written.port.as_ref().and_then(wrong_port))
+    {
+        out.push(error);
+    }
+}
+
+fn wrong_name(kind: &str, name: &Sp<String>) -> Option<Diagnostic> {
+    (!is_label(&name.value)).then(|| {
+        Diagnostic::error("E0620", format!("`{}` is not the name of a {kind}", name.value)).at(
+            name.span,
+            "use 1 to 63 lower-case letters, digits and inner hyphens",
+        )
+    })
+}
+
+fn wrong_port(port: &Sp<String>) -> Option<Diagnostic> {
+    match port.value.parse::<i64>() {
+        Ok(1..=65_535) => None,
+        Ok(number) => Some(
+            Diagnostic::error("E0620", format!("{number} is not a port"))
+                .at(port.span, "use 1 to 65535, or a name"),
+        ),
+        Err(_) => wrong_name("port", port),
+    }
+}
+
+/// Keys for a service that is written as `orders.shop.svc:8080` or `shop/orders`.
+fn separate_keys(text: &str) -> Option<String> {
+    let text = text.to_ascii_lowercase();
+    let (host, port) = text
+        .split_once(':')
+        .map_or((&*text, None), |(host, port)| (host, Some(port)));
+    let mut labels = host.split('.');
+    let (service, namespace) = match host.split_once('/') {
+        Some((namespace, service)) => (Some(service), Some(namespace)),
+        None => (labels.next(), labels.next()),
+    };
+    let mut keys = Vec::new();
+    for (key, value) in [("service", service), ("namespace", namespace), ("port", port)] {
+        let Some(value) = value else { continue };
+        keys.push(is_label(value).then(|| format!("{key}: {value}"))?);
+    }
+    Some(keys.join(", "))
+}
+
+/// True for a lower-case label of RFC 1123.
+fn is_label(text: &str) -> bool {
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    (1..=63).contains(&text.len()) && text.bytes().all(is_allowed) && text.trim_matches('-') == text
+}
