@@ -319,18 +319,19 @@ impl Cluster {
         event_cx: EventContext<'_>,
     ) {
         let state = &self.endpoints[index].state;
-        match test_connect_ended {
-            Ok(()) => {
-                if state.ejection.invite(event_cx.now) {
-                    let evidence = "it accepts connections";
-                    self.report_event(index, "ejected", "probe_due", "accepts", evidence, event_cx);
-                }
-            }
-            // A refused connection costs a request no time, one that hangs costs the whole timeout: only the latter is recorded.
-            Err(ConnectError::Timeout) => state
+        let is_needed = !self.has_other_usable(index);
+        if state
+            .ejection
+            .test_connected(test_connect_ended.is_ok(), is_needed, event_cx.now)
+        {
+            let evidence = "it accepts connections";
+            self.report_event(index, "ejected", "probe_due", "accepts", evidence, event_cx);
+        }
+        // A refused connection costs a request no time, one that hangs costs the whole timeout: only the latter is recorded.
+        if let Err(ConnectError::Timeout) = test_connect_ended {
+            state
                 .last_response
-                .unconnected(FailureStage::ConnectTimeout, event_cx.now),
-            Err(_) => {}
+                .unconnected(FailureStage::ConnectTimeout, event_cx.now);
         }
     }
 

@@ -6,7 +6,7 @@
 //!
 //! *The cause decides about the return* ([`EjectionCause`]). If an endpoint refused connections, the proxy itself tries to
 //! connect to it once a second, and no request waits for that: [`Ejection::awaits_test_connect`] says whether such a try is
-//! needed, and when one succeeds, [`Ejection::invite`] makes the probe due. An endpoint that failed after the connection
+//! needed, and [`Ejection::test_connected`] makes the probe due. An endpoint that failed after the connection
 //! is out for longer each time ([`EjectionSettings::delay`]), jittered so that many proxies do not probe together, and
 //! time spent in service shortens the next ejection again.
 //!
@@ -120,6 +120,10 @@ struct EjectionHistory {
     /// Time at which the first probe was to be due.
     until: Moment,
     returned_at: Moment,
+    /// Ejections in a row that came within [`RELAPSE`] of a return.
+    relapses: u32,
+    /// Successful test connections in a row, during this ejection.
+    connections: u32,
 }
 
 /// Standing of an endpoint, for the picker.
@@ -257,6 +261,12 @@ impl Ejection {
         let forgotten = now.since(history.returned_at).as_nanos() / settings.forget_after.as_nanos().max(1);
         let forgotten = u32::try_from(forgotten).unwrap_or(u32::MAX);
         history.nth = history.nth.saturating_sub(forgotten);
+        let is_relapse = history.returned_at > Moment::ZERO && now.since(history.returned_at) < RELAPSE;
+        history.relapses = if is_relapse {
+            MAX_RELAPSES.min(history.relapses + 1)
+        } else {
+            0
+        };
         Some(self.put_out_for(cause, Duration::ZERO, settings, &mut history, mode, now, rng))
     }
 
@@ -301,6 +311,22 @@ impl Ejection {
         // Ordering: Relaxed, as in `standing`.
         let word = self.word.load(Ordering::Relaxed);
         word & TEST_CONNECT != 0 && now < end_of(word)
+    }
+
+    /// Takes the result of a test connection. True if it makes the probe due.
+    ///
+    /// An endpoint that goes up and down breaks the requests in flight each time. So each relapse requires one more success in
+    /// a row, unless the endpoint `is_needed` because no other is in service.
+    pub fn test_connected(&self, has_succeeded: bool, is_needed: bool, now: Moment) -> bool {
+        let mut history = self.lock();
+        history.connections = if has_succeeded {
+            history.connections.saturating_add(1)
+        } else {
+            0
+        };
+        let is_stable = history.connections > history.relapses;
+        drop(history);
+        has_succeeded && (is_stable || is_needed) && self.invite(now)
     }
 
     /// True, for exactly one caller at a time, if a copy of a request may be sent to the endpoint now: it is out for its
@@ -480,6 +506,7 @@ impl Ejection {
     fn put_out(&self, history: &mut EjectionHistory, until: Moment, flags: u64, now: Moment) -> Moment {
         history.ejected_at = now;
         history.until = until;
+        history.connections = 0;
         let word = pack(until, flags);
         // Ordering: Relaxed; writers are ordered by the lock, readers may be late.
         self.probe.store(0, Ordering::Relaxed);
@@ -509,6 +536,11 @@ pub const SHADOW_PROBE_AFTER: Duration = Duration::from_millis(100);
 
 /// Time between two tries to connect to an endpoint that refused connections.
 pub const TEST_CONNECT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time after a return in which another ejection is a relapse.
+const RELAPSE: Duration = Duration::from_secs(10);
+/// Bound of the count of relapses: an endpoint that stays up for this many tests has outlasted [`RELAPSE`].
+const MAX_RELAPSES: u32 = 10;
 
 /// Time by which a failed rehearsal puts off the probe.
 const PUT_OFF: Duration = Duration::from_secs(1);

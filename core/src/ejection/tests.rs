@@ -607,3 +607,43 @@ fn an_early_probe_brings_back_and_keeps_nobody_out() {
         "it is in service"
     );
 }
+
+#[test]
+fn an_endpoint_that_goes_up_and_down_must_stay_up_before_it_returns() {
+    let ejection = Arc::new(Ejection::new());
+    // Ejects the endpoint, and counts the test connections until it returns.
+    let tests_until_return = |second: u64, results: &[bool], is_needed: bool| {
+        let (now, rng) = (at(second * 1000), &mut Prng::new(1));
+        ejection
+            .eject(&plain(), EjectionCause::Connections, Mode::Enforce, now, rng)
+            .expect("it was in service");
+        let last = results
+            .iter()
+            .position(|result| ejection.test_connected(*result, is_needed, now));
+        let probe = ejection.try_probe(&plain(), now).expect("due");
+        probe.judge(
+            &plain(),
+            AttemptOutcome::Success,
+            EjectionCause::Answers,
+            now,
+            rng,
+        );
+        last.map(|last| last + 1)
+    };
+    assert_eq!(tests_until_return(1, &[true; 9], false), Some(1), "a restart");
+    assert_eq!(
+        tests_until_return(3, &[true, false, true, false, true, true], false),
+        Some(6)
+    );
+    assert_eq!(tests_until_return(9, &[true; 9], false), Some(3));
+    assert_eq!(
+        tests_until_return(12, &[false, true], true),
+        Some(2),
+        "no other endpoint is in service"
+    );
+    assert_eq!(
+        tests_until_return(30, &[true; 9], false),
+        Some(1),
+        "it has stayed up"
+    );
+}

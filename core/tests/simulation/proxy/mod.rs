@@ -576,8 +576,10 @@ impl Sim {
     fn test_connect(&self, index: usize) {
         let (endpoint, server) = (&self.endpoints[index], &self.servers[index]);
         let opens = server.listed && server.accepts(self.now);
-        if endpoint.ejection.awaits_test_connect(self.now) && opens {
-            assert!(endpoint.ejection.invite(self.now), "who opens is due");
+        let is_needed = self.endpoints.iter().all(|other| other.ejection.is_out());
+        if endpoint.ejection.awaits_test_connect(self.now)
+            && endpoint.ejection.test_connected(opens, is_needed, self.now)
+        {
             endpoint.exile.borrow_mut().invited(self.now);
         }
     }
