@@ -25,6 +25,8 @@ pub(crate) struct Upstream {
     address: SocketAddr,
     log: Arc<Log>,
     stop: watch::Sender<bool>,
+    /// Keeps the kernel from giving the port to another test after [`Upstream::stop`].
+    reserved: Option<Refusing>,
 }
 
 #[derive(Debug, Default)]
@@ -66,8 +68,12 @@ impl Upstream {
         F: Future<Output = io::Result<()>> + Send + 'static,
         B: Fn(Peer) -> F + Send + Sync + 'static,
     {
-        let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        Self::on(socket, behaviour)
+        let reserved = Self::refuses();
+        reserved.socket.set_reuse_address(true).expect("a socket");
+        let socket = std::net::TcpListener::bind(reserved.address).expect("the reserved port");
+        let mut upstream = Self::on(socket, behaviour);
+        upstream.reserved = Some(reserved);
+        upstream
     }
 
     /// The same on a given socket.
@@ -84,7 +90,12 @@ impl Upstream {
         let log = Arc::<Log>::default();
         let (stop, stopped) = watch::channel(false);
         background().spawn(accept(socket, Arc::clone(&log), stopped, Arc::new(behaviour)));
-        Self { address, log, stop }
+        Self {
+            address,
+            log,
+            stop,
+            reserved: None,
+        }
     }
 
     /// Answers every request the same.
@@ -203,10 +214,7 @@ impl Upstream {
             .expect("bound")
             .as_socket()
             .expect("an IP address");
-        Refusing {
-            address,
-            _socket: socket,
-        }
+        Refusing { address, socket }
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
@@ -276,7 +284,7 @@ impl Drop for Upstream {
 #[derive(Debug)]
 pub(crate) struct Refusing {
     address: SocketAddr,
-    _socket: socket2::Socket,
+    socket: socket2::Socket,
 }
 
 impl Refusing {
