@@ -18,7 +18,7 @@ use bellwether_net::tls::ClientTls;
 use bellwether_net::{Io, SocketAddress};
 use tokio_postgres::config::Host;
 
-/// Time limit for a connection, for the statements of a batch, and for a commit.
+/// Time limit for a connection without `connect_timeout`, for the statements of a batch, and for a commit.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Message that asks for TLS (PostgreSQL protocol, "SSLRequest").
@@ -50,6 +50,20 @@ impl PostgresAccess {
         if !config.get_hostaddrs().is_empty() {
             return Err(StoreError::new(
                 "`hostaddr` is not supported; write the address as the host",
+            ));
+        }
+        let limits = |config: &Config| {
+            let keepalives = (
+                config.get_keepalives(),
+                config.get_keepalives_idle(),
+                config.get_keepalives_interval(),
+                config.get_keepalives_retries(),
+            );
+            (keepalives, config.get_tcp_user_timeout().copied())
+        };
+        if limits(&config) != limits(&Config::new()) {
+            return Err(StoreError::new(
+                "remove the `keepalives` settings and `tcp_user_timeout`; every statement has a limit of 4 s",
             ));
         }
         if config.get_ssl_mode() == SslMode::Require && tls.is_none() {
@@ -122,7 +136,8 @@ impl PostgresSession {
     pub(super) async fn open(access: &PostgresAccess) -> Result<Self, StoreError> {
         let mut problems = Vec::new();
         for (host, port) in access.hosts() {
-            match in_time(Box::pin(Self::open_at(access, host, port))).await {
+            let limit = access.config.get_connect_timeout().copied().unwrap_or(TIMEOUT);
+            match within(limit, Box::pin(Self::open_at(access, host, port))).await {
                 Ok(session) => return Ok(session),
                 Err(error) => problems.push(error.to_string()),
             }
@@ -162,11 +177,11 @@ impl PostgresSession {
 
     /// Executes statements in one database transaction.
     pub(super) async fn execute(&mut self, statements: &[SqlStatement]) -> Result<Vec<SqlRows>, StoreError> {
-        in_time(self.prepare(statements)).await?;
+        within(TIMEOUT, self.prepare(statements)).await?;
         // Requests are sent in the order in which their futures are first polled.
         let queries = try_join_all(statements.iter().map(|statement| self.query(statement)));
-        let ((), results) = in_time(try_join(self.client.batch_execute("begin"), queries)).await?;
-        in_time(self.client.batch_execute("commit"))
+        let ((), results) = within(TIMEOUT, try_join(self.client.batch_execute("begin"), queries)).await?;
+        within(TIMEOUT, self.client.batch_execute("commit"))
             .await
             .map_err(StoreError::in_doubt)?;
         Ok(results)
@@ -226,10 +241,13 @@ fn values(row: &Row) -> Result<Vec<SqlValue>, tokio_postgres::Error> {
     values.collect()
 }
 
-async fn in_time<T, E: Into<StoreError>>(work: impl Future<Output = Result<T, E>>) -> Result<T, StoreError> {
-    match tokio::time::timeout(TIMEOUT, work).await {
+async fn within<T, E: Into<StoreError>>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, StoreError> {
+    match tokio::time::timeout(limit, work).await {
         Ok(result) => result.map_err(Into::into),
-        Err(_elapsed) => Err(StoreError::new(format!("no response within {TIMEOUT:?}"))),
+        Err(_elapsed) => Err(StoreError::new(format!("no response within {limit:?}"))),
     }
 }
 
