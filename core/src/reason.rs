@@ -106,6 +106,10 @@ pub enum Reason {
     Isolated,
     /// The leader has executed a write, but too few replicas received it in time.
     Unreplicated,
+    /// Too few stores of a register have responded.
+    NoQuorum,
+    /// The file of late writes cannot be used.
+    CopiesUnavailable,
     /// The store of transactions cannot be written.
     TransactionsUnavailable,
     /// The idempotency key belongs to a transaction with another request.
@@ -161,6 +165,8 @@ impl Reason {
         Self::PositionLost,
         Self::Isolated,
         Self::Unreplicated,
+        Self::NoQuorum,
+        Self::CopiesUnavailable,
         Self::TransactionsUnavailable,
         Self::KeyReused,
         Self::Internal,
@@ -220,6 +226,8 @@ impl Reason {
             Self::PositionLost => "position_lost",
             Self::Isolated => "isolated",
             Self::Unreplicated => "unreplicated",
+            Self::NoQuorum => "no_quorum",
+            Self::CopiesUnavailable => "copies_unavailable",
             Self::TransactionsUnavailable => "transactions_unavailable",
             Self::KeyReused => "key_reused",
             Self::Internal => "internal",
@@ -249,7 +257,9 @@ impl Reason {
             | Self::EpochRegression
             | Self::StalenessUnknown
             | Self::Behind
+            | Self::CopiesUnavailable
             | Self::TransactionsUnavailable
+            | Self::NoQuorum
             | Self::Isolated => 503,
             Self::KeyReused => 422,
             Self::RateLimited => 429,
@@ -314,7 +324,9 @@ impl Reason {
             | Self::EpochRegression
             | Self::StalenessUnknown
             | Self::Behind
+            | Self::CopiesUnavailable
             | Self::TransactionsUnavailable
+            | Self::NoQuorum
             | Self::Isolated => 14,
             // INVALID_ARGUMENT
             Self::KeyReused => 3,
@@ -365,12 +377,14 @@ impl Reason {
             | Self::StalenessUnknown
             | Self::Behind
             | Self::PositionLost
+            | Self::NoQuorum
             | Self::Unreplicated => TerminatedBy::Upstream,
             Self::Overflow
             | Self::QueueFull
             | Self::QueueTimeout
             | Self::Overload
             | Self::Memory
+            | Self::CopiesUnavailable
             | Self::TransactionsUnavailable
             | Self::Internal => TerminatedBy::Resource,
             Self::Draining => TerminatedBy::Admin,
@@ -440,6 +454,8 @@ impl Reason {
             Self::PositionLost => "What this client has seen was lost in a failover",
             Self::Isolated => "The proxy is cut off from the group and cannot tell who leads",
             Self::Unreplicated => "The write was executed, and too few replicas have it in time",
+            Self::NoQuorum => "No majority of the stores has responded",
+            Self::CopiesUnavailable => "The file of late writes is not available",
             Self::TransactionsUnavailable => "The store of transactions is not available",
             Self::KeyReused => "The idempotency key was already used for another request",
             Self::Internal => "The proxy made a mistake",
@@ -468,8 +484,10 @@ impl Reason {
             | Self::StalenessUnknown
             | Self::Behind
             | Self::PositionLost
+            | Self::NoQuorum
             | Self::Isolated
             | Self::Unreplicated
+            | Self::CopiesUnavailable
             | Self::TransactionsUnavailable
             | Self::KeyReused
             | Self::Internal => "-",
@@ -625,6 +643,8 @@ behind             503 14 upstream       -     No replica has caught up with the
 position_lost      409 10 upstream       -     What this client has seen was lost in a failover
 isolated           503 14 proxy_policy   -     The proxy is cut off from the group and cannot tell who leads
 unreplicated       504  4 upstream       -     The write was executed, and too few replicas have it in time
+no_quorum          503 14 upstream       -     No majority of the stores has responded
+copies_unavailable 503 14 proxy_resource -     The file of late writes is not available
 transactions_unavailable 503 14 proxy_resource -     The store of transactions is not available
 key_reused         422  3 client         -     The idempotency key was already used for another request
 internal           500 13 proxy_resource -     The proxy made a mistake

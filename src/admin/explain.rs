@@ -341,6 +341,9 @@ fn found(
     let action = ActionView::new(&route.action, snapshot);
     match &action {
         ActionView::Transaction { .. } => "would run a transaction".clone_into(&mut explanation.result),
+        ActionView::Replicate { cluster, rule } => {
+            explanation.result = format!("would be sent to {cluster}: {rule}");
+        }
         ActionView::Redirect => "would be redirected".clone_into(&mut explanation.result),
         ActionView::DirectResponse { status } => {
             explanation.result = format!("would be answered with {status}");

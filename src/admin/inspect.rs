@@ -40,6 +40,10 @@ const PATHS: &[&str] = &[
     "GET, PUT, DELETE /api/v1/breakers/{breaker}",
     "GET /api/v1/fleet",
     "POST /api/v1/fleet/replace",
+    "GET /api/v1/copies",
+    "GET /api/v1/copies/{cluster}",
+    "POST /api/v1/copies/{cluster}/accept",
+    "POST /api/v1/copies/{cluster}/skip",
     "GET /api/v1/config",
     "GET /api/v1/events",
     "POST /api/v1/explain",
@@ -230,6 +234,13 @@ pub enum ActionView {
         /// Clusters with their shares.
         clusters: Vec<ClusterShare>,
     },
+    /// Sends the request to a cluster that the proxy replicates.
+    Replicate {
+        /// Name of the cluster.
+        cluster: String,
+        /// Endpoints that writes and reads need, as a sentence.
+        rule: String,
+    },
     /// Redirects the client.
     Redirect,
     /// Responds without an endpoint.
@@ -261,7 +272,11 @@ impl ActionView {
                 .map_or("?", |cluster: &Arc<Cluster>| &cluster.name)
         };
         match action {
-            Action::Forward(Target::Cluster(id)) => Self::Forward {
+            Action::Forward(Target::Replicated(replicated)) => Self::Replicate {
+                cluster: replicated.cluster.name.to_string(),
+                rule: replicated.describe(),
+            },
+            Action::Forward(Target::Cluster(id) | Target::Among(id, _)) => Self::Forward {
                 clusters: vec![ClusterShare {
                     cluster: name(*id).to_owned(),
                     share: 1.0,

@@ -14,6 +14,7 @@ mod breakers;
 mod command;
 mod content;
 mod context;
+mod copies;
 mod events;
 mod explain;
 mod fleet;
@@ -47,6 +48,7 @@ use axum::routing::{get, post, put};
 
 pub use command::{OperatorCommand, ReloadOutcome, ReloadReport};
 pub use context::{AdminContext, AdminState, ConfigText};
+pub use copies::{CopiesView, EndpointCopiesView};
 pub use explain::{
     EndpointChoice, ExplainedRequest, Explanation, HeaderValues, MatchedRoute, Near, QuestionError, Skipped,
     explain,
@@ -93,6 +95,9 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/leaders/{cluster}/accept-epoch", post(leaders::accept_epoch))
         .route("/fleet", get(fleet::show))
         .route("/fleet/replace", post(fleet::replace))
+        .route("/copies", get(copies::list))
+        .route("/copies/{cluster}", get(copies::show))
+        .route("/copies/{cluster}/{command}", post(copies::command))
         .route("/transactions", get(transactions::list))
         .route("/transactions/{id}", get(transactions::show))
         .route("/transactions/{id}/{command}", post(transactions::command))

@@ -109,13 +109,18 @@ impl Supervisor {
         self.finish(leaving, ends).await
     }
 
-    /// Waits for transactions, which can run without a connection, and ends the workers.
+    /// Waits for transactions and copies of writes, which can run without a connection, and ends the workers.
     async fn finish(&mut self, leaving: Leaving, ends: Instant) -> ProcessEnd {
-        if let Some(configured) = &self.cell.load().transactions {
-            while configured.store.active() > 0 && Instant::now() < ends {
-                if let Some(ended) = self.pause(Instant::now() + DRAIN_STEP).await {
-                    return ended;
-                }
+        let snapshot = self.cell.load();
+        let has_transactions = || {
+            snapshot
+                .transactions
+                .as_ref()
+                .is_some_and(|configured| configured.store.active() > 0)
+        };
+        while (!super::copies::close(&snapshot) || has_transactions()) && Instant::now() < ends {
+            if let Some(ended) = self.pause(Instant::now() + DRAIN_STEP).await {
+                return ended;
             }
         }
         let cut = self.connections(&[Direction::Inbound, Direction::Outbound]);

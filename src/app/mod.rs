@@ -5,6 +5,7 @@
 
 mod checks;
 mod control_cx;
+mod copies;
 mod drain;
 mod elections;
 mod epochs;
@@ -270,6 +271,7 @@ fn open(
     let fresh = reload::bind(sockets, &snapshot.listeners, count, document, diagnostics);
     let fresh = fresh.ok_or(MACHINE_REFUSES)?;
     let (log, epochs) = open_files(&plan, &shared.recorder, diagnostics)?;
+    let queues = copies::NewQueues::open(&snapshot, document, diagnostics).ok_or(MACHINE_REFUSES)?;
     let store = transactions::open(&snapshot, document, diagnostics).or(Err(MACHINE_REFUSES))?;
     let parts = worker::Parts {
         cell: Arc::new(Cell::new(Arc::new(snapshot))),
@@ -284,6 +286,7 @@ fn open(
     let mut rng = Prng::new(options.seed);
     let workers = worker::start(count, &parts, &mut rng)
         .map_err(|error| machine(diagnostics, "a worker could not be started", &error))?;
+    queues.start(&workers);
     let (control, commands) = mpsc::channel(16);
     let log_level = options.log.clone();
     let admin = Arc::new(context(

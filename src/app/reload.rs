@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::checks::{self, Checker};
+use super::copies::{self, NewQueues};
 use super::heartbeats::Watcher;
 use super::leaders::LeaderKeeper;
 use super::sockets::{Fresh, Sockets};
@@ -100,6 +101,7 @@ impl Supervisor {
         );
         if let Some(compiled) = &compiled {
             compile::check_same_store(current, &compiled.snapshot, &document, &mut diagnostics);
+            copies::check_same_folders(current, &compiled.snapshot, &document, &mut diagnostics);
         }
         let Some(compiled) = compiled.filter(|_| !diagnostics.has_errors()) else {
             return refused(&diagnostics);
@@ -120,12 +122,16 @@ impl Supervisor {
         if dry_run {
             return report::report(ReloadOutcome::Valid, current.generation, changes, &diagnostics);
         }
+        let Some(queues) = NewQueues::open(&compiled.snapshot, &document, &mut diagnostics) else {
+            return refused(&diagnostics);
+        };
         let Some(fresh) = self.bind(&compiled.snapshot.listeners, &document, &mut diagnostics) else {
             return refused(&diagnostics);
         };
         let generation = compiled.snapshot.generation;
         self.admin.config.store(Arc::new(report::config_text(&document)));
         self.apply(compiled, fresh);
+        queues.start(&self.workers);
         self.publish_facts(trigger);
         report::report(ReloadOutcome::Applied, generation, changes, &diagnostics)
     }

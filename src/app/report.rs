@@ -129,7 +129,8 @@ fn listener_line(listener: &Listener, snapshot: &Snapshot, sockets: &Sockets) ->
 
 fn route_line(route: &Route, snapshot: &Snapshot) -> String {
     let to = match &route.action {
-        Action::Forward(Target::Cluster(id)) => snapshot
+        Action::Forward(Target::Replicated(replicated)) => replicated.cluster.name.to_string(),
+        Action::Forward(Target::Cluster(id) | Target::Among(id, _)) => snapshot
             .cluster(*id)
             .map_or("?", |cluster| &cluster.name)
             .to_owned(),
@@ -141,6 +142,7 @@ fn route_line(route: &Route, snapshot: &Snapshot) -> String {
         Action::Direct(direct) => format!("an answer of its own ({})", direct.status().as_u16()),
     };
     let policies = match &route.action {
+        Action::Forward(Target::Replicated(replicated)) => format!("   {}", replicated.describe()),
         Action::Forward(_) => format!(
             "   {} · timeout {} · {}",
             retry(route.retry.as_ref()),

@@ -23,12 +23,14 @@ use bellwether_net::clock::Clock;
 use bellwether_net::tcp::{self, BoundSocket};
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Detached, PeerInfo};
-use bellwether_proxy::{Worker, resume_transaction};
+use bellwether_proxy::{Worker, deliver_copies, resume_transaction};
 use bellwether_server::ListenerCounts;
 use bellwether_server::listener::{Accepting, ConnectionCounts};
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::{Cell, SnapshotReader};
+use bellwether_snapshot::replication::{CopyOrder, CopyQueue};
 use bellwether_store::OwnedTransaction;
+use bellwether_store::late_writes::LateWrites;
 use bellwether_telemetry::{AccessLog, Events, ProcessMetrics, Vitals, WORKER_HEARTBEAT, WorkerId};
 use bellwether_wire::{Drain, Toolbox};
 
@@ -87,6 +89,8 @@ pub enum WorkerOrder {
     Sweep,
     /// Continue a transaction from the store.
     Resume(Box<OwnedTransaction>),
+    /// Deliver the copied writes of a cluster.
+    Deliver(Arc<CopyQueue>, Option<Arc<LateWrites>>, mpsc::Receiver<CopyOrder>),
     /// End at once, and cut all remaining connections.
     Stop {
         /// Notified when the worker has ended.
@@ -314,6 +318,7 @@ impl Orders {
                     (None, _) | (_, Err(_)) => {}
                 },
                 WorkerOrder::Resume(owned) => resume_transaction(&self.worker, *owned),
+                WorkerOrder::Deliver(queue, file, inbox) => deliver_copies(&self.worker, queue, file, inbox),
                 WorkerOrder::Sweep => self.sweep(),
                 WorkerOrder::Stop { done } => {
                     self.cut_off().await;

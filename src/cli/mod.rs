@@ -3,6 +3,7 @@
 pub mod check;
 pub mod client;
 pub mod config;
+pub mod copies;
 pub mod demo;
 pub mod drain;
 pub mod explain;
@@ -45,6 +46,8 @@ enum Job {
     Leader(leader::LeaderArgs),
     /// List transactions, show one, or retry, undo or skip its steps
     Transaction(transaction::TransactionArgs),
+    /// Show the writes that endpoints of replicated clusters lack
+    Copies(copies::CopiesArgs),
     /// Show the Raft voters of the fleet, or replace one
     Fleet(fleet::FleetArgs),
     /// Print the JSON Schema of the configuration
@@ -87,6 +90,7 @@ pub fn main() -> ExitCode {
         Some(Job::Schema(args)) => schema::run(&args),
         Some(Job::Explain(args)) => explain::run(&args),
         Some(Job::Leader(args)) => leader::run(&args),
+        Some(Job::Copies(args)) => copies::run(&args),
         Some(Job::Fleet(args)) => fleet::run(&args),
         Some(Job::Transaction(args)) => transaction::run(&args),
         Some(Job::Reload(args)) => reload::run(&args),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::leader::Leader;
 use super::policy::Mode;
+use super::replicate::Replicate;
 use super::table::{List, Many, Map, Sp, object, words};
 use super::tls::ClusterTls;
 use super::units::{
@@ -88,6 +89,8 @@ object! {
         retry_budget: Sp<Option<RetryBudget>> = "{}" as "on";
         /// leader detection; a word is a preset
         leader: Sp<Option<Leader>> = "off";
+        /// sends every write to all endpoints; `true` keeps late writes in memory
+        replicate: Sp<Option<Replicate>> = "off";
     }
 }
 

@@ -123,7 +123,7 @@ pub const CODES: &[(&str, &str)] = &[
     ("E0621", "names of peers that no certificate can match"),
     ("W0501", "a route that can never match"),
     ("W0502", "two durations that do not fit together"),
-    ("W0503", "retries that may execute a write twice"),
+    ("W0503", "writes that may be executed twice, or in another order"),
     ("W0504", "a leader without an epoch"),
     ("W0505", "an unused cluster or policy"),
     ("W0506", "an outbound listener that no route takes"),

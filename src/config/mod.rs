@@ -24,6 +24,7 @@ pub mod process;
 pub mod read;
 pub mod reference;
 pub mod render;
+pub mod replicate;
 pub mod route;
 pub mod schema;
 pub mod show;

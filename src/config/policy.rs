@@ -107,9 +107,9 @@ object! {
         fault: Sp<Option<Fault>> = "off";
         /// classifies requests as reads or writes; unknown requests write
         operation: Sp<Operation> = "auto";
-        /// guarantee for reads, if the cluster has a `leader`
+        /// guarantee for reads, if the cluster has a `leader`; registers are `strong` unless it is written
         consistency: Sp<Consistency> = "eventual";
-        /// delays the response to a write until this many replicas have the write too; off = passed on as soon as the leader responds
+        /// delays the response to a write until this many replicas have the write too; off = passed on as soon as the leader responds, or a majority with `replicate`
         ack: Sp<Option<Ack>> = "off";
         /// lower priorities are refused first in an overload
         priority: Sp<Priority> = "normal";
@@ -372,9 +372,9 @@ object! {
 }
 
 object! {
-    /// Holds back the response to a write until replicas have the write. Needs positions. A bare value is `copies`.
+    /// Holds back the response to a write until replicas have the write. Needs positions, or `replicate`. A bare value is `copies`.
     Ack = "ack", short copies {
-        /// replicas besides the leader: a number, `majority` (of all, with the leader), `all`
+        /// replicas besides the leader, or endpoints with `replicate`: a number, `majority` (of all, with the leader), `all`
         copies: Sp<WordOr<AckCopies, u32>> = "majority" in (1, 64);
         /// longest wait for the replicas
         within: Sp<Duration> = "500ms" in (1, u32::MAX);

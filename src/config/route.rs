@@ -1,6 +1,7 @@
 //! Routes, as written: conditions, actions, and the settings that they share with policies.
 
 use super::policy::Policy;
+use super::replicate::KeptVersions;
 use super::table::{Many, Map, Sp, object, words};
 use super::transaction::Transaction;
 use super::units::{
@@ -34,6 +35,8 @@ object! {
         direct_response: Option<Sp<DirectResponse>> = none;
         /// sends requests to several services, all or nothing
         transaction: Option<Sp<Transaction>> = none;
+        /// values that a read of a register with `versions: all` returns after concurrent writes
+        conflicts: Option<Sp<KeptVersions>> = none as "all";
         /// change the request before it is sent
         rewrite: Option<Sp<Rewrite>> = none;
         /// sends copies elsewhere; their responses are ignored, and failures do not count

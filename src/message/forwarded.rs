@@ -366,6 +366,10 @@ impl Hop {
     }
 
     fn extend(&self, headers: &mut HeaderMap, added: &mut Added, host: &HeaderValue, client: IpAddr) {
+        // A peer without an address is the proxy itself, with a copy of a request that has these fields already.
+        if self.address.is_unspecified() {
+            return;
+        }
         let told = ForwardedClient::read(headers, client);
         if headers.contains_key(header::FORWARDED) {
             let element = HeaderValue::from_str(&self.element(host.to_str().unwrap_or("")));

@@ -175,8 +175,9 @@ const HOP: [HeaderName; 8] = [
 /// Prefix of this proxy's own fields.
 const OURS: &str = "x-bellwether-";
 
-/// Fields with this prefix that any client may send: they ask for more than a route guarantees, never for less, or are signed.
-const ANYBODYS: [&str; 3] = [
+/// Fields with this prefix that any client may send: they ask for more than a route guarantees, never for less, or are tokens.
+const ANYBODYS: [&str; 4] = [
+    "x-bellwether-context",
     "x-bellwether-op",
     "x-bellwether-consistency",
     "x-bellwether-session",

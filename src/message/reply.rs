@@ -280,6 +280,8 @@ const fn usual_retry_after(reason: Reason) -> Option<Duration> {
         | Reason::EpochRegression
         | Reason::StalenessUnknown
         | Reason::Behind
+        | Reason::NoQuorum
+        | Reason::CopiesUnavailable
         | Reason::Isolated => Some(Duration::from_secs(1)),
         Reason::NoRoute
         | Reason::NoUpstream

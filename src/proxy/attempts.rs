@@ -203,7 +203,10 @@ impl<'a> Forwarding<'a> {
             endpoint_breaker: route.breakers.at_endpoints(id),
             is_retry,
             group_request: None,
-            among: None,
+            among: match target {
+                Target::Among(_, endpoints) => Some(endpoints.clone()),
+                _ => None,
+            },
             lease: None,
             is_admitted: false,
             retries: RetryState::new(route.retry.as_ref().map(|retry| &retry.policy), false),
@@ -689,7 +692,8 @@ fn choose_cluster(
     headers: &HeaderMap,
 ) -> Result<ClusterId, Reason> {
     match target {
-        Target::Cluster(id) => Ok(*id),
+        Target::Cluster(id) | Target::Among(id, _) => Ok(*id),
+        Target::Replicated(replicated) => Ok(replicated.cluster.id),
         Target::Split {
             split,
             clusters,

@@ -39,6 +39,7 @@ mod operation;
 mod record;
 mod refusal;
 mod repeat;
+mod replication;
 mod request_head;
 mod response_check;
 mod response_head;
@@ -72,8 +73,10 @@ use bellwether_message::template::TemplateValues;
 use bellwether_message::{hygiene, reply};
 use bellwether_net::PeerInfo;
 use bellwether_snapshot::cell::World;
-use bellwether_snapshot::{Action, Listener, Route};
+use bellwether_snapshot::replication::{CopyOrder, CopyQueue};
+use bellwether_snapshot::{Action, Listener, Route, Target};
 use bellwether_store::OwnedTransaction;
+use bellwether_store::late_writes::LateWrites;
 use bellwether_wire::{Early, Inbound, LocalFuture, Refusal, Reply, RequestBody, Service, boxed};
 
 /// Service of one downstream connection.
@@ -186,11 +189,30 @@ impl Frontend {
                     .await
                     .map(ClientResponse::Local)
             }
+            Action::Forward(Target::Replicated(replicated)) => {
+                replication::serve(cx, route, replicated, entered, headers, early, send_internal).await
+            }
             Action::Forward(target) => attempts::attempts(view, cx, route, target, entered, headers, early)
                 .await
                 .map(ClientResponse::Forwarded),
         }
     }
+}
+
+/// Starts the task that delivers the copied writes of a cluster, on this worker.
+pub fn deliver_copies(
+    worker: &Rc<Worker>,
+    queue: Arc<CopyQueue>,
+    file: Option<Arc<LateWrites>>,
+    inbox: tokio::sync::mpsc::Receiver<CopyOrder>,
+) {
+    tokio::task::spawn_local(replication::deliver(
+        Rc::clone(worker),
+        send_internal,
+        queue,
+        file,
+        inbox,
+    ));
 }
 
 /// Continues a recovered transaction on this worker.

@@ -226,6 +226,7 @@ pub fn with_members(
         overload: current.overload,
         fleet: current.fleet.clone(),
         transactions: current.transactions.clone(),
+        replication: current.replication.clone(),
         raft: current.raft.clone(),
         session_keys: Arc::clone(&current.session_keys),
         unrouted: Arc::clone(&current.unrouted),

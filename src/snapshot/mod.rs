@@ -13,6 +13,7 @@ pub mod guard;
 pub mod memory;
 pub mod rate;
 pub mod registry;
+pub mod replication;
 pub mod route;
 mod shared_rate;
 pub mod step_route;
@@ -73,6 +74,8 @@ pub struct Snapshot {
     pub fleet: Option<Arc<FleetStore>>,
     /// Store of transactions; none if there is none.
     pub transactions: Option<Arc<transaction::ConfiguredStore>>,
+    /// Clusters that the proxy replicates; none if there are none.
+    pub replication: Option<Arc<replication::Replication>>,
     /// Client of the voters of `fleet.raft`, if there are any.
     pub raft: Option<Arc<bellwether_raft::RaftClient>>,
     /// Keys for signing session tokens.

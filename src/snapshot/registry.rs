@@ -21,6 +21,7 @@ use bellwether_core::Moment;
 use parking_lot::Mutex;
 
 use super::RouteState;
+use super::replication::CopyQueue;
 use bellwether_cluster::discovery::DiscoveredEndpoint;
 use bellwether_cluster::fleet::{FleetSettings, FleetStore};
 use bellwether_cluster::{ClusterState, EndpointState};
@@ -61,6 +62,8 @@ pub(super) struct KnownState {
     clients: HashMap<Arc<str>, Vec<KeptRecord<ClientTls>>>,
     /// Stores that proxies share, the newest last.
     fleets: Vec<KeptRecord<FleetStore>>,
+    /// Queues of copied writes, with the names of their clusters.
+    copy_queues: Vec<(Arc<str>, std::sync::Weak<CopyQueue>)>,
 }
 
 /// A record, and the last time at which it was in use.
@@ -174,6 +177,27 @@ impl StateStore {
         let kept = known.clusters.entry(Arc::clone(name));
         kept.or_insert_with(|| KeptRecord::new(Arc::default(), now))
             .take(now)
+    }
+
+    /// The queue of copied writes of a cluster. Only a running proxy starts its task.
+    pub(crate) fn copy_queue(
+        &self,
+        cluster: &Arc<str>,
+        folder: Option<std::path::PathBuf>,
+    ) -> Arc<CopyQueue> {
+        let queues = &mut self.known.lock().copy_queues;
+        // Ordering: Relaxed; a lone flag.
+        let is_open = |queue: Arc<CopyQueue>| !queue.is_closing.load(std::sync::atomic::Ordering::Relaxed);
+        queues.retain(|(_, queue)| queue.upgrade().is_some_and(is_open));
+        let named = queues.iter().filter(|(name, _)| name == cluster);
+        let known = named
+            .filter_map(|(_, queue)| queue.upgrade())
+            .find(|queue| queue.folder == folder);
+        known.unwrap_or_else(|| {
+            let queue = Arc::new(CopyQueue::new(folder));
+            queues.push((Arc::clone(cluster), Arc::downgrade(&queue)));
+            queue
+        })
     }
 
     /// The record of a route.

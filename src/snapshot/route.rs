@@ -110,6 +110,10 @@ pub enum Action {
 pub enum Target {
     /// A single cluster.
     Cluster(ClusterId),
+    /// A cluster that the proxy replicates.
+    Replicated(Arc<super::replication::ReplicatedRoute>),
+    /// Some endpoints of such a cluster, for one request.
+    Among(ClusterId, bellwether_core::group::Set),
     /// Several clusters, of which one is chosen by weight.
     Split {
         /// Weights; the indices are those of `clusters`.
@@ -125,7 +129,8 @@ impl Action {
     /// Clusters to which the action can forward.
     pub fn clusters(&self) -> &[ClusterId] {
         match self {
-            Self::Forward(Target::Cluster(id)) => std::slice::from_ref(id),
+            Self::Forward(Target::Cluster(id) | Target::Among(id, _)) => std::slice::from_ref(id),
+            Self::Forward(Target::Replicated(route)) => std::slice::from_ref(&route.cluster.id),
             Self::Forward(Target::Split { clusters, .. }) => clusters,
             Self::Redirect(_) | Self::Direct(_) | Self::Transaction(_) => &[],
         }

@@ -152,6 +152,7 @@ impl Snapshot {
                 .collect(),
             overload: self.overload,
             fleet: None,
+            replication: None,
             raft: None,
             transactions: None,
             session_keys: Arc::clone(&self.session_keys),

@@ -1,4 +1,4 @@
-//! Records of transactions, in an SQLite file or in PostgreSQL.
+//! Records of transactions, in an SQLite file or in PostgreSQL, and the file of [`late_writes`].
 //!
 //! Each transaction is one row, which is replaced at every change. Both databases get the same statements. One thread
 //! executes them, and commits all that are waiting together, so that one forced write serves many transactions.
@@ -12,6 +12,7 @@
 mod database;
 mod failpoint;
 pub mod keys;
+pub mod late_writes;
 mod lock_files;
 pub mod plan;
 mod postgres;

@@ -86,7 +86,7 @@ impl From<rusqlite::Error> for StoreError {
     fn from(error: rusqlite::Error) -> Self {
         Self::new(match error.sqlite_error_code() {
             Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => format!(
-                "{error}; rescue it with `sqlite3 FILE .recover`, or move it away and lose the transactions in it"
+                "{error}; rescue it with `sqlite3 FILE .recover`, or move it away and lose its contents"
             ),
             _ => error.to_string(),
         })

@@ -462,6 +462,8 @@ impl RateMetrics {
 pub struct ClusterMetrics {
     pub(crate) name: Arc<str>,
     pub(crate) cells: Sharded<ClusterBlock>,
+    /// Late writes, if the proxy copies writes to every endpoint.
+    pub copies: parking_lot::Mutex<super::CopyMetrics>,
     /// Number of endpoints per state, as set by [`ClusterMetrics::set_endpoints`].
     pub(crate) endpoints: [AtomicU64; EndpointLabel::COUNT],
     /// True if the members come from discovery, so that its series are exported.
@@ -571,6 +573,7 @@ impl ClusterMetrics {
             name,
             cells: Sharded::new(layout),
             endpoints: Default::default(),
+            copies: parking_lot::Mutex::default(),
             discovered: AtomicBool::new(false),
             last_discovery: AtomicU64::new(0),
             stale: AtomicBool::new(false),

@@ -701,7 +701,7 @@ impl FallbackCause {
     pub const fn of(reason: Reason) -> Option<Self> {
         Some(match reason {
             Reason::BreakerOpen => Self::BreakerOpen,
-            Reason::NoEndpoint | Reason::NoUpstream => Self::NoEndpoint,
+            Reason::NoEndpoint | Reason::NoUpstream | Reason::NoQuorum => Self::NoEndpoint,
             Reason::NoLeader
             | Reason::LeaderChanged
             | Reason::LeaderConflict
@@ -743,6 +743,7 @@ impl FallbackCause {
             | Reason::PositionLost
             | Reason::Unreplicated
             | Reason::TransactionsUnavailable
+            | Reason::CopiesUnavailable
             | Reason::KeyReused
             | Reason::Internal => return None,
         })

@@ -8,6 +8,7 @@ mod access_line;
 mod access_log;
 mod cells;
 mod cgroup;
+mod copies;
 pub mod diagnostics;
 mod events;
 #[cfg(test)]
@@ -27,6 +28,7 @@ pub use access_log::{
 };
 pub use cells::{Bounds, WorkerId};
 pub use cgroup::Cgroup;
+pub use copies::CopyMetrics;
 pub use diagnostics::{LogControl, LogFormat, LogLevel};
 pub use events::{EVENTS_KEPT, Event, EventDetails, EventKind, Events};
 pub use handles::{

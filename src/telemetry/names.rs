@@ -147,6 +147,16 @@ register! {
         FLEET_VOTER_UP = Gauge "bellwether_fleet_voter_up" Count []
             "1 if the Raft voter of this proxy leads a majority or follows a leader, otherwise 0; only on voters";
     }
+    "Copies of writes" {
+        COPIES = Counter "bellwether_copies_total" Count ["cluster", "result"]
+            "Tries to deliver a write to one endpoint, and copies that were dropped";
+        LATE_WRITES = Gauge "bellwether_late_writes" Count ["cluster", "endpoint"]
+            "Writes that an endpoint still lacks although their clients have a response";
+        LATE_BYTES = Gauge "bellwether_late_bytes" Bytes ["cluster", "endpoint"]
+            "Size of the late writes of an endpoint";
+        INCOMPLETE = Gauge "bellwether_endpoint_incomplete" Count ["cluster", "endpoint"]
+            "1 if an endpoint lacks writes that it will not get, and serves no reads";
+    }
     "Transactions" {
         TRANSACTIONS = Counter "bellwether_transactions_total" Count ["route", "result"]
             "Transactions by result; an unknown one is counted again when an operator has decided it";
@@ -471,6 +481,7 @@ fn words() -> Vec<(Option<&'static Metric>, &'static str, Vec<&'static str>)> {
             "request",
             Verb::ALL.map(Verb::name).into(),
         ),
+        (Some(COPIES), "result", super::copies::COPY_RESULTS.into()),
         (Some(TRANSACTION_STEPS), "result", STEP_RESULTS.into()),
         (Some(OPERATIONS), "operation", all::<OperationLabel>()),
         (Some(OPERATIONS), "role", all::<ServedBy>()),

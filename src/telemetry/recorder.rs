@@ -414,6 +414,11 @@ mod tests {
             recorder.endpoint("backend", "10.0.0.1:80"),
         );
         cluster.show(IsShown::Yes, IsShown::Yes);
+        cluster
+            .copies
+            .lock()
+            .endpoints
+            .push(("10.0.0.1:80".into(), Default::default()));
         cluster.show_breakers(&[1, 0, 0, 0, 0, 0]);
         endpoint.set_phi(Some(0.5));
         let adaptive = bellwether_core::adaptive::Adaptive::new();

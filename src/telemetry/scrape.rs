@@ -350,8 +350,31 @@ impl Scrape {
         self.counter(names::RATE_LIMIT_EVICTIONS, &[route, policy], evicted);
     }
 
+    fn copies(&mut self, cluster: &str, copies: &super::CopyMetrics) {
+        if copies.endpoints.is_empty() {
+            return;
+        }
+        for (result, count) in super::copies::COPY_RESULTS.iter().zip(copies.results) {
+            self.counter(names::COPIES, &[cluster, result], count);
+        }
+        for (endpoint, status) in &copies.endpoints {
+            self.gauge(
+                names::LATE_WRITES,
+                &[cluster, endpoint],
+                status.late_writes as f64,
+            );
+            self.gauge(names::LATE_BYTES, &[cluster, endpoint], status.late_bytes as f64);
+            self.gauge(
+                names::INCOMPLETE,
+                &[cluster, endpoint],
+                status.is_incomplete.into(),
+            );
+        }
+    }
+
     pub(crate) fn cluster(&mut self, cluster: &ClusterMetrics) {
         let (name, cells, layout) = (&*cluster.name, &cluster.cells, cluster.cells.layout());
+        self.copies(name, &cluster.copies.lock());
         let mut codes = CodeSums::default();
         cells
             .blocks()

@@ -51,6 +51,7 @@ mod redis;
 mod refusals;
 mod registries;
 mod reload;
+mod replication;
 mod retries;
 mod routing;
 mod sessions;

@@ -240,7 +240,19 @@ impl Vector {
         wanted.all(|(node, counter)| self.counters.get(node) >= Some(counter))
     }
 
-    fn union(&self, other: &Self) -> Self {
+    /// Number of events of a node.
+    pub(crate) fn counter(&self, node: &str) -> u64 {
+        self.counters.get(node).copied().unwrap_or(0)
+    }
+
+    /// Adds an event of a node, and returns its number.
+    pub(crate) fn increment(&mut self, node: &str) -> u64 {
+        let counter = self.counters.entry(node.into()).or_default();
+        *counter = counter.saturating_add(1);
+        *counter
+    }
+
+    pub(crate) fn union(&self, other: &Self) -> Self {
         let mut counters = self.counters.clone();
         for (node, &theirs) in &other.counters {
             let ours = counters.entry(node.clone()).or_insert(theirs);

@@ -14,6 +14,7 @@ mod kubernetes;
 mod listeners;
 mod promises;
 mod raft;
+mod replicate;
 mod routes;
 mod shadow;
 mod transactions;
@@ -35,6 +36,7 @@ pub fn all(config: &Config, effective: &Effective, written: &[std::rc::Rc<str>],
     routes::check(config, effective, out);
     clusters::check(config, effective, out);
     promises::check(config, effective, out);
+    replicate::check(config, effective, out);
     headers::check(config, out);
     transactions::check(config, written, out);
     shadow::check(config, out);

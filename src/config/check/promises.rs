@@ -71,8 +71,8 @@ fn promise(
     let (Some(written), Some((declared, cluster))) = (config.clusters.get(name), holds) else {
         return;
     };
-    // The missing setting may be one that could not be read.
-    if out.has_errors_within(written.span) {
+    // The missing setting may be one that could not be read. Replicated clusters have their own check.
+    if out.has_errors_within(written.span) || cluster.replicate.value.is_some() {
         return;
     }
     let Some(leader) = &cluster.leader.value else {

@@ -26,8 +26,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::driver::TransactionDriver;
-pub(crate) use self::step::InternalRequest;
-use self::step::{RequestPath, StepSender};
+use self::step::StepSender;
+pub(crate) use self::step::{InternalRequest, NoConnections, RequestPath};
 use crate::cx::RequestCx;
 use crate::enter::Entered;
 use crate::worker::Worker;

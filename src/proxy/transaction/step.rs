@@ -219,7 +219,7 @@ async fn read(reply: Reply<Body>, verb: Verb) -> StepEnd {
 }
 
 #[derive(Debug)]
-struct NoConnections;
+pub(crate) struct NoConnections;
 
 impl Crowd for NoConnections {
     fn connections(&self) -> u32 {

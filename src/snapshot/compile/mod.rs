@@ -21,6 +21,7 @@ mod plan;
 mod policy;
 mod raft;
 mod registries;
+mod replication;
 mod route;
 mod session;
 mod telemetry;
@@ -75,6 +76,8 @@ struct CompileContext<'a> {
     fleet: Option<Arc<FleetStore>>,
     /// Client of the voters.
     raft: Option<Arc<RaftClient>>,
+    /// Clusters that the proxy replicates.
+    replicated: Vec<Arc<crate::replication::ReplicatedCluster>>,
     /// Guarantees for sessions.
     sessions: session::SessionPlans,
     /// True if the proxy has just started, so that endpoints get their full share at once.
@@ -128,6 +131,7 @@ pub fn compile(
         guards: breaker::BreakerPlans::new(),
         fleet: None,
         raft: None,
+        replicated: Vec::new(),
         sessions: session::SessionPlans::default(),
         at_start: generation <= 1,
     };
@@ -135,6 +139,7 @@ pub fn compile(
     cx.fleet = fleet::store(&mut cx);
     let voter = raft::voter(&mut cx);
     cx.sessions = session::plans(&mut cx);
+    cx.replicated = replication::clusters(&mut cx);
     let clusters = cluster::all(&mut cx);
     let routes = route::all(&mut cx);
     let listeners = listener::all(&routes, &mut cx);
@@ -147,6 +152,7 @@ pub fn compile(
         snapshot: Snapshot {
             generation,
             hash: hash(document),
+            replication: replication::all(&listeners, &mut cx),
             listeners: listeners.into(),
             routes: routes.into_iter().flatten().map(|route| route.route).collect(),
             clusters: clusters.iter().map(|made| Arc::clone(&made.cluster)).collect(),

@@ -7,7 +7,7 @@ use bellwether_core::turn;
 use http::{HeaderName, Method};
 
 use super::{CompileContext, breaker, cluster, operation, policy, session, transaction};
-use crate::{Action, ClusterId, Fallback, FallbackTo, Mirror, Route, Target};
+use crate::{Action, Fallback, FallbackTo, Mirror, Route, Target};
 use bellwether_config::Sp;
 use bellwether_config::policy::{Fallback as WrittenFallback, Policy};
 use bellwether_config::route as written;
@@ -56,7 +56,7 @@ fn one(
 ) -> Option<CompiledRoute> {
     let name = name(index, route);
     let matches = matches(&route.matches, cx);
-    let action = action(&name, route, cx);
+    let action = super::replication::action(route, policy, cx).or_else(|| action(&name, route, cx));
     let rewrite = route.rewrite.as_ref().map(|written| rewrite(written, cx));
     let mirror = route.mirror.as_ref().map(|mirror| {
         let cluster = cx.cluster(&mirror.cluster)?;
@@ -78,7 +78,7 @@ fn one(
         .and_then(|written| fallback(written, cx));
     let fault = policy::fault(policy, cx);
     let breakers = breaker::of_route(policy, &name, &state, &action, fallback.as_ref(), cx);
-    let session = cx.sessions.of(index, first_cluster(&action));
+    let session = cx.sessions.of(index, action.clusters().first().copied());
     let (rate_limits, shared_limits) = policy::rate_limits(policy, &name, &state, cx);
     Some(CompiledRoute {
         route: Arc::new(Route {
@@ -123,14 +123,6 @@ fn chosen(written: &Sp<Option<WordOr<Auto, Duration>>>, own: Option<Duration>) -
         None => None,
         Some(WordOr::Word(_)) => own,
         Some(WordOr::Value(value)) => Some(*value),
-    }
-}
-
-fn first_cluster(action: &Action) -> Option<ClusterId> {
-    match action {
-        Action::Forward(Target::Cluster(id)) => Some(*id),
-        Action::Forward(Target::Split { clusters, .. }) => clusters.first().copied(),
-        Action::Redirect(_) | Action::Direct(_) | Action::Transaction(_) => None,
     }
 }
 

@@ -23,7 +23,7 @@ impl WrittenTarget {
 /// Converts path and query to the form that a `Uri` accepts, and keeps them as they arrived. `None` for bytes that no target may
 /// contain: a control, a space, a fragment, an incomplete character, or a backslash in the path, which some servers read as a
 /// slash.
-pub(super) fn read(target: &[u8]) -> Option<(Vec<u8>, WrittenTarget)> {
+pub fn read(target: &[u8]) -> Option<(Vec<u8>, WrittenTarget)> {
     let query = target
         .iter()
         .position(|&byte| byte == b'?')

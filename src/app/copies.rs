@@ -1,0 +1,90 @@
+//! Opens the files of late writes, and gives the queue of each cluster to a worker.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::worker::{Handle, WorkerOrder};
+use bellwether_config::Document;
+use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
+use bellwether_snapshot::Snapshot;
+use bellwether_snapshot::replication::CopyQueue;
+use bellwether_store::late_writes::LateWrites;
+
+/// Queues without a task, with their files.
+pub(super) struct NewQueues(Vec<(Arc<CopyQueue>, Option<Arc<LateWrites>>)>);
+
+impl NewQueues {
+    /// **Blocks** on the files. None if one cannot be used.
+    pub(super) fn open(snapshot: &Snapshot, document: &Document, out: &mut Diagnostics) -> Option<Self> {
+        let mut opened = Vec::new();
+        for (cluster, queue) in snapshot
+            .copy_queues()
+            .filter(|(_, queue)| queue.inbox.lock().is_some())
+        {
+            let file = queue.folder.as_ref().map(|folder| {
+                LateWrites::open(folder, &cluster.name).inspect_err(|error| {
+                    let message = format!(
+                        "late writes of cluster `{}` cannot be stored in {}: {error}",
+                        cluster.name,
+                        folder.display()
+                    );
+                    out.push(Diagnostic::error("E0609", message).at(place(document, &cluster.name), ""));
+                })
+            });
+            opened.push((Arc::clone(queue), file.transpose().ok()?));
+        }
+        Some(Self(opened))
+    }
+
+    /// Starts the tasks. Their snapshot must have been published.
+    pub(super) fn start(self, workers: &[Handle]) {
+        for ((queue, file), worker) in self.0.into_iter().zip(workers.iter().cycle()) {
+            let inbox = queue.inbox.lock().take();
+            if let Some(inbox) = inbox {
+                worker.send(WorkerOrder::Deliver(queue, file, inbox));
+            }
+        }
+    }
+}
+
+/// Refuses a reload that would leave late writes behind in another folder.
+pub(super) fn check_same_folders(
+    running: &Snapshot,
+    next: &Snapshot,
+    document: &Document,
+    out: &mut Diagnostics,
+) {
+    for (cluster, queue) in running.copy_queues() {
+        if next
+            .copy_queues()
+            .any(|(other, new)| other.name == cluster.name && new.folder != queue.folder)
+        {
+            let name = &cluster.name;
+            out.push(
+                Diagnostic::error("E0608", "`replicate.late` cannot change while running")
+                    .at(place(document, name), "")
+                    .help(format!(
+                        "restart the proxy when `bellwether copies {name}` shows no late writes"
+                    )),
+            );
+        }
+    }
+}
+
+/// Asks all tasks to end; true if they have.
+pub(super) fn close(snapshot: &Snapshot) -> bool {
+    for (_, queue) in snapshot.copy_queues() {
+        // Ordering: Relaxed; a lone flag.
+        queue.is_closing.store(true, Ordering::Relaxed);
+    }
+    snapshot.copy_queues().all(|(_, queue)| queue.orders.is_closed())
+}
+
+fn place(document: &Document, cluster: &str) -> Span {
+    let found = document
+        .effective
+        .clusters
+        .iter()
+        .find(|(name, _)| name.value == cluster);
+    found.map_or(Span::DEFAULT, |(_, cluster)| cluster.replicate.key)
+}

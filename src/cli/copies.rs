@@ -1,0 +1,85 @@
+//! `bellwether copies [CLUSTER [accept|skip ENDPOINT]]`: shows the writes that endpoints lack, and changes them.
+
+use std::process::ExitCode;
+
+use clap::{Args, ValueEnum};
+use serde_json::json;
+
+use super::client::{self, AdminArgs};
+use bellwether_admin::{CopiesView, EndpointCopiesView};
+
+/// Shows late writes.
+#[derive(Debug, Args)]
+pub struct CopiesArgs {
+    /// Name of the cluster; all by default
+    cluster: Option<String>,
+    /// Command to perform
+    #[arg(value_enum, requires = "endpoint")]
+    command: Option<CopiesCommand>,
+    /// Address of the endpoint, as in the configuration
+    endpoint: Option<String>,
+    /// Format of the output
+    #[arg(short, long, default_value = "text", value_parser = ["text", "json"])]
+    output: String,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum CopiesCommand {
+    /// Let an incomplete endpoint serve reads again, after its data was restored
+    Accept,
+    /// Drop the oldest late write of the endpoint, so that later ones can follow
+    Skip,
+}
+
+/// Runs the command.
+#[must_use]
+pub fn run(args: &CopiesArgs) -> ExitCode {
+    client::run(&args.admin, async |client| {
+        let cluster = args
+            .cluster
+            .as_ref()
+            .map(|name| format!("/{}", name.escape_default()));
+        let path = format!("/api/v1/copies{}", cluster.unwrap_or_default());
+        let body = json!({ "endpoint": args.endpoint });
+        let answer = match args.command {
+            None => client.get(&path).await,
+            Some(CopiesCommand::Accept) => client.send("POST", &format!("{path}/accept"), Some(&body)).await,
+            Some(CopiesCommand::Skip) => client.send("POST", &format!("{path}/skip"), Some(&body)).await,
+        };
+        let answer = answer?.done()?;
+        if args.output == "json" {
+            return Ok(client::print(&format!("{answer:#}\n")));
+        }
+        let view: CopiesView = client::understood(answer)?;
+        Ok(match view.endpoints.is_empty() {
+            true => client::print("this proxy copies the writes of no cluster\n"),
+            false => client::print(&view.endpoints.iter().map(line).collect::<String>()),
+        })
+    })
+}
+
+fn line(view: &EndpointCopiesView) -> String {
+    let EndpointCopiesView {
+        cluster,
+        endpoint,
+        state,
+        late_writes,
+        late_bytes,
+        ..
+    } = view;
+    let mut text = format!("{cluster}  {endpoint}  {state}");
+    if let Some(seconds) = view.oldest_seconds {
+        text += &format!("  late writes: {late_writes} ({late_bytes} bytes), the oldest for {seconds} s");
+    }
+    if let Some(failure) = &view.last_failure {
+        text += &format!("\n  last failure: {}", failure.escape_debug());
+    }
+    if state == "incomplete" {
+        text += &format!(
+            "\n  it gets no reads; copy the data to it, then run `bellwether copies {cluster} accept {endpoint}`"
+        );
+    }
+    text + "\n"
+}

@@ -1,0 +1,179 @@
+//! Checks of replicated clusters: their members are fixed, and no write can reach only one of them.
+
+use crate::cluster::Cluster;
+use crate::diagnostic::{Diagnostic, Diagnostics};
+use crate::effective::Effective;
+use crate::policy::{ConsistencyPolicy, Policy};
+use crate::replicate::{KeptVersions, Replicate};
+use crate::route::Route;
+use crate::table::{Lower as _, ShownValue, clip};
+use crate::units::WordOr;
+use crate::{Config, Sp};
+
+const MAX_ENDPOINTS: usize = 64;
+/// Keys of a route that have no meaning for a register.
+const NOT_FOR_REGISTERS: [&str; 7] = [
+    "ack",
+    "retry",
+    "hedge",
+    "circuit_breaker",
+    "operation",
+    "failure_when",
+    "idle_timeout",
+];
+
+pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
+    let replicated: Vec<_> = (effective.clusters.iter())
+        .filter_map(|(name, cluster)| Some((name.value.as_str(), cluster, cluster.replicate.value.as_ref()?)))
+        .collect();
+    for (name, cluster, replicate) in &replicated {
+        members(cluster, out);
+        storage(name, cluster, replicate, out);
+    }
+    let find = |name: &Sp<String>| replicated.iter().find(|(known, ..)| *known == name.value);
+    let tcp = config
+        .listeners
+        .iter()
+        .filter_map(|(_, listener)| listener.tcp.as_ref());
+    let mut indirect: Vec<&Sp<String>> = tcp.map(|tcp| &tcp.cluster).collect();
+    for (route, policy) in config.routes.iter().zip(&effective.policies) {
+        let found = route.cluster.as_ref().and_then(find);
+        if let Some((_, cluster, replicate)) = found {
+            keys(route, replicate, out);
+            guarantees(policy, cluster, replicate, out);
+        }
+        let versions = found.and_then(|(.., replicate)| replicate.versions.as_ref());
+        if let Some(conflicts) = &route.conflicts
+            && versions.is_none_or(|versions| versions.value != KeptVersions::All)
+        {
+            let error = Diagnostic::error(
+                "E0209",
+                "`conflicts` needs a cluster with `replicate: { versions: all }`",
+            );
+            out.push(error.at(conflicts.key, "").help("remove it"));
+        }
+        indirect.extend(
+            route
+                .weighted_clusters
+                .iter()
+                .flat_map(|map| map.iter().map(|(name, _)| name)),
+        );
+        indirect.extend(route.mirror.iter().map(|mirror| &mirror.cluster));
+        indirect.extend(
+            policy
+                .fallback
+                .value
+                .iter()
+                .filter_map(|fallback| fallback.cluster.as_ref()),
+        );
+        indirect.extend(
+            route
+                .transaction
+                .iter()
+                .flat_map(|all| all.steps.iter().map(|step| &step.cluster)),
+        );
+    }
+    for name in indirect.into_iter().filter(|name| find(name).is_some()) {
+        out.push(
+            Diagnostic::error(
+                "E0511",
+                format!("cluster `{}` cannot replicate these writes", name.value),
+            )
+            .at(name.span, "they would reach only one endpoint")
+            .help("a cluster with `replicate` can only be the `cluster` of a route"),
+        );
+    }
+}
+
+fn members(cluster: &Cluster, out: &mut Diagnostics) {
+    let key = cluster.replicate.key;
+    if cluster.leader.value.is_some() {
+        out.push(
+            Diagnostic::error("E0205", "a cluster cannot have both `replicate` and `leader`")
+                .at(key, "")
+                .also(cluster.leader.key, "a service with a leader replicates by itself")
+                .help("remove one of them"),
+        );
+    }
+    if let Some(discovery) = &cluster.discovery {
+        out.push(
+            Diagnostic::error("E0511", "`replicate` needs a fixed list of endpoints")
+                .at(key, "")
+                .also(
+                    discovery.key,
+                    "an endpoint would miss the writes of the time in which it is not listed",
+                )
+                .help("list them under `endpoints`; host names may change their addresses"),
+        );
+    }
+    if let Some(endpoints) = cluster.endpoints.as_ref().filter(|all| all.len() > MAX_ENDPOINTS) {
+        let message = format!("`replicate` cannot have {} endpoints", endpoints.len());
+        out.push(
+            Diagnostic::error("E0312", message).at(endpoints.key, format!("write at most {MAX_ENDPOINTS}")),
+        );
+    }
+}
+
+fn storage(name: &str, cluster: &Cluster, replicate: &Replicate, out: &mut Diagnostics) {
+    let late = replicate.late.as_ref().map(|late| late.key);
+    let of_queue = late.or(replicate.max_late.as_ref().map(|max| max.key));
+    match (&replicate.versions, of_queue) {
+        (Some(versions), Some(key)) => out.push(
+            Diagnostic::error("E0209", "registers have no late writes")
+                .at(key, "")
+                .also(versions.key, "reads repair a store that has missed a write")
+                .help("remove `late` and `max_late`"),
+        ),
+        // Both keys show that the operator has decided about the queue.
+        (None, None) => out.push(
+            Diagnostic::warning("W0503", format!("the endpoints of cluster `{name}` can come to differ"))
+                .at(cluster.replicate.key, "concurrent writes can arrive in different orders, and a restart loses late ones")
+                .help("for appends, purges or one writer per key, write `replicate: { late: /var/lib/bellwether/late }`")
+                .note("values that several clients overwrite need `replicate: { versions: latest }`"),
+        ),
+        (Some(_), None) | (None, Some(_)) => {}
+    }
+}
+
+fn keys(route: &Route, replicate: &Replicate, out: &mut Diagnostics) {
+    let ShownValue::Map(rows) = route.show() else {
+        return;
+    };
+    for (key, _, span) in rows {
+        let is_idle =
+            key == "mirror" || (replicate.versions.is_some() && NOT_FOR_REGISTERS.contains(&key.as_str()));
+        if span.is_written() && is_idle {
+            let (message, at) = (
+                format!("`{key}` does not apply to this replicated cluster"),
+                clip(out, span),
+            );
+            out.push(Diagnostic::error("E0209", message).at(at, "").help("remove it"));
+        }
+    }
+}
+
+fn guarantees(policy: &Policy, cluster: &Cluster, replicate: &Replicate, out: &mut Diagnostics) {
+    let level = &policy.consistency.policy;
+    let is_register = replicate.versions.is_some();
+    if level.value != ConsistencyPolicy::Eventual
+        && !(is_register && level.value == ConsistencyPolicy::Strong)
+    {
+        let help = match is_register {
+            true => "write `consistency: strong`, which includes it",
+            false => "remove it; reads already avoid endpoints that lack a write of this proxy",
+        };
+        let message = format!("this replicated cluster cannot promise `{}`", level.value.word());
+        out.push(Diagnostic::error("E0511", message).at(level.span, "").help(help));
+    }
+    if let (Some(ack), Some(endpoints)) = (&policy.ack.value, &cluster.endpoints)
+        && let WordOr::Value(copies) = ack.copies.value
+        && copies as usize > endpoints.len()
+    {
+        out.push(
+            Diagnostic::error("E0511", format!("no write can reach {copies} endpoints"))
+                .at(ack.copies.span, "")
+                .also(endpoints.key, format!("there are {}", endpoints.len()))
+                .help("write `ack: all`"),
+        );
+    }
+}

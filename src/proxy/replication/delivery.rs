@@ -1,0 +1,441 @@
+//! The task that delivers the writes of one cluster. [`CopyLog`] decides; this file sends, stores and reports.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bellwether_core::Reason;
+use bellwether_core::copies::{CopyChange, CopyLog, CopyVerdict, DeliveryResult};
+use bytes::Bytes;
+use http::Response;
+use tokio::sync::mpsc::Receiver;
+use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::time::{Instant, MissedTickBehavior, sleep};
+
+use super::member::{MemberFailure, MemberSender};
+use super::prepared::PreparedRequest;
+use super::storage::CopyStorage;
+use crate::transaction::RequestPath;
+use crate::worker::Worker;
+use bellwether_snapshot::replication::{CopyOrder, CopyQueue, MAX_WAITING, ReplicationMode, WaitingWriter};
+use bellwether_store::keys::wall_millis;
+use bellwether_store::late_writes::{LateWrites, NewWrite};
+use bellwether_telemetry::CopyMetrics;
+
+/// Resolution of pauses and time limits.
+const TICK: Duration = Duration::from_millis(50);
+/// Time for which copies without a client delay the end of a turn. The next process sends them again.
+const GRACE: Duration = Duration::from_secs(2);
+/// Minimum time between two log lines about the failures of one member.
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// Runs until the queue is closed or its cluster has left the configuration.
+pub(crate) async fn deliver(
+    worker: Rc<Worker>,
+    path: RequestPath,
+    queue: Arc<CopyQueue>,
+    file: Option<Arc<LateWrites>>,
+    mut inbox: Receiver<CopyOrder>,
+) {
+    let Some(mut sender) = sender_of(&worker, path, &queue) else {
+        return;
+    };
+    let mut has_reported = false;
+    loop {
+        sender = sender_of(&worker, path, &queue).unwrap_or(sender);
+        if queue.is_closing.load(Ordering::Relaxed) && inbox.is_empty() {
+            break;
+        }
+        let log = match &file {
+            None => Some(CopyLog::default()),
+            Some(file) if file.take_turn(!inbox.is_empty() || !has_reported) => load(file).await,
+            Some(_) => None,
+        };
+        if let Some(log) = log {
+            CopyDelivery::new(sender.clone(), &queue, file.clone(), log)
+                .run(&mut inbox)
+                .await;
+            has_reported = true;
+        }
+        file.iter().for_each(|file| file.end_turn());
+        sleep(TICK / 5).await;
+    }
+    let cluster = &*sender.cluster.name;
+    for (endpoint, status) in &queue.report.borrow().members {
+        match (status.late_writes, &file) {
+            (0, _) => {}
+            (writes, Some(file)) => {
+                tracing::info!(cluster, %endpoint, writes, file = %file.path.display(), "late writes stay in their file");
+            }
+            (writes, None) => {
+                tracing::error!(cluster, %endpoint, writes, "late writes are lost; `replicate: {{ late: FOLDER }}` would keep them");
+            }
+        }
+    }
+}
+
+/// Sender with the current snapshot. Closes a queue that is not in it.
+fn sender_of(worker: &Rc<Worker>, path: RequestPath, queue: &Arc<CopyQueue>) -> Option<MemberSender> {
+    let snapshot = worker.reader.current();
+    let Some((cluster, _)) = snapshot
+        .copy_queues()
+        .find(|(_, known)| Arc::ptr_eq(known, queue))
+    else {
+        // Ordering: Relaxed, here and where it is read; a lone flag.
+        queue.is_closing.store(true, Ordering::Relaxed);
+        return None;
+    };
+    Some(MemberSender {
+        worker: Rc::clone(worker),
+        path,
+        cluster: Arc::clone(cluster),
+        snapshot: Arc::clone(&snapshot),
+    })
+}
+
+async fn load(file: &Arc<LateWrites>) -> Option<CopyLog> {
+    let shared = Arc::clone(file);
+    let loaded = spawn_blocking(move || shared.load()).await.ok()?;
+    if let Err(error) = &loaded {
+        tracing::error!(file = %file.path.display(), %error, "late writes cannot be read; requests to the cluster fail");
+        sleep(GRACE).await;
+    }
+    loaded.ok()
+}
+
+/// State of the task during one turn at the file.
+struct CopyDelivery<'a> {
+    sender: MemberSender,
+    queue: &'a Arc<CopyQueue>,
+    log: CopyLog,
+    storage: CopyStorage,
+    /// Requests in memory. With a file, only those whose clients wait.
+    requests: BTreeMap<u64, Bytes>,
+    clients: BTreeMap<u64, CopyClient>,
+    sending: JoinSet<EndedCopy>,
+    /// Ends the request of a copy that is dropped, so that a hanging member does not collect them.
+    cancels: BTreeMap<(Arc<str>, u64), AbortHandle>,
+    logged: BTreeMap<Arc<str>, Instant>,
+}
+
+struct CopyClient {
+    writer: WaitingWriter,
+    /// Best response so far, and its rank.
+    response: Result<Response<Bytes>, Reason>,
+    rank: u8,
+}
+
+struct EndedCopy {
+    member: Arc<str>,
+    write: u64,
+    result: DeliveryResult,
+    response: Result<Response<Bytes>, Reason>,
+    /// Method and path, for operators.
+    request_line: String,
+}
+
+impl<'a> CopyDelivery<'a> {
+    fn new(
+        sender: MemberSender,
+        queue: &'a Arc<CopyQueue>,
+        file: Option<Arc<LateWrites>>,
+        mut log: CopyLog,
+    ) -> Self {
+        log.set_endpoints(&sender.cluster.members);
+        Self {
+            sender,
+            queue,
+            log,
+            storage: CopyStorage::new(file),
+            requests: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            sending: JoinSet::new(),
+            cancels: BTreeMap::new(),
+            logged: BTreeMap::new(),
+        }
+    }
+
+    async fn run(mut self, inbox: &mut Receiver<CopyOrder>) {
+        let mut ticks = tokio::time::interval_at(Instant::now() + TICK, TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (has_file, mut ending): (_, Option<Instant>) = (self.storage.file.is_some(), None);
+        loop {
+            self.publish();
+            self.storage.start();
+            let is_handing_over = has_file && ending.is_some() && self.clients.is_empty();
+            if !is_handing_over {
+                self.send_due();
+            }
+            let is_sent =
+                self.sending.is_empty() || (has_file && ending.is_some_and(|since| since.elapsed() > GRACE));
+            if ending.is_some() && is_sent && self.clients.is_empty() && self.storage.is_idle() {
+                return;
+            }
+            tokio::select! {
+                Some(order) = inbox.recv(), if !has_file || ending.is_none() => self.obey(order),
+                Some(ended) = self.sending.join_next() => ended.map_or((), |ended| self.ended(ended)),
+                Some(stored) = self.storage.committed() => self.append(stored),
+                _ = ticks.tick() => {
+                    self.reconfigure();
+                    for write in self.clients.keys().copied().collect::<Vec<_>>() {
+                        self.settle(write);
+                    }
+                    let is_wanted = self.storage.file.as_ref().is_some_and(|file| file.is_turn_wanted());
+                    if is_wanted || self.queue.is_closing.load(Ordering::Relaxed) {
+                        ending.get_or_insert_with(Instant::now);
+                    }
+                }
+            }
+        }
+    }
+
+    fn reconfigure(&mut self) {
+        if let Some(sender) = sender_of(&self.sender.worker, self.sender.path, self.queue) {
+            if !Arc::ptr_eq(&sender.cluster, &self.sender.cluster) {
+                self.log.set_endpoints(&sender.cluster.members);
+            }
+            self.sender = sender;
+        }
+    }
+
+    fn obey(&mut self, order: CopyOrder) {
+        self.reconfigure();
+        let (has_changed, reply) = match order {
+            CopyOrder::Write(request, writer) => return self.admit(request, writer),
+            CopyOrder::Accept(member, reply) => (!reply.is_closed() && self.log.mark(&member, false), reply),
+            CopyOrder::Skip(member, reply) => (!reply.is_closed() && self.log.skip(&member), reply),
+        };
+        self.publish();
+        reply.send(has_changed).unwrap_or(());
+    }
+
+    fn admit(&mut self, request: Bytes, writer: WaitingWriter) {
+        let batch = &mut self.storage.next;
+        let refusal = if writer.until <= Instant::now() {
+            Reason::QueueTimeout
+        } else if self.clients.len() + batch.writers.len() >= MAX_WAITING {
+            Reason::Overflow
+        } else {
+            batch.writes.push(NewWrite {
+                id: self.log.number(),
+                arrived_ms: wall_millis(),
+                request,
+            });
+            return batch.writers.push(writer);
+        };
+        drop(writer.result.send((CopyVerdict::Withdrawn, Err(refusal))));
+    }
+
+    fn append(&mut self, stored: Vec<(NewWrite<Bytes>, WaitingWriter)>) {
+        for (write, writer) in stored {
+            self.log
+                .append(write.id, write.request.len() as u64, write.arrived_ms);
+            self.requests.insert(write.id, write.request);
+            self.clients.insert(
+                write.id,
+                CopyClient {
+                    writer,
+                    response: Err(Reason::NoEndpoint),
+                    rank: 0,
+                },
+            );
+        }
+    }
+
+    fn send_due(&mut self) {
+        for (member, write) in self.log.due(self.sender.worker.tools.wheel.now()) {
+            let (sender, file, kept) = (
+                self.sender.clone(),
+                self.storage.file.clone(),
+                self.requests.get(&write).cloned(),
+            );
+            let key = (Arc::clone(&member), write);
+            let cancel = self.sending.spawn_local(async move {
+                let request = match (kept, file) {
+                    (None, Some(file)) => spawn_blocking(move || file.request(write).ok())
+                        .await
+                        .ok()
+                        .flatten()
+                        .map(Bytes::from),
+                    (kept, _) => kept,
+                };
+                send(
+                    &sender,
+                    member,
+                    write,
+                    request.as_ref().and_then(PreparedRequest::decode),
+                )
+                .await
+            });
+            self.cancels.insert(key, cancel);
+        }
+    }
+
+    fn ended(&mut self, ended: EndedCopy) {
+        self.log.delivered(
+            &ended.member,
+            ended.write,
+            ended.result,
+            self.sender.worker.tools.wheel.now(),
+        );
+        self.count(|metrics| metrics.delivered(ended.result));
+        let Some(client) = self.clients.get_mut(&ended.write) else {
+            return self.report_late(&ended);
+        };
+        let rank = match (ended.result, &ended.response) {
+            (DeliveryResult::Applied, Ok(response)) => 7 + u8::from(response.status().is_success()),
+            (DeliveryResult::Applied, Err(_)) => 6,
+            (DeliveryResult::InDoubt, _) => 5,
+            (DeliveryResult::Refused, _) => 4,
+            (DeliveryResult::Failed, _) => 3,
+            (DeliveryResult::Unavailable, response) => 1 + u8::from(response.is_ok()),
+        };
+        if rank > client.rank {
+            (client.rank, client.response) = (rank, ended.response);
+        }
+        if ended.result == DeliveryResult::Applied {
+            let writer = &mut client.writer;
+            writer.until = writer.until.min(Instant::now() + writer.route.ack.within);
+        }
+        self.settle(ended.write);
+    }
+
+    /// Responds to the client of a write if its result is known.
+    fn settle(&mut self, write: u64) {
+        let Some(CopyClient { writer, .. }) = self.clients.get(&write) else {
+            return;
+        };
+        let is_overdue = writer.until <= Instant::now() || writer.result.is_closed();
+        let Some(verdict) = self.log.settle(write, writer.route.needed(), is_overdue) else {
+            return;
+        };
+        let Some(mut client) = self.clients.remove(&write) else {
+            return;
+        };
+        if self.storage.file.is_some() {
+            self.requests.remove(&write);
+        }
+        // The next read of this client must know which members lack the write.
+        self.publish();
+        if verdict == CopyVerdict::Unknown && is_overdue {
+            client.response = Err(Reason::UpstreamTimeout);
+        }
+        match verdict {
+            CopyVerdict::Withdrawn => self.storage.next.withdrawn.push((client.writer, client.response)),
+            _ => drop(client.writer.result.send((verdict, client.response))),
+        }
+    }
+
+    /// Tells operators about a failure that no client sees.
+    fn report_late(&mut self, ended: &EndedCopy) {
+        let member = &ended.member;
+        if ended.result == DeliveryResult::Applied {
+            return self
+                .queue
+                .report
+                .send_modify(|report| drop(report.failures.remove(member)));
+        }
+        let failure = match &ended.response {
+            Ok(response) => format!("{}: {}", ended.request_line, response.status().as_u16()),
+            Err(reason) => format!("{}: {}", ended.request_line, reason.name()),
+        };
+        if self.logged.get(member).is_none_or(|at| at.elapsed() > LOG_EVERY) {
+            self.logged.insert(Arc::clone(member), Instant::now());
+            let (cluster, endpoint) = (&*self.sender.cluster.name, &**member);
+            match ended.result {
+                DeliveryResult::Refused => tracing::warn!(
+                    cluster,
+                    endpoint,
+                    failure,
+                    "a late write was refused, and is not sent again"
+                ),
+                _ => tracing::warn!(
+                    cluster,
+                    endpoint,
+                    failure,
+                    "a late write failed; it is sent again, and later ones wait for it"
+                ),
+            }
+        }
+        self.queue
+            .report
+            .send_modify(|report| drop(report.failures.insert(Arc::clone(member), failure)));
+    }
+
+    /// Enforces the limits, and passes the state of the log on to the file, to reads and to the metrics.
+    fn publish(&mut self) {
+        if let ReplicationMode::Copies { max_late, .. } = self.sender.cluster.mode {
+            self.log.trim(max_late, wall_millis());
+        }
+        let cluster = &*self.sender.cluster.name;
+        for change in self.log.take_changes() {
+            match &change {
+                CopyChange::Forgotten(write) => drop(self.requests.remove(write)),
+                CopyChange::Marked(endpoint, true) => tracing::warn!(
+                    cluster, %endpoint,
+                    "the endpoint lacks writes and gets no reads; copy the data to it, then run `bellwether copies {cluster} accept {endpoint}`"
+                ),
+                CopyChange::Dequeued(member, write) => {
+                    self.cancels
+                        .remove(&(Arc::clone(member), *write))
+                        .inspect(AbortHandle::abort);
+                }
+                CopyChange::Marked(..) | CopyChange::Removed(_) => {}
+            }
+            self.storage.next.changes.push(change);
+        }
+        let (members, dropped) = (self.log.statuses(), self.log.take_dropped());
+        self.count(|metrics| {
+            metrics.dropped(dropped);
+            metrics.endpoints.clone_from(&members);
+        });
+        self.queue.report.send_modify(|report| report.members = members);
+    }
+
+    fn count(&self, change: impl FnOnce(&mut CopyMetrics)) {
+        if let Some(cluster) = self.sender.snapshot.cluster(self.sender.cluster.id) {
+            change(&mut cluster.metrics.copies.lock());
+        }
+    }
+}
+
+async fn send(
+    sender: &MemberSender,
+    member: Arc<str>,
+    write: u64,
+    request: Option<PreparedRequest>,
+) -> EndedCopy {
+    let (method, request_line, response) = match request {
+        Some(request) => {
+            // A query can contain a password.
+            let line = format!(
+                "{} {}",
+                request.method,
+                request.target.split('?').next().unwrap_or("")
+            );
+            (request.method.clone(), line, sender.send(&member, request).await)
+        }
+        None => (
+            http::Method::POST,
+            "an unreadable write".to_owned(),
+            Err(MemberFailure::unsent(Reason::CopiesUnavailable)),
+        ),
+    };
+    let result = match response.as_ref().map(Response::status) {
+        Ok(status)
+        | Err(&MemberFailure {
+            status: Some(status), ..
+        }) => DeliveryResult::of_status(method.as_str(), status.as_u16()),
+        Err(failure) if failure.may_have_acted => DeliveryResult::InDoubt,
+        Err(_) => DeliveryResult::Unavailable,
+    };
+    EndedCopy {
+        member,
+        write,
+        result,
+        response: response.map_err(|failure| failure.reason),
+        request_line,
+    }
+}

@@ -1,0 +1,86 @@
+//! Requests to clusters that the proxy replicates.
+//!
+//! ```text
+//! copies     a write waits in `copies` while the task in `delivery` sends it to every member
+//! registers  `registers` (last write wins) and `siblings` (conflicts are kept) ask a majority through `quorum`
+//! ```
+//!
+//! Each request to a single member takes the usual request path (`member`), so it has TLS, limits, metrics and a log line.
+
+mod copies;
+mod delivery;
+mod member;
+mod prepared;
+mod quorum;
+mod registers;
+mod siblings;
+mod siblings_format;
+mod storage;
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bellwether_core::Reason;
+use bellwether_core::group::Operation;
+use http::HeaderMap;
+
+pub(crate) use self::delivery::deliver;
+use self::member::MemberSender;
+use self::prepared::PreparedRequest;
+use crate::attempts::attempts;
+use crate::cx::RequestCx;
+use crate::enter::Entered;
+use crate::operation::operation;
+use crate::response_head::ClientResponse;
+use crate::transaction::RequestPath;
+use bellwether_snapshot::Route;
+use bellwether_snapshot::replication::{ReplicatedRoute, ReplicationMode};
+use bellwether_wire::Early;
+
+/// Serves a request. Boxed and not inlined, so that other requests do not pay for it.
+#[cold]
+#[inline(never)]
+pub(crate) fn serve<'a>(
+    cx: &'a mut RequestCx,
+    route: &'a Arc<Route>,
+    replicated: &'a Arc<ReplicatedRoute>,
+    entered: &'a Entered,
+    headers: &'a mut HeaderMap,
+    early: &'a Early,
+    path: RequestPath,
+) -> Pin<Box<dyn Future<Output = Result<ClientResponse, Reason>> + 'a>> {
+    Box::pin(async move {
+        let (view, cluster) = (Rc::clone(&cx.view), &replicated.cluster);
+        cx.cluster = Some(cluster.id);
+        cx.wait_for_service(route);
+        let response = match &cluster.mode {
+            ReplicationMode::Copies { queue, .. } => {
+                let target = entered
+                    .rewritten(route)?
+                    .map_or_else(|| entered.target(), Into::into);
+                if operation(cx, route, &target, headers).await? == Operation::Read {
+                    let readers = copies::readers(&view.snapshot, cluster, queue).await?;
+                    let forwarded = attempts(&view, cx, route, &readers, entered, headers, early).await;
+                    return forwarded.map(ClientResponse::Forwarded);
+                }
+                let (request, until) =
+                    PreparedRequest::read(cx, route, entered, headers, member::MAX_BODY).await?;
+                copies::write(cx, replicated, queue, request, until).await
+            }
+            ReplicationMode::Registers(settings) => {
+                let (request, until) =
+                    PreparedRequest::read(cx, route, entered, headers, registers::MAX_VALUE).await?;
+                let sender = MemberSender {
+                    worker: Rc::clone(&cx.worker),
+                    path,
+                    snapshot: Arc::clone(&view.snapshot),
+                    cluster: Arc::clone(cluster),
+                };
+                let quorum = quorum::Quorum::new(sender, settings, &request, until);
+                registers::serve(cx, replicated, &quorum, &request).await
+            }
+        };
+        response.map(ClientResponse::Local)
+    })
+}

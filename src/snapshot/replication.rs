@@ -1,0 +1,197 @@
+//! Settings of clusters that the proxy replicates, and the channel to the task that delivers their writes.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use bellwether_core::Reason;
+use bellwether_core::copies::{CopyStatus, CopyVerdict};
+use bellwether_core::group::{Member, Set};
+use bytes::Bytes;
+use http::Response;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+use super::step_route::StepRoutes;
+use super::{ClusterId, Snapshot, WriteAck};
+use bellwether_cluster::Cluster;
+use bellwether_telemetry::RouteMetrics;
+
+/// Maximum number of clients that wait for their writes to one cluster.
+pub const MAX_WAITING: usize = 10_000;
+
+/// All replicated clusters of a snapshot.
+#[derive(Debug)]
+pub struct Replication {
+    /// Source of the routes of requests to single endpoints.
+    pub routes: StepRoutes,
+    /// The clusters.
+    pub clusters: Vec<Arc<ReplicatedCluster>>,
+}
+
+/// A cluster with `replicate`.
+#[derive(Debug)]
+pub struct ReplicatedCluster {
+    /// Index in the snapshot.
+    pub id: ClusterId,
+    /// Name in the configuration.
+    pub name: Arc<str>,
+    /// Addresses as configured. A host name is one member, however many addresses it has.
+    pub members: Vec<Arc<str>>,
+    /// Copies or registers.
+    pub mode: ReplicationMode,
+    /// Name of the route under which requests to single endpoints are counted and logged.
+    pub route_name: String,
+    /// Keeps the series of that route while no request holds them.
+    pub route_metrics: Arc<RouteMetrics>,
+}
+
+/// Kind of replication.
+#[derive(Debug)]
+pub enum ReplicationMode {
+    /// Every write is delivered to every member.
+    Copies {
+        /// The queue, which outlives the snapshot.
+        queue: Arc<CopyQueue>,
+        /// Size of the writes that one member may lack.
+        max_late: u64,
+    },
+    /// Each path is a value that a majority keeps.
+    Registers(RegisterSettings),
+}
+
+/// Settings and counters of registers.
+#[derive(Debug)]
+pub struct RegisterSettings {
+    /// True if concurrent writes are all kept.
+    pub keeps_conflicts: bool,
+    /// Random number that tells the versions of this proxy and configuration from all others.
+    pub writer: u64,
+    /// Number of versions that were made with `writer`.
+    pub count: AtomicU64,
+    /// True once the log has named a store that does not keep to the protocol.
+    pub has_warned: AtomicBool,
+    /// For each member, places for requests that continue after a majority has responded.
+    pub stragglers: Vec<Arc<tokio::sync::Semaphore>>,
+}
+
+/// Settings of a route to a replicated cluster.
+#[derive(Debug)]
+pub struct ReplicatedRoute {
+    /// The cluster.
+    pub cluster: Arc<ReplicatedCluster>,
+    /// Condition for the success of a copied write.
+    pub ack: WriteAck,
+    /// True if a read of a register asks only one store.
+    pub reads_one: bool,
+    /// True if a read returns only the latest of conflicting values.
+    pub hides_conflicts: bool,
+}
+
+impl ReplicatedRoute {
+    /// Number of members that must have a write.
+    pub fn needed(&self) -> usize {
+        match self.ack.copies {
+            super::Copies::Number(copies) => copies,
+            super::Copies::Majority | super::Copies::All => {
+                self.ack.copies.of(self.cluster.members.len()) + 1
+            }
+        }
+    }
+
+    /// One line for operators.
+    pub fn describe(&self) -> String {
+        let (members, needed) = (self.cluster.members.len(), self.needed());
+        let readers = if self.reads_one { 1 } else { members / 2 + 1 };
+        match self.cluster.mode {
+            ReplicationMode::Copies { .. } => format!(
+                "writes go to all {members} endpoints and need {needed}; reads go to one that has them all"
+            ),
+            ReplicationMode::Registers(_) => format!(
+                "writes need {} of {members} stores, reads {readers}",
+                members / 2 + 1
+            ),
+        }
+    }
+}
+
+/// Endpoints of a member: none if its name has no address, several if it has several.
+pub fn endpoints_of(cluster: &Cluster, member: &str) -> Set {
+    let places = (0..=u16::MAX).zip(&cluster.endpoints);
+    places
+        .filter(|(_, endpoint)| *endpoint.label == *member || endpoint.authority == member)
+        .map(|(place, _)| Member(place))
+        .collect()
+}
+
+/// Access to the task that delivers the writes of one cluster.
+#[derive(Debug)]
+pub struct CopyQueue {
+    /// Folder of the file; none if late writes are kept in memory.
+    pub folder: Option<PathBuf>,
+    /// Orders for the task. Closed when it has ended.
+    pub orders: mpsc::Sender<CopyOrder>,
+    /// The other end, until the task starts.
+    pub inbox: Mutex<Option<mpsc::Receiver<CopyOrder>>>,
+    /// State of the members; empty until the file has been read.
+    pub report: watch::Sender<CopyReport>,
+    /// Asks the task to end.
+    pub is_closing: AtomicBool,
+}
+
+/// State of the members of a cluster with copies.
+#[derive(Debug, Clone, Default)]
+pub struct CopyReport {
+    /// State of each member.
+    pub members: Vec<(Arc<str>, CopyStatus)>,
+    /// Last failure of each member whose deliveries fail.
+    pub failures: BTreeMap<Arc<str>, String>,
+}
+
+/// An order for the task.
+#[derive(Debug)]
+pub enum CopyOrder {
+    /// Deliver this request.
+    Write(Bytes, WaitingWriter),
+    /// Mark the member complete, and report whether it was incomplete.
+    Accept(Arc<str>, oneshot::Sender<bool>),
+    /// Drop the oldest late write of the member, and report whether there was one.
+    Skip(Arc<str>, oneshot::Sender<bool>),
+}
+
+/// A client that waits for its write.
+#[derive(Debug)]
+pub struct WaitingWriter {
+    /// Route of the request.
+    pub route: Arc<ReplicatedRoute>,
+    /// End of the wait.
+    pub until: Instant,
+    /// Receives the verdict, with the best response of a member or the reason why there is none.
+    pub result: oneshot::Sender<(CopyVerdict, Result<Response<Bytes>, Reason>)>,
+}
+
+impl CopyQueue {
+    pub(crate) fn new(folder: Option<PathBuf>) -> Self {
+        let (orders, inbox) = mpsc::channel(MAX_WAITING);
+        Self {
+            folder,
+            orders,
+            inbox: Mutex::new(Some(inbox)),
+            report: watch::Sender::default(),
+            is_closing: AtomicBool::new(false),
+        }
+    }
+}
+
+impl Snapshot {
+    /// Clusters whose writes are copied, with their queues.
+    pub fn copy_queues(&self) -> impl Iterator<Item = (&Arc<ReplicatedCluster>, &Arc<CopyQueue>)> {
+        let clusters = self.replication.iter().flat_map(|all| &all.clusters);
+        clusters.filter_map(|cluster| match &cluster.mode {
+            ReplicationMode::Copies { queue, .. } => Some((cluster, queue)),
+            ReplicationMode::Registers(_) => None,
+        })
+    }
+}

@@ -1,0 +1,7 @@
+//! Replication by the proxy: copies of writes, and registers.
+
+mod conflicts;
+mod copies;
+mod late_file;
+mod registers;
+mod stores;
