@@ -1,3 +1,5 @@
+//! Tests of the queues: single rules, and the order of writes under random failures.
+
 use super::DeliveryResult::{Applied, Failed, InDoubt, Refused, Unavailable};
 use super::*;
 use crate::Prng;
