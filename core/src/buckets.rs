@@ -76,6 +76,14 @@ impl Buckets {
         }
     }
 
+    /// True if a request with `key` would be refused now. Takes nothing, and creates no bucket.
+    pub fn is_exhausted(&self, key: u64, rate: &Rate, now: Moment) -> bool {
+        let mut shard = self.shard(key);
+        shard.translate(rate, now);
+        let place = shard.places.get(&key);
+        place.is_some_and(|place| shard.kept[*place].bucket.is_exhausted(rate, now))
+    }
+
     /// Returns one request to the bucket of `key`, because another limit refused it.
     pub fn put_back(&self, key: u64, rate: &Rate, now: Moment) {
         let mut shard = self.shard(key);

@@ -22,6 +22,7 @@
 //!   [`mod@panic`] applies when no endpoint is left, and [`pick`] puts it together.
 //! * [`group`] is about endpoints that replicate the same data: which one leads, and what may be read where.
 //! * [`transaction`] completes a chain of requests, or undoes it.
+//! * [`status`] tells operators what is wrong.
 //! * [`text`] reads files in the encodings in which they were saved.
 
 #![warn(missing_docs)]
@@ -63,6 +64,7 @@ pub mod rng;
 pub mod self_health;
 pub mod shed;
 pub mod slow_start;
+pub mod status;
 mod sync;
 pub mod text;
 pub mod transaction;

@@ -162,6 +162,17 @@ impl Bucket {
         });
     }
 
+    /// True if a request would be refused now. Takes nothing.
+    #[must_use]
+    pub fn is_exhausted(&self, rate: &Rate, now: Moment) -> bool {
+        // Ordering: Relaxed; a lone value.
+        let used = self
+            .full_at
+            .load(Ordering::Relaxed)
+            .saturating_sub(now.as_nanos());
+        rate.judge(used).is_err()
+    }
+
     /// True if the bucket is full, so that forgetting it changes nothing.
     #[must_use]
     pub fn is_full(&self, now: Moment) -> bool {

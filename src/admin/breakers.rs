@@ -3,6 +3,7 @@
 //! An order always ends by itself. It is part of the breaker, so it survives a reload and a handover to a new process,
 //! but not a restart.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -153,6 +154,7 @@ fn since_epoch() -> Duration {
 /// All breakers, each once, with the routes whose requests it controls.
 fn all(snapshot: &Snapshot) -> Vec<(&ActiveBreaker, Vec<Arc<str>>)> {
     let mut found: Vec<(&ActiveBreaker, Vec<Arc<str>>)> = Vec::new();
+    let mut indices = HashMap::new();
     for route in snapshot.routes.iter() {
         let of_endpoints = route.breakers.places().iter().flat_map(|(id, place)| {
             let endpoints = snapshot.cluster(*id).map(|cluster| cluster.endpoints.iter());
@@ -160,13 +162,11 @@ fn all(snapshot: &Snapshot) -> Vec<(&ActiveBreaker, Vec<Arc<str>>)> {
             endpoints.filter_map(|endpoint| endpoint.guards.get(*place))
         });
         for active_breaker in route.breakers.iter().chain(of_endpoints) {
-            match found
-                .iter_mut()
-                .find(|(known, _)| known.name == active_breaker.name)
-            {
-                Some((_, routes)) => routes.push(Arc::clone(&route.name)),
-                None => found.push((active_breaker, vec![Arc::clone(&route.name)])),
+            let index = *indices.entry(&active_breaker.name).or_insert(found.len());
+            if index == found.len() {
+                found.push((active_breaker, Vec::new()));
             }
+            found[index].1.push(Arc::clone(&route.name));
         }
     }
     found
@@ -253,6 +253,10 @@ pub(super) async fn order(
         OrderedState::Open => Force::Open,
         OrderedState::Closed => Force::Closed,
     };
+    let reasons = &context.kept.status.reasons;
+    reasons
+        .lock()
+        .insert(Arc::clone(&active_breaker.name), (reason.clone(), now.plus(ttl)));
     let change = active_breaker.breaker.force(force, now.plus(ttl), now);
     if let Some(change) = change {
         tracing::warn!(breaker = %active_breaker.name, state = change.to.name(), ttl = ?ttl, reason, "an operator set a breaker");
@@ -264,11 +268,16 @@ pub(super) async fn order(
 pub(super) async fn end_order(
     State(context): State<Arc<AdminContext>>,
     Path(id): Path<String>,
+    body: LimitedContent,
 ) -> Result<Response, Problem> {
+    // Content other than a reason is ignored.
+    let content: serde_json::Value = read(&body).unwrap_or_default();
+    let reason = said(content["reason"].as_str().map(str::to_owned), "").unwrap_or_default();
     let snapshot = context.cell.load();
     let (active_breaker, _) = find(&snapshot, &id)?;
     let change = active_breaker.breaker.reset(context.clock.now());
     if let Some(change) = change {
+        tracing::info!(breaker = %active_breaker.name, reason, "an operator closed a breaker");
         active_breaker.changed(WorkerId::CONTROL, &context.events, snapshot.generation, &change);
     }
     Ok(problem::ok(&one(&context, &snapshot, &id)?))

@@ -10,6 +10,7 @@ use super::command::OperatorCommand;
 use super::overrides::Overrides;
 use super::readiness::Readiness;
 use super::security::Security;
+use super::status::board::StatusBoard;
 use bellwether_net::clock::Clock;
 use bellwether_snapshot::cell::Cell;
 use bellwether_telemetry::{BuildInfo, Events, LogControl, Recorder, Vitals};
@@ -53,6 +54,8 @@ pub struct AdminContext {
 /// State of the API that outlives a request.
 #[derive(Debug)]
 pub struct AdminState {
+    /// Problems and recent traffic.
+    pub status: StatusBoard,
     pub(super) overrides: Overrides,
     /// Limit of live event streams.
     pub(super) streams: Arc<Semaphore>,
@@ -61,6 +64,7 @@ pub struct AdminState {
 impl Default for AdminState {
     fn default() -> Self {
         Self {
+            status: StatusBoard::default(),
             overrides: Overrides::default(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         }

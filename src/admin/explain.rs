@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::breakers::{InTheWay, in_the_way};
 use super::inspect::ActionView;
+use super::limits;
 use super::placement::{self, Placement};
 use bellwether_cluster::{Cluster, Endpoint, health};
 use bellwether_message::operation::Operation;
@@ -250,6 +251,7 @@ pub fn explain(
                 place(&mut explanation, snapshot, route, &view, question, now);
                 if let Some(now) = now {
                     ask_breakers(&mut explanation, snapshot, route, now);
+                    ask_limits(&mut explanation, snapshot, route, &view, now);
                 }
             }
         }
@@ -416,6 +418,21 @@ fn place(
         },
         _ => sentence(&names, &explanation.candidates),
     };
+}
+
+/// Replaces the result if a limit stops the request now. Limits of routes apply before breakers, those of clusters after.
+fn ask_limits(
+    explanation: &mut Explanation,
+    snapshot: &Snapshot,
+    route: &Route,
+    view: &RequestView<'_>,
+    now: Moment,
+) {
+    let passes = !explanation.breakers.iter().any(|breaker| breaker.refuses);
+    let of_clusters = || limits::of_clusters(snapshot, route).filter(|_| passes);
+    if let Some(result) = limits::of_route(route, view, now).or_else(of_clusters) {
+        explanation.result = result;
+    }
 }
 
 /// Adds the circuit breakers that affect the request now.

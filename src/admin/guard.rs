@@ -20,6 +20,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
 
 use super::context::AdminContext;
+use super::page;
 use super::paths::{self, HEARTBEAT, LEADS, LIVEZ, READYZ};
 use super::problem::Problem;
 use super::security::{Rights, Security, is_local};
@@ -37,11 +38,23 @@ pub(super) async fn check(
     request: Request,
     next: Next,
 ) -> Response {
+    if let Some(file) = page_file(&context.security.load(), &request) {
+        return file;
+    }
     let verdict = judge(&context.security.load(), &context.metrics_path, &request);
     match verdict {
         Ok(()) => next.run(request).await,
         Err(refusal) => refusal.into_response(),
     }
+}
+
+/// File of the web page. A browser cannot send a token when it loads one, but the rules about hosts and origins apply.
+fn page_file(security: &Security, request: &Request) -> Option<Response> {
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return None;
+    }
+    let file = page::file(security, request.uri().path(), request.headers())?;
+    is_meant_for_us(security, false, request).is_ok().then_some(file)
 }
 
 /// Refusal of a request. With `challenge`, the response names the expected scheme, because a token is missing.

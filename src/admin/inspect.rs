@@ -30,6 +30,8 @@ const PATHS: &[&str] = &[
     "GET /metrics",
     "POST /quitquitquit",
     "POST /v1/heartbeat",
+    "GET /api/v1/overview",
+    "GET /api/v1/stream",
     "GET /api/v1/listeners",
     "GET /api/v1/routes",
     "GET /api/v1/clusters",

@@ -156,7 +156,7 @@ impl MemberAddresses<'_> {
     }
 }
 
-fn view(cluster: &Cluster, leadership: &Leadership, now: Moment) -> GroupView {
+pub(super) fn view(cluster: &Cluster, leadership: &Leadership, now: Moment) -> GroupView {
     let snapshot = leadership.group.snapshot();
     let names = MemberAddresses {
         cluster,

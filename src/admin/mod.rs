@@ -24,9 +24,11 @@ mod heartbeat;
 mod inspect;
 mod leaders;
 mod leads;
+mod limits;
 mod operate;
 pub mod override_timers;
 mod overrides;
+mod page;
 mod paths;
 mod placement;
 mod probes;
@@ -34,6 +36,7 @@ mod problem;
 mod readiness;
 mod security;
 mod serve;
+mod status;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -61,6 +64,8 @@ pub use placement::{MemberState, Placement};
 pub use readiness::{Awaited, Readiness};
 pub use security::{AdminToken, Security};
 pub use serve::serve;
+pub use status::board::StatusBoard;
+pub use status::monitor::monitor;
 pub use transactions::{StepView, TransactionList, TransactionView};
 
 use content::MAX_BODY;
@@ -70,6 +75,8 @@ use problem::Problem;
 pub fn router(context: &Arc<AdminContext>) -> Router {
     let api = Router::new()
         .route("/", get(inspect::index))
+        .route("/overview", get(status::stream::once))
+        .route("/stream", get(status::stream::live))
         .route("/listeners", get(inspect::listeners))
         .route("/routes", get(inspect::routes))
         .route("/clusters", get(inspect::clusters))

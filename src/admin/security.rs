@@ -17,6 +17,8 @@ use bellwether_snapshot::compile::AdminSettings;
 pub struct Security {
     /// True if nothing may be changed, even with a token.
     pub read_only: bool,
+    /// True if the web page is served.
+    pub dashboard: bool,
     /// Token that allows all requests.
     pub bearer_token: Option<AdminToken>,
     /// Token that allows reading.
@@ -73,6 +75,7 @@ impl Security {
         let token = |secret: &Option<Arc<str>>| secret.as_deref().and_then(AdminToken::new);
         Self {
             read_only: settings.read_only,
+            dashboard: settings.dashboard,
             bearer_token: token(&settings.bearer_token),
             viewer_token: token(&settings.viewer_token),
             heartbeat_token: token(&settings.heartbeat_token),

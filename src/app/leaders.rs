@@ -442,8 +442,7 @@ impl LeaderKeeper {
     /// Logs a change, and adds it to the events.
     pub(super) fn event(&self, from: &str, to: &str, reason: &str, evidence: String) {
         self.control_cx.with(&self.cluster, |_, event_cx| {
-            tracing::info!(cluster = &*self.cluster, from, to, reason, evidence, "leader");
-            event_cx.events.push(EventDetails {
+            let event = event_cx.events.push(EventDetails {
                 kind: EventKind::Leader,
                 subject: self.cluster.to_string(),
                 from: from.to_owned(),
@@ -452,6 +451,10 @@ impl LeaderKeeper {
                 evidence,
                 generation: event_cx.generation,
             });
+            match reason {
+                "history_forked" => tracing::debug!(cluster = &*self.cluster, reason, "{}", event.text),
+                _ => tracing::info!(cluster = &*self.cluster, from, to, reason, "{}", event.text),
+            }
         });
     }
 }

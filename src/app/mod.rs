@@ -18,6 +18,7 @@ mod registries;
 mod reload;
 pub mod report;
 pub mod sockets;
+mod status;
 pub mod supervisor;
 pub mod systemd;
 mod test_connects;
@@ -137,8 +138,7 @@ impl RunningProxy {
                 tracing::warn!(%address, "systemd passed a socket that no listener wants");
             }
         }
-        if let Err(error) = systemd::ready(&format!("generation {}", self.supervisor.cell.load().generation))
-        {
+        if let Err(error) = systemd::ready(&self.supervisor.status_line()) {
             tracing::debug!(%error, "systemd was not told");
         }
     }
@@ -342,9 +342,10 @@ fn context(
     }
 }
 
-/// Starts to sample how busy the process is.
+/// Starts to sample how busy the process is, and to look for problems.
 fn watch_pressure(supervisor: &Supervisor, recorder: &Recorder, overload: Arc<Overload>) {
     let sampler = pressure::Sampler {
+        admin: Arc::clone(&supervisor.admin),
         vitals: Arc::clone(&supervisor.vitals),
         cell: Arc::clone(&supervisor.cell),
         clock: supervisor.clock,
@@ -353,6 +354,10 @@ fn watch_pressure(supervisor: &Supervisor, recorder: &Recorder, overload: Arc<Ov
         overload,
     };
     tokio::spawn(sampler.run());
+    tokio::spawn(admin::monitor(
+        Arc::clone(&supervisor.admin),
+        supervisor.operators.clone(),
+    ));
 }
 
 /// State of the previous process: handed over by one that still runs, or read from the state file.

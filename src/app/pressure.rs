@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use bellwether_core::self_health::{MemoryState, SelfMeasurements};
 use bellwether_core::shed::{Danger, Overload, OverloadGuard, ProcessSample};
+use bellwether_core::status::Notice;
 use bellwether_core::{Mode, Moment};
 use tokio::time::{Instant, MissedTickBehavior};
 
+use bellwether_admin::AdminContext;
 use bellwether_net::clock::Clock;
 use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::cell::Cell;
@@ -24,6 +26,7 @@ use bellwether_telemetry::{
 
 /// Task that measures the process.
 pub(super) struct Sampler {
+    pub(super) admin: Arc<AdminContext>,
     pub(super) vitals: Arc<Vitals>,
     pub(super) cell: Arc<Cell>,
     pub(super) clock: Clock,
@@ -119,6 +122,12 @@ impl Sampler {
             sample.descriptors * 100.0,
             sample.lag.as_millis(),
         );
+        let notice = Notice::Overload {
+            level: change.to,
+            is_enforced: mode.enforces(),
+            evidence: format!("The level became {} at {evidence}.", change.to.name()),
+        };
+        self.admin.kept.status.report("overload", Some(notice));
         tracing::warn!(
             evidence,
             cause = change.cause.name(),

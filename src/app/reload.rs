@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bellwether_core::group::GroupEvent;
+use bellwether_core::status::Notice;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -35,15 +36,9 @@ impl Supervisor {
     pub(super) fn reload_and_log(&mut self, trigger: ReloadTrigger) {
         told(systemd::reloading());
         let report = self.reload(trigger, false);
-        told(systemd::ready(&format!("generation {}", report.generation)));
+        told(systemd::ready(&self.status_line()));
         match report.outcome {
-            ReloadOutcome::Applied => {
-                tracing::info!(
-                    generation = report.generation,
-                    changes = report.changes.join("; "),
-                    "reloaded"
-                );
-            }
+            ReloadOutcome::Applied => {}
             ReloadOutcome::Refused => {
                 tracing::error!(
                     "reload refused, generation {} stays in force\n{}",
@@ -70,6 +65,7 @@ impl Supervisor {
             ReloadOutcome::Valid => return report,
         };
         if !dry_run {
+            self.report_reload(&report);
             self.registry
                 .recorder()
                 .process()
@@ -132,7 +128,8 @@ impl Supervisor {
         self.admin.config.store(Arc::new(report::config_text(&document)));
         self.apply(compiled, fresh);
         queues.start(&self.workers);
-        self.publish_facts(trigger);
+        self.publish_facts(trigger, &changes);
+        tracing::info!(generation, changes = changes.join("; "), "reloaded");
         report::report(ReloadOutcome::Applied, generation, changes, &diagnostics)
     }
 
@@ -462,6 +459,15 @@ impl Supervisor {
                     "file",
                 );
             }
+            let owner = certificates.owner();
+            let notice = problems.first().map(|problem| Notice::CertificateRefused {
+                owner: owner.to_string(),
+                error: problem.to_string(),
+            });
+            self.admin
+                .kept
+                .status
+                .report(&format!("certificate/{owner}"), notice);
             for problem in problems {
                 tracing::error!(
                     of = &**certificates.owner(),

@@ -12,10 +12,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_core::Prng;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
+use bellwether_core::status::words::one_line;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, Interval};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::checks;
 use super::control_cx::ControlContext;
@@ -100,6 +102,7 @@ pub(super) struct Tasks {
     pub(super) heartbeats: HashMap<Arc<str>, HeartbeatWatch>,
     pub(super) leaders: HashMap<Arc<str>, CancellationToken>,
     pub(super) config_watch: Option<(BTreeSet<PathBuf>, CancellationToken)>,
+    pub(super) config_comparison: Option<AbortOnDropHandle<()>>,
     pub(super) certificate_watch: Option<(BTreeSet<PathBuf>, CancellationToken)>,
     /// Conditions of readiness for clusters without a first response of discovery.
     pub(super) undiscovered: HashMap<Arc<str>, Awaited>,
@@ -168,6 +171,7 @@ impl Supervisor {
     pub async fn run(mut self) -> ProcessEnd {
         let mut sweep = tokio::time::interval_at(Instant::now() + SWEEP, SWEEP);
         let mut second = tokio::time::interval(Duration::from_secs(1));
+        let mut status_line = String::new();
         loop {
             tokio::select! {
                 Some(signal) = self.inbox.signals.recv() => match signal {
@@ -197,6 +201,7 @@ impl Supervisor {
                 }
                 Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
                 _ = second.tick() => {
+                    self.send_status_line(&mut status_line);
                     let snapshot = self.cell.load();
                     let mut rng = self.rng.split();
                     upkeep(&snapshot, self.event_cx(), &mut rng);
@@ -223,7 +228,8 @@ impl Supervisor {
         }
         self.listen(fresh);
         self.reconcile();
-        self.publish_facts(ReloadTrigger::Start);
+        self.publish_facts(ReloadTrigger::Start, &[]);
+        self.expect_reloads();
     }
 
     async fn command(&mut self, command: OperatorCommand) -> Option<ProcessEnd> {
@@ -301,6 +307,7 @@ impl Supervisor {
         };
         metrics.discovery_updated(WorkerId::CONTROL, result, seconds_since_epoch());
         metrics.set_discovery_stale(event.stale);
+        self.report_discovery(event);
         if let Some(detail) = &event.detail {
             let (cluster, source) = (&*event.cluster, event.source.as_str());
             match event.asked {
@@ -463,7 +470,7 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn publish_facts(&self, trigger: ReloadTrigger) {
+    pub(super) fn publish_facts(&self, trigger: ReloadTrigger, changes: &[String]) {
         let snapshot = self.cell.load();
         let process = self.registry.recorder().process();
         process.set_config(ConfigInForce {
@@ -474,13 +481,19 @@ impl Supervisor {
         if trigger == ReloadTrigger::Start {
             process.config_reloaded(ReloadResult::Applied, trigger);
         }
-        self.event(
-            EventKind::Config,
-            "config",
-            "",
-            format!("generation {}", snapshot.generation),
-            bellwether_telemetry::Label::word(trigger),
-        );
+        let generation = snapshot.generation;
+        self.events.push(EventDetails {
+            kind: EventKind::Config,
+            subject: "config".to_owned(),
+            from: match trigger {
+                ReloadTrigger::Start => String::new(),
+                _ => format!("generation {}", generation - 1),
+            },
+            to: format!("generation {generation}"),
+            reason: trigger.word().to_owned(),
+            evidence: one_line(&changes.join("; ")),
+            generation,
+        });
         self.publish_certificates();
     }
 

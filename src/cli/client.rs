@@ -392,6 +392,11 @@ pub(crate) fn understood<T: serde::de::DeserializeOwned>(
     })
 }
 
+/// Text as a segment of a path, or a value in a query.
+pub(crate) fn escaped(text: &str) -> String {
+    percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
 /// Writes data to standard output.
 pub fn print(text: &str) -> ExitCode {
     match io::stdout().lock().write_all(text.as_bytes()) {

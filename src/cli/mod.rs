@@ -6,13 +6,16 @@ pub mod config;
 pub mod copies;
 pub mod demo;
 pub mod drain;
+pub mod events;
 pub mod explain;
 pub mod fleet;
 pub mod leader;
 pub mod loglevel;
+pub mod orders;
 pub mod reload;
 pub mod run;
 pub mod schema;
+pub mod status;
 pub mod transaction;
 pub mod wait;
 
@@ -40,6 +43,14 @@ enum Job {
     Check(check::CheckArgs),
     /// Show the configuration in force
     Config(config::ConfigArgs),
+    /// Show what is wrong in a running proxy, since when, why, and what to do
+    Status(status::StatusArgs),
+    /// List the changes of state in a running proxy
+    Events(events::EventsArgs),
+    /// Open a circuit breaker for maintenance, or close it
+    Breaker(orders::BreakerArgs),
+    /// Take an endpoint out of service for some time, or put it back
+    Endpoint(orders::EndpointArgs),
     /// Show the route that a request takes, and the reasons against earlier ones
     Explain(explain::ExplainArgs),
     /// Show the leader of a cluster and the evidence for it; pause writes for a switchover
@@ -88,6 +99,10 @@ pub fn main() -> ExitCode {
         }),
         Some(Job::Config(args)) => config::run(&args),
         Some(Job::Schema(args)) => schema::run(&args),
+        Some(Job::Status(args)) => status::run(&args),
+        Some(Job::Events(args)) => events::run(&args),
+        Some(Job::Breaker(args)) => orders::breaker(&args),
+        Some(Job::Endpoint(args)) => orders::endpoint(&args),
         Some(Job::Explain(args)) => explain::run(&args),
         Some(Job::Leader(args)) => leader::run(&args),
         Some(Job::Copies(args)) => copies::run(&args),

@@ -160,6 +160,7 @@ async fn in_time<T>(
 /// Logs why TLS fails, at most once an hour per endpoint, because it fails for every connection alike. Clients learn no more than
 /// `tls_failed`.
 pub(super) fn log_tls_failure(cluster: &Cluster, endpoint: &Endpoint, error: &HandshakeError, now: Moment) {
+    endpoint.state.last_failure.record_tls(error.source.to_string());
     let mut next = endpoint.state.tls_told_again.lock();
     if now < *next {
         return;

@@ -1,5 +1,6 @@
 //! Endpoint: one address of a cluster, with its settings from the configuration or from discovery, and its state.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 
 use super::active_breaker::ActiveBreaker;
+use super::last_failure::LastFailure;
 use super::liveness::Watched;
 use bellwether_net::SocketAddress;
 use bellwether_telemetry::EndpointMetrics;
@@ -39,6 +41,8 @@ pub struct Endpoint {
     pub authority: HeaderValue,
     /// Label `name`: the name under which registries may report the endpoint.
     pub name: Option<Arc<str>>,
+    /// All labels, for display.
+    pub labels: Arc<BTreeMap<String, String>>,
     /// Share of traffic relative to the other endpoints; 0 drains the endpoint.
     pub weight: u32,
     /// Priority; lower numbers are used first.
@@ -86,6 +90,8 @@ pub struct EndpointState {
     pub arbiter: Arbiter,
     /// Times of the last answer, of the last local failure and of the last failed connect.
     pub last_response: LastResponse,
+    /// Kind and time of the latest failed attempt.
+    pub last_failure: LastFailure,
     /// Places under the limit per endpoint; used only where there is one.
     pub(super) places: Places,
     /// State of the ejection; the arbiter has a copy.
@@ -191,6 +197,7 @@ impl EndpointState {
             load: Load::default(),
             arbiter: Arbiter::new(joined),
             last_response: LastResponse::new(),
+            last_failure: LastFailure::default(),
             places: Places::default(),
             ejection: Arc::default(),
             recent: Recent::new(),

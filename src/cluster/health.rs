@@ -97,8 +97,7 @@ impl Cluster {
             evidence,
             generation: event_cx.generation,
         });
-        let (subject, evidence) = (&*event.subject, &*event.evidence);
-        tracing::info!(subject, from, to, reason, evidence, "health");
+        tracing::info!(subject = &*event.subject, from, to, reason, "{}", event.text);
     }
 
     /// True if any other endpoint of the cluster is usable.

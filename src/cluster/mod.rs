@@ -17,6 +17,7 @@ pub mod health;
 pub mod heartbeat;
 pub mod http_client;
 pub mod kubernetes;
+pub mod last_failure;
 mod liveness;
 pub mod outliers;
 pub mod pool;
@@ -167,6 +168,12 @@ impl Cluster {
     pub fn has_room_for_retry(&self, priority: Priority) -> bool {
         self.limit(RequestClass::Brief)
             .is_none_or(|limit| self.requests() <= priority.share(limit))
+    }
+
+    /// True if the limit of the cluster has no place for a new request of this priority.
+    pub fn is_full(&self, priority: Priority) -> bool {
+        self.limit(RequestClass::Brief)
+            .is_some_and(|limit| self.requests() >= priority.share(limit))
     }
 
     /// Limit of the cluster as a whole: the configured one, or the adaptive one if that is lower.

@@ -78,6 +78,7 @@ impl World {
             host: "localhost".into(),
             authority: HeaderValue::from_static("localhost"),
             name: None,
+            labels: Arc::default(),
             weight: 1,
             priority: 0,
             zone: None,

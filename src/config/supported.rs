@@ -13,7 +13,7 @@ use super::table::Sp;
 pub const CODE: &str = "E0610";
 
 /// Keys whose defaults are not in force either, so `config show` leaves them out unless they are written.
-pub const UNPERFORMED: &[&str] = &["dashboard", "original_destination", "tracing"];
+pub const UNPERFORMED: &[&str] = &["original_destination", "tracing"];
 
 /// Refuses written blocks that this version does not perform.
 pub fn check(config: &Config, out: &mut Diagnostics) {

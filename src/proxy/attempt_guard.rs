@@ -501,7 +501,8 @@ impl Drop for AttemptGuard {
         self.judge(now);
         let endpoint = &self.cluster.endpoints[self.index];
         let outcome = OutcomeLabel::from(self.outcome());
-        self.cluster.metrics.attempt_ended(
+        self.cluster.metrics.attempt_ended_at(
+            &endpoint.metrics,
             self.worker.id,
             &AttemptEnd {
                 code: self.code,
@@ -509,6 +510,11 @@ impl Drop for AttemptGuard {
                 duration,
             },
         );
-        endpoint.metrics.attempt_ended(self.worker.id, outcome);
+        if outcome == OutcomeLabel::Failure {
+            endpoint
+                .state
+                .last_failure
+                .record(failure_of(self.ending), self.code, now);
+        }
     }
 }

@@ -75,6 +75,11 @@ impl ConnectionRefusal {
             RefusalCause::Late(_) => ConnectionRejection::Timeout,
             RefusalCause::Flood => ConnectionRejection::Flood,
         };
+        if let RefusalCause::Tls(error) = &self.cause {
+            listener
+                .metrics
+                .handshake_failed(worker.id, error.failure.as_str());
+        }
         listener.metrics.connection_rejected(worker.id, reason);
         self.write(reason.word(), listener, shared, worker.tools.wheel.now());
     }

@@ -131,6 +131,7 @@ impl Blueprint {
             host,
             authority,
             name: member.labels.get("name").map(|name| name.as_str().into()),
+            labels: Arc::clone(&member.labels),
             weight: member.weight,
             priority: member.priority,
             zone: member.zone.clone(),

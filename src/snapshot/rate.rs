@@ -175,6 +175,11 @@ pub(super) fn judge(
 }
 
 impl RateLimit {
+    /// True if the limit would refuse this request now, as far as this proxy knows. Counts nothing.
+    pub fn would_refuse(&self, source: &KeySource<'_>, now: Moment) -> bool {
+        self.mode.enforces() && self.buckets.is_exhausted(self.key(source), &self.rate, now)
+    }
+
     pub(super) fn key(&self, source: &KeySource<'_>) -> u64 {
         bucket_hash(&self.keys, source, self.seed)
     }

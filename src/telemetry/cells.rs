@@ -252,7 +252,7 @@ impl Bounds {
 
     /// Index of the first bucket whose bound is not below `value`; the last bucket has no bound.
     #[inline]
-    fn bucket(&self, value: u64) -> usize {
+    pub(crate) fn bucket(&self, value: u64) -> usize {
         let bits = (u64::BITS - value.leading_zeros()) as usize;
         let mut index = self.start[bits] as usize;
         while self.upper.get(index).is_some_and(|bound| *bound < value) {
@@ -288,13 +288,24 @@ impl HistogramCells {
     /// Records a value with two additions. `bounds` must be those of the constructor.
     #[inline]
     pub(crate) fn record(&self, bounds: &Bounds, access: CellAccess, value: u64) {
+        self.record_in(bounds.bucket(value), access, value);
+    }
+
+    /// Records a value whose bucket is known.
+    #[inline]
+    pub(crate) fn record_in(&self, bucket: usize, access: CellAccess, value: u64) {
         let Some((sum, buckets)) = self.cells.split_last() else {
             return;
         };
-        if let Some(bucket) = buckets.get(bounds.bucket(value)) {
+        if let Some(bucket) = buckets.get(bucket) {
             bucket.add(access, 1);
         }
         sum.add(access, value);
+    }
+
+    /// Number of recorded values.
+    pub(crate) fn count(&self) -> u64 {
+        self.cells.iter().rev().skip(1).map(Cell64::get).sum()
     }
 }
 
@@ -351,6 +362,19 @@ impl CodeCells {
             }
             None if code == 0 => self.none[outcome].add(access, 1),
             None => self.other[outcome].add(access, 1),
+        }
+    }
+
+    /// Adds the failures to `total`, by status; 0 stands for none or an invalid one.
+    pub(crate) fn failures(&self, total: &mut std::collections::BTreeMap<u16, u64>) {
+        let outcome = OutcomeLabel::Failure.index();
+        let pages = (1..).zip(&self.pages[outcome]);
+        let known = pages.filter_map(|(class, page)| Some((class * 100..).zip(page.get()?.iter())));
+        let cells = known
+            .flatten()
+            .chain([(0, &self.none[outcome]), (0, &self.other[outcome])]);
+        for (status, cell) in cells.filter(|(_, cell)| cell.get() > 0) {
+            *total.entry(status).or_default() += cell.get();
         }
     }
 

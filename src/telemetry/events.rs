@@ -51,6 +51,8 @@ pub enum EventKind {
     Panic,
     /// The overload level of the process.
     Overload,
+    /// The beginning, change or end of a problem that `bellwether status` shows.
+    Problem,
     /// The connection to the state that proxies share.
     Fleet,
     /// A transaction that needs an operator, or a command to one.
@@ -73,6 +75,7 @@ impl EventKind {
         Self::Leader,
         Self::Panic,
         Self::Overload,
+        Self::Problem,
         Self::Fleet,
         Self::Transaction,
     ];
@@ -93,6 +96,7 @@ impl EventKind {
             Self::Leader => "leader",
             Self::Panic => "panic",
             Self::Overload => "overload",
+            Self::Problem => "problem",
             Self::Fleet => "fleet",
             Self::Transaction => "transaction",
         }
@@ -130,6 +134,8 @@ pub struct Event {
     pub seq: u64,
     /// Milliseconds since 1970. Can go back when the clock is set; `seq` never does.
     pub time: u64,
+    /// The change as a sentence.
+    pub text: String,
     /// Kind of state that changed.
     pub kind: EventKind,
     /// Object whose state changed.
@@ -179,6 +185,7 @@ impl Events {
     /// Stores a change and sends it to live readers.
     pub fn push(&self, change: EventDetails) -> Arc<Event> {
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let text = change.text();
         let EventDetails {
             kind,
             subject,
@@ -192,6 +199,7 @@ impl Events {
         ring.last += 1;
         let event = Arc::new(Event {
             seq: ring.last,
+            text,
             time: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
             kind,
             subject,

@@ -7,6 +7,7 @@
 //! Every method that counts takes the [`WorkerId`] of the calling thread ([`WorkerId::CONTROL`] for threads that are not
 //! workers). Invariant: whatever one method adds to a gauge must be subtracted by its counterpart, on any worker.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -27,6 +28,7 @@ use super::labels::{
     ReadResult, ReloadResult, ReloadTrigger, RetryResult, ServedBy, SessionToken, ShedReason, ShedScope,
     Side, TlsResult, UpstreamFailure,
 };
+use super::traffic::TrafficWindow;
 use super::transactions::TransactionMetrics;
 
 /// Result of a request, for [`RouteMetrics::request_ended`].
@@ -62,6 +64,8 @@ pub struct AttemptEnd {
 pub struct ListenerMetrics {
     pub(crate) name: Arc<str>,
     pub(crate) cells: Sharded<ListenerBlock>,
+    /// Recent refusals by the limit of the listener, and by that per address.
+    pub(crate) over_limits: [TrafficWindow; 2],
 }
 
 #[derive(Debug)]
@@ -69,6 +73,7 @@ pub(crate) struct ListenerBlock {
     pub(crate) open: Cell64,
     pub(crate) accepted: Cell64,
     pub(crate) rejected: [Cell64; ConnectionRejection::COUNT],
+    pub(crate) failed_handshakes: parking_lot::Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl CellBlock for ListenerBlock {
@@ -77,6 +82,7 @@ impl CellBlock for ListenerBlock {
             open: Cell64::default(),
             accepted: Cell64::default(),
             rejected: Default::default(),
+            failed_handshakes: parking_lot::Mutex::default(),
         }
     }
 }
@@ -86,6 +92,7 @@ impl ListenerMetrics {
         Self {
             name,
             cells: Sharded::new(layout),
+            over_limits: Default::default(),
         }
     }
 
@@ -108,6 +115,18 @@ impl ListenerMetrics {
     pub fn connection_rejected(&self, worker: WorkerId, reason: ConnectionRejection) {
         let slot = self.cells.at(worker);
         slot.block.rejected[reason.index()].add(slot.access, 1);
+    }
+
+    /// Counts the cause of a failed TLS handshake.
+    pub fn handshake_failed(&self, worker: WorkerId, cause: &'static str) {
+        *self
+            .cells
+            .at(worker)
+            .block
+            .failed_handshakes
+            .lock()
+            .entry(cause)
+            .or_default() += 1;
     }
 
     /// Number of open connections, over all workers.
@@ -165,6 +184,8 @@ impl TcpMetrics {
 pub struct RouteMetrics {
     pub(crate) name: Arc<str>,
     pub(crate) cells: Sharded<RouteBlock>,
+    /// Requests of the last seconds.
+    pub recent: TrafficWindow,
     /// Consistency level of reads as an index into [`ConsistencyLabel`] plus 1; 0 without a cluster that has a leader.
     pub(crate) consistency: AtomicU64,
 }
@@ -214,6 +235,7 @@ impl RouteMetrics {
             name,
             cells: Sharded::new(layout),
             consistency: AtomicU64::new(0),
+            recent: TrafficWindow::default(),
         }
     }
 
@@ -612,6 +634,21 @@ impl ClusterMetrics {
             .record(&self.cells.layout().latency, access, nanos(end.duration));
     }
 
+    /// Counts the end of an HTTP attempt here and at its endpoint, with one search for the bucket of its duration.
+    #[inline]
+    pub fn attempt_ended_at(&self, endpoint: &EndpointMetrics, worker: WorkerId, end: &AttemptEnd) {
+        let duration = nanos(end.duration);
+        let bucket = self.cells.layout().latency.bucket(duration);
+        let slot = self.cells.at(worker);
+        slot.block.in_flight.sub(slot.access, 1);
+        slot.block.attempts.add(slot.access, end.code, end.outcome);
+        slot.block.duration.record_in(bucket, slot.access, duration);
+        let slot = endpoint.cells.at(worker);
+        slot.block.in_flight.sub(slot.access, 1);
+        slot.block.duration.record_in(bucket, slot.access, duration);
+        slot.block.attempts[end.outcome.index()].add(slot.access, 1);
+    }
+
     /// Counts the reason of a failed attempt, in addition to [`ClusterMetrics::attempt_ended`].
     pub fn attempt_failed(&self, worker: WorkerId, reason: UpstreamFailure) {
         let slot = self.cells.at(worker);
@@ -804,6 +841,8 @@ pub struct EndpointMetrics {
     /// True if the handle stands for several endpoints; then states that cannot be added up are not exported.
     pub(crate) folded: bool,
     pub(crate) cells: Sharded<EndpointBlock>,
+    /// Attempts of the last seconds.
+    pub recent: TrafficWindow,
     pub(crate) up: AtomicBool,
     /// Weight, as bits of an `f64`.
     pub(crate) weight: AtomicU64,
@@ -817,11 +856,14 @@ pub struct EndpointMetrics {
 pub(crate) struct EndpointBlock {
     pub(crate) in_flight: Cell64,
     pub(crate) attempts: [Cell64; OutcomeLabel::COUNT],
+    /// Durations of HTTP attempts, for the status. Not exported, because of the number of series.
+    pub(crate) duration: HistogramCells,
 }
 
 impl CellBlock for EndpointBlock {
-    fn empty(_: &Layout) -> Self {
+    fn empty(layout: &Layout) -> Self {
         Self {
+            duration: HistogramCells::new(&layout.latency),
             in_flight: Cell64::default(),
             attempts: Default::default(),
         }
@@ -835,6 +877,7 @@ impl EndpointMetrics {
             endpoint,
             folded,
             cells: Sharded::new(layout),
+            recent: TrafficWindow::default(),
             up: AtomicBool::new(true),
             weight: AtomicU64::new(1_f64.to_bits()),
             latency: AtomicU64::new(0_f64.to_bits()),

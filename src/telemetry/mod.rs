@@ -10,6 +10,7 @@ mod cells;
 mod cgroup;
 mod copies;
 pub mod diagnostics;
+mod event_text;
 mod events;
 #[cfg(test)]
 mod exposition;
@@ -18,7 +19,9 @@ mod labels;
 pub mod names;
 mod process;
 mod recorder;
+mod sampling;
 mod scrape;
+mod traffic;
 mod transactions;
 mod vitals;
 
@@ -38,5 +41,6 @@ pub use handles::{
 pub use labels::*;
 pub use process::{Descriptors, ProcessUsage};
 pub use recorder::{BuildInfo, Recorder, RecorderSettings};
+pub use traffic::{RecentCounts, TRAFFIC_SAMPLES, TrafficSum, TrafficWindow};
 pub use transactions::TransactionMetrics;
 pub use vitals::{SAMPLE, VitalSigns, Vitals, WORKER_HEARTBEAT};

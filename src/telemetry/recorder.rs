@@ -198,6 +198,11 @@ impl Recorder {
         known.max_endpoints = max_endpoints;
     }
 
+    /// Buckets of response times.
+    pub fn buckets(&self) -> &Bounds {
+        &self.layout.latency
+    }
+
     /// Handle for the metrics of the process.
     pub fn process(&self) -> Arc<ProcessMetrics> {
         Arc::clone(&self.process)

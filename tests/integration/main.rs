@@ -56,6 +56,7 @@ mod retries;
 mod routing;
 mod sessions;
 mod smuggling;
+mod status;
 mod streaming;
 mod strong;
 mod support;

@@ -65,6 +65,8 @@ impl Attempt {
     pub(super) fn failed(mut self, error: &ConnectError) {
         let Some(why) = error.failure() else { return };
         self.cluster.metrics.attempt_failed(self.worker.id, why);
+        let last_failure = &self.cluster.endpoints[self.index].state.last_failure;
+        last_failure.record(Some(why), 0, self.worker.tools.wheel.recent());
         self.judge(AttemptOutcome::Failure(Origin::Local), kind_of(why));
     }
 

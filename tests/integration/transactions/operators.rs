@@ -36,6 +36,8 @@ async fn an_undo_that_is_never_accepted_is_stuck_until_it_is_skipped() {
         proxy.metrics().await.sum("bellwether_transactions_stuck", &[]),
         1.0
     );
+    let stuck = crate::status::problem(&proxy, "transactions_stuck").await;
+    assert_eq!(stuck["command"], "bellwether transaction --state stuck");
     assert!(proxy.stderr().contains(&format!("bellwether transaction {id}")));
 
     proxy.signal(rustix::process::Signal::TERM);

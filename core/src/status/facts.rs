@@ -1,0 +1,98 @@
+//! Facts about routes and clusters, from which problems are found.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::breaker::BreakerReport;
+use crate::group::GroupPhase;
+use crate::moment::Moment;
+
+/// Numbers of failed requests, by the status of the service or the reason word of the proxy.
+pub type FailureCounts = BTreeMap<String, u64>;
+
+/// State of a route.
+#[derive(Debug, Clone, Default)]
+pub struct RouteFacts {
+    /// Name of the route.
+    pub name: String,
+    /// Cluster to which its failures are attributed; none if it does not forward.
+    pub cluster: Option<String>,
+    /// Requests of the last ten seconds.
+    pub requests: u64,
+    /// Failed requests among `requests`.
+    pub failed: u64,
+    /// Kinds of these failures.
+    pub failures: FailureCounts,
+    /// Failures since the previous judgement.
+    pub newly_failed: u64,
+    /// Requests since the last second with a failure.
+    pub successes_in_row: u64,
+    /// True if a fallback serves the requests that a breaker refuses.
+    pub has_fallback: bool,
+    /// Breaker that refuses requests because of failures.
+    pub breaker: Option<BreakerFacts>,
+}
+
+/// State of a circuit breaker that has opened.
+#[derive(Debug, Clone)]
+pub struct BreakerFacts {
+    /// Name of the breaker.
+    pub id: String,
+    /// Present state.
+    pub report: BreakerReport,
+    /// First opening in a row.
+    pub since: Moment,
+    /// Failures of the ten seconds before that opening.
+    pub failures: FailureCounts,
+}
+
+/// State of a cluster.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterFacts {
+    /// Name of the cluster.
+    pub name: String,
+    /// Number of endpoints, without those that are drained on purpose.
+    pub endpoints: usize,
+    /// Endpoints among them that are out of service, or fail all attempts.
+    pub troubled: Vec<EndpointFacts>,
+    /// True if a TCP listener or a route without a fallback depends on the cluster.
+    pub is_needed: bool,
+    /// True if the latest attempts at some endpoint have succeeded.
+    pub succeeds: bool,
+    /// Requests that wait because of a concurrency limit.
+    pub queued: u32,
+    /// Leadership, unless a leader takes writes.
+    pub leader: Option<LeaderFacts>,
+}
+
+/// State of an endpoint that is out of service, or fails all attempts.
+#[derive(Debug, Clone, Default)]
+pub struct EndpointFacts {
+    /// Address of the endpoint.
+    pub address: String,
+    /// Trouble in words that can follow the address: `responds with 503`.
+    pub trouble: String,
+    /// True if the trouble is a failed TLS handshake.
+    pub fails_tls: bool,
+    /// Time since which the endpoint is out of service; none if it still gets requests.
+    pub out_since: Option<Moment>,
+    /// Time of the next test request, if one is planned.
+    pub next_test: Option<Moment>,
+    /// Time for which a test request has been due while the cluster had traffic.
+    pub test_due_for: Duration,
+}
+
+/// State of a cluster in which no leader takes writes.
+#[derive(Debug, Clone, Default)]
+pub struct LeaderFacts {
+    /// Phase of the group; steady if an operator has paused writes.
+    pub phase: GroupPhase,
+    /// Reason for the phase.
+    pub why: String,
+    /// Writes that wait.
+    pub waiting: u32,
+    /// Longest wait of a write; none if writes do not wait.
+    pub max_wait: Option<Duration>,
+    /// True if a member claims to lead in an epoch that is over.
+    pub has_stale_claim: bool,
+}

@@ -1,0 +1,56 @@
+//! Problems of a cluster in which no leader takes writes.
+
+use super::facts::{ClusterFacts, RouteFacts};
+use super::finding::{Finding, Impact};
+use super::service::troubles;
+use super::words::span;
+use crate::group::GroupPhase;
+
+pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
+    let (name, leader) = (&*cluster.name, cluster.leader.as_ref()?);
+    let (impact, does) = match (leader.phase, leader.max_wait) {
+        (GroupPhase::Conflict | GroupPhase::Fenced, _) | (_, None) => (
+            Impact::Refusing,
+            "Refuses writes with 503, so that none reaches the wrong endpoint.".to_owned(),
+        ),
+        (_, Some(most)) => (
+            match routes.iter().any(|route| route.failed > 0) {
+                true => Impact::Refusing,
+                false => Impact::Waiting,
+            },
+            format!(
+                "Holds writes for up to {} each ({} now), then refuses them.",
+                span(most),
+                leader.waiting
+            ),
+        ),
+    };
+    let new = |cause, title: String| Finding::new(cause, name, impact, title).command(&["leader", name]);
+    let accept =
+        "If the cluster was restored or rebuilt on purpose, accept its epoch. Later writes may be lost.";
+    let finding = match leader.phase {
+        GroupPhase::Steady => new("writes_paused", format!("Writes to {name} are paused"))
+            .you("Resume them when the switchover is done. The pause also ends by itself.")
+            .command(&["leader", name, "resume"]),
+        GroupPhase::NoLeader if leader.has_stale_claim => new("no_leader", format!("{name} has no leader"))
+            .you(format!("A member claims an epoch that is over. Wait for an election. {accept}")),
+        GroupPhase::NoLeader | GroupPhase::LeaderUnreachable => new("no_leader", format!("{name} has no leader"))
+            .you("Wait for the election. If it does not end, check that the members run and reach each other and this machine."),
+        GroupPhase::Isolated => new("isolated", format!("The leader of {name} is unknown"))
+            .you("Check that the members or the registry run, and can be reached from this machine."),
+        GroupPhase::Conflict => new("leader_conflict", format!("{name} has more than one leader"))
+            .you("Find out which member has the latest data, and stop or demote the others."),
+        GroupPhase::Fenced => new("fenced", format!("The epoch of {name} has gone back"))
+            .you(accept)
+            .command(&["leader", name, "accept-epoch"]),
+    };
+    let why = match leader.phase {
+        GroupPhase::Steady => "An operator has paused them.".to_owned(),
+        _ => format!("Writes have no destination: {}.", leader.why),
+    };
+    Some(Finding {
+        id: format!("leader/{name}"),
+        routes: routes.iter().map(|route| route.name.clone()).collect(),
+        ..finding.why(format!("{why} {}", troubles(cluster))).does(does)
+    })
+}

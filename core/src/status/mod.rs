@@ -1,0 +1,83 @@
+//! Problems of a running proxy: what is wrong, how it affects users, and what to do about it.
+//!
+//! [`judge`] is the only place that decides this. The log, `bellwether status`, systemd's status line and the web page
+//! print its sentences. A [`ProblemJournal`] follows the results over time, and decides about the lines of the log.
+//!
+//! To add a cause, add a variant of [`Notice`] with its sentences. An endpoint that a source takes out of service needs
+//! nothing: the evidence of that source is shown.
+
+mod facts;
+mod finding;
+mod journal;
+mod leader;
+mod notice;
+mod service;
+#[cfg(all(test, not(loom)))]
+mod tests;
+pub mod words;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use facts::{BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, LeaderFacts, RouteFacts};
+pub use finding::{Finding, Impact};
+pub use journal::{JournalLine, OpenProblem, ProblemJournal};
+pub use notice::Notice;
+
+/// State of a proxy at one moment. Routes and clusters without any trouble may be left out.
+#[derive(Debug, Default)]
+pub struct StatusFacts {
+    /// Clusters with trouble, and those of `routes`.
+    pub clusters: Vec<ClusterFacts>,
+    /// Routes with recent failures, or with a breaker that is not closed.
+    pub routes: Vec<RouteFacts>,
+    /// Conditions that are judged on their own.
+    pub notices: Vec<Notice>,
+}
+
+/// Finds the problems, one for each cause. Those that affect users most come first.
+#[must_use]
+pub fn judge(facts: &StatusFacts) -> Vec<Finding> {
+    let mut found: Vec<Finding> = facts.notices.iter().filter_map(Notice::finding).collect();
+    // Failures of a route in maintenance say nothing about its cluster.
+    let explained: BTreeSet<String> = found.iter().flat_map(|finding| finding.routes.clone()).collect();
+    let mut by_cluster: BTreeMap<&str, Vec<&RouteFacts>> = BTreeMap::new();
+    for route in facts
+        .routes
+        .iter()
+        .filter(|route| !explained.contains(&route.name))
+    {
+        match &route.cluster {
+            Some(cluster) => by_cluster.entry(cluster).or_default().push(route),
+            None => found.extend(service::of_route(route)),
+        }
+    }
+    for cluster in &facts.clusters {
+        let routes = by_cluster.remove(&*cluster.name).unwrap_or_default();
+        // Each of these explains the ones after it.
+        let causes = [
+            leader::judge(cluster, &routes),
+            service::judge(cluster, &routes),
+            service::endpoints_out(cluster),
+        ];
+        let mut explained_by = Vec::new();
+        for mut finding in causes.into_iter().flatten() {
+            finding.cluster = Some(cluster.name.clone());
+            finding.explained_by.clone_from(&explained_by);
+            explained_by.push(finding.id.clone());
+            found.push(finding);
+        }
+    }
+    found.sort_by(|a, b| (a.impact, &a.id).cmp(&(b.impact, &b.id)));
+    found.dedup_by(|a, b| a.id == b.id);
+    found
+}
+
+/// Summary of problems that are ordered by impact, in one line.
+#[must_use]
+pub fn headline(problems: &[&OpenProblem]) -> String {
+    match problems.first() {
+        None => "All is well".to_owned(),
+        Some(first) if first.finding.impact.hurts() => first.finding.title.clone(),
+        Some(_) => "Users are not affected".to_owned(),
+    }
+}

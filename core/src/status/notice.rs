@@ -1,0 +1,351 @@
+//! Conditions that are judged on their own: of the process, of its files, and orders of operators.
+
+use std::time::Duration;
+
+use super::finding::{Finding, Impact};
+use super::words::{counted, span};
+use crate::moment::Moment;
+use crate::shed::OverloadLevel;
+
+/// A condition that may need the attention of an operator.
+#[derive(Debug, Clone, PartialEq)]
+#[expect(missing_docs, reason = "the comment of each variant covers its fields")]
+pub enum Notice {
+    /// The last reload was refused with this error.
+    ReloadRefused { error: String },
+    /// The configuration files have changed, and no reload has followed.
+    ReloadOverdue,
+    /// The last query of a cluster's discovery gave no usable result.
+    DiscoveryStale { cluster: String, error: String },
+    /// A certificate is in use; `left` is zero after its expiry.
+    Certificate {
+        file: String,
+        owner: String,
+        lifetime: Duration,
+        left: Duration,
+    },
+    /// A changed certificate file could not be loaded.
+    CertificateRefused { owner: String, error: String },
+    /// A listener has refused connections in the last ten seconds, because of the limit with this key.
+    ConnectionLimit {
+        listener: String,
+        key: &'static str,
+        refused: u64,
+    },
+    /// The overload guard is at this level.
+    Overload {
+        level: OverloadLevel,
+        is_enforced: bool,
+        evidence: String,
+    },
+    /// The process distrusts its own measurements; `throttled` is the share of time without the CPU.
+    Unwell { lag: Duration, throttled: f32 },
+    /// Readiness has waited for this condition longer than a start usually takes.
+    NotReady { condition: String },
+    /// Transactions of a route cannot finish.
+    StuckTransactions { route: String, count: u64 },
+    /// The Redis of the fleet cannot be reached.
+    FleetUnreachable,
+    /// The Raft voter of this proxy is not part of a majority.
+    NoQuorum,
+    /// The proxy drains.
+    Draining,
+    /// An operator holds a breaker open; `is_noticed` is false if a fallback serves the routes without errors.
+    ForcedOpen {
+        breaker: String,
+        routes: Vec<String>,
+        is_noticed: bool,
+        reason: String,
+        until: Moment,
+    },
+    /// An operator holds a breaker closed.
+    ForcedClosed {
+        breaker: String,
+        reason: String,
+        until: Moment,
+    },
+    /// An operator has drained an endpoint.
+    Drained {
+        cluster: String,
+        address: String,
+        reason: String,
+        until: Moment,
+    },
+}
+
+impl Notice {
+    /// True if a certificate should have been renewed by now: in the last fifth of its lifetime, at most 14 days.
+    #[must_use]
+    pub fn expires_soon(lifetime: Duration, left: Duration) -> bool {
+        left <= (lifetime / 5).min(Duration::from_secs(14 * 86_400))
+    }
+
+    pub(super) fn finding(&self) -> Option<Finding> {
+        Some(match self {
+            Self::ReloadRefused { error } => reload_refused(error),
+            Self::ReloadOverdue => reload_overdue(),
+            Self::DiscoveryStale { cluster, error } => discovery_stale(cluster, error),
+            Self::Certificate {
+                file,
+                owner,
+                lifetime,
+                left,
+            } => Self::expires_soon(*lifetime, *left).then(|| certificate(file, owner, *left))?,
+            Self::CertificateRefused { owner, error } => certificate_refused(owner, error),
+            Self::ConnectionLimit {
+                listener,
+                key,
+                refused,
+            } => connection_limit(listener, key, *refused),
+            Self::Overload {
+                level,
+                is_enforced,
+                evidence,
+            } => overload(*level, *is_enforced)?.why(evidence),
+            Self::Unwell { lag, throttled } => slow_machine(*lag, *throttled),
+            Self::NotReady { condition } => not_ready(condition),
+            Self::StuckTransactions { route, count } => stuck(route, *count),
+            Self::FleetUnreachable => fleet_unreachable(),
+            Self::NoQuorum => no_quorum(),
+            Self::Draining => draining(),
+            Self::ForcedOpen {
+                breaker,
+                routes,
+                is_noticed,
+                reason,
+                until,
+            } => order(
+                forced_open(breaker, routes, Impact::refusing_if(*is_noticed)),
+                reason,
+                *until,
+            ),
+            Self::ForcedClosed {
+                breaker,
+                reason,
+                until,
+            } => order(forced_closed(breaker), reason, *until),
+            Self::Drained {
+                cluster,
+                address,
+                reason,
+                until,
+            } => order(drained(cluster, address), reason, *until),
+        })
+    }
+}
+
+fn reload_refused(error: &str) -> Finding {
+    Finding::new(
+        "reload_refused",
+        "config",
+        Impact::Later,
+        "The new configuration was refused",
+    )
+    .why(format!("{error}."))
+    .does("Keeps the previous configuration.")
+    .you("Correct the file before the next restart. The command shows all errors.")
+    .command(&["reload"])
+}
+
+fn reload_overdue() -> Finding {
+    Finding::new(
+        "reload_overdue",
+        "config",
+        Impact::Later,
+        "The changed configuration is not in force",
+    )
+    .why("The files have changed, and no reload has followed.")
+    .does("Keeps the previous configuration.")
+    .you("Apply the change, or undo it.")
+    .command(&["reload"])
+}
+
+fn discovery_stale(cluster: &str, error: &str) -> Finding {
+    let mut finding = Finding::new(
+        "discovery_stale",
+        cluster,
+        Impact::Later,
+        format!("Discovery of {cluster} fails"),
+    );
+    finding.cluster = Some(cluster.to_owned());
+    finding
+        .why(format!("The last query gave no endpoints: {error}."))
+        .does("Keeps asking, and does not learn of new or removed endpoints meanwhile.")
+        .you("Repair the source before the next deployment of the service.")
+}
+
+fn certificate(file: &str, owner: &str, left: Duration) -> Finding {
+    let (impact, title) = match left.is_zero() {
+        true => (Impact::Refusing, "A certificate has expired".to_owned()),
+        false => (Impact::Later, format!("A certificate expires in {}", span(left))),
+    };
+    Finding::new("certificate_expires", file, impact, title)
+        .why(format!("{file} is in use by {owner}."))
+        .does("Loads a new certificate as soon as the file changes.")
+        .you("Renew it. No restart is needed.")
+}
+
+fn certificate_refused(owner: &str, error: &str) -> Finding {
+    Finding::new(
+        "certificate_refused",
+        owner,
+        Impact::Later,
+        format!("A new certificate of {owner} was refused"),
+    )
+    .why(format!("{error}."))
+    .does("Keeps the previous certificate.")
+    .you("Correct the file before the next restart.")
+}
+
+fn connection_limit(listener: &str, key: &str, refused: u64) -> Finding {
+    let title = format!("Listener {listener} refuses connections");
+    Finding::new(
+        "connection_limit",
+        &format!("{listener}/{key}"),
+        Impact::Refusing,
+        title,
+    )
+    .why(format!(
+        "{} exceeded `{key}` in the last 10 s.",
+        counted(refused, "connection")
+    ))
+    .does("Closes connections above the limit, and serves the others.")
+    .you("The log names a client. Raise the limit if the traffic is legitimate.")
+}
+
+fn overload(level: OverloadLevel, is_enforced: bool) -> Option<Finding> {
+    let (impact, does) = match level {
+        OverloadLevel::Normal => return None,
+        _ if !is_enforced => (
+            Impact::Later,
+            "Refuses nothing, because the overload guard only observes.",
+        ),
+        OverloadLevel::Elevated => (
+            Impact::Covered,
+            "Gives up extra work, such as hedges and mirrors.",
+        ),
+        OverloadLevel::High => (Impact::Refusing, "Refuses requests, those of low priority first."),
+        OverloadLevel::Critical => (Impact::Refusing, "Refuses requests, and accepts no connections."),
+    };
+    let finding = Finding::new("overload", "process", impact, "The proxy is overloaded");
+    Some(
+        finding
+            .does(does)
+            .you("Give it more of the resource that is short, or add proxies."),
+    )
+}
+
+fn slow_machine(lag: Duration, throttled: f32) -> Finding {
+    let mut finding = Finding::new(
+        "slow_machine",
+        "process",
+        Impact::Waiting,
+        "This machine is too slow",
+    );
+    // The process also distrusts itself when many clusters fail at once, which they report themselves.
+    finding.may_begin = lag > Duration::from_millis(50) || throttled > 0.1;
+    let (lag, throttled) = (lag.as_millis(), throttled * 100.0);
+    finding
+        .why(format!(
+            "Timers of the proxy are {lag} ms late; its CPU quota stops it {throttled:.0} % of the time."
+        ))
+        .does("Suspends ejections, because all endpoints seem slow from here.")
+        .you("Look for other busy processes, or raise the CPU limit. The services may be fine.")
+}
+
+fn not_ready(condition: &str) -> Finding {
+    Finding::new("not_ready", "process", Impact::Later, "The proxy is not ready")
+        .why(format!("It still waits for {condition}."))
+        .does("Responds to /readyz with 503, and serves the requests that arrive anyway.")
+        .you("Check that this source can be reached from this machine.")
+}
+
+fn stuck(route: &str, count: u64) -> Finding {
+    let title = format!("Route {route} has {}", counted(count, "stuck transaction"));
+    let mut finding = Finding::new("transactions_stuck", route, Impact::Waiting, title);
+    finding.route = Some(route.to_owned());
+    finding
+        .why("A step keeps failing or has an unknown result, so the work is neither complete nor undone.")
+        .does("Keeps the records, also through a restart.")
+        .you("Repair the service and retry the step, or do it by hand and skip it.")
+        .command(&["transaction", "--state", "stuck"])
+}
+
+fn fleet_unreachable() -> Finding {
+    Finding::new(
+        "fleet_unreachable",
+        "redis",
+        Impact::Later,
+        "The Redis of the fleet cannot be reached",
+    )
+    .why("A worker has no connection to it.")
+    .does("Keeps connecting. Limits and sessions are not shared meanwhile.")
+    .you("Check that Redis runs. The log has the error.")
+}
+
+fn no_quorum() -> Finding {
+    Finding::new(
+        "no_quorum",
+        "raft",
+        Impact::Later,
+        "This voter is not part of a majority",
+    )
+    .why("It knows no working leader of the Raft voters.")
+    .does("Keeps contacting the other voters. Leases cannot be renewed without a majority.")
+    .you("Check that the other voters run and can be reached.")
+    .command(&["fleet"])
+}
+
+fn draining() -> Finding {
+    Finding::new("draining", "process", Impact::Covered, "The proxy is draining")
+        .why("It was told to drain or to stop.")
+        .does("Responds to /readyz with 503, and finishes running requests.")
+        .you("Unless the process is stopping, end the drain when it should get traffic again.")
+        .command(&["undrain"])
+}
+
+fn forced_open(breaker: &str, routes: &[String], impact: Impact) -> Finding {
+    let mut finding = Finding::new(
+        "forced_open",
+        breaker,
+        impact,
+        format!("{breaker} is in maintenance"),
+    );
+    finding.routes = routes.to_vec();
+    finding
+        .does("Holds the circuit breaker open, so no request passes it.")
+        .command(&["breaker", breaker, "close"])
+}
+
+fn forced_closed(breaker: &str) -> Finding {
+    Finding::new(
+        "forced_closed",
+        breaker,
+        Impact::Later,
+        format!("Circuit breaker {breaker} is held closed"),
+    )
+    .does("Forwards all requests, even if they fail.")
+    .command(&["breaker", breaker, "close"])
+}
+
+fn drained(cluster: &str, address: &str) -> Finding {
+    let title = format!("{cluster}: {address} is drained");
+    let mut finding = Finding::new("drained", &format!("{cluster}/{address}"), Impact::Covered, title);
+    (finding.cluster, finding.endpoint) = (Some(cluster.to_owned()), Some(address.to_owned()));
+    finding
+        .does("Sends it no new requests.")
+        .command(&["endpoint", cluster, address, "undrain"])
+}
+
+/// Adds the parts that all orders of operators have.
+fn order(mut finding: Finding, reason: &str, until: Moment) -> Finding {
+    finding.until = Some(until);
+    finding.does.push_str(" The order ends {until}.");
+    let why = match reason {
+        "" => "An operator has ordered it.".to_owned(),
+        reason => format!("An operator has ordered it: \"{reason}\"."),
+    };
+    finding
+        .why(why)
+        .you("Nothing to do, unless it should end earlier.")
+}

@@ -1,0 +1,117 @@
+//! Results of the latest judgement, ten minutes of history, and the conditions that other tasks report.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bellwether_core::Moment;
+use bellwether_core::status::words::counted;
+use bellwether_core::status::{FailureCounts, Impact, Notice, ProblemJournal, headline};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use bellwether_telemetry::TrafficSum;
+
+/// Status of the proxy. No worker uses it.
+#[derive(Debug, Default)]
+pub struct StatusBoard {
+    pub(super) state: Mutex<BoardState>,
+    /// Reported conditions, by their keys.
+    pub(super) notices: Mutex<BTreeMap<String, Notice>>,
+    /// Reasons that operators gave for orders, and the ends of the orders, by breaker.
+    pub(crate) reasons: Mutex<BTreeMap<Arc<str>, (String, Moment)>>,
+    /// Signal after each judgement; true after the last one.
+    pub(super) judged: watch::Sender<bool>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct BoardState {
+    pub(super) journal: ProblemJournal,
+    /// Time of the latest judgement.
+    pub(super) now: Moment,
+    /// Time of day at [`Moment::ZERO`], in milliseconds since 1970.
+    origin: u64,
+    /// Length and traffic of the latest samples.
+    pub(super) samples: VecDeque<(Duration, TrafficSum)>,
+    /// Rate, rate of failures, p50 and p99 of each sample.
+    pub(super) history: VecDeque<(Moment, [f32; 4])>,
+    pub(super) episodes: Vec<ProblemEpisode>,
+    /// First opening in a row and the failures before it, by breaker.
+    pub(super) openings: BTreeMap<Arc<str>, (Moment, FailureCounts)>,
+    /// Endpoints with trouble, by their IDs.
+    pub(super) troubles: BTreeMap<u64, EndpointTrouble>,
+    /// Conditions of readiness, and since when each is missing.
+    pub(super) awaited: BTreeMap<String, Moment>,
+    /// Overview of this second, once a client has asked for it.
+    pub(super) overview: Option<Arc<serde_json::Value>>,
+}
+
+/// A time in which a problem had one impact.
+#[derive(Debug)]
+pub(super) struct ProblemEpisode {
+    pub(super) id: String,
+    pub(super) cluster: Option<String>,
+    pub(super) impact: Impact,
+    pub(super) from: Moment,
+    pub(super) to: Moment,
+}
+
+#[derive(Debug)]
+pub(super) struct EndpointTrouble {
+    pub(super) what: String,
+    /// First removal in a row; none while the endpoint stays in service.
+    pub(super) out_since: Option<Moment>,
+    pub(super) due_since: Option<Moment>,
+}
+
+impl StatusBoard {
+    /// Reports a condition that cannot be read from the snapshot, or its end. A later report with the key replaces it.
+    pub fn report(&self, key: &str, notice: Option<Notice>) {
+        let mut notices = self.notices.lock();
+        match notice {
+            Some(notice) => notices.insert(key.to_owned(), notice),
+            None => notices.remove(key),
+        };
+    }
+
+    /// Ends the reported conditions whose subject no longer exists.
+    pub fn retain(&self, exists: impl Fn(&Notice) -> bool) {
+        self.notices.lock().retain(|_, notice| exists(notice));
+    }
+
+    /// The worst problem in one line, for a service manager.
+    pub fn summary(&self) -> String {
+        let state = self.state.lock();
+        let open = state.journal.open();
+        let Some((first, others)) = open.split_first() else {
+            return headline(&open);
+        };
+        let line = format!("{} ({})", first.finding.title, first.finding.impact.words());
+        match others.len() {
+            0 => line,
+            more => format!("{line}, and {}", counted(more as u64, "more problem")),
+        }
+    }
+}
+
+impl BoardState {
+    /// Sets the time. The origin moves only if the system clock was set, so that dates stay the same between patches.
+    pub(super) fn advance(&mut self, now: Moment) {
+        let today = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let origin = today.saturating_sub(now.since(Moment::ZERO)).as_millis() as u64;
+        if origin.abs_diff(self.origin) > 1000 {
+            self.origin = origin;
+        }
+        (self.now, self.overview) = (now, None);
+    }
+
+    /// Milliseconds since 1970.
+    pub(super) fn date(&self, moment: Moment) -> u64 {
+        self.origin + moment.as_nanos() / 1_000_000
+    }
+
+    /// Moment of a date in seconds since 1970.
+    pub(super) fn moment(&self, seconds: u64) -> Moment {
+        Moment::ZERO.plus(Duration::from_secs(seconds).saturating_sub(Duration::from_millis(self.origin)))
+    }
+}

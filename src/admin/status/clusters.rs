@@ -1,0 +1,223 @@
+//! Facts about clusters, their endpoints and their leaders.
+
+use std::time::Duration;
+
+use bellwether_core::Moment;
+use bellwether_core::arbiter::{Opinion, OpinionSource};
+use bellwether_core::breaker::BreakerState;
+use bellwether_core::group::GroupPhase;
+use bellwether_core::status::{ClusterFacts, EndpointFacts, LeaderFacts};
+
+use super::board::{BoardState, EndpointTrouble};
+use crate::leaders;
+use bellwether_cluster::health::reason;
+use bellwether_cluster::last_failure::DescribedFailure;
+use bellwether_cluster::outliers::kind_of;
+use bellwether_cluster::{Cluster, Endpoint};
+use bellwether_snapshot::Snapshot;
+use bellwether_telemetry::UpstreamFailure;
+
+/// Time that first answers of discovery, checks and elections may take before their absence is a problem.
+pub(super) const STARTING: Duration = Duration::from_secs(5);
+/// Number of failures in a row from which an endpoint in service counts as failing.
+const FAILING: u32 = 3;
+/// Time for which a failure says something about an endpoint that gets no requests.
+const RECENT: Duration = Duration::from_secs(30);
+
+/// Use of a cluster by routes, and its recent attempts.
+#[derive(Debug, Default)]
+pub(super) struct ClusterUsage {
+    pub(super) is_needed: bool,
+    pub(super) has_failing_route: bool,
+    pub(super) has_open_breaker: bool,
+    pub(super) usable: usize,
+    pub(super) failed: u64,
+    /// Longest row of failures at an endpoint.
+    pub(super) failures_in_row: u32,
+    attempts: u64,
+}
+
+/// Samples all endpoints. The result has the indices of the clusters.
+pub(super) fn sample(snapshot: &Snapshot) -> Vec<ClusterUsage> {
+    let mut all = Vec::with_capacity(snapshot.clusters.len());
+    for cluster in &snapshot.clusters {
+        let mut usage = ClusterUsage::default();
+        for endpoint in &cluster.endpoints {
+            let counts = endpoint.metrics.sample();
+            usage.usable += usize::from(endpoint.is_usable() && !is_shut(endpoint));
+            usage.attempts += u64::from(counts.requests);
+            usage.failed += u64::from(counts.failed);
+            usage.failures_in_row = usage.failures_in_row.max(counts.failures_in_row);
+        }
+        all.push(usage);
+    }
+    for tcp in snapshot
+        .listeners
+        .iter()
+        .filter_map(|listener| listener.tcp.as_ref())
+    {
+        all[tcp.cluster.0 as usize].is_needed = true;
+    }
+    all
+}
+
+/// Facts of the clusters that may have a problem.
+pub(super) fn gather(
+    snapshot: &Snapshot,
+    state: &mut BoardState,
+    usage: &[ClusterUsage],
+) -> Vec<ClusterFacts> {
+    let (known, now) = (std::mem::take(&mut state.troubles), state.now);
+    let mut all = Vec::new();
+    for (cluster, usage) in snapshot.clusters.iter().zip(usage) {
+        let (leader, queued) = (leader(cluster, now), cluster.state.gate().waiting());
+        let is_whole = usage.usable == cluster.endpoints.len().max(1) && usage.failures_in_row < FAILING;
+        let is_well = is_whole && leader.is_none() && queued == 0;
+        if !usage.has_failing_route && (is_well || is_starting(cluster, state)) {
+            continue;
+        }
+        let mut facts = ClusterFacts {
+            name: cluster.name.to_string(),
+            is_needed: usage.is_needed,
+            queued,
+            leader,
+            ..ClusterFacts::default()
+        };
+        for endpoint in cluster.endpoints.iter().filter(|endpoint| !is_drained(endpoint)) {
+            facts.endpoints += 1;
+            let counts = endpoint.metrics.recent.counts();
+            let is_used = endpoint.is_usable() || cluster.asks_all();
+            facts.succeeds |= is_used && counts.requests > 0 && counts.successes_in_row > 0;
+            let Some(mut troubled) = trouble(endpoint, usage, now) else {
+                continue;
+            };
+            let before = known.get(&endpoint.state.id);
+            troubled.out_since = troubled
+                .out_since
+                .map(|since| before.and_then(|before| before.out_since).unwrap_or(since));
+            let due_since = (endpoint.is_due(now) && usage.attempts > 0)
+                .then(|| before.and_then(|before| before.due_since).unwrap_or(now));
+            troubled.test_due_for = now.since(due_since.unwrap_or(now));
+            let (what, out_since) = (troubled.trouble.clone(), troubled.out_since);
+            state.troubles.insert(
+                endpoint.state.id,
+                EndpointTrouble {
+                    what,
+                    out_since,
+                    due_since,
+                },
+            );
+            facts.troubled.push(troubled);
+        }
+        all.push(facts);
+    }
+    all
+}
+
+/// True while readiness waits for a first answer about the cluster, and that is not late yet.
+fn is_starting(cluster: &Cluster, state: &BoardState) -> bool {
+    let prefix = format!("cluster {}:", cluster.name);
+    let first = state.awaited.range(prefix.clone()..).next();
+    first.is_some_and(|(condition, since)| {
+        condition.starts_with(&prefix) && state.now.since(*since) < STARTING
+    })
+}
+
+fn is_drained(endpoint: &Endpoint) -> bool {
+    let availability = endpoint.state.availability();
+    let sources = [OpinionSource::Admin, OpinionSource::Discovery];
+    endpoint.weight == 0
+        || sources
+            .into_iter()
+            .any(|source| availability.is_drained_by(source))
+}
+
+/// True if failures have opened a breaker of the endpoint.
+fn is_shut(endpoint: &Endpoint) -> bool {
+    let mut enforced = endpoint
+        .guards
+        .iter()
+        .filter(|guard| guard.settings.mode.enforces());
+    enforced.any(|guard| matches!(guard.breaker.state(), BreakerState::Open | BreakerState::HalfOpen))
+}
+
+/// The latest failure, unless the endpoint has returned to service or accepted a connection since.
+fn standing_failure(endpoint: &Endpoint, now: Moment) -> Option<DescribedFailure> {
+    let state = &endpoint.state;
+    let failure = state.last_failure.describe()?;
+    let has_connected = kind_of(failure.kind).is_unconnected()
+        && state.last_response.answered_within(now.since(failure.at), now);
+    (failure.at >= state.arbiter.entered() && !has_connected).then_some(failure)
+}
+
+fn trouble(endpoint: &Endpoint, usage: &ClusterUsage, now: Moment) -> Option<EndpointFacts> {
+    let in_row = endpoint.metrics.recent.counts().failures_in_row;
+    let failure = standing_failure(endpoint, now);
+    let fails_tls = failure
+        .as_ref()
+        .is_some_and(|failure| failure.kind == UpstreamFailure::Tls);
+    let (trouble, out_since) = if !endpoint.is_usable() {
+        let mut grounds = endpoint.state.arbiter.grounds().into_iter();
+        let (source, ground) =
+            grounds.find(|(_, ground)| matches!(ground.opinion, Opinion::Down | Opinion::Draining))?;
+        if ground.reason == reason::CHECK_PENDING && now.since(ground.since) < STARTING {
+            return None;
+        }
+        let trouble = match (source, failure) {
+            (OpinionSource::Ejection, Some(failure)) if ground.since.since(failure.at) < STARTING => {
+                failure.what
+            }
+            (OpinionSource::Ejection, _) => format!("is ejected ({})", ground.evidence),
+            (OpinionSource::Check, _) => format!("does not pass its health check ({})", ground.evidence),
+            _ => format!(
+                "is {} ({}: {})",
+                ground.opinion.name(),
+                ground.reason,
+                ground.evidence
+            ),
+        };
+        (trouble, Some(ground.since))
+    } else if is_shut(endpoint) {
+        (
+            failure.map_or_else(
+                || "has an open circuit breaker".to_owned(),
+                |failure| failure.what,
+            ),
+            Some(now),
+        )
+    } else {
+        // Behind an open breaker, there are no attempts that could confirm the failure.
+        let holds = |failure: &DescribedFailure| match usage.has_open_breaker {
+            true => endpoint.metrics.recent.counts().successes_in_row == 0,
+            false => in_row >= FAILING && now.since(failure.at) < RECENT,
+        };
+        (failure.filter(holds)?.what, None)
+    };
+    let awaits_probe = endpoint.state.availability().awaits_probe();
+    Some(EndpointFacts {
+        address: endpoint.label.to_string(),
+        trouble,
+        fails_tls,
+        out_since,
+        next_test: endpoint.state.ejection.view(now).until.filter(|_| awaits_probe),
+        test_due_for: Duration::ZERO,
+    })
+}
+
+fn leader(cluster: &Cluster, now: Moment) -> Option<LeaderFacts> {
+    let leadership = cluster.leadership.as_ref()?;
+    let phase = leadership.group.snapshot().view.phase_at(now);
+    if cluster.endpoints.is_empty()
+        || phase == GroupPhase::Steady && !leadership.group.queue.standing(now).paused
+    {
+        return None;
+    }
+    let group = leaders::view(cluster, leadership, now);
+    Some(LeaderFacts {
+        phase,
+        why: group.fenced.unwrap_or(group.why),
+        waiting: group.hold.waiting,
+        max_wait: leadership.hold.as_ref().map(|hold| hold.max_wait),
+        has_stale_claim: group.endpoints.iter().any(|member| member.stale_claimant),
+    })
+}

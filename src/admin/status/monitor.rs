@@ -1,0 +1,125 @@
+//! The task that judges the proxy once a second, and writes the problems to the log and the events.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::status::{Impact, JournalLine, StatusFacts, judge};
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use super::board::{BoardState, ProblemEpisode};
+use super::{clusters, notices, routes};
+use crate::context::AdminContext;
+use bellwether_telemetry::{Bounds, EventDetails, EventKind, TRAFFIC_SAMPLES, TrafficSum};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Length of the history.
+const HISTORY: Duration = Duration::from_secs(600);
+/// Greatest number of episodes in the history, and of problems that add to them at once.
+const MOST_EPISODES: usize = 200;
+const MOST_AT_ONCE: usize = 20;
+
+/// Keeps the status current until cancelled, and then ends its streams.
+pub async fn monitor(context: Arc<AdminContext>, cancel: CancellationToken) {
+    let mut seconds = tokio::time::interval(INTERVAL);
+    seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while cancel.run_until_cancelled(seconds.tick()).await.is_some() {
+        for line in look(&context) {
+            write(&context, line);
+        }
+        context.kept.status.judged.send_replace(false);
+    }
+    context.kept.status.judged.send_replace(true);
+}
+
+fn look(context: &AdminContext) -> Vec<JournalLine> {
+    let (snapshot, now) = (context.cell.load(), context.clock.now());
+    let state = &mut *context.kept.status.state.lock();
+    let elapsed = now.since(state.now);
+    state.advance(now);
+    let mut facts = StatusFacts {
+        notices: notices::gather(context, &snapshot, state),
+        ..StatusFacts::default()
+    };
+    let mut usage = clusters::sample(&snapshot);
+    let traffic = routes::gather(&context.kept.status, &snapshot, state, &mut usage, &mut facts);
+    facts.clusters = clusters::gather(&snapshot, state, &usage);
+    let lines = state.journal.observe(judge(&facts), &facts.routes, now);
+    record_traffic(state, traffic, elapsed, context.recorder.buckets());
+    record_episodes(state, elapsed);
+    lines
+}
+
+fn record_traffic(state: &mut BoardState, traffic: TrafficSum, elapsed: Duration, bounds: &Bounds) {
+    let rate = |count: u64| count as f32 / elapsed.max(INTERVAL).as_secs_f32();
+    let quantile = |share| traffic.quantile(share, bounds).unwrap_or(0.0) as f32;
+    let values = [
+        rate(traffic.requests),
+        rate(traffic.failed),
+        quantile(0.5),
+        quantile(0.99),
+    ];
+    state.history.push_back((state.now, values));
+    while state
+        .history
+        .front()
+        .is_some_and(|(at, _)| state.now.since(*at) >= HISTORY)
+    {
+        state.history.pop_front();
+    }
+    state.samples.truncate(usize::from(TRAFFIC_SAMPLES) - 1);
+    state.samples.push_front((elapsed, traffic));
+}
+
+fn record_episodes(state: &mut BoardState, elapsed: Duration) {
+    let (now, before) = (state.now, state.now.minus(elapsed));
+    let findings = state.journal.open().into_iter().map(|problem| &problem.finding);
+    for finding in findings
+        .filter(|finding| finding.impact != Impact::Later)
+        .take(MOST_AT_ONCE)
+    {
+        let mut running = state.episodes.iter_mut().filter(|episode| episode.to == before);
+        match running.find(|episode| episode.id == finding.id && episode.impact == finding.impact) {
+            Some(episode) => episode.to = now,
+            None => state.episodes.push(ProblemEpisode {
+                id: finding.id.clone(),
+                cluster: finding.cluster.clone(),
+                impact: finding.impact,
+                from: before,
+                to: now,
+            }),
+        }
+    }
+    state.episodes.retain(|episode| now.since(episode.to) < HISTORY);
+    state
+        .episodes
+        .sort_by_key(|episode| std::cmp::Reverse(episode.to));
+    state.episodes.truncate(MOST_EPISODES);
+}
+
+fn write(context: &AdminContext, line: JournalLine) {
+    let (problem, cause, state) = (
+        &*line.id,
+        line.cause,
+        line.impact.map_or("resolved", Impact::name),
+    );
+    // A log at the level `warn` that has the beginning of a problem must have its end too.
+    if [line.before, line.impact]
+        .into_iter()
+        .flatten()
+        .any(Impact::hurts)
+    {
+        tracing::warn!(problem, cause, state, "{}", line.text);
+    } else {
+        tracing::info!(problem, cause, state, "{}", line.text);
+    }
+    context.events.push(EventDetails {
+        kind: EventKind::Problem,
+        subject: line.id,
+        from: line.before.map_or("", Impact::name).to_owned(),
+        to: state.to_owned(),
+        reason: cause.to_owned(),
+        evidence: line.summary,
+        generation: context.cell.load().generation,
+    });
+}

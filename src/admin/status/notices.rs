@@ -1,0 +1,110 @@
+//! Conditions of the process, its listeners and its certificates.
+
+use std::time::Duration;
+
+use bellwether_core::status::Notice;
+
+use super::board::BoardState;
+use super::clusters::STARTING;
+use crate::context::AdminContext;
+use bellwether_net::tls::CertificateFacts;
+use bellwether_snapshot::Snapshot;
+
+pub(super) fn gather(context: &AdminContext, snapshot: &Snapshot, state: &mut BoardState) -> Vec<Notice> {
+    let mut notices: Vec<Notice> = context.kept.status.notices.lock().values().cloned().collect();
+    of_process(context, snapshot, state, &mut notices);
+    for listener in &snapshot.listeners {
+        for (key, refused) in listener
+            .metrics
+            .sample()
+            .into_iter()
+            .filter(|(_, refused)| *refused > 0)
+        {
+            notices.push(Notice::ConnectionLimit {
+                listener: listener.name.to_string(),
+                key,
+                refused: refused.into(),
+            });
+        }
+        if let Some(tls) = &listener.tls {
+            notices.extend(
+                tls.certificates()
+                    .iter()
+                    .filter_map(|facts| expiring(facts, "listener", &listener.name, state)),
+            );
+        }
+    }
+    for cluster in &snapshot.clusters {
+        let identity = cluster.tls.as_ref().and_then(|tls| tls.identity());
+        notices.extend(identity.and_then(|facts| expiring(&facts, "cluster", &cluster.name, state)));
+    }
+    let overrides = context.kept.overrides.entries.lock();
+    notices.extend(
+        overrides
+            .iter()
+            .map(|((cluster, address), entry)| Notice::Drained {
+                cluster: cluster.clone(),
+                address: address.clone(),
+                reason: entry.shown.reason.clone(),
+                until: state.moment(entry.shown.until),
+            }),
+    );
+    notices
+}
+
+fn of_process(
+    context: &AdminContext,
+    snapshot: &Snapshot,
+    state: &mut BoardState,
+    notices: &mut Vec<Notice>,
+) {
+    let (process, signs, now) = (context.recorder.process(), context.vitals.reading(), state.now);
+    let (lag, throttled) = (signs.lag, signs.throttled);
+    notices.extend(
+        context
+            .vitals
+            .score()
+            .suspends()
+            .then_some(Notice::Unwell { lag, throttled }),
+    );
+    notices.extend(context.readiness.is_draining().then_some(Notice::Draining));
+    let stuck = process.stuck_transactions().into_iter();
+    notices.extend(stuck.map(|(route, count)| Notice::StuckTransactions { route, count }));
+    if context.started.elapsed().is_ok_and(|uptime| uptime >= STARTING) {
+        notices.extend(process.lacks_quorum().then_some(Notice::NoQuorum));
+        notices.extend(
+            snapshot
+                .fleet
+                .iter()
+                .filter(|store| !store.is_reachable())
+                .map(|_| Notice::FleetUnreachable),
+        );
+    }
+    let missing = context.readiness.missing().into_iter().map(|condition| {
+        let since = state.awaited.get(&condition).copied().unwrap_or(now);
+        (condition, since)
+    });
+    state.awaited = missing.collect();
+    let late = state
+        .awaited
+        .iter()
+        .find(|(_, since)| now.since(**since) >= STARTING);
+    notices.extend(late.map(|(condition, _)| Notice::NotReady {
+        condition: condition.clone(),
+    }));
+}
+
+fn expiring(facts: &CertificateFacts, kind: &str, name: &str, state: &BoardState) -> Option<Notice> {
+    let until_expiry =
+        |from: i64| Duration::from_secs(facts.not_after.saturating_sub(from).max(0).unsigned_abs());
+    let (lifetime, left) = (
+        until_expiry(facts.not_before),
+        until_expiry((state.date(state.now) / 1000).cast_signed()),
+    );
+    Notice::expires_soon(lifetime, left).then(|| Notice::Certificate {
+        file: facts.file.display().to_string(),
+        owner: format!("{kind} {name}"),
+        lifetime,
+        left,
+    })
+}

@@ -1,0 +1,351 @@
+//! The overview: one document with problems, traffic and states, as `docs/status.md` describes it.
+//!
+//! Collections are maps and absent values are left out, so that a JSON merge patch can express every change, and stays
+//! small. Of large collections, the members that matter most are listed; a name selects any other.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bellwether_core::Moment;
+use bellwether_core::breaker::BreakerState;
+use bellwether_core::status::{Impact, OpenProblem, headline};
+use serde_json::{Map, Value, json};
+
+use super::board::BoardState;
+use crate::context::AdminContext;
+use crate::leaders::{self, GroupView};
+use crate::problem::Problem;
+use bellwether_cluster::{Cluster, Endpoint};
+use bellwether_snapshot::{ActiveBreaker, Route, Snapshot};
+use bellwether_telemetry::{EventKind, TrafficSum};
+
+/// Greatest number of listed problems, routes and clusters.
+const LISTED: usize = 50;
+/// Greatest number of listed endpoints of a cluster, without and with a name in the request.
+const ENDPOINTS: [usize; 2] = [8, 500];
+/// Number of listed events, and of the latest events among which they are sought.
+const EVENTS: usize = 40;
+const EVENTS_SEARCHED: u64 = 500;
+
+/// Overview of the proxy, or of the route or cluster with this name.
+pub(super) fn overview(context: &AdminContext, name: Option<&str>) -> Result<Arc<Value>, Problem> {
+    let (snapshot, mut state) = (context.cell.load(), context.kept.status.state.lock());
+    if let (None, Some(known)) = (name, &state.overview) {
+        return Ok(Arc::clone(known));
+    }
+    let mut document = OverviewBuilder {
+        context,
+        snapshot: &snapshot,
+        state: &state,
+        name,
+    }
+    .document()?;
+    remove_nulls(&mut document);
+    let document = Arc::new(document);
+    if name.is_none() {
+        state.overview = Some(Arc::clone(&document));
+    }
+    Ok(document)
+}
+
+struct OverviewBuilder<'a> {
+    context: &'a AdminContext,
+    snapshot: &'a Snapshot,
+    state: &'a BoardState,
+    name: Option<&'a str>,
+}
+
+impl OverviewBuilder<'_> {
+    fn document(&self) -> Result<Value, Problem> {
+        let (mut routes, mut clusters) = self.selected()?;
+        let mut problems = self.state.journal.open();
+        let mut total = TrafficSum::default();
+        if self.name.is_some() {
+            let names: BTreeSet<&str> = routes.iter().map(|route| &*route.name).collect();
+            problems.retain(|OpenProblem { finding, .. }| {
+                clusters
+                    .iter()
+                    .any(|cluster| finding.cluster.as_deref() == Some(&*cluster.name))
+                    || finding
+                        .route
+                        .iter()
+                        .chain(&finding.routes)
+                        .any(|route| names.contains(&**route))
+            });
+            routes
+                .iter()
+                .for_each(|route| total.merge(&route.metrics.recent.sum()));
+        } else {
+            self.state
+                .samples
+                .iter()
+                .for_each(|(_, sample)| total.merge(sample));
+        }
+        let counts =
+            json!({ "problems": problems.len(), "routes": routes.len(), "clusters": clusters.len() });
+        keep_greatest(&mut routes, LISTED, |route| {
+            let is_shut = route
+                .breakers
+                .iter()
+                .any(|active| active.breaker.state() != BreakerState::Closed);
+            let counts = route.metrics.recent.counts();
+            (is_shut, counts.failed, counts.requests)
+        });
+        let troubled: BTreeSet<_> = problems
+            .iter()
+            .take(LISTED)
+            .filter_map(|problem| problem.finding.cluster.as_deref())
+            .collect();
+        let used: BTreeSet<_> = routes.iter().flat_map(|route| self.clusters_of(route)).collect();
+        keep_greatest(&mut clusters, LISTED, |cluster| {
+            (troubled.contains(&*cluster.name), used.contains(&*cluster.name))
+        });
+        let listed = problems.iter().take(LISTED).enumerate();
+        Ok(json!({
+            "time": self.state.date(self.state.now),
+            "verdict": match problems.first().map(|problem| problem.finding.impact) {
+                Some(Impact::Refusing) => "failing",
+                Some(Impact::Waiting | Impact::Recovering) => "degraded",
+                Some(Impact::Covered | Impact::Later) | None => "fine",
+            },
+            "headline": headline(&problems),
+            "proxy": {
+                "version": self.context.build.version,
+                "started": self.state.date(Moment::ZERO),
+                "generation": self.snapshot.generation,
+                "draining": self.context.readiness.is_draining(),
+            },
+            "counts": counts,
+            "traffic": self.traffic(&total),
+            "problems": map(listed.map(|(order, problem)| (&problem.finding.id, self.problem(order, problem)))),
+            "routes": map(routes.iter().map(|route| (&route.name, self.route(route)))),
+            "clusters": map(clusters.iter().map(|cluster| (&cluster.name, self.cluster(cluster)))),
+            "listeners": self.listeners(),
+            "events": self.events(),
+            "episodes": self.episodes(),
+            "history": map(self.state.history.iter().map(|(at, values)| {
+                (self.state.date(*at), json!(values.map(|value| rounded(value.into()))))
+            })),
+        }))
+    }
+
+    /// Routes and clusters with the name, the routes to that cluster, and the clusters of that route.
+    fn selected(&self) -> Result<(Vec<&Route>, Vec<&Cluster>), Problem> {
+        let mut routes: Vec<&Route> = self.snapshot.routes.iter().map(|route| &**route).collect();
+        let mut clusters: Vec<&Cluster> = self.snapshot.clusters.iter().map(|cluster| &**cluster).collect();
+        let Some(name) = self.name else {
+            return Ok((routes, clusters));
+        };
+        routes.retain(|route| *route.name == *name || self.clusters_of(route).contains(&name));
+        let named = routes.iter().find(|route| *route.name == *name);
+        let targets = named.map(|route| self.clusters_of(route)).unwrap_or_default();
+        clusters.retain(|cluster| *cluster.name == *name || targets.contains(&&*cluster.name));
+        if routes.is_empty() && clusters.is_empty() {
+            let names: Vec<&str> = self
+                .snapshot
+                .clusters
+                .iter()
+                .take(20)
+                .map(|cluster| &*cluster.name)
+                .collect();
+            return Err(Problem::new(
+                404,
+                format!("there is no route or cluster `{}`", name.escape_default()),
+            )
+            .help(format!("clusters: {}", names.join(", "))));
+        }
+        Ok((routes, clusters))
+    }
+
+    fn clusters_of(&self, route: &Route) -> Vec<&str> {
+        let ids = route.action.clusters().iter();
+        ids.filter_map(|id| Some(&*self.snapshot.cluster(*id)?.name))
+            .collect()
+    }
+
+    fn traffic(&self, sum: &TrafficSum) -> Value {
+        let seconds: f64 = self
+            .state
+            .samples
+            .iter()
+            .map(|(length, _)| length.as_secs_f64())
+            .sum();
+        let rate = |count: u64| rounded(count as f64 / seconds.max(1.0));
+        let [p50, p95, p99] =
+            [0.5, 0.95, 0.99].map(|share| sum.quantile(share, self.context.recorder.buckets()).map(rounded));
+        json!({ "rate": rate(sum.requests), "failed": rate(sum.failed), "p50": p50, "p95": p95, "p99": p99 })
+    }
+
+    fn problem(
+        &self,
+        order: usize,
+        OpenProblem {
+            finding,
+            since,
+            failed,
+        }: &OpenProblem,
+    ) -> Value {
+        json!({
+            "order": order,
+            "cause": finding.cause,
+            "state": finding.impact.name(),
+            "effect": finding.impact.words(),
+            "title": finding.title,
+            "since": self.state.date(*since),
+            "why": finding.why,
+            "does": finding.does,
+            "you": finding.you,
+            "command": finding.command,
+            "until": finding.until.map(|until| self.state.date(until)),
+            "cluster": finding.cluster,
+            "route": finding.route.as_ref().or(finding.routes.first().filter(|_| finding.routes.len() == 1)),
+            "endpoint": finding.endpoint,
+            "failed": failed,
+        })
+    }
+
+    fn route(&self, route: &Route) -> Value {
+        json!({
+            "match": route.path.to_string(),
+            "clusters": self.clusters_of(route),
+            "traffic": self.traffic(&route.metrics.recent.sum()),
+            "failures": route.metrics.recent.failures(),
+            "breakers": map(route.breakers.iter().map(|active| (&active.name, self.breaker(active)))),
+        })
+    }
+
+    fn breaker(&self, active: &ActiveBreaker) -> Value {
+        let report = active.breaker.report(&active.settings, self.state.now);
+        let is_shut = report.state != BreakerState::Closed;
+        let opening = self.state.openings.get(&active.name).filter(|_| is_shut);
+        json!({
+            "state": report.state.name(),
+            "refuses": crate::breakers::in_the_way(active, self.state.now).is_some_and(|breaker| breaker.refuses),
+            "since": opening.map(|(since, _)| self.state.date(*since)),
+            "until": (is_shut && report.until < Moment::FAR_FUTURE).then(|| self.state.date(report.until)),
+            "failures": opening.map(|(_, failures)| failures),
+        })
+    }
+
+    fn cluster(&self, cluster: &Cluster) -> Value {
+        let now = self.context.clock.now();
+        let group = cluster
+            .leadership
+            .as_ref()
+            .map(|leadership| leaders::view(cluster, leadership, now));
+        let steady = group.as_ref().filter(|group| group.phase == "steady");
+        let leader = steady.and_then(|group| group.leader.as_ref()?.endpoint.as_ref());
+        let mut endpoints: Vec<&Endpoint> = cluster.endpoints.iter().collect();
+        keep_greatest(
+            &mut endpoints,
+            ENDPOINTS[usize::from(self.name.is_some())],
+            |endpoint| {
+                (
+                    leader == Some(&endpoint.label),
+                    !endpoint.is_usable(),
+                    endpoint.metrics.recent.counts().failed,
+                )
+            },
+        );
+        json!({
+            "size": cluster.endpoints.len(),
+            "available": cluster.endpoints.iter().filter(|endpoint| endpoint.is_usable()).count(),
+            "leader": group.as_ref().map(|group| json!({ "phase": group.phase, "endpoint": leader, "waiting": group.hold.waiting })),
+            "endpoints": map(endpoints.iter().map(|endpoint| (&endpoint.label, self.endpoint(endpoint, group.as_ref())))),
+        })
+    }
+
+    fn endpoint(&self, endpoint: &Endpoint, group: Option<&GroupView>) -> Value {
+        let trouble = self.state.troubles.get(&endpoint.state.id);
+        let member = group.and_then(|group| {
+            group
+                .endpoints
+                .iter()
+                .find(|member| member.address == endpoint.label)
+        });
+        let failure = endpoint.state.last_failure.describe();
+        json!({
+            "labels": endpoint.labels,
+            "available": endpoint.is_usable(),
+            "state": endpoint.state.availability().state().name(),
+            "trouble": trouble.map(|trouble| &trouble.what),
+            "since": trouble.and_then(|trouble| trouble.out_since).map(|since| self.state.date(since)),
+            "kept": trouble.is_some_and(|trouble| trouble.out_since.is_none()),
+            "last_failure": failure.map(|failure| json!({ "what": failure.what, "time": self.state.date(failure.at) })),
+            "role": member.map(|member| &member.role),
+            "behind": member.and_then(|member| member.behind),
+            "traffic": endpoint.metrics.is_exclusive().then(|| self.traffic(&endpoint.metrics.recent.sum())),
+        })
+    }
+
+    fn listeners(&self) -> Value {
+        map(self.snapshot.listeners.iter().map(|listener| {
+            let metrics = &listener.metrics;
+            let counts = json!({
+                "connections": metrics.connections(),
+                "refused": metrics.refusals(),
+                "failed_handshakes": metrics.failed_handshakes(),
+            });
+            (&listener.name, counts)
+        }))
+    }
+
+    /// The latest events, without the steps of repeated tests, which would displace all others.
+    fn events(&self) -> Value {
+        let events = &self.context.events;
+        let mut latest = events.since(events.last().saturating_sub(EVENTS_SEARCHED), None);
+        latest.retain(|event| match event.kind {
+            EventKind::Breaker => event.to != "half_open" && (event.to != "open" || event.from == "closed"),
+            EventKind::Ejection => event.from != "ejected" || event.to == "available",
+            EventKind::Leader => !matches!(&*event.reason, "phase" | "history_forked"),
+            EventKind::Problem => event.from != event.to || !event.text.starts_with("Still"),
+            _ => true,
+        });
+        map(latest
+            .iter()
+            .skip(latest.len().saturating_sub(EVENTS))
+            .map(|event| {
+                let (time, kind, text) = (event.time, event.kind, &event.text);
+                (
+                    event.seq,
+                    json!({ "time": time, "kind": kind, "from": event.from, "to": event.to, "text": text }),
+                )
+            }))
+    }
+
+    fn episodes(&self) -> Value {
+        map(self.state.episodes.iter().map(|episode| {
+            let (from, to) = (self.state.date(episode.from), self.state.date(episode.to));
+            let (state, effect) = (episode.impact.name(), episode.impact.words());
+            let shown = json!({ "cluster": episode.cluster, "state": state, "effect": effect, "from": from, "to": to });
+            (format!("{}@{from}", episode.id), shown)
+        }))
+    }
+}
+
+fn keep_greatest<T, K: Ord>(items: &mut Vec<T>, most: usize, rank: impl Fn(&T) -> K) {
+    if items.len() > most {
+        items.sort_by_cached_key(|item| Reverse(rank(item)));
+        items.truncate(most);
+    }
+}
+
+fn map(entries: impl Iterator<Item = (impl ToString, Value)>) -> Value {
+    Value::Object(
+        entries
+            .map(|(key, value)| (key.to_string(), value))
+            .collect::<Map<_, _>>(),
+    )
+}
+
+fn rounded(value: f64) -> f64 {
+    (value * 10.0).round() / 10.0
+}
+
+fn remove_nulls(value: &mut Value) {
+    if let Value::Object(members) = value {
+        members.retain(|_, member| !member.is_null());
+        members.values_mut().for_each(remove_nulls);
+    }
+}

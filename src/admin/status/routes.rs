@@ -1,0 +1,175 @@
+//! Facts about routes and their breakers. A route without trouble causes no allocation here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bellwether_core::Reason;
+use bellwether_core::breaker::BreakerState;
+use bellwether_core::status::{BreakerFacts, Notice, RouteFacts, StatusFacts};
+
+use super::board::{BoardState, StatusBoard};
+use super::clusters::ClusterUsage;
+use bellwether_snapshot::{Action, ActiveBreaker, Breakers, Route, Snapshot};
+use bellwether_telemetry::{FallbackCause, RecentCounts, TrafficSum};
+
+/// Samples all routes, adds the facts of those with trouble, and returns the traffic since the previous call.
+pub(super) fn gather(
+    board: &StatusBoard,
+    snapshot: &Snapshot,
+    state: &mut BoardState,
+    usage: &mut [ClusterUsage],
+    facts: &mut StatusFacts,
+) -> TrafficSum {
+    let mut traffic = TrafficSum::default();
+    snapshot.unrouted.sample(&mut traffic);
+    let mut shut: BTreeMap<&str, (&ActiveBreaker, Vec<&Route>)> = BTreeMap::new();
+    for route in snapshot.routes.iter() {
+        let counts = route.metrics.sample(&mut traffic);
+        for id in route.action.clusters() {
+            usage[id.0 as usize].is_needed |= route.fallback.is_none();
+        }
+        let mut open = None;
+        for breaker in route
+            .breakers
+            .iter()
+            .filter(|active| active.breaker.state() != BreakerState::Closed)
+        {
+            shut.entry(&breaker.name)
+                .or_insert((breaker, Vec::new()))
+                .1
+                .push(route);
+            open = open.or(opening(breaker, route, state).map(|facts| (breaker, facts)));
+        }
+        // An error as the direct response of a route is intended.
+        if open.is_none() && (counts.failed == 0 || matches!(route.action, Action::Direct(_))) {
+            continue;
+        }
+        let (breaker, open) = open.unzip();
+        let cluster = blamed(route, breaker, usage).map(|index| {
+            usage[index].has_failing_route = true;
+            usage[index].has_open_breaker |= open.is_some();
+            snapshot.clusters[index].name.to_string()
+        });
+        facts.routes.push(route_facts(route, cluster, counts, open));
+    }
+    state.openings.retain(|name, _| shut.contains_key(&**name));
+    board.reasons.lock().retain(|_, (_, until)| *until > state.now);
+    let orders = shut
+        .values()
+        .filter_map(|(breaker, routes)| order(board, state, breaker, routes));
+    facts.notices.extend(orders);
+    let guarded = snapshot
+        .clusters
+        .iter()
+        .filter(|cluster| !cluster.guards.is_empty());
+    let of_endpoints = guarded
+        .flat_map(|cluster| &cluster.endpoints)
+        .flat_map(|endpoint| &endpoint.guards);
+    facts
+        .notices
+        .extend(of_endpoints.filter_map(|breaker| order(board, state, breaker, &[])));
+    traffic
+}
+
+fn route_facts(
+    route: &Route,
+    cluster: Option<String>,
+    counts: RecentCounts,
+    breaker: Option<BreakerFacts>,
+) -> RouteFacts {
+    RouteFacts {
+        name: route.name.to_string(),
+        cluster,
+        requests: counts.requests.into(),
+        failed: counts.failed.into(),
+        failures: route.metrics.recent.failures(),
+        newly_failed: counts.newly_failed.into(),
+        successes_in_row: counts.successes_in_row.into(),
+        has_fallback: has_fallback(route),
+        breaker,
+    }
+}
+
+/// Index of the cluster that has the open breaker, otherwise of the one whose endpoints do worst.
+fn blamed(route: &Route, open: Option<&ActiveBreaker>, usage: &[ClusterUsage]) -> Option<usize> {
+    if let (Breakers::Cluster(all), Some(open)) = (&route.breakers, open) {
+        let is_open = |breaker: &ActiveBreaker| breaker.name == open.name;
+        let mut all = all.iter();
+        let (id, _) =
+            all.find(|(_, guards)| is_open(&guards.writes) || guards.reads.as_deref().is_some_and(is_open))?;
+        return Some(id.0 as usize);
+    }
+    let indices = route.action.clusters().iter().map(|id| id.0 as usize);
+    indices.max_by_key(|index| {
+        (
+            usage[*index].usable == 0,
+            usage[*index].failures_in_row,
+            usage[*index].failed,
+        )
+    })
+}
+
+fn has_fallback(route: &Route) -> bool {
+    route
+        .fallback
+        .as_ref()
+        .is_some_and(|fallback| fallback.when.contains(&FallbackCause::BreakerOpen))
+}
+
+/// Notes why a breaker has opened, because its own window is empty from then on. None unless failures make it refuse.
+fn opening(active: &ActiveBreaker, route: &Route, state: &mut BoardState) -> Option<BreakerFacts> {
+    let report = active.breaker.report(&active.settings, state.now);
+    let (since, failures) = state.openings.entry(Arc::clone(&active.name)).or_insert_with(|| {
+        let mut failures = route.metrics.recent.failures();
+        failures.remove(Reason::BreakerOpen.name());
+        (state.now.minus(report.shut_for), failures)
+    });
+    let has_opened = matches!(
+        report.state,
+        BreakerState::Open | BreakerState::HalfOpen | BreakerState::Recovering
+    );
+    (has_opened && active.settings.mode.enforces()).then(|| BreakerFacts {
+        id: active.name.to_string(),
+        report,
+        since: *since,
+        failures: failures.clone(),
+    })
+}
+
+fn order(
+    board: &StatusBoard,
+    state: &BoardState,
+    active: &ActiveBreaker,
+    routes: &[&Route],
+) -> Option<Notice> {
+    let forced = active.breaker.state();
+    if !matches!(forced, BreakerState::ForcedOpen | BreakerState::ForcedClosed) {
+        return None;
+    }
+    let (breaker, until) = (
+        active.name.to_string(),
+        active.breaker.report(&active.settings, state.now).until,
+    );
+    let (reason, _) = board
+        .reasons
+        .lock()
+        .get(&active.name)
+        .cloned()
+        .unwrap_or_default();
+    Some(match forced {
+        BreakerState::ForcedClosed => Notice::ForcedClosed {
+            breaker,
+            reason,
+            until,
+        },
+        _ => Notice::ForcedOpen {
+            breaker,
+            routes: routes.iter().map(|route| route.name.to_string()).collect(),
+            is_noticed: routes
+                .iter()
+                .any(|route| !has_fallback(route) || route.metrics.recent.counts().failed > 0),
+            reason,
+            until,
+        },
+    })
+}

@@ -1,0 +1,62 @@
+//! The latest failed attempt at an endpoint, for operators. Successful attempts never touch it.
+
+use bellwether_core::Moment;
+use parking_lot::Mutex;
+
+use bellwether_telemetry::UpstreamFailure;
+
+/// The latest failure of an endpoint. Workers never wait for the locks: of two failures at once, either will do.
+#[derive(Debug, Default)]
+pub struct LastFailure {
+    attempt: Mutex<Option<(Moment, UpstreamFailure, u16)>>,
+    tls_error: Mutex<String>,
+}
+
+/// A failure in words.
+#[derive(Debug)]
+pub struct DescribedFailure {
+    /// Time of the failure.
+    pub at: Moment,
+    /// Kind of the failure.
+    pub kind: UpstreamFailure,
+    /// Words that can follow the address of the endpoint.
+    pub what: String,
+}
+
+impl LastFailure {
+    /// Records a failure; without a kind, the response with this status was the failure.
+    #[cold]
+    pub fn record(&self, kind: Option<UpstreamFailure>, status: u16, now: Moment) {
+        if let Some(mut attempt) = self.attempt.try_lock() {
+            *attempt = Some((now, kind.unwrap_or(UpstreamFailure::Status), status));
+        }
+    }
+
+    /// Records the message of the TLS library.
+    pub(super) fn record_tls(&self, error: String) {
+        if let Some(mut known) = self.tls_error.try_lock() {
+            *known = error;
+        }
+    }
+
+    /// The latest failure, if there was one.
+    pub fn describe(&self) -> Option<DescribedFailure> {
+        let (at, kind, status) = (*self.attempt.lock())?;
+        let what = match kind {
+            UpstreamFailure::ConnectRefused => "refuses connections",
+            UpstreamFailure::ConnectTimeout => "does not accept connections in time",
+            UpstreamFailure::Tls => &format!("fails the TLS handshake ({})", self.tls_error.lock()),
+            UpstreamFailure::Reset => "closes connections without a response",
+            UpstreamFailure::Protocol => "sends invalid responses",
+            UpstreamFailure::Truncated => "breaks off its responses",
+            UpstreamFailure::PerTryTimeout => "does not respond in time",
+            UpstreamFailure::Status if status != 200 => &format!("responds with {status}"),
+            UpstreamFailure::Status | UpstreamFailure::Grpc => "responds with a gRPC error",
+        };
+        Some(DescribedFailure {
+            at,
+            kind,
+            what: what.to_owned(),
+        })
+    }
+}
