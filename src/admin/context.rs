@@ -51,6 +51,16 @@ pub struct AdminContext {
     pub kept: AdminState,
 }
 
+impl AdminContext {
+    /// Start time of the process in milliseconds since 1970.
+    pub(super) fn started_millis(&self) -> u64 {
+        self.started
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis() as u64
+    }
+}
+
 /// State of the API that outlives a request.
 #[derive(Debug)]
 pub struct AdminState {

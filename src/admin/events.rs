@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::response::sse::{self, KeepAlive, Sse};
@@ -35,7 +35,7 @@ struct EventsView {
     /// Number of the latest event, for `since` of the next request.
     last: u64,
     /// Start of the process in milliseconds since 1970. Each process numbers its events from 1.
-    started: u128,
+    started: u64,
     events: Vec<Arc<Event>>,
 }
 
@@ -84,11 +84,7 @@ pub(super) async fn events(
     let last = context.events.last();
     let mut events = context.events.since(since, None);
     events.retain(|event| wanted(&kinds, event));
-    let started = context
-        .started
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_millis();
+    let started = context.started_millis();
     Ok(problem::ok(&EventsView {
         last,
         started,

@@ -37,6 +37,15 @@ impl Supervisor {
         }
     }
 
+    /// Gives the streams of the status a moment to end, so that their readers see no broken response.
+    pub(super) async fn end_streams(&mut self) {
+        let has_readers = self.admin.kept.status.has_readers();
+        self.operators.cancel();
+        for serving in self.serving_operators.drain(..).filter(|_| has_readers) {
+            drop(tokio::time::timeout(Duration::from_secs(1), serving).await);
+        }
+    }
+
     pub(super) fn report_reload(&mut self, report: &ReloadReport) {
         self.expect_reloads();
         let status = &self.admin.kept.status;

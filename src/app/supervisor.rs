@@ -169,6 +169,12 @@ const SWEEP: Duration = Duration::from_secs(30);
 impl Supervisor {
     /// Runs until the process is to end.
     pub async fn run(mut self) -> ProcessEnd {
+        let ended = self.supervise().await;
+        self.end_streams().await;
+        ended
+    }
+
+    async fn supervise(&mut self) -> ProcessEnd {
         let mut sweep = tokio::time::interval_at(Instant::now() + SWEEP, SWEEP);
         let mut second = tokio::time::interval(Duration::from_secs(1));
         let mut status_line = String::new();

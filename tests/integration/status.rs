@@ -111,6 +111,12 @@ async fn an_outage_has_the_same_words_everywhere_and_the_log_tells_all_of_it() {
         .start()
         .await;
     says(&proxy, &["status", "app"], 0, "All is well");
+    // The failures begin right after a judgement, so that none sees a request that is only half counted.
+    let time = overview(&proxy).await["time"].clone();
+    eventually_async("the next judgement", || async {
+        overview(&proxy).await["time"] != time
+    })
+    .await;
     posts(proxy.web(), 3, 503).await;
     let found = problem(&proxy, "breaker_open").await;
     let why = format!(
@@ -355,7 +361,12 @@ async fn certificates_handshakes_and_connection_limits_are_told() {
 #[tokio::test]
 async fn explain_knows_the_limits_and_does_not_use_them_up() {
     let upstream = Upstream::named("a");
-    let proxy = proxy(&with("    rate_limit: 1/h\n", "", &[upstream.address()])).await;
+    let proxy = proxy(&with(
+        "    rate_limit: { rate: 1/h, burst: 1, key: client_ip }\n",
+        "",
+        &[upstream.address()],
+    ))
+    .await;
     let explain = ["explain", "GET", "http://a/", "--live"];
     says(&proxy, &explain, 0, "would be sent to");
     posts(proxy.web(), 1, 200).await;
@@ -396,7 +407,7 @@ async fn the_stream_is_bounded_sends_changes_and_ends_with_the_proxy() {
     .await;
     let routes = patch["routes"].as_object().expect("a map");
     assert!(
-        routes.len() == 2 && routes["r49"].is_null() && routes["r59"]["traffic"]["rate"].is_f64(),
+        routes.len() == 2 && routes["r49"].is_null() && routes["r59"]["traffic"]["rate"].as_f64() > Some(0.0),
         "{patch}"
     );
     proxy.signal(rustix::process::Signal::TERM);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::facts::RouteFacts;
 use super::finding::{Finding, Impact};
+use super::service::REQUESTS_FAIL;
 use super::words::{counted, span, with_countdown};
 use crate::moment::Moment;
 
@@ -59,8 +60,10 @@ pub struct JournalLine {
 #[derive(Debug)]
 struct JournalEntry {
     problem: OpenProblem,
-    /// Worst impact so far, and the latest title with it, under which the end is reported.
-    worst: (Impact, String),
+    /// Worst impact so far, with the title and the cause under which the end is reported.
+    worst: (Impact, String, &'static str),
+    /// Time since which only old evidence keeps the problem open. Its reported duration ends there.
+    quiet_since: Option<Moment>,
     absent_since: Option<Moment>,
     is_hidden: bool,
     /// Number of beginnings since an end was last logged.
@@ -119,13 +122,15 @@ impl ProblemJournal {
                 .iter()
                 .filter_map(|route| newly_failed.get(&**route))
                 .sum();
-            let is_aftermath = finding.cause == "requests_fail" && failed == 0;
+            let is_aftermath = finding.cause == REQUESTS_FAIL && failed == 0;
             let is_known = self
                 .entries
                 .get(&finding.id)
                 .is_some_and(|entry| !entry.is_resolved(now));
             if is_known || !(is_hidden || is_aftermath) {
+                let is_quiet = !finding.may_begin && failed == 0;
                 let entry = self.update(finding, now);
+                entry.quiet_since = is_quiet.then(|| entry.quiet_since.unwrap_or(now));
                 entry.is_hidden = is_hidden;
                 entry.problem.failed += if is_hidden { 0 } else { failed };
             }
@@ -155,14 +160,13 @@ impl ProblemJournal {
 
     fn update(&mut self, finding: Finding, now: Moment) -> &mut JournalEntry {
         let id = finding.id.clone();
-        let worst = (finding.impact, finding.title.clone());
+        let worst = (finding.impact, finding.title.clone(), finding.cause);
         let entry = match self.entries.remove(&id) {
             Some(mut entry) if entry.beginnings > 0 => {
                 entry.beginnings += u32::from(entry.is_resolved(now));
                 entry.absent_since = None;
-                if finding.may_begin && worst.0 <= entry.worst.0 && finding.cause != "requests_fail"
-                    || worst.0 < entry.worst.0
-                {
+                let is_specific = finding.may_begin && finding.cause != REQUESTS_FAIL;
+                if worst.0 < entry.worst.0 || worst.0 == entry.worst.0 && is_specific {
                     entry.worst = worst;
                 }
                 entry.problem.finding = finding;
@@ -175,6 +179,7 @@ impl ProblemJournal {
                     finding,
                 },
                 worst,
+                quiet_since: None,
                 absent_since: None,
                 is_hidden: false,
                 beginnings: 1,
@@ -224,7 +229,10 @@ impl JournalEntry {
             since,
             failed,
         } = &self.problem;
-        let lasted = span(self.absent_since.unwrap_or(now).since(*since));
+        let end = self
+            .absent_since
+            .map_or(now, |absent| self.quiet_since.unwrap_or(absent));
+        let lasted = span(end.since(*since));
         let (title, impact) = (&finding.title, finding.impact.words());
         let mut summary = match state {
             None => format!("Resolved after {lasted}: {}.", self.worst.1),
@@ -248,7 +256,7 @@ impl JournalEntry {
         self.logged.record(state, now);
         JournalLine {
             id: finding.id.clone(),
-            cause: finding.cause,
+            cause: state.map_or(self.worst.2, |(_, cause)| cause),
             before: before.map(|(impact, _)| impact),
             impact: state.map(|(impact, _)| impact),
             summary,

@@ -44,6 +44,15 @@ pub enum Notice {
     NotReady { condition: String },
     /// Transactions of a route cannot finish.
     StuckTransactions { route: String, count: u64 },
+    /// An endpoint lacks copied writes that are still queued, the oldest of this age.
+    LateWrites {
+        cluster: String,
+        address: String,
+        count: u64,
+        age: Duration,
+    },
+    /// An endpoint lacks copied writes that it will not get.
+    Incomplete { cluster: String, address: String },
     /// The Redis of the fleet cannot be reached.
     FleetUnreachable,
     /// The Raft voter of this proxy is not part of a majority.
@@ -105,6 +114,13 @@ impl Notice {
             Self::Unwell { lag, throttled } => slow_machine(*lag, *throttled),
             Self::NotReady { condition } => not_ready(condition),
             Self::StuckTransactions { route, count } => stuck(route, *count),
+            Self::LateWrites {
+                cluster,
+                address,
+                count,
+                age,
+            } => late_writes(cluster, address, *count, *age)?,
+            Self::Incomplete { cluster, address } => incomplete(cluster, address),
             Self::FleetUnreachable => fleet_unreachable(),
             Self::NoQuorum => no_quorum(),
             Self::Draining => draining(),
@@ -244,10 +260,13 @@ fn slow_machine(lag: Duration, throttled: f32) -> Finding {
     );
     // The process also distrusts itself when many clusters fail at once, which they report themselves.
     finding.may_begin = lag > Duration::from_millis(50) || throttled > 0.1;
-    let (lag, throttled) = (lag.as_millis(), throttled * 100.0);
+    let quota = (throttled >= 0.01)
+        .then(|| format!(" Its CPU quota stops it {:.0} % of the time.", throttled * 100.0));
     finding
         .why(format!(
-            "Timers of the proxy are {lag} ms late; its CPU quota stops it {throttled:.0} % of the time."
+            "Timers of the proxy are {} ms late.{}",
+            lag.as_millis(),
+            quota.unwrap_or_default()
         ))
         .does("Suspends ejections, because all endpoints seem slow from here.")
         .you("Look for other busy processes, or raise the CPU limit. The services may be fine.")
@@ -269,6 +288,29 @@ fn stuck(route: &str, count: u64) -> Finding {
         .does("Keeps the records, also through a restart.")
         .you("Repair the service and retry the step, or do it by hand and skip it.")
         .command(&["transaction", "--state", "stuck"])
+}
+
+fn late_writes(cluster: &str, address: &str, count: u64, age: Duration) -> Option<Finding> {
+    // Under load, some write is always on its way.
+    (age >= Duration::from_secs(5)).then(|| {
+        of_endpoint("late_writes", cluster, address, "is behind")
+            .why(format!(
+                "It lacks {}; the oldest arrived {} ago.",
+                counted(count, "write"),
+                span(age)
+            ))
+            .does("Keeps delivering them, and prefers other endpoints for reads.")
+            .you("Repair it before `max_late` is reached. The command shows why deliveries fail.")
+            .command(&["copies", cluster])
+    })
+}
+
+fn incomplete(cluster: &str, address: &str) -> Finding {
+    of_endpoint("incomplete", cluster, address, "is incomplete")
+        .why("It is new, or writes that it lacked were dropped.")
+        .does("Sends it new writes, but no reads.")
+        .you("Copy the missing data from another endpoint, then accept it.")
+        .command(&["copies", cluster, "accept", address])
 }
 
 fn fleet_unreachable() -> Finding {
@@ -328,11 +370,15 @@ fn forced_closed(breaker: &str) -> Finding {
     .command(&["breaker", breaker, "close"])
 }
 
-fn drained(cluster: &str, address: &str) -> Finding {
-    let title = format!("{cluster}: {address} is drained");
-    let mut finding = Finding::new("drained", &format!("{cluster}/{address}"), Impact::Covered, title);
+fn of_endpoint(cause: &'static str, cluster: &str, address: &str, state: &str) -> Finding {
+    let title = format!("{cluster}: {address} {state}");
+    let mut finding = Finding::new(cause, &format!("{cluster}/{address}"), Impact::Covered, title);
     (finding.cluster, finding.endpoint) = (Some(cluster.to_owned()), Some(address.to_owned()));
     finding
+}
+
+fn drained(cluster: &str, address: &str) -> Finding {
+    of_endpoint("drained", cluster, address, "is drained")
         .does("Sends it no new requests.")
         .command(&["endpoint", cluster, address, "undrain"])
 }

@@ -8,6 +8,8 @@ use super::words::{counted, listed, span};
 use crate::breaker::BreakerState;
 use crate::reason::{Reason, TerminatedBy};
 
+/// Cause of failures that nothing more specific explains.
+pub(super) const REQUESTS_FAIL: &str = "requests_fail";
 /// Least number of failures in ten seconds with which a problem begins.
 const LEAST_FAILURES: u64 = 3;
 /// Share of a route's requests, in percent, whose failure begins a problem.
@@ -144,14 +146,9 @@ fn failing(name: &str, troubles: &str, routes: &[&RouteFacts]) -> Option<Finding
         kinds(&failures),
         listed(routes.iter().map(|route| route.name.clone()), ", ")
     );
-    // At the former share, five of the latest requests would have failed.
-    if routes
-        .iter()
-        .all(|route| route.successes_in_row * route.failed >= 5 * route.requests)
-    {
-        let finding = recovering(name)
-            .why(why)
-            .does("Forwards all requests. The latest ones have succeeded.");
+    // Failures by an open breaker are history here, because the breakers are closed.
+    if most == Reason::BreakerOpen.name() || routes.iter().all(|route| has_recovered(route)) {
+        let finding = recovering(name).why(why).does("Forwards all requests again.");
         return Some(Finding {
             may_begin: false,
             ..finding
@@ -171,17 +168,21 @@ fn failing(name: &str, troubles: &str, routes: &[&RouteFacts]) -> Option<Finding
         Some(_) => format!("The proxy refuses these requests itself. Look for {most} in the access log."),
     };
     let mut finding = Finding::new(
-        "requests_fail",
+        REQUESTS_FAIL,
         name,
         Impact::Refusing,
         format!("Requests to {name} fail"),
     );
-    // Refusals of a breaker that has closed since, as after maintenance, are no new problem.
-    finding.may_begin = reason != Some(&Reason::BreakerOpen)
-        && routes.iter().any(|route| {
-            route.newly_failed > 0 && route.failed >= LEAST_FAILURES && reaches(route, BEGINS_AT)
-        });
+    finding.may_begin = routes
+        .iter()
+        .any(|route| route.newly_failed > 0 && route.failed >= LEAST_FAILURES && reaches(route, BEGINS_AT));
     Some(finding.why(why).does(does).you(you))
+}
+
+/// True if five of the latest requests would have failed at the former share, or the later half has succeeded.
+fn has_recovered(route: &RouteFacts) -> bool {
+    route.successes_in_row * route.failed >= 5 * route.requests
+        || route.successes_in_row * 2 >= route.requests
 }
 
 fn recovering(name: &str) -> Finding {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::group::GroupPhase;
+use crate::shed::OverloadLevel;
 use crate::{Moment, Prng};
 
 /// A journal that is fed once a second.
@@ -113,6 +114,60 @@ fn a_problem_that_keeps_returning_is_folded_and_no_failure_is_lost() {
             .sum();
         assert_eq!(told, failed, "seed {seed}");
     }
+}
+
+#[test]
+fn failures_that_leave_the_window_neither_return_nor_lengthen_the_outage() {
+    let mut run = Run::default();
+    run.lasts(20, &app(2, 10));
+    for failed in [90, 50, 10, 1] {
+        let mut facts = app(0, failed);
+        (facts.routes[0].newly_failed, facts.routes[0].successes_in_row) = (0, 100 - failed);
+        assert_eq!(run.lasts(2, &facts).causes(), ["recovering"]);
+    }
+    assert_eq!(
+        run.lasts(3, &app(0, 0)).lines()[2],
+        "30 Resolved after 20 s: app is down. 200 requests failed."
+    );
+}
+
+#[test]
+fn conditions_that_are_normal_begin_no_problem() {
+    let late = |seconds| Notice::LateWrites {
+        cluster: "app".to_owned(),
+        address: "a".to_owned(),
+        count: 1,
+        age: Duration::from_secs(seconds),
+    };
+    let overload = |level| Notice::Overload {
+        level,
+        is_enforced: true,
+        evidence: String::new(),
+    };
+    let unwell = |millis| Notice::Unwell {
+        lag: Duration::from_millis(millis),
+        throttled: 0.0,
+    };
+    let causes = |notices| {
+        Run::default()
+            .lasts(
+                1,
+                &StatusFacts {
+                    notices,
+                    ..StatusFacts::default()
+                },
+            )
+            .causes()
+            .join(" ")
+    };
+    assert_eq!(
+        causes(vec![late(1), unwell(1), overload(OverloadLevel::Normal)]),
+        ""
+    );
+    assert_eq!(
+        causes(vec![late(5), unwell(99), overload(OverloadLevel::High)]),
+        "overload slow_machine late_writes"
+    );
 }
 
 #[test]

@@ -50,7 +50,8 @@ pub(super) struct BoardState {
 #[derive(Debug)]
 pub(super) struct ProblemEpisode {
     pub(super) id: String,
-    pub(super) cluster: Option<String>,
+    /// Cluster or route; none for the process.
+    pub(super) subject: Option<String>,
     pub(super) impact: Impact,
     pub(super) from: Moment,
     pub(super) to: Moment,
@@ -77,6 +78,11 @@ impl StatusBoard {
     /// Ends the reported conditions whose subject no longer exists.
     pub fn retain(&self, exists: impl Fn(&Notice) -> bool) {
         self.notices.lock().retain(|_, notice| exists(notice));
+    }
+
+    /// True while a stream is open.
+    pub fn has_readers(&self) -> bool {
+        self.judged.receiver_count() > 0
     }
 
     /// The worst problem in one line, for a service manager.

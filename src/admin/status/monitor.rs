@@ -35,7 +35,11 @@ pub async fn monitor(context: Arc<AdminContext>, cancel: CancellationToken) {
 fn look(context: &AdminContext) -> Vec<JournalLine> {
     let (snapshot, now) = (context.cell.load(), context.clock.now());
     let state = &mut *context.kept.status.state.lock();
-    let elapsed = now.since(state.now);
+    let elapsed = if state.samples.is_empty() {
+        Duration::ZERO
+    } else {
+        now.since(state.now)
+    };
     state.advance(now);
     let mut facts = StatusFacts {
         notices: notices::gather(context, &snapshot, state),
@@ -83,7 +87,13 @@ fn record_episodes(state: &mut BoardState, elapsed: Duration) {
             Some(episode) => episode.to = now,
             None => state.episodes.push(ProblemEpisode {
                 id: finding.id.clone(),
-                cluster: finding.cluster.clone(),
+                subject: finding
+                    .cluster
+                    .iter()
+                    .chain(&finding.route)
+                    .chain(&finding.routes)
+                    .next()
+                    .cloned(),
                 impact: finding.impact,
                 from: before,
                 to: now,

@@ -38,6 +38,7 @@ pub(super) fn gather(context: &AdminContext, snapshot: &Snapshot, state: &mut Bo
         let identity = cluster.tls.as_ref().and_then(|tls| tls.identity());
         notices.extend(identity.and_then(|facts| expiring(&facts, "cluster", &cluster.name, state)));
     }
+    of_copies(snapshot, state, &mut notices);
     let overrides = context.kept.overrides.entries.lock();
     notices.extend(
         overrides
@@ -92,6 +93,26 @@ fn of_process(
     notices.extend(late.map(|(condition, _)| Notice::NotReady {
         condition: condition.clone(),
     }));
+}
+
+fn of_copies(snapshot: &Snapshot, state: &BoardState, notices: &mut Vec<Notice>) {
+    for (cluster, queue) in snapshot.copy_queues() {
+        let members = queue.report.borrow().members.clone();
+        for (address, status) in members {
+            let (cluster, address) = (cluster.name.to_string(), address.to_string());
+            notices.extend(status.oldest.map(|(_, arrived)| Notice::LateWrites {
+                cluster: cluster.clone(),
+                address: address.clone(),
+                count: status.late_writes,
+                age: Duration::from_millis(state.date(state.now).saturating_sub(arrived)),
+            }));
+            notices.extend(
+                status
+                    .is_incomplete
+                    .then_some(Notice::Incomplete { cluster, address }),
+            );
+        }
+    }
 }
 
 fn expiring(facts: &CertificateFacts, kind: &str, name: &str, state: &BoardState) -> Option<Notice> {

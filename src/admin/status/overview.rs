@@ -57,8 +57,8 @@ struct OverviewBuilder<'a> {
 }
 
 impl OverviewBuilder<'_> {
-    fn document(&self) -> Result<Value, Problem> {
-        let (mut routes, mut clusters) = self.selected()?;
+    /// Problems and traffic of the selected routes and clusters.
+    fn summary(&self, routes: &[&Route], clusters: &[&Cluster]) -> (Vec<&OpenProblem>, TrafficSum) {
         let mut problems = self.state.journal.open();
         let mut total = TrafficSum::default();
         if self.name.is_some() {
@@ -82,6 +82,12 @@ impl OverviewBuilder<'_> {
                 .iter()
                 .for_each(|(_, sample)| total.merge(sample));
         }
+        (problems, total)
+    }
+
+    fn document(&self) -> Result<Value, Problem> {
+        let (mut routes, mut clusters) = self.selected()?;
+        let (problems, total) = self.summary(&routes, &clusters);
         let counts =
             json!({ "problems": problems.len(), "routes": routes.len(), "clusters": clusters.len() });
         keep_greatest(&mut routes, LISTED, |route| {
@@ -112,7 +118,7 @@ impl OverviewBuilder<'_> {
             "headline": headline(&problems),
             "proxy": {
                 "version": self.context.build.version,
-                "started": self.state.date(Moment::ZERO),
+                "started": self.context.started_millis(),
                 "generation": self.snapshot.generation,
                 "draining": self.context.readiness.is_draining(),
             },
@@ -299,9 +305,10 @@ impl OverviewBuilder<'_> {
             EventKind::Breaker => event.to != "half_open" && (event.to != "open" || event.from == "closed"),
             EventKind::Ejection => event.from != "ejected" || event.to == "available",
             EventKind::Leader => !matches!(&*event.reason, "phase" | "history_forked"),
-            EventKind::Problem => event.from != event.to || !event.text.starts_with("Still"),
+            EventKind::SelfHealth => false,
             _ => true,
         });
+        latest.dedup_by(|a, b| a.text == b.text);
         map(latest
             .iter()
             .skip(latest.len().saturating_sub(EVENTS))
@@ -318,7 +325,7 @@ impl OverviewBuilder<'_> {
         map(self.state.episodes.iter().map(|episode| {
             let (from, to) = (self.state.date(episode.from), self.state.date(episode.to));
             let (state, effect) = (episode.impact.name(), episode.impact.words());
-            let shown = json!({ "cluster": episode.cluster, "state": state, "effect": effect, "from": from, "to": to });
+            let shown = json!({ "subject": episode.subject, "state": state, "effect": effect, "from": from, "to": to });
             (format!("{}@{from}", episode.id), shown)
         }))
     }

@@ -170,6 +170,10 @@ async fn an_endpoint_above_max_late_serves_no_reads_until_an_operator_accepts_it
             .stderr()
             .contains(&format!("bellwether copies app accept {address}"))
     );
+    assert_eq!(
+        crate::status::problem(&proxy, "incomplete").await["endpoint"],
+        *address
+    );
     assert!(copies_command(&proxy, &["app", "accept", "other:1"]).contains("has no endpoint `other:1`"));
     assert!(copies_command(&proxy, &["app", "accept", &address]).contains(&format!("{address}  complete")));
     eventually_async("it serves reads", || async { readers(&proxy).await == "012" }).await;
