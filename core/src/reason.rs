@@ -41,6 +41,12 @@ pub enum Reason {
     FleetUnavailable,
     /// Refused by an access rule.
     Denied,
+    /// The route needs a login, and the request has no valid one.
+    Unauthenticated,
+    /// The login cannot be checked now.
+    AuthUnavailable,
+    /// A CORS preflight asks for an origin, method or header that the route does not allow.
+    CorsRefused,
     /// Failed on purpose by a `fault` policy; the policy's own status replaces the one here.
     FaultInjected,
     /// The route does not allow this tunnel or protocol upgrade.
@@ -133,6 +139,9 @@ impl Reason {
         Self::RateLimited,
         Self::FleetUnavailable,
         Self::Denied,
+        Self::Unauthenticated,
+        Self::AuthUnavailable,
+        Self::CorsRefused,
         Self::FaultInjected,
         Self::UpgradeRefused,
         Self::Draining,
@@ -194,6 +203,9 @@ impl Reason {
             Self::RateLimited => "rate_limited",
             Self::FleetUnavailable => "fleet_unavailable",
             Self::Denied => "denied",
+            Self::Unauthenticated => "unauthenticated",
+            Self::AuthUnavailable => "auth_unavailable",
+            Self::CorsRefused => "cors_refused",
             Self::FaultInjected => "fault_injected",
             Self::UpgradeRefused => "upgrade_refused",
             Self::Draining => "draining",
@@ -249,6 +261,7 @@ impl Reason {
             | Self::Overload
             | Self::Memory
             | Self::FleetUnavailable
+            | Self::AuthUnavailable
             | Self::FaultInjected
             | Self::Draining
             | Self::ConnectFailed
@@ -263,7 +276,8 @@ impl Reason {
             | Self::Isolated => 503,
             Self::KeyReused => 422,
             Self::RateLimited => 429,
-            Self::Denied | Self::UpgradeRefused => 403,
+            Self::Unauthenticated => 401,
+            Self::Denied | Self::CorsRefused | Self::UpgradeRefused => 403,
             // Time ran out.
             Self::ConnectTimeout
             | Self::UpstreamTimeout
@@ -310,6 +324,7 @@ impl Reason {
             | Self::Overload
             | Self::Memory
             | Self::FleetUnavailable
+            | Self::AuthUnavailable
             | Self::FaultInjected
             | Self::Draining
             | Self::ConnectFailed
@@ -335,7 +350,9 @@ impl Reason {
             // RESOURCE_EXHAUSTED
             Self::RateLimited | Self::UriTooLong | Self::HeadersTooLarge | Self::BodyTooLarge => 8,
             // PERMISSION_DENIED
-            Self::Denied | Self::UpgradeRefused => 7,
+            Self::Denied | Self::CorsRefused | Self::UpgradeRefused => 7,
+            // UNAUTHENTICATED
+            Self::Unauthenticated => 16,
             // INTERNAL
             Self::UpstreamProtocol | Self::ClientProtocol | Self::Internal => 13,
             // DEADLINE_EXCEEDED
@@ -359,7 +376,10 @@ impl Reason {
             | Self::BreakerOpen
             | Self::RateLimited
             | Self::FleetUnavailable
+            | Self::AuthUnavailable
             | Self::Denied
+            | Self::Unauthenticated
+            | Self::CorsRefused
             | Self::FaultInjected
             | Self::UpgradeRefused
             | Self::Isolated => TerminatedBy::Policy,
@@ -422,6 +442,9 @@ impl Reason {
             Self::RateLimited => "Too many requests in a short time",
             Self::FleetUnavailable => "The proxies cannot reach the state that they share",
             Self::Denied => "Access is denied",
+            Self::Unauthenticated => "Valid credentials are required",
+            Self::AuthUnavailable => "Credentials cannot be checked at the moment",
+            Self::CorsRefused => "The route does not allow this cross-origin request",
             Self::FaultInjected => "This failure was injected on purpose",
             Self::UpgradeRefused => "The route does not allow this upgrade",
             Self::Draining => "The proxy is shutting down",
@@ -473,9 +496,10 @@ impl Reason {
             Self::Overload | Self::Memory => "OM",
             Self::RateLimited => "RL",
             Self::FleetUnavailable => "RLSE",
-            Self::Denied => "UAEX",
+            Self::Denied | Self::Unauthenticated | Self::AuthUnavailable => "UAEX",
             Self::FaultInjected => "FI",
             Self::UpgradeRefused
+            | Self::CorsRefused
             | Self::Draining
             | Self::NoLeader
             | Self::LeaderChanged
@@ -611,6 +635,9 @@ memory             503 14 proxy_resource OM    The proxy is short of memory
 rate_limited       429  8 proxy_policy   RL    Too many requests in a short time
 fleet_unavailable  503 14 proxy_policy   RLSE  The proxies cannot reach the state that they share
 denied             403  7 proxy_policy   UAEX  Access is denied
+unauthenticated    401 16 proxy_policy   UAEX  Valid credentials are required
+auth_unavailable   503 14 proxy_policy   UAEX  Credentials cannot be checked at the moment
+cors_refused       403  7 proxy_policy   -     The route does not allow this cross-origin request
 fault_injected     503 14 proxy_policy   FI    This failure was injected on purpose
 upgrade_refused    403  7 proxy_policy   -     The route does not allow this upgrade
 draining           503 14 admin          -     The proxy is shutting down

@@ -16,6 +16,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use serde::{Deserialize, Serialize};
 
 use super::breakers::{InTheWay, in_the_way};
+use super::explain_edge::{self, EdgeNote};
 use super::inspect::ActionView;
 use super::limits;
 use super::placement::{self, Placement};
@@ -131,6 +132,9 @@ pub struct Explanation {
     /// Circuit breakers that do not let all requests pass now.
     #[serde(default)]
     pub breakers: Vec<InTheWay>,
+    /// Access rules, CORS and other edge settings of the route.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub edge: Vec<EdgeNote>,
     /// Summary in one sentence.
     pub result: String,
 }
@@ -226,6 +230,7 @@ pub fn explain(
         candidates: Vec::new(),
         placements: Vec::new(),
         breakers: Vec::new(),
+        edge: Vec::new(),
         result: String::new(),
     };
     let path = match path::normalise(uri.path()) {
@@ -253,6 +258,7 @@ pub fn explain(
                     ask_breakers(&mut explanation, snapshot, route, now);
                     ask_limits(&mut explanation, snapshot, route, &view, now);
                 }
+                add_edge(&mut explanation, snapshot, route, &view, &question.body);
             }
         }
         None => not_found(&mut explanation, snapshot, listener, &view),
@@ -435,6 +441,21 @@ fn ask_limits(
     }
 }
 
+/// Adds the edge settings, which can end the request before all else.
+fn add_edge(
+    explanation: &mut Explanation,
+    snapshot: &Snapshot,
+    route: &Route,
+    view: &RequestView<'_>,
+    body: &str,
+) {
+    let Some(rules) = &route.edge else { return };
+    explanation.edge = explain_edge::notes(snapshot, route, rules, view);
+    if let Some(result) = explain_edge::result(rules, view, body, &explanation.result) {
+        explanation.result = result;
+    }
+}
+
 /// Adds the circuit breakers that affect the request now.
 fn ask_breakers(explanation: &mut Explanation, snapshot: &Snapshot, route: &Route, now: Moment) {
     let ids = route.action.clusters();
@@ -596,6 +617,9 @@ impl Explanation {
         for (index, skipped) in self.skipped.iter().enumerate() {
             let title = if index == 0 { "skipped" } else { "" };
             _ = writeln!(text, "  {title:<8}{:<width$}  {}", skipped.route, skipped.why);
+        }
+        for note in &self.edge {
+            _ = writeln!(text, "{:<10}{}", note.setting, note.effect);
         }
         if let ActionView::Transaction { cases } = &route.action {
             for case in cases {

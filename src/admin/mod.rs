@@ -17,6 +17,7 @@ mod context;
 mod copies;
 mod events;
 mod explain;
+mod explain_edge;
 mod fleet;
 mod forecast;
 pub mod guard;

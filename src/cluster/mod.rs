@@ -16,6 +16,7 @@ pub mod group;
 pub mod health;
 pub mod heartbeat;
 pub mod http_client;
+pub mod jwks;
 pub mod kubernetes;
 pub mod last_failure;
 mod liveness;
@@ -27,6 +28,7 @@ mod remote;
 mod seat;
 mod settings;
 mod state;
+mod sticky;
 #[cfg(test)]
 mod testing;
 

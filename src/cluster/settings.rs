@@ -7,6 +7,7 @@ use bellwether_core::adaptive::Range;
 use bellwether_core::{Mode, budget, outlier, panic};
 
 use super::liveness;
+use bellwether_message::sticky::StickyCookie;
 use bellwether_net::proxy_protocol;
 use bellwether_route::HashKey;
 
@@ -70,6 +71,8 @@ pub struct ClusterSettings {
     pub zone: Option<Arc<str>>,
     /// Parts of the request that hashing policies hash.
     pub hash_on: Vec<HashKey>,
+    /// Cookie that keeps a client at one endpoint; `None` when off.
+    pub sticky: Option<Arc<StickyCookie>>,
 }
 
 /// Settings of a limit that follows response times.

@@ -56,6 +56,7 @@ pub(super) fn settings() -> ClusterSettings {
         panic: None,
         retry_budget: None,
         zone: None,
+        sticky: None,
         hash_on: Vec::new(),
     }
 }

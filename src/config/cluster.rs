@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::edge::Sticky;
 use super::leader::Leader;
 use super::policy::Mode;
 use super::replicate::Replicate;
@@ -61,6 +62,8 @@ object! {
         discovery: Option<Sp<Discovery>> = none;
         /// choice of the endpoint for a request
         load_balancing: Sp<LoadBalancing> = "peak_ewma";
+        /// keeps each client at one endpoint, with a cookie
+        sticky: Sp<Option<Sticky>> = "off";
         /// auto: ALPN with tls, else http1; gRPC needs http2
         protocol: Sp<UpstreamProtocol> = "auto";
         /// `true` = verify with system roots, name = host

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::edge::AllowList;
 use super::policy::Consistency;
 use super::table::{Many, Sp, object, words};
 use super::tls::ListenerTls;
@@ -69,6 +70,8 @@ object! {
     ListenerTcp = "listener.tcp" {
         /// cluster that gets the connections
         cluster: Sp<String> = req;
+        /// addresses that may connect; other connections are closed
+        allow: Sp<AllowList<Cidr>> = "off";
         /// for clusters with a `leader`: write = leader, read = per `consistency`
         operation: Sp<ReadOrWrite> = "write";
         /// guarantee for `operation: read`; `read_your_writes` and `monotonic` are not possible

@@ -14,6 +14,7 @@ pub mod check;
 pub mod cluster;
 pub mod codes;
 pub mod diagnostic;
+pub mod edge;
 pub mod effective;
 pub mod interpolate;
 pub mod json;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bellwether_core::turn;
 
+use super::edge::{AllowEntry, AllowList, Compression, Cors, StatusOr};
 use super::route::DirectResponse;
 use super::table::{Many, Sp, object, words};
 use super::units::{
@@ -97,6 +98,14 @@ object! {
         retry: Sp<Option<Retry>> = "1";
         /// refuses requests at once while the service is down
         circuit_breaker: Sp<Option<CircuitBreaker>> = "{}" as "on";
+        /// clients that may use the route: addresses, users, a login service or tokens; one entry of a list is enough
+        allow: Sp<AllowList<AllowEntry>> = "off";
+        /// lets pages of other origins call the route; a bare value is the origin
+        cors: Sp<Option<Cors>> = "off";
+        /// compresses responses with gzip or zstd
+        compression: Sp<Option<Compression>> = "off";
+        /// larger request bodies get 413
+        max_body_size: Option<Sp<Option<Size>>> = none as "that of the listener";
         /// requests per time
         rate_limit: Sp<Option<Many<RateLimit>>> = "off";
         /// sends a copy of a slow request to another endpoint
@@ -246,8 +255,8 @@ object! {
 object! {
     /// Serves requests when the cluster cannot.
     Fallback = "fallback" {
-        /// reason words
-        when: Sp<Many<FallbackWhen>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "all of them";
+        /// reason words, or statuses (`404`, `5xx`) at which browsers get `direct_response` as an error page
+        when: Sp<Many<StatusOr<FallbackWhen>>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "all reason words";
         /// one of cluster, direct_response
         cluster: Option<Sp<String>> = none;
         /// responds without a service

@@ -3,6 +3,8 @@
 //! Each function works on one message and knows nothing of routes, clusters or connections. Functions take what they need and
 //! change a head in place; those that run for every request cost nothing when there is nothing to change.
 
+pub mod compression;
+pub mod cors;
 pub mod deadline;
 pub mod direct_response;
 pub mod edits;
@@ -10,6 +12,8 @@ pub mod fail;
 pub mod forwarded;
 pub mod grpc;
 pub mod hygiene;
+pub mod jwt;
+pub mod list;
 pub mod operation;
 pub mod path;
 pub mod protobuf;
@@ -21,5 +25,7 @@ pub mod reply;
 pub mod request_id;
 pub mod rewrite;
 pub mod session;
+pub mod sticky;
 pub mod template;
 pub mod trace;
+pub mod users;

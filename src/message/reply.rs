@@ -272,6 +272,7 @@ const fn usual_retry_after(reason: Reason) -> Option<Duration> {
         | Reason::Memory
         | Reason::RateLimited
         | Reason::FleetUnavailable
+        | Reason::AuthUnavailable
         | Reason::TransactionsUnavailable
         | Reason::Draining
         | Reason::NoLeader
@@ -286,6 +287,8 @@ const fn usual_retry_after(reason: Reason) -> Option<Duration> {
         Reason::NoRoute
         | Reason::NoUpstream
         | Reason::Denied
+        | Reason::Unauthenticated
+        | Reason::CorsRefused
         | Reason::FaultInjected
         | Reason::UpgradeRefused
         | Reason::ConnectFailed

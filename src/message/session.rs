@@ -71,6 +71,11 @@ impl Keyring {
         Ok(secret)
     }
 
+    /// Signatures of a text that is not a token, one for each key; the first is that of the signing key.
+    pub(crate) fn signatures(&self, text: &str) -> impl Iterator<Item = hmac::Tag> {
+        self.keys.iter().map(|key| hmac::sign(&key.key, text.as_bytes()))
+    }
+
     /// Encodes and signs a token; `None` without a key. If the token grows too long, entries of the group `own` are the last to
     /// be dropped.
     pub fn seal(&self, mut token: Token, own: GroupId) -> Option<String> {

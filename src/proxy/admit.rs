@@ -27,6 +27,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use super::attempt_guard::AttemptGuard;
 use super::cx::RequestCx;
 use super::enter::Entered;
+use super::sticky;
 use super::worker::Worker;
 use bellwether_cluster::{Ask, Cluster, NoPick, Picked, QueueOptions, QueueRejection};
 use bellwether_message::forwarded::Trust;
@@ -176,7 +177,13 @@ pub(super) fn enter(cx: &mut RequestCx, cluster: &Cluster, ask: &Ask<'_>) -> Opt
     // Waiting requests are not overtaken.
     let crowded = cluster.is_limited() && cluster.state.gate().waiting() > 0;
     if !crowded {
-        let entered = cluster.enter(ask, now, &mut cx.worker.rng.borrow_mut());
+        let entered = if cluster.settings.sticky.is_some()
+            && let Some(entered) = sticky::enter(cx, cluster, ask)
+        {
+            entered
+        } else {
+            cluster.enter(ask, now, &mut cx.worker.rng.borrow_mut())
+        };
         match entered {
             Ok((seat, picked)) => {
                 cx.seats.cluster = seat;
@@ -226,8 +233,11 @@ pub(super) async fn queue(
         until: wait_until(cluster.settings.queue_timeout, deadline, now),
         capacity,
     };
+    let named = sticky::endpoint(cx, cluster);
     let enter = || {
-        let entered = cluster.enter(&ask, wheel.recent(), &mut worker.rng.borrow_mut());
+        let entered = named
+            .and_then(|index| cluster.enter_at(index, &ask, wheel.recent()))
+            .unwrap_or_else(|| cluster.enter(&ask, wheel.recent(), &mut worker.rng.borrow_mut()));
         match entered {
             Err(NoPick::AtLimit) => None,
             entered => Some(entered),

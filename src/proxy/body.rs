@@ -14,8 +14,10 @@ use http::{HeaderMap, Version};
 use http_body::{Frame, SizeHint};
 
 use super::attempt_guard::AttemptGuard;
+use super::compressed::CompressedBody;
 use super::cx::RequestCx;
 use bellwether_cluster::exchange::Exchange;
+use bellwether_message::compression::BodyEncoder;
 use bellwether_message::reply::ErrorReply;
 use bellwether_message::{grpc, hygiene};
 use bellwether_net::wheel::Timer;
@@ -35,6 +37,8 @@ enum BodyKind {
     Done,
     Local(Bytes),
     Upstream(Box<Streaming>),
+    /// The inner body has the context.
+    Compressed(Box<CompressedBody<Body>>),
 }
 
 /// Everything behind the head of an endpoint's response.
@@ -312,6 +316,12 @@ impl Body {
         }
     }
 
+    /// Compresses the body while it is passed on.
+    pub(super) fn compress(&mut self, encoder: BodyEncoder) {
+        let inner = std::mem::replace(self, Self::none());
+        self.kind = BodyKind::Compressed(Box::new(CompressedBody::new(inner, encoder)));
+    }
+
     /// Ends the request: everything has been passed on.
     fn complete(&mut self) {
         if let Some(mut cx) = self.cx.take() {
@@ -436,6 +446,7 @@ impl http_body::Body for Body {
                 Poll::Ready(Some(Ok(Frame::data(content))))
             }
             BodyKind::Upstream(_) => this.poll_upstream(task),
+            BodyKind::Compressed(compressed) => compressed.poll_frame(task),
         }
     }
 
@@ -448,12 +459,16 @@ impl http_body::Body for Body {
             BodyKind::Done => SizeHint::with_exact(0),
             BodyKind::Local(content) => SizeHint::with_exact(content.len() as u64),
             BodyKind::Upstream(streaming) => streaming.size_hint(),
+            BodyKind::Compressed(_) => SizeHint::default(),
         }
     }
 }
 
 impl Content for Body {
     fn unread(&mut self) {
+        if let BodyKind::Compressed(compressed) = &mut self.kind {
+            compressed.inner.unread();
+        }
         if let Some(cx) = &self.cx
             && let Some(route) = cx.route(&cx.view)
         {
@@ -483,7 +498,7 @@ impl Drop for Body {
         match &self.kind {
             // A response to HEAD has a body that is never read.
             BodyKind::Local(_) => self.complete(),
-            BodyKind::Done | BodyKind::Upstream(_) => {}
+            BodyKind::Done | BodyKind::Upstream(_) | BodyKind::Compressed(_) => {}
         }
     }
 }

@@ -18,6 +18,7 @@ use bellwether_core::turn::{RequestClock, TimeLimit, TurnLimits};
 use bellwether_core::{Moment, Phase, Reason};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 
+use super::edge_request::EdgeRequest;
 use super::leader_lease::LeaseGuard;
 use super::worker::{ConnectionView, Worker};
 use bellwether_cluster::ClusterSeat;
@@ -57,6 +58,8 @@ pub(crate) struct RequestCx {
     pub(super) replay: Replay,
     /// Index into the snapshot's routes.
     pub(super) route: Option<u32>,
+    /// Set if the route has edge settings.
+    pub(super) edge: Option<Box<EdgeRequest>>,
     pub(super) priority: Priority,
     /// State of the client's rate limits on the route.
     pub(super) rate_limit: Option<RateLimitStatus>,
@@ -159,7 +162,7 @@ pub(super) struct RefusalDetails {
 #[derive(Debug, Default)]
 pub(super) struct RequestRecord {
     pub(super) user_agent: Option<HeaderValue>,
-    /// Kept only if the access log has custom fields.
+    /// Kept only if the access log has custom fields, or the route an error page.
     pub(super) host: Option<Box<str>>,
     pub(super) trace: Option<TraceContext>,
     pub(super) status: u16,
@@ -223,6 +226,7 @@ impl RequestCx {
             is_grpc: false,
             replay: Replay::none(),
             route: None,
+            edge: None,
             priority: Priority::Normal,
             rate_limit: None,
             seats: Seats::default(),

@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Version, header};
 use http_body::Body as _;
 
 use super::cx::RequestCx;
+use super::edge_request::EdgeRequest;
 use super::worker::ConnectionView;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::hygiene::HeaderFlags;
@@ -20,6 +21,7 @@ use bellwether_message::template::TemplateValues;
 use bellwether_message::{grpc, hygiene, path, trace};
 use bellwether_route::{KeySource, RequestView};
 use bellwether_snapshot::Route;
+use bellwether_snapshot::edge::EdgeRules;
 use bellwether_wire::RequestBody;
 use bellwether_wire::http1::target::WrittenTarget;
 
@@ -209,7 +211,7 @@ pub(super) fn enter(
     }
     hygiene::clean_request(headers, view.hop.trust(), seen);
     cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
-    cx.replay = content(view, cx, body)?;
+    cx.replay = content(view, cx, &host, headers, body)?;
     if uri.authority().is_some() && !headers.contains_key(header::HOST) {
         headers.insert(header::HOST, host.clone());
     }
@@ -263,24 +265,45 @@ fn normal_path(cx: &mut RequestCx, uri: &http::Uri) -> Result<Option<String>, Re
 }
 
 /// Body of a request. As much of it is kept as the route may send again.
-fn content(view: &ConnectionView, cx: &RequestCx, body: RequestBody) -> Result<Replay, Reason> {
-    if let (Some(limit), Some(length)) = (view.listener.max_body, body.size_hint().exact())
+fn content(
+    view: &ConnectionView,
+    cx: &mut RequestCx,
+    host: &HeaderValue,
+    headers: &HeaderMap,
+    body: RequestBody,
+) -> Result<Replay, Reason> {
+    let route = cx.route(view);
+    let mut max_body = view.listener.max_body;
+    if let Some(rules) = route.and_then(|route| route.edge.as_deref()) {
+        // Before the limit, because a 413 needs the headers of CORS too.
+        begin_edge(cx, rules, host, headers);
+        max_body = rules.max_body.unwrap_or(max_body);
+    }
+    if let (Some(limit), Some(length)) = (max_body, body.size_hint().exact())
         && length > limit
     {
         return Err(Reason::BodyTooLarge);
     }
-    let keep = cx
-        .route(view)
-        .map_or(0, |route| match (&route.retry, &route.fallback) {
-            (Some(retry), _) => retry.max_body,
-            (None, Some(_)) => KEPT_FOR_FALLBACK,
-            (None, None) => 0,
-        });
+    let keep = route.map_or(0, |route| match (&route.retry, &route.fallback) {
+        (Some(retry), _) => retry.max_body,
+        (None, Some(_)) => KEPT_FOR_FALLBACK,
+        (None, None) => 0,
+    });
     let keep = match cx.worker.tools.level() {
         OverloadLevel::Normal => keep,
         level => usize::try_from(level.replay_size(keep as u64)).unwrap_or(keep),
     };
-    Ok(Replay::new(body, keep, view.listener.max_body))
+    Ok(Replay::new(body, keep, max_body))
+}
+
+#[cold]
+#[inline(never)]
+fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &HeaderValue, headers: &HeaderMap) {
+    let scheme = cx.view.hop.client_scheme(headers, cx.client_ip);
+    cx.edge = Some(Box::new(EdgeRequest::new(rules, headers, scheme)));
+    if rules.error_page.is_some() {
+        cx.record.host = Some(text(host).into());
+    }
 }
 
 /// Bodies up to this size are kept for a fallback on a route without retries; the same as the default of retries.

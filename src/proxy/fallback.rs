@@ -10,15 +10,16 @@ use std::sync::Arc;
 
 use bellwether_core::{Moment, Reason};
 use bytes::Bytes;
-use http::{HeaderMap, Response};
+use http::{HeaderMap, Response, StatusCode};
 
-use super::attempts;
 use super::cx::RequestCx;
 use super::enter::Entered;
 use super::repeat::may_be_sent_twice;
 use super::response_head::ClientResponse;
 use super::worker::ConnectionView;
+use super::{attempts, error_page};
 use bellwether_message::direct_response::DirectResponse;
+use bellwether_message::grpc;
 use bellwether_snapshot::{FallbackTo, Route, Target};
 use bellwether_telemetry::FallbackCause;
 use bellwether_wire::Early;
@@ -107,6 +108,12 @@ fn direct(
     reason: Reason,
 ) -> Response<Bytes> {
     let mut response = answer.response(headers, &entered.values(cx, &route.name));
+    if let Some(page) = route.edge.as_ref().and_then(|edge| edge.error_page.as_ref())
+        && let Ok(status) = StatusCode::from_u16(reason.status())
+        && !grpc::is_grpc(headers)
+    {
+        error_page::complete(page, status, &mut response);
+    }
     let fields = response.headers_mut();
     cx.explain(reason, fields);
     cx.end(reason);

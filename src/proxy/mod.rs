@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! enter     check the request and find its route          (enter.rs)
+//! guard     CORS preflights and access rules              (edge.rs, allow.rs)
 //! admit     rate limits, overload, places under limits    (admit.rs)
 //!           limits that all proxies share                 (fleet.rs)
 //! attempts  send it until there is a response to keep     (attempts.rs, attempt.rs)
@@ -19,17 +20,23 @@
 //! Invariant: a request sees exactly one snapshot.
 
 mod admit;
+mod allow;
 mod attempt;
 mod attempt_guard;
 mod attempts;
 mod body;
 mod breaker;
+mod compressed;
 mod copy;
 mod cx;
+mod edge;
+mod edge_request;
 mod enter;
+mod error_page;
 mod expect;
 mod fallback;
 mod fleet;
+mod forward_auth;
 mod hedge;
 mod leader;
 mod leader_headers;
@@ -44,6 +51,7 @@ mod request_head;
 mod response_check;
 mod response_head;
 mod session;
+mod sticky;
 pub mod tcp;
 mod transaction;
 mod turn;
@@ -135,11 +143,17 @@ impl Frontend {
     ) -> Result<ClientResponse, Reason> {
         let entered = enter::enter(view, cx, request)?;
         let headers = request.headers_mut();
+        cx.phase.set(Phase::Route);
+        let route = cx.route(view).ok_or(Reason::NoRoute)?;
+        // Outside `act`, so that a refused request gets no fallback.
+        if let Some(rules) = &route.edge
+            && let Some(ended) = edge::guard(cx, rules, &entered, headers, send_internal).await
+        {
+            return ended;
+        }
         if !hygiene::may_go_on(&cx.method, headers) {
             return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
         }
-        cx.phase.set(Phase::Route);
-        let route = cx.route(view).ok_or(Reason::NoRoute)?;
         // The headers are edited before they are sent; the fallback gets the original ones.
         let kept = route.falls_back_to_cluster().then(|| headers.clone());
         match Self::act(view, cx, route, &entered, headers, early).await {
@@ -220,7 +234,7 @@ pub fn resume_transaction(worker: &Rc<Worker>, owned: OwnedTransaction) {
     transaction::resume(worker, owned, send_internal);
 }
 
-/// Handles a request of a transaction like one from a connection.
+/// Handles a request of a transaction, or to a login service, like one from a connection.
 #[cold]
 fn send_internal(request: transaction::InternalRequest) -> LocalFuture<Reply<Body>> {
     let frontend = Frontend::new(
@@ -255,7 +269,11 @@ impl Service for Frontend {
             mut request, early, ..
         } = inbound;
         Box::into_pin(boxed(|| async move {
-            let outcome = Self::answer(&view, &mut cx, &mut request, &early).await;
+            let mut outcome = Self::answer(&view, &mut cx, &mut request, &early).await;
+            let edits = match cx.edge {
+                Some(_) => edge::conclude(&view, &mut cx, &mut outcome),
+                None => None,
+            };
             let worker = Rc::clone(&cx.worker);
             let mut reply = match outcome {
                 Ok(ClientResponse::Forwarded(mut forwarded)) => {
@@ -278,6 +296,9 @@ impl Service for Frontend {
                     local(&view, cx, response)
                 }
             };
+            if let Some(mut edits) = edits {
+                edits.apply(&mut reply);
+            }
             let level = worker.tools.level();
             if level >= OverloadLevel::High && !level.keeps_alive(&mut worker.rng.borrow_mut()) {
                 // HTTP/1.1 then closes the connection; HTTP/2 has no such header and drops it.

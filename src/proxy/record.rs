@@ -143,6 +143,7 @@ impl RequestCx {
             .iter()
             .zip(&rendered)
             .map(|((name, _), value)| (&**name, value.as_bytes()))
+            .chain(self.edge.as_ref().and_then(|edge| edge.user_field()))
             .collect();
         let limit = self
             .time

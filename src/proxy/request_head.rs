@@ -67,6 +67,10 @@ impl<'a> RequestHead<'a> {
             cx.scheme = cx.view.hop.client_scheme(headers, cx.client_ip);
         }
         cx.view.hop.write(headers, added, &entered.host, cx.client_ip);
+        if let Some(edge) = &cx.edge {
+            // Once more, because names such as `x-forwarded-user` have just been removed.
+            edge.write_identity(headers);
+        }
         added.push(hygiene::via(cx.version));
         cx.request_id.replace(headers, added);
         if route.priority != Priority::Normal && !headers.contains_key(admit::PRIORITY) {

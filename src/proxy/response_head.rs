@@ -204,6 +204,21 @@ fn write_debug_fields(
 }
 
 impl Forwarded {
+    /// Drops the response unread. Its connection is reused if the response is complete.
+    pub(super) fn discard(self) {
+        let Streaming {
+            mut exchange,
+            attempt,
+            ..
+        } = *self.rest;
+        attempt.succeed();
+        if exchange.is_end_stream() {
+            exchange.finish();
+        } else {
+            exchange.abandon(bellwether_telemetry::CloseReason::Aborted);
+        }
+    }
+
     /// Returns the reply for the connection. The context travels with it.
     pub(super) fn into_reply(self, cx: Box<RequestCx>) -> Reply<Body> {
         let Self {

@@ -8,6 +8,7 @@ pub mod blueprint;
 pub mod cell;
 pub mod compile;
 pub mod diff;
+pub mod edge;
 pub mod failure;
 pub mod guard;
 pub mod memory;

@@ -24,6 +24,7 @@ use super::RouteState;
 use super::replication::CopyQueue;
 use bellwether_cluster::discovery::DiscoveredEndpoint;
 use bellwether_cluster::fleet::{FleetSettings, FleetStore};
+use bellwether_cluster::jwks::JwksCache;
 use bellwether_cluster::{ClusterState, EndpointState};
 use bellwether_message::session::Keyring;
 use bellwether_net::SocketAddress;
@@ -55,6 +56,8 @@ pub(super) struct KnownState {
     pub(super) endpoints: HashMap<Arc<str>, HashMap<SocketAddress, KeptRecord<EndpointState>>>,
     pub(super) clusters: HashMap<Arc<str>, KeptRecord<ClusterState>>,
     pub(super) routes: HashMap<Arc<str>, KeptRecord<RouteState>>,
+    /// Keys of token issuers, by their address.
+    issuer_keys: HashMap<Arc<str>, KeptRecord<JwksCache>>,
     /// Members from the last response of discovery, for as long as the cluster is known.
     pub(super) members: HashMap<Arc<str>, Arc<[DiscoveredEndpoint]>>,
     /// TLS contexts, the newest last. There are several only while connections from before a reload still use an old one.
@@ -209,6 +212,15 @@ impl StateStore {
             .take(now)
     }
 
+    /// The keys that were fetched from this address.
+    pub fn issuer_keys(&self, url: &str) -> Arc<JwksCache> {
+        let now = self.now();
+        let mut known = self.known.lock();
+        let kept = known.issuer_keys.entry(url.into());
+        kept.or_insert_with(|| KeptRecord::new(Arc::default(), now))
+            .take(now)
+    }
+
     /// Members from the last response of discovery.
     pub fn members(&self, cluster: &str) -> Option<Arc<[DiscoveredEndpoint]>> {
         self.known.lock().members.get(cluster).cloned()
@@ -297,6 +309,7 @@ impl StateStore {
             !of_cluster.is_empty()
         });
         known.clusters.retain(|_, kept| kept.keep(now, after));
+        known.issuer_keys.retain(|_, kept| kept.keep(now, after));
         known.routes.retain(|_, kept| kept.keep(now, after));
         known.members.retain(|name, _| known.clusters.contains_key(name));
         known.fleets.retain_mut(|kept| kept.keep(now, after));

@@ -16,6 +16,7 @@ use bellwether_core::versioned::VersionedState;
 use http::{HeaderName, Method, StatusCode};
 use parking_lot::Mutex;
 
+use super::edge::EdgeRules;
 use super::transaction::TransactionRoute;
 use super::{Breakers, ClusterId, FailureWhen, RateLimit, SharedLimits};
 use bellwether_cluster::EndpointState;
@@ -39,6 +40,8 @@ pub struct Route {
     pub path: PathMatch,
     /// Forward, redirect, or respond directly.
     pub action: Action,
+    /// Access rules, CORS, compression and other edge settings; none if the route has none of them.
+    pub edge: Option<Box<EdgeRules>>,
     /// Changes to the path and host that the service sees.
     pub rewrite: Option<Rewrite>,
     /// Copies of requests to another cluster.

@@ -35,15 +35,12 @@ pub struct StepRoutes {
     state: Arc<RouteState>,
 }
 
-impl StepRoutes {
-    /// `metrics` can be those of any listener: they count connections, and this one has none.
-    pub(crate) fn new(
-        recorder: Arc<Recorder>,
-        metrics: Arc<ListenerMetrics>,
-        failure_when: FailureWhen,
-    ) -> Option<Self> {
-        let listener = Listener {
-            name: "(transactions)".into(),
+impl Listener {
+    /// Creates a listener for requests of the proxy itself, which all take the route with this index. `metrics` can be those
+    /// of any listener: they count connections, and this one has none.
+    pub(crate) fn internal(name: &str, route: u32, metrics: Arc<ListenerMetrics>) -> Option<Self> {
+        Some(Self {
+            name: name.into(),
             address: Address::Unix(std::path::PathBuf::new()),
             direction: Direction::Outbound,
             tcp: None,
@@ -63,9 +60,19 @@ impl StepRoutes {
             detail: Detail::Minimal,
             access_log: true,
             table: RouteTable::new(vec![MatchSettings::default()]).ok()?,
-            routes: [0].into(),
+            routes: [route].into(),
             metrics,
-        };
+        })
+    }
+}
+
+impl StepRoutes {
+    pub(crate) fn new(
+        recorder: Arc<Recorder>,
+        metrics: Arc<ListenerMetrics>,
+        failure_when: FailureWhen,
+    ) -> Option<Self> {
+        let listener = Listener::internal("(transactions)", 0, metrics)?;
         let none: [(&str, &str); 0] = [];
         Some(Self {
             listener: Arc::new(listener),
@@ -97,6 +104,7 @@ impl StepRoutes {
             origin: Arc::default(),
             path: PathMatch::Any,
             action: Action::Forward(Target::Cluster(ClusterId(0))),
+            edge: None,
             rewrite: None,
             mirror: None,
             request_headers: self.edits.clone(),

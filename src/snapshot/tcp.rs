@@ -17,6 +17,8 @@ pub struct Tcp {
     pub idle_timeout: Option<Duration>,
     /// Rules for clusters with a leader.
     pub terms: LeaderTerms,
+    /// Addresses that may connect.
+    pub allow: super::edge::AllowedNetworks,
     /// Metrics of the TCP listener, in addition to those that every listener has.
     pub metrics: Arc<TcpMetrics>,
 }

@@ -122,6 +122,8 @@ labels! {
         UpstreamTimeout = "upstream_timeout",
         /// Every allowed attempt failed.
         RetryExhausted = "retry_exhausted",
+        /// The status of the response has an error page.
+        Status = "status",
     }
 
     /// Reason why a request was shed.
@@ -724,6 +726,9 @@ impl FallbackCause {
             | Reason::RateLimited
             | Reason::FleetUnavailable
             | Reason::Denied
+            | Reason::Unauthenticated
+            | Reason::AuthUnavailable
+            | Reason::CorsRefused
             | Reason::FaultInjected
             | Reason::UpgradeRefused
             | Reason::Draining

@@ -26,6 +26,7 @@ mod claims;
 mod commands;
 mod demo;
 mod discovery;
+mod edge;
 mod ejection;
 mod elections;
 mod etcd;

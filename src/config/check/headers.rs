@@ -80,6 +80,25 @@ pub(super) fn of_step(name: &Sp<String>, out: &mut Diagnostics) {
     }
 }
 
+/// Checks the name of a header that is copied from a login service.
+pub(super) fn of_login(name: &Sp<super::super::units::HeaderName>, out: &mut Diagnostics) {
+    let lower = name.0.to_ascii_lowercase();
+    let is_forwarding = matches!(
+        lower.strip_prefix("x-forwarded-"),
+        Some("for" | "proto" | "host" | "port")
+    );
+    if is_forwarding
+        || OURS.contains(&&*lower)
+        || lower == "x-request-id"
+        || lower.starts_with("x-bellwether-")
+    {
+        out.push(
+            Diagnostic::error("E0314", format!("header `{}` cannot be copied", name.0))
+                .at(name.span, "the proxy sets it; remove it from the list"),
+        );
+    }
+}
+
 fn edited(edits: &HeaderEdits, out: &mut Diagnostics) {
     each(edits.set.as_ref(), Rule::Ours, out);
     each(edits.add.as_ref(), Rule::Ours, out);

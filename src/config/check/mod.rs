@@ -7,6 +7,7 @@
 
 mod agreement;
 mod clusters;
+mod edge;
 mod elections;
 mod fleet;
 mod headers;
@@ -38,6 +39,7 @@ pub fn all(config: &Config, effective: &Effective, written: &[std::rc::Rc<str>],
     promises::check(config, effective, out);
     replicate::check(config, effective, out);
     headers::check(config, out);
+    edge::check(config, effective, out);
     transactions::check(config, written, out);
     shadow::check(config, out);
     unused(config, out);
@@ -168,6 +170,7 @@ fn unused(config: &Config, out: &mut Diagnostics) {
             .as_ref()
             .and_then(|fallback| fallback.cluster.as_ref());
         clusters.extend(fallback.map(|name| name.as_str()));
+        clusters.extend(policy.allow.logins().map(|login| login.cluster.as_str()));
     }
     for route in config.routes.iter() {
         clusters.extend(route.cluster.as_ref().map(|name| name.as_str()));

@@ -62,6 +62,10 @@ pub async fn serve(
     let mut client = Leg::new(io);
     let cut = worker.cut_off.join();
     let mut cx = ConnectionCx::new(worker, listener, tcp, peer);
+    if !cx.tcp.allow.admit(cx.client_ip) {
+        cx.reason = Some(Reason::Denied);
+        return;
+    }
     let ended = {
         let mut work = pin!(cx.run(world, &mut client));
         poll_fn(|task| match work.as_mut().poll(task) {

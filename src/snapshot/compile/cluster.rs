@@ -43,7 +43,7 @@ pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<CompiledCluster> {
 fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> CompiledCluster {
     let label: Arc<str> = name.value.as_str().into();
     let owner = format!("cluster {label}");
-    let settings = settings(cluster, cx);
+    let settings = settings(name, cluster, cx);
     let tls = tls::client(&owner, &cluster.tls, alpn(settings.protocol), cx);
     let check = cluster.health_check.value.as_ref();
     let probe = check
@@ -97,7 +97,7 @@ fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_
     }
 }
 
-fn settings(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> ClusterSettings {
+fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> ClusterSettings {
     let pool = &cluster.connection_pool;
     ClusterSettings {
         protocol: match cluster.protocol.value {
@@ -145,6 +145,7 @@ fn settings(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> ClusterS
             .value
             .then(|| own_zone(cx))
             .flatten(),
+        sticky: super::edge::sticky(name, cluster),
         hash_on: hash_keys(cluster.load_balancing.hash_on.as_ref(), cx),
     }
 }

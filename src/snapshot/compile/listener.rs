@@ -140,6 +140,7 @@ fn tcp(name: &Sp<String>, written: &written::ListenerTcp, cx: &mut CompileContex
                 written::OnLeaderChange::Keep => OnLeaderChange::Keep,
             },
         },
+        allow: super::allow::networks(Some(&written.allow.0).filter(|networks| !networks.is_empty())),
         metrics: cx.registry.recorder().tcp(&name.value),
     })
 }

@@ -9,8 +9,10 @@
 //!
 //! Invariant: if there is an error in the collector, there is no snapshot.
 
+mod allow;
 mod breaker;
 mod cluster;
+mod edge;
 mod expectations;
 mod fleet;
 mod kubernetes;
@@ -80,6 +82,10 @@ struct CompileContext<'a> {
     replicated: Vec<Arc<crate::replication::ReplicatedCluster>>,
     /// Guarantees for sessions.
     sessions: session::SessionPlans,
+    /// Files of users, collected on the way.
+    user_files: allow::UserFiles,
+    /// Clusters of login services.
+    login_clusters: Vec<&'a bellwether_config::Sp<String>>,
     /// True if the proxy has just started, so that endpoints get their full share at once.
     at_start: bool,
 }
@@ -133,6 +139,8 @@ pub fn compile(
         raft: None,
         replicated: Vec::new(),
         sessions: session::SessionPlans::default(),
+        user_files: allow::UserFiles::new(),
+        login_clusters: allow::login_clusters(document),
         at_start: generation <= 1,
     };
     cx.guards = breaker::plans(&cx);
@@ -151,8 +159,8 @@ pub fn compile(
     let compiled = Compiled {
         snapshot: Snapshot {
             generation,
-            hash: hash(document),
             replication: replication::all(&listeners, &mut cx),
+            hash: hash(document, &cx.user_files),
             listeners: listeners.into(),
             routes: routes.into_iter().flatten().map(|route| route.route).collect(),
             clusters: clusters.iter().map(|made| Arc::clone(&made.cluster)).collect(),
@@ -185,6 +193,7 @@ pub fn compile(
                 .sources
                 .iter()
                 .filter_map(|source| source.path.clone())
+                .chain(cx.user_files.into_keys())
                 .collect(),
         },
     };
@@ -291,11 +300,14 @@ pub fn check_restart_only(running: &Plan, next: &Document, diagnostics: &mut Dia
     }
 }
 
-fn hash(document: &Document) -> Arc<str> {
+fn hash(document: &Document, user_files: &allow::UserFiles) -> Arc<str> {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
     for source in document.diagnostics.sources.iter() {
         hash.update(source.text.as_bytes());
         hash.update(&[0]);
+    }
+    for (_, of_text) in user_files.values() {
+        hash.update(&of_text.to_le_bytes());
     }
     format!("{:08x}", hash.digest() >> 32).into()
 }

@@ -6,9 +6,11 @@ use std::time::Duration;
 use bellwether_core::turn;
 use http::{HeaderName, Method};
 
-use super::{CompileContext, breaker, cluster, operation, policy, session, transaction};
 use crate::{Action, Fallback, FallbackTo, Mirror, Route, Target};
+use super::{CompileContext, breaker, cluster, edge, operation, policy, session, transaction};
 use bellwether_config::Sp;
+use bellwether_config::edge::StatusOr;
+use bellwether_config::effective::login_route;
 use bellwether_config::policy::{Fallback as WrittenFallback, Policy};
 use bellwether_config::route as written;
 use bellwether_config::units::{Auto, UrlPath, WordOr};
@@ -35,9 +37,15 @@ pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<Option<CompiledRoute>> {
     let document = cx.document;
     let policies = document.effective.policies.iter();
     let routes = document.config.routes.iter().zip(policies).enumerate();
-    routes
+    let mut all: Vec<_> = routes
         .map(|(index, (route, policy))| one(index, route, policy, cx))
-        .collect()
+        .collect();
+    // No listener with a socket has the routes to login services.
+    for cluster in cx.login_clusters.clone() {
+        let route = login_route(cluster, cx.out);
+        all.push(route.and_then(|route| one(all.len(), &route, &route.policy, cx)));
+    }
+    all
 }
 
 /// Name of a route, or `route-N`.
@@ -84,6 +92,7 @@ fn one(
         route: Arc::new(Route {
             origin: cx.out.sources.origin(route.span).into(),
             path: matches.path.clone(),
+            edge: edge::rules(policy, &action, cx),
             action,
             // An inner none is an error that has been reported.
             rewrite: rewrite.flatten(),
@@ -350,7 +359,10 @@ fn fallback(written: &WrittenFallback, cx: &mut CompileContext<'_>) -> Option<Fa
         when: written
             .when
             .iter()
-            .map(|when| policy::cause(when.value))
+            .filter_map(|when| match when.value {
+                StatusOr::Word(word) => Some(policy::cause(word)),
+                StatusOr::Status(_) => None,
+            })
             .collect(),
         to,
     })

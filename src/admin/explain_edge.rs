@@ -1,0 +1,168 @@
+//! Edge settings in the explanation of a request. No password is checked, and no login service is asked.
+
+use http::header;
+use serde::{Deserialize, Serialize};
+
+use bellwether_message::compression::ContentCoding;
+use bellwether_message::{cors, list};
+use bellwether_route::RequestView;
+use bellwether_snapshot::edge::{AccessRule, EdgeRules};
+use bellwether_snapshot::{Route, Snapshot};
+
+/// An edge setting that applies to the request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EdgeNote {
+    /// Short name of the setting.
+    pub setting: String,
+    /// Effect on the request.
+    pub effect: String,
+}
+
+/// Describes the edge settings of a route.
+pub(super) fn notes(
+    snapshot: &Snapshot,
+    route: &Route,
+    rules: &EdgeRules,
+    view: &RequestView<'_>,
+) -> Vec<EdgeNote> {
+    let mut notes = Vec::new();
+    let mut note = |setting: &str, effect| {
+        notes.push(EdgeNote {
+            setting: setting.to_owned(),
+            effect,
+        });
+    };
+    for (index, rule) in rules.allow.iter().flatten().enumerate() {
+        note(
+            "allow",
+            format!("{}{}", if index == 0 { "" } else { "or " }, conditions(rule)),
+        );
+    }
+    if let Some(limit) = rules.max_body {
+        note(
+            "body",
+            limit.map_or_else(
+                || "of any size".to_owned(),
+                |bytes| format!("at most {bytes} bytes"),
+            ),
+        );
+    }
+    if let Some(cors) = &rules.cors {
+        let is_foreign =
+            view.headers.contains_key(header::ORIGIN) && cors.allowed_origin(view.headers).is_none();
+        let verdict = if is_foreign {
+            "; a page of this origin cannot read the response"
+        } else {
+            ""
+        };
+        note("cors", format!("{}{verdict}", cors.origins.join(", ")));
+    }
+    if let Some(compression) = &rules.compression {
+        let coding =
+            ContentCoding::accepted(view.headers).map_or("gzip or zstd, if accepted,", ContentCoding::name);
+        note(
+            "compress",
+            format!(
+                "{coding} from {} bytes: {}",
+                compression.min_size,
+                compression.types.join(", ")
+            ),
+        );
+    }
+    if let Some(page) = &rules.error_page {
+        let statuses: Vec<_> = page
+            .statuses
+            .iter()
+            .map(|range| match (range.start(), range.end()) {
+                (from, to) if from == to => from.to_string(),
+                (from, to) => format!("{from}-{to}"),
+            })
+            .collect();
+        note(
+            "fallback",
+            format!(
+                "error page for {}, if the client accepts text/html",
+                statuses.join(", ")
+            ),
+        );
+    }
+    for cluster in route
+        .action
+        .clusters()
+        .iter()
+        .filter_map(|id| snapshot.cluster(*id))
+    {
+        if let Some(cookie) = &cluster.settings.sticky {
+            note(
+                "sticky",
+                format!(
+                    "cookie {} selects the endpoint of {} for {}s",
+                    cookie.name, cluster.name, cookie.ttl
+                ),
+            );
+        }
+    }
+    notes
+}
+
+fn conditions(rule: &AccessRule) -> String {
+    let all = [
+        rule.networks.0.as_ref().map(|networks| {
+            let networks: Vec<_> = networks.iter().map(ToString::to_string).collect();
+            format!("an address in {}", networks.join(", "))
+        }),
+        rule.users
+            .as_ref()
+            .map(|users| format!("a password in {}", users.name)),
+        rule.jwt
+            .as_ref()
+            .map(|jwt| format!("a token of {} for {}", jwt.issuer, jwt.audiences.join(", "))),
+        rule.login
+            .as_ref()
+            .map(|login| format!("a 2xx for GET {} from cluster {}", login.target, login.cluster)),
+    ];
+    all.into_iter().flatten().collect::<Vec<_>>().join(" and ")
+}
+
+/// Summary of the explanation, if the edge settings change the `usual` one.
+pub(super) fn result(rules: &EdgeRules, view: &RequestView<'_>, body: &str, usual: &str) -> Option<String> {
+    let announced = view
+        .headers
+        .get(header::CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok()?.parse().ok());
+    if rules
+        .max_body
+        .flatten()
+        .is_some_and(|limit| announced.unwrap_or(body.len() as u64) > limit)
+    {
+        return Some("would be refused with 413 body_too_large".to_owned());
+    }
+    if let Some(cors) = &rules.cors
+        && cors::is_preflight(view.method, view.headers)
+    {
+        return Some(match cors.preflight(view.headers) {
+            Ok(_) => "would be answered with 204: the preflight is allowed".to_owned(),
+            Err(why) => format!("would be refused with 403 cors_refused: {why}"),
+        });
+    }
+    let mut open: Vec<_> = rules
+        .allow
+        .as_ref()?
+        .iter()
+        .filter(|rule| rule.networks.admit(view.client_ip))
+        .collect();
+    if open.is_empty() {
+        return Some(format!(
+            "would be refused with 403 denied: {} is not allowed",
+            view.client_ip
+        ));
+    }
+    let has = |scheme| list::credentials(view.headers, scheme).is_some();
+    open.retain(|rule| (rule.users.is_none() || has("basic")) && (rule.jwt.is_none() || has("bearer")));
+    if open.is_empty() {
+        return Some("would be refused with 401 unauthenticated: it has no credentials".to_owned());
+    }
+    open.iter()
+        .all(|rule| rule.users.is_some() || rule.jwt.is_some() || rule.login.is_some())
+        .then(|| format!("with a valid login, {usual}"))
+}

@@ -1,0 +1,154 @@
+//! Checks of `allow`, `cors`, `sticky` and error pages.
+
+use super::super::diagnostic::{Diagnostic, Diagnostics};
+use super::super::edge::{AllowEntry, StatusOr};
+use super::super::effective::Effective;
+use super::super::policy::Fallback;
+use super::super::table::clip;
+use super::super::units::is_token;
+use super::super::{Config, Sp};
+use super::{cluster_exists, headers};
+
+pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
+    let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
+    let own = config.routes.iter().map(|route| &route.policy);
+    for policy in own.chain(bundles).chain(config.defaults.route.as_deref()) {
+        for written in policy.allow.0.iter() {
+            entry(config, written, out);
+        }
+    }
+    for (index, (route, policy)) in config.routes.iter().zip(&effective.policies).enumerate() {
+        if let Some(fallback) = &policy.fallback.value {
+            error_page(fallback, out);
+        }
+        if let (Some(_), Some(methods)) = (&policy.cors.value, &route.matches.method)
+            && methods.iter().all(|method| method.0 != "OPTIONS")
+        {
+            let message = format!(
+                "CORS preflights do not match route `{}`",
+                config.route_name(index)
+            );
+            out.push(Diagnostic::warning("W0630", message).at(methods.key, "add OPTIONS to the methods"));
+        }
+    }
+    sticky(effective, out);
+    tcp(config, out);
+}
+
+fn entry(config: &Config, entry: &Sp<AllowEntry>, out: &mut Diagnostics) {
+    if let Some(login) = &entry.forward_auth {
+        cluster_exists(config, "`forward_auth`", "asks", &login.cluster, out);
+        for name in login.copy.iter() {
+            headers::of_login(name, out);
+        }
+    }
+    if out.has_errors_within(entry.span) {
+        return;
+    }
+    let (message, label) = match (&entry.client_ip, &entry.users, &entry.forward_auth, &entry.jwt) {
+        (None, None, None, None) => (
+            "an entry of `allow` has no condition",
+            "add client_ip, users, forward_auth or jwt",
+        ),
+        (Some(networks), ..) if networks.is_empty() => ("`client_ip` is empty", "name at least one address"),
+        (_, Some(_), _, Some(_)) => (
+            "a request cannot have both a password and a token",
+            "put `users` and `jwt` into separate entries of a list",
+        ),
+        (.., Some(jwt)) if jwt.issuer.is_empty() || jwt.audience.iter().all(|name| name.is_empty()) => (
+            "`issuer` or `audience` is empty",
+            "copy them from `iss` and `aud` of a token",
+        ),
+        _ => return,
+    };
+    let at = clip(out, entry.span);
+    out.push(Diagnostic::error("E0630", message).at(at, label));
+}
+
+fn error_page(fallback: &Fallback, out: &mut Diagnostics) {
+    for when in fallback.when.iter() {
+        let StatusOr::Status(range) = &when.value else {
+            continue;
+        };
+        if range.from < 400 {
+            let message = format!("{} is not the status of an error", range.from);
+            out.push(Diagnostic::error("E0309", message).at(when.span, "error pages are for 400 to 599"));
+        } else if let Some(cluster) = &fallback.cluster {
+            out.push(
+                Diagnostic::error("E0635", "a fallback for a status needs `direct_response`")
+                    .at(when.span, "selects an error page")
+                    .also(cluster.key, "a cluster takes reason words only")
+                    .help("`retry_exhausted` sends failed requests to the cluster"),
+            );
+        }
+    }
+}
+
+fn sticky(effective: &Effective, out: &mut Diagnostics) {
+    let mut names = std::collections::HashMap::new();
+    for (name, cluster) in &effective.clusters {
+        let Some(sticky) = &cluster.sticky.value else {
+            continue;
+        };
+        if cluster.leader.value.is_some() {
+            out.push(
+                Diagnostic::error(
+                    "E0634",
+                    format!("cluster `{}` has both `sticky` and `leader`", name.value),
+                )
+                .at(
+                    cluster.sticky.key,
+                    "the leader and `consistency` choose the endpoint here",
+                )
+                .help("switch `sticky` off in this cluster"),
+            );
+        }
+        let Some(cookie) = &sticky.cookie else { continue };
+        if !is_token(cookie) {
+            let message = format!("`{}` is not a cookie name", cookie.value);
+            out.push(Diagnostic::error("E0634", message).at(cookie.span, "use letters, digits, `-` and `_`"));
+        } else if let Some(other) = names.insert(&cookie.value, &name.value) {
+            let message = format!("clusters `{other}` and `{}` use the same cookie", name.value);
+            let label = "on one host they overwrite each other; give each its own name";
+            out.push(Diagnostic::warning("W0630", message).at(cookie.span, label));
+        }
+    }
+}
+
+fn tcp(config: &Config, out: &mut Diagnostics) {
+    let closes_routes = config
+        .defaults
+        .route
+        .as_ref()
+        .is_some_and(|policy| !policy.allow.0.is_empty());
+    for (name, listener) in config.listeners.iter() {
+        let Some(tcp) = &listener.tcp else { continue };
+        if closes_routes && !tcp.allow.is_written() && !out.has_errors_within(tcp.span) {
+            out.push(
+                Diagnostic::error(
+                    "E0630",
+                    format!(
+                        "`allow` of the defaults does not protect listener `{}`",
+                        name.value
+                    ),
+                )
+                .at(tcp.key, "a TCP listener has no routes")
+                .help("give `tcp` its own `allow`: addresses, or `off` to admit every client"),
+            );
+        }
+        if config
+            .clusters
+            .get(&tcp.cluster)
+            .is_some_and(|cluster| cluster.sticky.is_some())
+        {
+            out.push(
+                Diagnostic::warning(
+                    "W0630",
+                    format!("`sticky` has no effect on listener `{}`", name.value),
+                )
+                .at(tcp.key, "TCP connections have no cookies")
+                .help("balance the cluster with `ring_hash` on `client_ip`"),
+            );
+        }
+    }
+}

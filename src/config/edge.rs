@@ -1,0 +1,158 @@
+//! Settings for clients at the edge, as written: access rules, CORS, compression, sticky cookies and error pages.
+
+use std::time::Duration;
+
+use super::diagnostic::Diagnostic;
+use super::table::{Cx, FieldType, Lower, Many, ShownValue, Sp, object};
+use super::tls::ClusterTls;
+use super::units::{Cidr, FilePath, HeaderName, MethodName, Size, StatusRange, Url};
+use super::yaml::{Node, NodeKind};
+
+/// Entries of `allow`; empty for `off`.
+///
+/// Other keys take `false` for `off`. Here that would open a route that was meant to be closed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AllowList<T>(pub Many<T>);
+
+impl AllowList<AllowEntry> {
+    /// Login services of all entries.
+    pub fn logins(&self) -> impl Iterator<Item = &Sp<ForwardAuth>> {
+        self.0.iter().filter_map(|entry| entry.forward_auth.as_ref())
+    }
+}
+
+impl<T: Lower> Lower for AllowList<T> {
+    fn ty() -> FieldType {
+        Option::<Many<T>>::ty()
+    }
+    fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
+        const UNCLEAR: [&str; 8] = ["false", "true", "no", "none", "never", "null", "all", "off"];
+        let is_unclear = match &node.kind {
+            NodeKind::Scalar(scalar) if &*scalar.text == "off" => return Some(Self(Many(Vec::new()))),
+            NodeKind::Scalar(scalar) => UNCLEAR.contains(&&*scalar.text.to_ascii_lowercase()),
+            NodeKind::List(list) => list.is_empty(),
+            _ => false,
+        };
+        if is_unclear {
+            cx.out.push(
+                Diagnostic::error("E0630", "`allow` does not say which clients are allowed")
+                    .at(node.span, "name their addresses, such as `10.0.0.0/8`")
+                    .note("`allow: off` admits every client"),
+            );
+            return None;
+        }
+        Many::lower(node, cx).map(Self)
+    }
+    fn show(&self) -> ShownValue {
+        match self.0.is_empty() {
+            true => ShownValue::Text("off".to_owned()),
+            false => self.0.show(),
+        }
+    }
+}
+
+/// A status, or a word of the list `W`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StatusOr<W> {
+    /// One status or a range.
+    Status(StatusRange),
+    /// A word.
+    Word(W),
+}
+
+impl<W: Lower> Lower for StatusOr<W> {
+    fn ty() -> FieldType {
+        FieldType::Either(Box::new(W::ty()), Box::new(StatusRange::ty()))
+    }
+    fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
+        if super::units::text(node, &Self::ty(), cx)?.starts_with(|c: char| c.is_ascii_digit()) {
+            StatusRange::lower(node, cx).map(Self::Status)
+        } else {
+            W::lower(node, cx).map(Self::Word)
+        }
+    }
+    fn show(&self) -> ShownValue {
+        match self {
+            Self::Status(range) => range.show(),
+            Self::Word(word) => word.show(),
+        }
+    }
+}
+
+object! {
+    /// One way into a route: all its keys must hold. A bare value is `client_ip`.
+    AllowEntry = "allow", short client_ip {
+        /// the client's address, as determined with `trusted_proxies`; others get 403
+        client_ip: Option<Sp<Many<Cidr>>> = none;
+        /// file of `htpasswd -B`, for basic authentication; others get 401
+        users: Option<Sp<FilePath>> = none;
+        /// asks a login service about each request
+        forward_auth: Option<Sp<ForwardAuth>> = none;
+        /// requires a signed bearer token; others get 401
+        jwt: Option<Sp<Jwt>> = none;
+    }
+}
+
+object! {
+    /// Asks a login service about each request; a 2xx admits it.
+    ForwardAuth = "allow.forward_auth" {
+        /// cluster of the login service
+        cluster: Sp<String> = req;
+        /// path of the GET, with a query if needed
+        path: Sp<String> = "/";
+        /// headers of its response that replace those of the client
+        copy: Sp<Many<HeaderName>> = "[]";
+    }
+}
+
+object! {
+    /// Requires a JSON Web Token in `Authorization: Bearer`.
+    Jwt = "allow.jwt" {
+        /// address of the issuer's public keys
+        jwks: Sp<Url> = req;
+        /// required value of `iss`
+        issuer: Sp<String> = req;
+        /// `aud` must contain one of these
+        audience: Sp<Many<String>> = req;
+        /// for an `https` address
+        tls: Sp<ClusterTls> = "{}" as "system roots";
+    }
+}
+
+object! {
+    /// Lets pages of other origins call a route. A bare value is `origins`.
+    Cors = "cors", short origins {
+        /// `https://app.example`, `https://*.example.com`, or `"*"` for all
+        origins: Sp<Many<String>> = req;
+        /// methods that a preflight may ask for
+        methods: Sp<Many<MethodName>> = "[GET, HEAD, POST, PUT, PATCH, DELETE]";
+        /// request headers that a preflight may ask for
+        headers: Option<Sp<Many<HeaderName>>> = none as "any";
+        /// response headers that pages may read
+        expose: Sp<Many<HeaderName>> = "[]";
+        /// allows requests with cookies; not with `origins: "*"`
+        credentials: Sp<bool> = "false";
+        /// time for which browsers remember a preflight
+        max_age: Sp<Duration> = "10m";
+    }
+}
+
+object! {
+    /// Compresses responses with gzip or zstd. `true` is enough.
+    Compression = "compression", short_true true {
+        /// media types: `text/html`, `text/*`, `application/*+json`
+        types: Option<Sp<Many<String>>> = none as "text, JSON, JavaScript, XML, SVG, WebAssembly";
+        /// responses that are known to be smaller stay as they are
+        min_size: Sp<Size> = "1KiB";
+    }
+}
+
+object! {
+    /// Keeps each client at one endpoint, with a cookie. `true` is enough.
+    Sticky = "sticky", short_true true {
+        /// name of the cookie
+        cookie: Option<Sp<String>> = none as "`__bellwether_e_CLUSTER`";
+        /// lifetime of the cookie, renewed while it is used; a drained endpoint keeps its clients at most this long
+        ttl: Sp<Duration> = "1d" in (1000, u32::MAX);
+    }
+}

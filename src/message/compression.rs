@@ -1,0 +1,192 @@
+//! Compression of responses: which ones, with which coding, and the changes to their heads.
+
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use http::header::{self, HeaderMap, HeaderValue};
+use http::response::Parts;
+
+use super::list;
+
+/// Media types that are compressed unless a route names others.
+pub const DEFAULT_TYPES: [&str; 9] = [
+    "text/*",
+    "application/json",
+    "application/*+json",
+    "application/x-ndjson",
+    "application/javascript",
+    "application/xml",
+    "application/*+xml",
+    "application/wasm",
+    "image/svg+xml",
+];
+
+/// Greatest number of responses that the process compresses at once. Each encoder takes up to a megabyte, and slow
+/// clients decide for how long.
+const MAX_ENCODERS: usize = 256;
+static ENCODERS: AtomicUsize = AtomicUsize::new(0);
+
+/// Compression settings of a route.
+#[derive(Debug)]
+pub struct CompressionRules {
+    /// Media types in lower case, each with at most one `*`.
+    pub types: Vec<String>,
+    /// Smallest known length that is compressed.
+    pub min_size: u64,
+}
+
+/// True for media types whose clients read message by message, and which are never compressed.
+pub fn is_message_stream(media_type: &str) -> bool {
+    media_type == "text/event-stream" || media_type.starts_with("application/grpc")
+}
+
+impl CompressionRules {
+    /// True if a response is compressed for clients that accept it.
+    pub fn covers(&self, head: &Parts, length: Option<u64>) -> bool {
+        let headers = &head.headers;
+        if matches!(head.status.as_u16(), ..200 | 204..=206 | 304)
+            || length.is_some_and(|length| length < self.min_size.max(1))
+            || headers.contains_key(header::CONTENT_ENCODING)
+            || headers.contains_key(header::CONTENT_RANGE)
+            || list::elements(headers, header::CACHE_CONTROL)
+                .any(|word| word.eq_ignore_ascii_case("no-transform"))
+        {
+            return false;
+        }
+        let written = headers
+            .get(header::CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok()?.split(';').next());
+        let media_type = written.unwrap_or_default().trim().to_ascii_lowercase();
+        !is_message_stream(&media_type)
+            && self.types.iter().any(|pattern| match pattern.split_once('*') {
+                Some((start, end)) => media_type.starts_with(start) && media_type.ends_with(end),
+                None => *pattern == media_type,
+            })
+    }
+}
+
+/// A content coding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ContentCoding {
+    /// RFC 1952.
+    Gzip,
+    /// RFC 8878.
+    Zstd,
+}
+
+impl ContentCoding {
+    /// Coding that a request prefers. At equal weights it is zstd, which takes less time.
+    pub fn accepted(request: &HeaderMap) -> Option<Self> {
+        let weight = |name| list::weight(request, header::ACCEPT_ENCODING, name);
+        let gzip = weight("gzip").or_else(|| weight("*")).unwrap_or(0.0);
+        let (coding, best) = match weight("zstd") {
+            Some(zstd) if zstd >= gzip => (Self::Zstd, zstd),
+            _ => (Self::Gzip, gzip),
+        };
+        (best > 0.0 && best >= weight("identity").unwrap_or(0.0)).then_some(coding)
+    }
+
+    /// Name in `Content-Encoding`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Gzip => "gzip",
+            Self::Zstd => "zstd",
+        }
+    }
+
+    /// Marks a response as compressed, and removes headers that describe the original bytes.
+    pub fn announce(self, response: &mut HeaderMap) {
+        for name in [
+            "content-length",
+            "accept-ranges",
+            "content-digest",
+            "repr-digest",
+            "digest",
+            "content-md5",
+        ] {
+            response.remove(name);
+        }
+        response.insert(header::CONTENT_ENCODING, HeaderValue::from_static(self.name()));
+        weaken_etag(response);
+    }
+}
+
+/// Makes a strong `ETag` weak, because it promises equal bytes (RFC 9110 §8.8.1).
+pub fn weaken_etag(response: &mut HeaderMap) {
+    if let Some(etag) = response.get_mut(header::ETAG)
+        && !etag.as_bytes().starts_with(b"W/")
+        && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", etag.as_bytes()].concat())
+    {
+        *etag = weak;
+    }
+}
+
+/// Encoder of one body.
+pub struct BodyEncoder(Compressor);
+
+enum Compressor {
+    Gzip(flate2::write::GzEncoder<Vec<u8>>),
+    Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
+}
+
+impl BodyEncoder {
+    /// Creates an encoder; none if too many exist. The levels are low, because a client waits for the result.
+    pub fn new(coding: ContentCoding) -> Option<Self> {
+        // Ordering: Relaxed; each worker can exceed the limit by one.
+        if ENCODERS.load(Ordering::Relaxed) >= MAX_ENCODERS {
+            return None;
+        }
+        let compressor = match coding {
+            ContentCoding::Gzip => Compressor::Gzip(flate2::write::GzEncoder::new(
+                Vec::new(),
+                flate2::Compression::new(3),
+            )),
+            ContentCoding::Zstd => {
+                let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), 1).ok()?;
+                // 64 KiB, which also limits the block that is compressed in one go.
+                encoder.window_log(16).ok()?;
+                Compressor::Zstd(encoder)
+            }
+        };
+        ENCODERS.fetch_add(1, Ordering::Relaxed);
+        Some(Self(compressor))
+    }
+
+    /// Input of the encoder. After a flush a client can decode all of it.
+    pub fn input(&mut self) -> &mut dyn Write {
+        match &mut self.0 {
+            Compressor::Gzip(encoder) => encoder,
+            Compressor::Zstd(encoder) => encoder,
+        }
+    }
+
+    /// Ends the body.
+    pub fn finish(&mut self) -> io::Result<()> {
+        match &mut self.0 {
+            Compressor::Gzip(encoder) => encoder.try_finish(),
+            Compressor::Zstd(encoder) => encoder.do_finish(),
+        }
+    }
+
+    /// Takes the output so far.
+    pub fn output(&mut self) -> Bytes {
+        let output = match &mut self.0 {
+            Compressor::Gzip(encoder) => encoder.get_mut(),
+            Compressor::Zstd(encoder) => encoder.get_mut(),
+        };
+        std::mem::take(output).into()
+    }
+}
+
+impl Drop for BodyEncoder {
+    fn drop(&mut self) {
+        ENCODERS.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl std::fmt::Debug for BodyEncoder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("BodyEncoder")
+    }
+}

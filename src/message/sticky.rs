@@ -1,0 +1,93 @@
+//! The cookie that keeps a client at one endpoint.
+//!
+//! The value is `1.EXPIRY.INDEX.SIGNATURE`. The signature covers the cookie's name, the expiry and the endpoint's address,
+//! so a client can neither read the address nor choose an endpoint nor stay longer. The index only saves a search.
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use http::HeaderValue;
+
+use super::session::Keyring;
+
+/// Bytes of the signature.
+const SIGNATURE: usize = 12;
+
+/// Sticky settings of a cluster.
+#[derive(Debug)]
+pub struct StickyCookie {
+    /// Name of the cookie.
+    pub name: String,
+    /// Lifetime in seconds.
+    pub ttl: u64,
+}
+
+/// Endpoint that a valid cookie names.
+#[derive(Debug, Clone, Copy)]
+pub struct StickyEndpoint {
+    /// Index in the cluster.
+    pub index: usize,
+    /// True if half of the lifetime is over, or if index or signing key have changed.
+    pub needs_renewal: bool,
+}
+
+impl StickyCookie {
+    fn signed_text(&self, expiry: u64, address: &str) -> String {
+        format!("sticky {} {expiry} {address}", self.name)
+    }
+
+    /// Finds the endpoint in the `Cookie` lines of a request. `now` is in seconds since 1970.
+    pub fn read(
+        &self,
+        lines: &[HeaderValue],
+        addresses: impl Iterator<Item = impl AsRef<str>> + Clone,
+        keys: &Keyring,
+        now: u64,
+    ) -> Option<StickyEndpoint> {
+        let mut pairs = lines
+            .iter()
+            .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        let value = pairs.find_map(|pair| {
+            pair.trim_ascii()
+                .strip_prefix(self.name.as_bytes())?
+                .strip_prefix(b"=1.")
+        })?;
+        let mut parts = std::str::from_utf8(value).ok()?.split('.');
+        let expiry: u64 = parts.next()?.parse().ok()?;
+        let left = expiry.checked_sub(now)?;
+        let hint: usize = parts.next()?.parse().ok()?;
+        let signature = BASE64_URL_SAFE_NO_PAD.decode(parts.next()?).ok()?;
+        let hinted = addresses.clone().nth(hint).map(|address| (hint, address));
+        hinted
+            .into_iter()
+            .chain(addresses.enumerate())
+            .find_map(|(index, address)| {
+                let text = self.signed_text(expiry, address.as_ref());
+                let key = keys.signatures(&text).position(|tag| {
+                    verify_slices_are_equal(&tag.as_ref()[..SIGNATURE], &signature).is_ok()
+                })?;
+                let needs_renewal = index != hint || key > 0 || left <= self.ttl / 2;
+                Some(StickyEndpoint { index, needs_renewal })
+            })
+    }
+
+    /// Value of `Set-Cookie` for an endpoint; none without a key.
+    pub fn issue(
+        &self,
+        index: usize,
+        address: &str,
+        keys: &Keyring,
+        now: u64,
+        is_secure: bool,
+    ) -> Option<HeaderValue> {
+        let Self { name, ttl } = self;
+        let expiry = now.saturating_add(*ttl);
+        let tag = keys.signatures(&self.signed_text(expiry, address)).next()?;
+        let signature = BASE64_URL_SAFE_NO_PAD.encode(&tag.as_ref()[..SIGNATURE]);
+        let secure = if is_secure { "; Secure" } else { "" };
+        format!(
+            "{name}=1.{expiry}.{index}.{signature}; Path=/; Max-Age={ttl}; HttpOnly; SameSite=Lax{secure}"
+        )
+        .try_into()
+        .ok()
+    }
+}

@@ -1,0 +1,165 @@
+//! Basic authentication (RFC 7617) against a file of `htpasswd -B`.
+//!
+//! bcrypt is slow on purpose, and browsers send the password with every request. So results are remembered under a keyed
+//! hash: the right password of each user, and the latest wrong ones.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use aws_lc_rs::hmac;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use http::HeaderMap;
+
+use super::list;
+
+/// Costs that `htpasswd -C` offers. A higher one would occupy a thread for minutes.
+const COSTS: std::ops::RangeInclusive<u32> = 4..=17;
+
+/// Name and password of a request.
+pub struct BasicLogin {
+    /// Name of the user.
+    pub name: String,
+    password: Vec<u8>,
+}
+
+impl BasicLogin {
+    /// Reads `Authorization: Basic`.
+    pub fn of(request: &HeaderMap) -> Option<Self> {
+        let decoded = BASE64_STANDARD
+            .decode(list::credentials(request, "basic")?)
+            .ok()?;
+        let colon = memchr::memchr(b':', &decoded)?;
+        Some(Self {
+            name: std::str::from_utf8(&decoded[..colon]).ok()?.to_owned(),
+            // bcrypt ignores further bytes.
+            password: decoded[colon + 1..].iter().take(72).copied().collect(),
+        })
+    }
+}
+
+/// The users of one file.
+pub struct UserFile {
+    users: BTreeMap<String, KnownUser>,
+    key: hmac::Key,
+    wrong: [AtomicU64; 256],
+}
+
+struct KnownUser {
+    hash: String,
+    right: OnceLock<hmac::Tag>,
+}
+
+/// A line that cannot be used. It does not contain the line's text, which may be a password.
+#[derive(Debug)]
+pub struct BadUserLine {
+    /// Number of the line, from 1.
+    pub line: usize,
+    /// Name of the user, if a new hash mends the line.
+    pub user: Option<String>,
+    /// Description of the mistake.
+    pub why: &'static str,
+}
+
+fn check_hash(hash: &str) -> Result<(), &'static str> {
+    match hash.parse::<bcrypt::HashParts>() {
+        Ok(parts) if COSTS.contains(&parts.get_cost()) => Ok(()),
+        Ok(_) => Err("has a bcrypt cost outside 4 to 17"),
+        Err(_) if hash.starts_with("$apr1$") || hash.starts_with("$1$") => {
+            Err("has an MD5 hash, which is quick to crack")
+        }
+        Err(_) if hash.starts_with("{SHA}") => Err("has a SHA-1 hash, which is quick to crack"),
+        Err(_) => Err("has no bcrypt hash"),
+    }
+}
+
+impl UserFile {
+    /// Parses a file. `secret` is the key under which results are remembered.
+    ///
+    /// # Errors
+    /// All lines that cannot be used.
+    pub fn parse(text: &str, secret: &[u8]) -> Result<Self, Vec<BadUserLine>> {
+        let (mut users, mut bad) = (BTreeMap::new(), Vec::new());
+        for (line, content) in (1..).zip(text.lines().map(str::trim)) {
+            if content.is_empty() || content.starts_with('#') {
+                continue;
+            }
+            let mut refuse = |user, why| bad.push(BadUserLine { line, user, why });
+            // A third field is a comment.
+            let mut fields = content.split(':');
+            let (Some(name), Some(hash)) = (fields.next().filter(|name| !name.is_empty()), fields.next())
+            else {
+                refuse(None, "is not `name:hash`");
+                continue;
+            };
+            let user = KnownUser {
+                hash: hash.to_owned(),
+                right: OnceLock::new(),
+            };
+            if users.insert(name.to_owned(), user).is_some() {
+                refuse(None, "repeats the user of an earlier line");
+            } else if let Err(why) = check_hash(hash) {
+                refuse(Some(name.to_owned()), why);
+            }
+        }
+        if !bad.is_empty() {
+            return Err(bad);
+        }
+        Ok(Self {
+            users,
+            key: hmac::Key::new(hmac::HMAC_SHA256, secret),
+            wrong: std::array::from_fn(|_| AtomicU64::new(0)),
+        })
+    }
+
+    fn tag(&self, name: &str, password: &[u8]) -> hmac::Tag {
+        hmac::sign(&self.key, &[name.as_bytes(), b":", password].concat())
+    }
+
+    /// Slot of a login among the wrong ones, and its value there.
+    fn slot(&self, tag: &hmac::Tag) -> (&AtomicU64, u64) {
+        let bytes = tag.as_ref();
+        (
+            &self.wrong[usize::from(bytes[8])],
+            u64::from_le_bytes(std::array::from_fn(|at| bytes[at])),
+        )
+    }
+
+    /// Result of an earlier [`Self::verify`] of this login.
+    pub fn remembered(&self, login: &BasicLogin) -> Option<bool> {
+        let tag = self.tag(&login.name, &login.password);
+        let right = self.users.get(&login.name).and_then(|user| user.right.get());
+        if right.is_some_and(|right| verify_slices_are_equal(right.as_ref(), tag.as_ref()).is_ok()) {
+            return Some(true);
+        }
+        let (slot, value) = self.slot(&tag);
+        // Ordering: Relaxed; a lone value.
+        (slot.load(Ordering::Relaxed) == value).then_some(false)
+    }
+
+    /// Checks a login. **Blocks** for one bcrypt hash, also for an unknown name, so that the time does not reveal names.
+    pub fn verify(&self, login: &BasicLogin) -> bool {
+        let user = self.users.get(&login.name);
+        // Users can have different costs, so each unknown name always takes the time of the same user.
+        let (_, draw) = self.slot(&self.tag(&login.name, b""));
+        let decoy = self.users.values().nth(draw as usize % self.users.len().max(1));
+        let matches = user
+            .or(decoy)
+            .is_some_and(|user| bcrypt::verify(&login.password, &user.hash).unwrap_or(false));
+        let tag = self.tag(&login.name, &login.password);
+        if let (Some(user), true) = (user, matches) {
+            user.right.get_or_init(|| tag);
+            return true;
+        }
+        let (slot, value) = self.slot(&tag);
+        slot.store(value, Ordering::Relaxed);
+        false
+    }
+}
+
+impl std::fmt::Debug for UserFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} users", self.users.len())
+    }
+}

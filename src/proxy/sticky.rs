@@ -1,0 +1,50 @@
+//! Sticky cookies of a request and of its response.
+
+use http::HeaderValue;
+
+use super::cx::RequestCx;
+use bellwether_cluster::{Ask, Cluster, ClusterSeat, NoPick, Picked};
+use bellwether_message::forwarded::Scheme;
+
+/// Takes a place at the endpoint that the cookie names. None if there is no valid cookie, or if that endpoint is out.
+#[cold]
+#[inline(never)]
+pub(super) fn enter(
+    cx: &mut RequestCx,
+    cluster: &Cluster,
+    ask: &Ask<'_>,
+) -> Option<Result<(Option<ClusterSeat>, Picked), NoPick>> {
+    cluster.enter_at(endpoint(cx, cluster)?, ask, cx.worker.tools.wheel.recent())
+}
+
+/// Index of the endpoint that the cookie names.
+pub(super) fn endpoint(cx: &mut RequestCx, cluster: &Cluster) -> Option<usize> {
+    let (cookie, edge) = (cluster.settings.sticky.as_ref()?, cx.edge.as_mut()?);
+    let addresses = cluster.endpoints.iter().map(|endpoint| &*endpoint.label);
+    let seconds = cx.worker.since_epoch(cx.started).as_secs();
+    edge.sticky = cookie.read(&edge.cookies, addresses, &cx.view.snapshot.session_keys, seconds);
+    Some(edge.sticky?.index)
+}
+
+/// Cookie for the endpoint that has responded; none if the client's cookie can stay.
+pub(super) fn new_cookie(cx: &RequestCx) -> Option<HeaderValue> {
+    let cluster = cx.view.snapshot.cluster(cx.cluster?)?;
+    let (cookie, edge) = (cluster.settings.sticky.as_ref()?, cx.edge.as_ref()?);
+    let index = cx.endpoint? as usize;
+    let endpoint = cluster.endpoints.get(index)?;
+    // Cookies of a drained endpoint are not renewed, so that the drain ends.
+    if edge
+        .sticky
+        .is_some_and(|old| old.index == index && !(old.needs_renewal && endpoint.is_usable()))
+    {
+        return None;
+    }
+    let seconds = cx.worker.since_epoch(cx.worker.tools.wheel.recent()).as_secs();
+    cookie.issue(
+        index,
+        &endpoint.label,
+        &cx.view.snapshot.session_keys,
+        seconds,
+        edge.scheme == Scheme::Https,
+    )
+}

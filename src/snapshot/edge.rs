@@ -1,0 +1,108 @@
+//! Settings of a route for clients at the edge. They are behind one pointer, so that other routes skip them at once.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use http::{HeaderName, HeaderValue, Uri};
+use ipnet::IpNet;
+
+use super::Listener;
+use bellwether_cluster::jwks::JwksSource;
+use bellwether_message::compression::CompressionRules;
+use bellwether_message::cors::CorsRules;
+use bellwether_message::users::UserFile;
+
+/// Edge settings of a route.
+#[derive(Debug)]
+pub struct EdgeRules {
+    /// Ways into the route, of which one is enough; none if the route is open.
+    pub allow: Option<Box<[AccessRule]>>,
+    /// Limit of request bodies in place of the listener's. The inner none is `off`.
+    pub max_body: Option<Option<u64>>,
+    /// Settings of CORS.
+    pub cors: Option<CorsRules>,
+    /// Settings of compression.
+    pub compression: Option<CompressionRules>,
+    /// Use of the route's fallback as an error page.
+    pub error_page: Option<ErrorPage>,
+    /// True if the route can lead to a cluster with a sticky cookie.
+    pub is_sticky: bool,
+}
+
+/// An entry of `allow`. All its conditions must hold.
+#[derive(Debug)]
+pub struct AccessRule {
+    /// Allowed addresses.
+    pub networks: AllowedNetworks,
+    /// Basic authentication.
+    pub users: Option<PasswordRule>,
+    /// Bearer tokens.
+    pub jwt: Option<TokenRule>,
+    /// Forward authentication.
+    pub login: Option<LoginService>,
+}
+
+/// Networks from which clients may come; none for all.
+#[derive(Debug)]
+pub struct AllowedNetworks(pub Option<Box<[IpNet]>>);
+
+impl AllowedNetworks {
+    /// True if a client may come from this address. IPv4 clients of a dual-stack socket count as IPv4.
+    pub fn admit(&self, client: IpAddr) -> bool {
+        let client = client.to_canonical();
+        self.0
+            .as_ref()
+            .is_none_or(|networks| networks.iter().any(|network| network.contains(&client)))
+    }
+}
+
+/// Settings of basic authentication.
+#[derive(Debug)]
+pub struct PasswordRule {
+    /// Name of the file, as written.
+    pub name: String,
+    /// Content of the file.
+    pub file: Arc<UserFile>,
+}
+
+impl PasswordRule {
+    /// Value of `WWW-Authenticate`. All routes have one realm, so that a browser asks once for a site.
+    pub const CHALLENGE: HeaderValue =
+        HeaderValue::from_static("Basic realm=\"restricted\", charset=\"UTF-8\"");
+}
+
+/// Settings of bearer tokens.
+#[derive(Debug)]
+pub struct TokenRule {
+    /// Keys of the issuer.
+    pub keys: Arc<JwksSource>,
+    /// Required issuer.
+    pub issuer: String,
+    /// Audiences, of which a token must name one.
+    pub audiences: Vec<String>,
+}
+
+/// Settings of forward authentication.
+#[derive(Debug)]
+pub struct LoginService {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// Listener without a socket, whose only route leads to that cluster.
+    pub listener: Arc<Listener>,
+    /// Path and query of the request.
+    pub target: Uri,
+    /// Headers of the response that the route's service gets.
+    pub copy: Box<[HeaderName]>,
+}
+
+/// Statuses at which the direct response of a fallback replaces the body.
+#[derive(Debug)]
+pub struct ErrorPage {
+    /// Statuses that get the page.
+    pub statuses: Box<[RangeInclusive<u16>]>,
+    /// True if the page has no status of its own.
+    pub keeps_status: bool,
+    /// True if the page is an HTML file without a configured type.
+    pub is_html: bool,
+}

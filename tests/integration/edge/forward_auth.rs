@@ -1,0 +1,141 @@
+//! `allow` with a login service.
+
+use std::net::SocketAddr;
+
+use super::{config, get};
+use crate::support::client::ask;
+use crate::support::h2::{H2, uri};
+use crate::support::proxy::proxy;
+use crate::support::upstream::Upstream;
+
+const RULE: &str = "{ forward_auth: { cluster: login, path: '/verify?group=a', copy: [x-user, x-email, x-forwarded-user] } }";
+const FORGED: &str = "x-user: forged\r\nX_User: forged\r\nx-email: forged\r\nx-forwarded-user: forged\r\n";
+
+fn login_service() -> Upstream {
+    Upstream::each(|mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            let (status, fields) = match request.fields.get("cookie") {
+                Some("s=ada") => (
+                    202,
+                    "x-user: ada\r\nx-forwarded-user: ada\r\nx-other: 1\r\nset-cookie: s=new\r\n",
+                ),
+                Some(_) => (403, ""),
+                None => (302, "location: /login\r\nset-cookie: a=1\r\nset-cookie: b=2\r\n"),
+            };
+            peer.answer(&request, status, fields, b"login").await?;
+        }
+        Ok(())
+    })
+}
+
+fn guarded(allow: &str, app: &Upstream, login: &[SocketAddr]) -> String {
+    config(&format!("allow: {allow}"), app)
+        + &format!("  login: {{ endpoints: {login:?}, load_balancing: round_robin }}\n")
+}
+
+#[tokio::test]
+async fn the_login_service_sees_the_real_request_and_sets_the_identity() {
+    let (app, login) = (Upstream::named("app"), login_service());
+    let proxy = proxy(&guarded(RULE, &app, &[login.address()])).await;
+    let fields = format!(
+        "cookie: s=ada\r\n{FORGED}x-forwarded-uri: /forged\r\nx-original-url: /forged\r\nconnection: x-user\r\n"
+    );
+    let answer = ask(proxy.web(), "POST", "/public/../admin?a=1", &fields, b"data").await;
+    assert_eq!(
+        (&*answer.text(), answer.fields.get("set-cookie")),
+        ("app", Some("s=new"))
+    );
+    let (asked, served) = (login.only(), app.only());
+    assert_eq!(
+        (&*asked.method, &*asked.target, asked.body.len()),
+        ("GET", "/verify?group=a", 0)
+    );
+    for (name, value) in [
+        ("method", "POST"),
+        ("proto", "http"),
+        ("host", "test.example"),
+        ("uri", "/admin?a=1"),
+        ("for", "127.0.0.1"),
+    ] {
+        assert_eq!(asked.fields.get(&format!("x-forwarded-{name}")), Some(value));
+    }
+    assert_eq!(
+        asked.fields.get("x-request-id"),
+        served.fields.get("x-request-id")
+    );
+    assert_eq!(
+        ["x-user", "x-forwarded-user", "x-other"].map(|name| served.fields.get(name)),
+        [Some("ada"), Some("ada"), None]
+    );
+    assert_eq!(served.body, b"data");
+    assert!(
+        !(asked.json() + &served.json()).contains("forged"),
+        "{asked:?} {served:?}"
+    );
+    get(&proxy, "/plain", FORGED).await;
+    assert_eq!(app.last().fields.get("x-user"), Some("forged"));
+}
+
+#[tokio::test]
+async fn a_client_that_another_entry_admits_cannot_choose_its_identity() {
+    let (app, login) = (Upstream::named("app"), login_service());
+    let proxy = proxy(&guarded(
+        &format!("[127.0.0.1, {RULE}]"),
+        &app,
+        &[login.address()],
+    ))
+    .await;
+    assert_eq!(get(&proxy, "/", FORGED).await.status, 200);
+    assert!(!app.only().json().contains("forged"));
+    assert_eq!(login.requests(), 0);
+}
+
+#[tokio::test]
+async fn refusals_are_passed_on_whole_and_a_dead_endpoint_is_retried() {
+    let (app, login, dead) = (Upstream::named("app"), login_service(), Upstream::refuses());
+    let proxy = proxy(&guarded(RULE, &app, &[dead.address(), login.address()])).await;
+    for fields in ["", FORGED, "connection: upgrade\r\nupgrade: websocket\r\n"] {
+        let answer = get(&proxy, "/", fields).await;
+        assert_eq!(
+            (answer.status, answer.fields.get("location"), &*answer.text()),
+            (302, Some("/login"), "login")
+        );
+        assert_eq!(answer.fields.all("set-cookie"), ["a=1", "b=2"]);
+    }
+    assert_eq!(get(&proxy, "/", "cookie: s=eve\r\n").await.status, 403);
+    let call = http::Request::post(uri("/a.B/C")).header("content-type", "application/grpc");
+    let answer = H2::connect(proxy.web())
+        .await
+        .ask(call.body(&b""[..]).unwrap())
+        .await;
+    assert_eq!(answer.fields.get("grpc-status"), Some("16"));
+    proxy
+        .logged(|line| line["status"] == 302 && line["reason"] == "unauthenticated")
+        .await;
+    assert_eq!(app.requests(), 0);
+    assert!(
+        proxy
+            .admin_get("/api/v1/breakers")
+            .await
+            .text()
+            .contains("forward_auth/login")
+    );
+}
+
+#[tokio::test]
+async fn a_failing_login_service_admits_no_request() {
+    let (app, dead) = (Upstream::named("app"), Upstream::refuses());
+    let broken = [
+        Upstream::answers(500, ""),
+        Upstream::resets(),
+        Upstream::sends_and_closes("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf"),
+    ];
+    for login in broken.iter().map(Upstream::address).chain([dead.address()]) {
+        let defaults = "defaults: { route: { fallback: { direct_response: { body: fine } } } }\n";
+        let proxy = proxy(&(guarded(RULE, &app, &[login]) + defaults)).await;
+        get(&proxy, "/", "cookie: s=ada\r\n")
+            .await
+            .is_refusal(503, "auth_unavailable");
+    }
+    assert_eq!(app.requests(), 0);
+}

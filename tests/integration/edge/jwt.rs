@@ -1,0 +1,136 @@
+//! `allow` with tokens. `tests/clients/edge.py` tries all algorithms with tokens of another library.
+
+use std::sync::Arc;
+
+use aws_lc_rs::hmac;
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::{config, get};
+use crate::support::proxy::proxy;
+use crate::support::upstream::Upstream;
+
+fn encode(bytes: impl AsRef<[u8]>) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(bytes)
+}
+
+fn key(id: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[id; 32]).unwrap()
+}
+
+fn claims() -> Value {
+    json!({ "iss": "issuer", "aud": ["other", "shop"], "sub": "ada", "exp": 9_000_000_000_u64 })
+}
+
+fn bearer<S: AsRef<[u8]>>(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -> S) -> String {
+    let signed = format!("{}.{}", encode(header.to_string()), encode(claims.to_string()));
+    format!(
+        "authorization: Bearer {signed}.{}\r\n",
+        encode(sign(signed.as_bytes()))
+    )
+}
+
+fn token(id: u8, claims: &Value) -> String {
+    bearer(
+        &json!({ "alg": "EdDSA", "kid": id.to_string() }),
+        claims,
+        |text| key(id).sign(text),
+    )
+}
+
+/// Publishes the keys in the list, and fails while it is empty. Also returns the setting of the route.
+fn issuer(published: &Arc<Mutex<Vec<u8>>>) -> (Upstream, String) {
+    let published = Arc::clone(published);
+    let server = Upstream::each(move |mut peer| {
+        let jwk = |id: &u8| json!({ "kty": "OKP", "crv": "Ed25519", "kid": id.to_string(), "x": encode(key(*id).public_key()) });
+        let keys: Vec<_> = published.lock().iter().map(jwk).collect();
+        async move {
+            let Some(request) = peer.request().await? else {
+                return Ok(());
+            };
+            let status = if keys.is_empty() { 500 } else { 200 };
+            peer.answer(
+                &request,
+                status,
+                "",
+                json!({ "keys": keys }).to_string().as_bytes(),
+            )
+            .await
+        }
+    });
+    let setting = format!(
+        "allow: {{ jwt: {{ jwks: 'http://{}/keys', issuer: issuer, audience: shop }} }}",
+        server.address()
+    );
+    (server, setting)
+}
+
+#[tokio::test]
+async fn only_a_signed_and_current_token_for_this_audience_passes() {
+    let app = Upstream::named("app");
+    let (issuer, setting) = issuer(&Arc::new(Mutex::new(vec![1])));
+    let proxy = proxy(&config(&setting, &app)).await;
+    assert_eq!(get(&proxy, "/", &token(1, &claims())).await.status, 200);
+    let header = |algorithm| json!({ "alg": algorithm, "kid": "1" });
+    let public = hmac::Key::new(hmac::HMAC_SHA256, key(1).public_key().as_ref());
+    let mut wrong = vec![
+        String::new(),
+        "authorization: Bearer a.b.c\r\n".to_owned(),
+        bearer(&header("none"), &claims(), |_| ""),
+        bearer(&header("HS256"), &claims(), |text| hmac::sign(&public, text)),
+        bearer(&header("EdDSA"), &claims(), |text| key(2).sign(text)),
+        bearer(&header("EdDSA"), &json!([]), |text| key(1).sign(text)),
+        bearer(
+            &json!({ "alg": "EdDSA", "kid": "1", "crit": ["x"] }),
+            &claims(),
+            |text| key(1).sign(text),
+        ),
+    ];
+    for (name, value) in [
+        ("exp", json!(1_000_000_000)),
+        ("exp", Value::Null),
+        ("nbf", json!(8_000_000_000_u64)),
+        ("iss", json!("other")),
+        ("iss", Value::Null),
+        ("aud", json!("other")),
+        ("aud", Value::Null),
+    ] {
+        let mut claims = claims();
+        claims[name] = value;
+        wrong.push(token(1, &claims));
+    }
+    for fields in wrong {
+        let answer = get(&proxy, "/", &fields).await;
+        answer.is_refusal(401, "unauthenticated");
+        assert!(
+            answer
+                .fields
+                .get("www-authenticate")
+                .unwrap()
+                .starts_with("Bearer")
+        );
+    }
+    assert_eq!((app.requests(), issuer.requests()), (1, 1));
+    proxy.logged(|line| line["fields"]["user"] == "ada").await;
+}
+
+#[tokio::test]
+async fn keys_are_exchanged_without_a_refusal_and_outlast_their_source() {
+    let (app, published) = (Upstream::named("app"), Arc::new(Mutex::new(vec![1, 2])));
+    let (issuer, setting) = issuer(&published);
+    let proxy = proxy(&config(&setting, &app)).await;
+    let with_key = async |id| get(&proxy, "/", &token(id, &claims())).await;
+    assert_eq!(with_key(1).await.status, 200);
+    *published.lock() = vec![2, 3];
+    let answers = join_all((0..20).map(|n| with_key(2 + n % 2))).await;
+    assert!(answers.iter().all(|answer| answer.status == 200), "{answers:?}");
+    assert_eq!(issuer.requests(), 2, "the requests share one fetch");
+    with_key(1).await.is_refusal(401, "unauthenticated");
+    published.lock().clear();
+    proxy.reload(&config(&format!("{setting}, retry: 2"), &app)).await;
+    with_key(4).await.is_refusal(503, "auth_unavailable");
+    assert_eq!(with_key(3).await.status, 200);
+}

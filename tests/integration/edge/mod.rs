@@ -1,0 +1,55 @@
+//! Edge settings: access rules, CORS, compression, sticky cookies, error pages and body limits.
+
+mod allow;
+mod compression;
+mod forward_auth;
+mod jwt;
+mod responses;
+mod sticky;
+
+use crate::support::client::{Answer, ask};
+use crate::support::proxy::{Proxy, Start, with};
+use crate::support::upstream::Upstream;
+
+/// A route with these settings, and the route `/plain` without them as a control. Both lead to `app`.
+fn config(settings: &str, app: &Upstream) -> String {
+    let routes =
+        format!("    match: {{ path_prefix: /plain }}\n  - {{ name: edge, cluster: app, {settings} }}\n");
+    with(&routes, "", &[app.address()])
+}
+
+async fn get(proxy: &Proxy, target: &str, fields: &str) -> Answer {
+    ask(proxy.web(), "GET", target, fields, b"").await
+}
+
+/// Mistakes that the compiler finds; the golden cases have those of the reader.
+#[tokio::test]
+async fn settings_that_cannot_work_are_refused() {
+    let app = Upstream::named("app");
+    let settings = "cors: { origins: ['*', 'https://a.example/app', b.example], credentials: true }, \
+                    compression: { types: [html, text/event-stream] }, \
+                    allow: [{ users: users }, { forward_auth: { cluster: app, path: verify } }, \
+                    { jwt: { jwks: 'redis://127.0.0.1', issuer: a, audience: b } }]";
+    let users = "o'hara:$apr1$WjRVeDd9$mwoa0HNc5jVPM.w6N1f9V/\nbob:{SHA}x\nbob:x\nno colon\n";
+    let stderr = Start::new(&config(settings, &app))
+        .file("users", users)
+        .fail()
+        .await
+        .stderr;
+    for expected in [
+        "`credentials` cannot be allowed for every origin",
+        "`https://a.example/app` is not an origin",
+        "`b.example` is not an origin",
+        "`html` is not a media type",
+        "`text/event-stream` is never compressed",
+        "line 1 of `users` has an MD5 hash",
+        "users 'o'\\''hara'",
+        "line 2 of `users` has a SHA-1 hash",
+        "line 3 of `users` repeats",
+        "line 4 of `users` is not",
+        "`verify` is not a path",
+        "keys cannot be fetched from this address",
+    ] {
+        assert!(stderr.contains(expected), "{expected}:\n{stderr}");
+    }
+}

@@ -1,0 +1,118 @@
+//! Sticky cookies.
+
+use std::collections::BTreeSet;
+
+use super::get;
+use crate::support::eventually_async;
+use crate::support::proxy::{Proxy, proxy, with};
+use crate::support::upstream::Upstream;
+
+fn config(sticky: &str, apps: [&Upstream; 2]) -> String {
+    with(
+        "",
+        &format!("    load_balancing: round_robin\n    sticky: {sticky}\n"),
+        &apps.map(Upstream::address),
+    )
+}
+
+/// Name of the endpoint that responds. Keeps a new cookie, as a browser does.
+async fn visit(proxy: &Proxy, cookie: &mut String) -> String {
+    let answer = get(proxy, "/", &format!("cookie: other=1; {cookie}\r\n")).await;
+    assert_eq!(answer.status, 200, "{answer:?}");
+    if let Some(new) = answer.fields.get("set-cookie") {
+        new.split(';').next().unwrap().clone_into(cookie);
+    }
+    answer.text()
+}
+
+/// Names of the endpoints that several requests with one cookie reach.
+async fn reached(proxy: &Proxy, cookie: &str) -> String {
+    let mut names = BTreeSet::new();
+    for _ in 0..8 {
+        names.insert(visit(proxy, &mut cookie.to_owned()).await);
+    }
+    names.into_iter().collect()
+}
+
+async fn cookie_of(proxy: &Proxy, name: &str) -> String {
+    for _ in 0..8 {
+        let mut cookie = String::new();
+        if visit(proxy, &mut cookie).await == name {
+            return cookie;
+        }
+    }
+    panic!("{name} gets no new client");
+}
+
+async fn drain(proxy: &Proxy, app: &Upstream) {
+    let path = format!("/api/v1/clusters/app/endpoints/{}/override", app.address());
+    assert_eq!(
+        proxy
+            .admin_ask("PUT", &path, r#"{"action": "drain"}"#)
+            .await
+            .status,
+        200
+    );
+}
+
+#[tokio::test]
+async fn a_client_keeps_its_endpoint_until_that_fails() {
+    let (a, b) = (Upstream::named("a"), Upstream::named("b"));
+    let proxy = proxy(&config("true", [&a, &b])).await;
+    let mut cookie = cookie_of(&proxy, "a").await;
+    assert_eq!(reached(&proxy, &cookie).await, "a");
+    assert!(
+        !get(&proxy, "/", &format!("cookie: {cookie}\r\n"))
+            .await
+            .fields
+            .has("set-cookie")
+    );
+    for invalid in ["", &cookie.replace("=1.", "=1.9"), &cookie[..cookie.len() - 4]] {
+        assert_eq!(reached(&proxy, invalid).await, "ab", "{invalid}");
+    }
+    proxy.reload(&config("true", [&b, &a])).await;
+    assert_eq!(reached(&proxy, &cookie).await, "a");
+    a.stop();
+    crate::support::eventually("the endpoint is gone", || a.open() == 0).await;
+    assert_eq!(visit(&proxy, &mut cookie).await, "b");
+    let c = Upstream::named("c");
+    proxy
+        .reload(&(config("true", [&c, &b]) + "    slow_start: off\n"))
+        .await;
+    assert_eq!(reached(&proxy, &cookie).await, "b");
+    assert_eq!(reached(&proxy, "").await, "bc");
+}
+
+#[tokio::test]
+async fn a_drained_endpoint_keeps_its_clients_until_their_cookies_expire() {
+    let (a, b) = (Upstream::named("a"), Upstream::named("b"));
+    let proxy = proxy(&config("{ cookie: server }", [&a, &b])).await;
+    let lasting = cookie_of(&proxy, "a").await;
+    assert!(lasting.starts_with("server="));
+    proxy
+        .reload(&config("{ cookie: server, ttl: 1s }", [&a, &b]))
+        .await;
+    let brief = tokio::sync::Mutex::new(cookie_of(&proxy, "a").await);
+    drain(&proxy, &a).await;
+    assert_eq!(reached(&proxy, "").await, "b");
+    eventually_async("the cookie expires", || async {
+        visit(&proxy, &mut *brief.lock().await).await == "b"
+    })
+    .await;
+    assert_eq!(reached(&proxy, &lasting).await, "a");
+}
+
+#[tokio::test]
+async fn proxies_with_the_same_key_accept_each_others_cookies() {
+    let (a, b) = (Upstream::named("a"), Upstream::named("b"));
+    let start = async |key: &str| {
+        let runtime = format!(
+            "runtime: {{ overload: off, worker_threads: 1, session_keys: [{}] }}\n",
+            key.repeat(32)
+        );
+        proxy(&(config("true", [&a, &b]) + &runtime)).await
+    };
+    let cookie = cookie_of(&start("k").await, "a").await;
+    assert_eq!(reached(&start("k").await, &cookie).await, "a");
+    assert_eq!(reached(&start("x").await, &cookie).await, "ab");
+}
