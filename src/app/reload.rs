@@ -420,13 +420,19 @@ impl Supervisor {
     fn reconcile_watches(&mut self) {
         let options = self.watch_options();
         let files: BTreeSet<PathBuf> = if self.plan.runtime.watch {
-            self.plan.files.iter().cloned().collect()
+            self.plan
+                .files
+                .iter()
+                .chain(&self.plan.user_files)
+                .cloned()
+                .collect()
         } else {
             BTreeSet::new()
         };
         rewatch(
             &mut self.tasks.config_watch,
             files,
+            &self.plan.user_files,
             options,
             &self.outbox.config_files,
         );
@@ -439,6 +445,7 @@ impl Supervisor {
         rewatch(
             &mut self.tasks.certificate_watch,
             files,
+            &[],
             options,
             &self.outbox.certificate_files,
         );
@@ -541,6 +548,7 @@ fn unbindable(listener: &Listener, error: &std::io::Error, document: &Document) 
 fn rewatch(
     running: &mut Option<(BTreeSet<PathBuf>, CancellationToken)>,
     files: BTreeSet<PathBuf>,
+    may_be_empty: &[PathBuf],
     options: WatchOptions,
     changed: &mpsc::Sender<BTreeSet<PathBuf>>,
 ) {
@@ -554,7 +562,9 @@ fn rewatch(
         return;
     }
     let cancel = CancellationToken::new();
-    let (mut changes, work) = FileWatch::new(files.iter().cloned(), options).run(cancel.clone());
+    let (mut changes, work) = FileWatch::new(files.iter().cloned(), options)
+        .reporting_empty(may_be_empty)
+        .run(cancel.clone());
     tokio::spawn(work);
     let changed = changed.clone();
     tokio::spawn(async move {

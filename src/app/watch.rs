@@ -69,6 +69,14 @@ impl FileWatch {
         }
     }
 
+    /// Makes an exception for files that mean something when they are empty, such as one whose last user was removed.
+    #[must_use]
+    pub fn reporting_empty(mut self, paths: &[PathBuf]) -> Self {
+        self.files.said.mark_empty(paths);
+        self.files.may_be_empty = paths.to_vec();
+        self
+    }
+
     /// Reports changes until cancelled, or until the receiver is dropped. To be run on the control runtime.
     pub fn run(self, cancel: CancellationToken) -> (FileChanges, impl Future<Output = ()> + Send + 'static) {
         let (changes, receiver) = mpsc::channel(1);
@@ -95,7 +103,8 @@ impl FileWatch {
             let changed = loop {
                 let look = tokio::task::spawn_blocking(move || {
                     looks.follow(&files.paths());
-                    let prints = Prints::read(&files.paths());
+                    let mut prints = Prints::read(&files.paths());
+                    prints.mark_empty(&files.may_be_empty);
                     (looks, files, prints)
                 });
                 let prints;
@@ -123,6 +132,8 @@ impl FileWatch {
 struct WatchedFiles {
     said: Prints,
     seen: Option<Prints>,
+    /// Files that are reported when they become empty.
+    may_be_empty: Vec<PathBuf>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -135,7 +146,11 @@ enum FilesSeen {
 
 impl WatchedFiles {
     const fn new(said: Prints) -> Self {
-        Self { said, seen: None }
+        Self {
+            said,
+            seen: None,
+            may_be_empty: Vec::new(),
+        }
     }
 
     fn paths(&self) -> BTreeSet<PathBuf> {
@@ -169,6 +184,15 @@ impl WatchedFiles {
 struct Prints(BTreeMap<PathBuf, Option<u128>>);
 
 impl Prints {
+    /// Gives those of `paths` that are empty a hash too.
+    fn mark_empty(&mut self, paths: &[PathBuf]) {
+        for (path, print) in &mut self.0 {
+            if paths.contains(path) && fs::metadata(path).is_ok_and(|file| file.len() == 0) {
+                *print = Some(0);
+            }
+        }
+    }
+
     fn read(paths: &BTreeSet<PathBuf>) -> Self {
         Self(
             paths

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bellwether_core::Reason;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use tokio::sync::Semaphore;
 
 use super::cx::RequestCx;
@@ -24,6 +24,12 @@ use bellwether_snapshot::edge::{AccessRule, PasswordRule, TokenRule};
 static HASHING: Semaphore = Semaphore::const_new(2);
 /// Longest wait for the turn to hash a password.
 const HASHING_WAIT: Duration = Duration::from_secs(10);
+
+/// Headers with which some frameworks serve another path than the one that the login service has approved.
+const PATH_OVERRIDES: [HeaderName; 2] = [
+    HeaderName::from_static("x-original-url"),
+    HeaderName::from_static("x-rewrite-url"),
+];
 
 /// Reason why a request is not admitted.
 pub(super) enum AccessRefusal {
@@ -105,6 +111,9 @@ pub(super) async fn check(
         match (try_rule(cx, rule, entered, headers, path).await, &mut cx.edge) {
             (Ok(user), Some(edge)) => {
                 forward_auth::remove(headers, copied());
+                if rule.login.is_some() {
+                    forward_auth::remove(headers, PATH_OVERRIDES.into_iter());
+                }
                 edge.write_identity(headers);
                 edge.user = user;
                 edge.is_allowed = true;

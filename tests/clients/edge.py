@@ -35,7 +35,7 @@ SESSIONS: dict[str, str] = {}
 FAILURES: list[str] = []
 CONFIG = """
 listeners:
-  web: { address: "127.0.0.1:0", tls: { cert: cert.pem, key: key.pem } }
+  web: { address: "127.0.0.1:0", tls: { certificates: [{ cert: cert.pem, key: key.pem }] } }
 admin: { address: "127.0.0.1:0" }
 runtime: { overload: off, worker_threads: 1 }
 routes:

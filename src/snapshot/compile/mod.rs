@@ -193,8 +193,8 @@ pub fn compile(
                 .sources
                 .iter()
                 .filter_map(|source| source.path.clone())
-                .chain(cx.user_files.into_keys())
                 .collect(),
+            user_files: cx.user_files.into_keys().collect(),
         },
     };
     if diagnostics.has_errors() {

@@ -40,6 +40,8 @@ pub struct Plan {
     pub profile: config::Profile,
     /// Files from which the configuration was read, including included ones.
     pub files: Vec<PathBuf>,
+    /// Files of users, which cause a reload too.
+    pub user_files: Vec<PathBuf>,
     /// Names and hashes with which the next reload is compared.
     pub outline: Outline,
 }
