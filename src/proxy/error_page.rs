@@ -30,6 +30,10 @@ pub(super) fn replace(
     };
     let refusal;
     let (status, original) = match &*outcome {
+        // Responses of replicated clusters are assembled by the proxy.
+        Ok(ClientResponse::Local(response)) if cx.cluster.is_some() && cx.record.reason.is_none() => {
+            (response.status(), response.headers())
+        }
         // The response to a stalled client has to close the connection.
         Ok(ClientResponse::Local(_)) | Err(Reason::ClientTimeout | Reason::ClientClosed) => return false,
         Ok(ClientResponse::Forwarded(forwarded)) => (forwarded.head.status, &forwarded.head.headers),

@@ -90,17 +90,14 @@ fn sticky(effective: &Effective, out: &mut Diagnostics) {
         let Some(sticky) = &cluster.sticky.value else {
             continue;
         };
-        if cluster.leader.value.is_some() {
+        if cluster.leader.is_some() || cluster.replicate.is_some() {
             out.push(
-                Diagnostic::error(
-                    "E0634",
-                    format!("cluster `{}` has both `sticky` and `leader`", name.value),
-                )
-                .at(
-                    cluster.sticky.key,
-                    "the leader and `consistency` choose the endpoint here",
-                )
-                .help("switch `sticky` off in this cluster"),
+                Diagnostic::error("E0634", format!("cluster `{}` cannot be sticky", name.value))
+                    .at(
+                        cluster.sticky.key,
+                        "its `leader` or `replicate` chooses the endpoint",
+                    )
+                    .help("switch `sticky` off in this cluster"),
             );
         }
         let Some(cookie) = &sticky.cookie else { continue };

@@ -59,6 +59,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                 .flat_map(|map| map.iter().map(|(name, _)| name)),
         );
         indirect.extend(route.mirror.iter().map(|mirror| &mirror.cluster));
+        indirect.extend(policy.allow.logins().map(|login| &login.cluster));
         indirect.extend(
             policy
                 .fallback

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bellwether_core::turn;
 use http::{HeaderName, Method};
 
-use crate::{Action, Fallback, FallbackTo, Mirror, Route, Target};
 use super::{CompileContext, breaker, cluster, edge, operation, policy, session, transaction};
+use crate::{Action, Fallback, FallbackTo, Mirror, Route, Target};
 use bellwether_config::Sp;
 use bellwether_config::edge::StatusOr;
 use bellwether_config::effective::login_route;
