@@ -57,6 +57,9 @@ impl PreparedRequest {
         cx.view
             .hop
             .write(&mut headers, &mut added, &entered.host, cx.client_ip);
+        if let Some(edge) = &cx.edge {
+            edge.write_identity(&mut headers);
+        }
         cx.request_id.replace(&mut headers, &mut added);
         headers.extend(added);
         let mut values = entered.values(cx, &route.name);
