@@ -12,7 +12,7 @@ ARG PROFILE=release
 WORKDIR /src
 COPY . .
 RUN cargo build --profile "${PROFILE}" --locked --bin bellwether \
- && mkdir -p /image/etc/bellwether /image/etc/ssl/certs /image/tmp /image/run/bellwether \
+ && mkdir -p /image/etc/bellwether /image/etc/ssl/certs /image/tmp \
  && install -m 755 "target/${PROFILE}/bellwether" /image/bellwether \
  && strip --strip-all /image/bellwether \
  # What the binary loads, at the places where it looks for it; the loader prints both.
@@ -26,7 +26,11 @@ RUN cargo build --profile "${PROFILE}" --locked --bin bellwether \
  && echo 'hosts: files dns' > /image/etc/nsswitch.conf \
  && echo 'bellwether:x:65532:65532::/:/bellwether' > /image/etc/passwd \
  && echo 'bellwether:x:65532:' > /image/etc/group \
- && chmod 1777 /image/tmp && chown -R 65532:65532 /image/run/bellwether
+ # Traffic capture exempts the proxy by its user, and many applications run as 65532 too: such pods choose this one.
+ && echo 'bellwether-mesh:x:64102:64102::/:/bellwether' >> /image/etc/passwd \
+ && echo 'bellwether-mesh:x:64102:' >> /image/etc/group \
+ && install -d -m 775 -o 65532 -g 64102 /image/run/bellwether /image/var/lib/bellwether \
+ && chmod 1777 /image/tmp
 
 FROM scratch
 COPY --from=build /image/ /

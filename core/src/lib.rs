@@ -59,6 +59,7 @@ pub mod rate;
 pub mod reason;
 pub mod recent;
 pub mod register;
+pub mod renewal;
 pub mod retry;
 pub mod rng;
 pub mod self_health;

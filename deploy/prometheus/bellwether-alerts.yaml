@@ -45,6 +45,22 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of cluster {{ $labels.cluster }} fail their checks"
           description: Those that are left carry the load.
+      # A breaker alternates between both states while its service is down. One that an operator holds open is left out.
+      - alert: BellwetherBreakerOpen
+        expr: sum without (state) (bellwether_breaker_state{state=~"open|half_open"}) > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "The circuit breaker of {{ if eq $labels.scope \"cluster\" }}cluster {{ $labels.cluster }}{{ else }}route {{ $labels.route }}{{ end }} is open"
+          description: The service fails, as seen from {{ $labels.instance }}. The breaker closes by itself when the service is back.
+      # The range bridges the moments in which a failing endpoint is let back in.
+      - alert: BellwetherEndpointsEjected
+        expr: max_over_time(bellwether_ejections_active[1m]) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has had ejected endpoints for 10 minutes"
+          description: The others carry the load. bellwether_endpoint_up shows which ones {{ $labels.instance }} avoids.
       - alert: BellwetherNoLeader
         expr: bellwether_leader_known == 0
         for: 15s
@@ -109,7 +125,7 @@ groups:
       - alert: BellwetherConnectionsRefused
         expr: |
           sum by (job, instance, listener, reason)
-            (rate(bellwether_downstream_connections_rejected_total{reason=~"limit|overload"}[5m])) > 0
+            (rate(bellwether_downstream_connections_rejected_total{reason=~"limit|limit_per_ip|overload"}[5m])) > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
@@ -151,11 +167,18 @@ groups:
           summary: "{{ $labels.instance }} does not get all answers of the store that the proxies share"
           description: Shared rate limits are those of each proxy alone meanwhile. The log and the events of kind fleet say why.
       - alert: BellwetherCertificateExpires
-        expr: bellwether_certificate_not_after_timestamp_seconds - time() < 7 * 86400
+        expr: (bellwether_certificate_not_after_timestamp_seconds > 0) - time() < 7 * 86400
         labels: { severity: ticket }
         annotations:
           summary: "Certificate {{ $labels.name }} ends in {{ $value | humanizeDuration }}"
           description: A renewed file is picked up without a restart; check that one was written.
+      - alert: BellwetherCertificateMissing
+        expr: bellwether_certificate_not_after_timestamp_seconds == 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Certificate {{ $labels.name }} was not issued"
+          description: Clients get a self-signed one. The log of {{ $labels.instance }} has the response of the ACME authority.
       - alert: BellwetherDescriptorsShort
         expr: process_open_fds{job=~".*bellwether.*"} / process_max_fds{job=~".*bellwether.*"} > 0.8
         for: 5m

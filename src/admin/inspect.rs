@@ -298,6 +298,7 @@ impl ActionView {
                 cases: forecast::cases(&transaction.plan),
             },
             Action::Redirect(_) => Self::Redirect,
+            Action::AcmeChallenge(_) => Self::DirectResponse { status: 200 },
             Action::Direct(answer) => Self::DirectResponse {
                 status: answer.status().as_u16(),
             },

@@ -3,6 +3,7 @@
 //! There are two kinds of threads: workers, with a runtime each, which serve requests without waiting for locks of
 //! others, and a control runtime for everything else. [`start`] creates all of them from a configuration.
 
+mod acme;
 mod checks;
 mod control_cx;
 mod copies;

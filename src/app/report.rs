@@ -139,6 +139,7 @@ fn route_line(route: &Route, snapshot: &Snapshot) -> String {
         }
         Action::Transaction(_) => "a transaction".to_owned(),
         Action::Redirect(_) => "a redirect".to_owned(),
+        Action::AcmeChallenge(_) => "responses to ACME challenges".to_owned(),
         Action::Direct(direct) => format!("an answer of its own ({})", direct.status().as_u16()),
     };
     let policies = match &route.action {
@@ -149,7 +150,9 @@ fn route_line(route: &Route, snapshot: &Snapshot) -> String {
             duration(route.timeout),
             breaker(&route.breakers, snapshot)
         ),
-        Action::Redirect(_) | Action::Direct(_) | Action::Transaction(_) => String::new(),
+        Action::Redirect(_) | Action::Direct(_) | Action::AcmeChallenge(_) | Action::Transaction(_) => {
+            String::new()
+        }
     };
     format!("  route    {:<8} -> {to}{policies}", route.name)
 }

@@ -13,12 +13,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bellwether_core::Prng;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use bellwether_core::status::words::one_line;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, Interval};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::acme::AcmeTask;
 use super::checks;
 use super::control_cx::ControlContext;
 use super::drain::Leaving;
@@ -175,6 +176,7 @@ impl Supervisor {
     }
 
     async fn supervise(&mut self) -> ProcessEnd {
+        let issued = self.start_acme();
         let mut sweep = tokio::time::interval_at(Instant::now() + SWEEP, SWEEP);
         let mut second = tokio::time::interval(Duration::from_secs(1));
         let mut status_line = String::new();
@@ -206,6 +208,7 @@ impl Supervisor {
                     }
                 }
                 Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
+                () = issued.notified() => self.publish_certificates(),
                 _ = second.tick() => {
                     self.send_status_line(&mut status_line);
                     let snapshot = self.cell.load();
@@ -224,6 +227,18 @@ impl Supervisor {
                 () = due(&mut self.watchdog) => told(systemd::watchdog()),
             }
         }
+    }
+
+    /// Starts the task for ACME. The result is notified of each new certificate.
+    fn start_acme(&self) -> Arc<Notify> {
+        let changed = Arc::<Notify>::default();
+        let task = AcmeTask {
+            control_cx: self.control_cx(),
+            admin: Arc::clone(&self.admin),
+            changed: Arc::clone(&changed),
+        };
+        tokio::spawn(task.run());
+        changed
     }
 
     /// Starts to serve the first snapshot, whose sockets are already open.
@@ -508,6 +523,13 @@ impl Supervisor {
         for certificates in &self.plan.certificates {
             match certificates {
                 Certificates::Server { tls, owner } => {
+                    // A certificate that was not issued yet is exported as 0, so that an alert can find it.
+                    if let Some(acme) = tls.acme() {
+                        let missing = acme.names().filter(|name| name.certificate().is_none());
+                        facts.extend(
+                            missing.map(|name| (format!("{owner} {}", name.file.display()).into(), 0)),
+                        );
+                    }
                     for fact in tls.certificates().iter() {
                         facts.push((
                             format!("{owner} {}", fact.file.display()).into(),

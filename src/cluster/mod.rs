@@ -24,7 +24,7 @@ pub mod outliers;
 pub mod pool;
 pub mod probe;
 pub mod redis;
-mod remote;
+pub mod remote;
 mod seat;
 mod settings;
 mod state;

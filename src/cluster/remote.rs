@@ -24,7 +24,7 @@ impl fmt::Debug for Password {
 }
 
 /// Connects to an address; a host name is resolved first.
-pub(crate) async fn dial(address: &Address) -> Result<Io, String> {
+pub async fn dial(address: &Address) -> Result<Io, String> {
     let options = ConnectOptions::default();
     let (host, port) = match address {
         Address::Tcp { host, port } => (host, *port),

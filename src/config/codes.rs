@@ -130,6 +130,8 @@ pub const CODES: &[(&str, &str)] = &[
     ("E0633", "not a media type that can be compressed"),
     ("E0634", "a `sticky` cookie that cannot work"),
     ("E0635", "an error page without `direct_response`"),
+    ("E0640", "a setting of `acme` that cannot be used"),
+    ("E0641", "no name for `acme`, or one that it cannot validate"),
     ("W0501", "a route that can never match"),
     ("W0502", "two durations that do not fit together"),
     ("W0503", "writes that may be executed twice, or in another order"),

@@ -10,6 +10,7 @@ use super::cluster::Cluster;
 use super::diagnostic::{Diagnostics, Span};
 use super::policy::{BreakerScope, CircuitBreaker, Policy};
 use super::process::Runtime;
+use super::route::{DirectResponse, Route};
 use super::table::{Cx, Lower as _, Sp};
 use super::units::Percent;
 use super::yaml::Node;
@@ -72,6 +73,25 @@ pub fn defaults(config: &Config, out: &mut Diagnostics) -> Policy {
         Some(defaults) => defaults.value.merged_over(&built_in(out)),
         None => built_in(out),
     }
+}
+
+/// A route that responds directly and has only built-in settings, as if it were written at `at`.
+#[must_use]
+pub fn built_in_route(name: &str, at: Span, out: &mut Diagnostics) -> Option<Sp<Route>> {
+    fn placed<T>(value: T, span: Span) -> Sp<T> {
+        Sp {
+            value,
+            span,
+            key: span,
+        }
+    }
+    let reader = super::read::ConfigReader::new();
+    let mut cx = Cx::new(out, &reader);
+    let empty = Node::of_default("{}", Span::DEFAULT);
+    let mut route = Route::lower(&empty, &mut cx)?;
+    route.name = Some(placed(name.to_owned(), at));
+    route.direct_response = Some(placed(DirectResponse::lower(&empty, &mut cx)?, at));
+    Some(placed(route, at))
 }
 
 fn built_in(out: &mut Diagnostics) -> Policy {

@@ -1,7 +1,7 @@
 //! TLS of listeners and clusters, as written.
 
 use super::table::{List, Many, Sp, object, words};
-use super::units::FilePath;
+use super::units::{FilePath, OutputPath, Url};
 
 words! {
     /// Oldest protocol version that is accepted.
@@ -17,11 +17,39 @@ object! {
     /// TLS for clients.
     ListenerTls = "listener.tls" {
         /// chosen by SNI, first is the default; watched, reloaded on change
-        certificates: Sp<List<Certificate>> = req;
+        certificates: Option<Sp<List<Certificate>>> = none as "required without `acme`";
+        /// gets and renews certificates automatically, and accepts the authority's terms of service
+        acme: Option<Sp<Acme>> = none;
         /// the oldest version accepted; quote it: "1.3"
         min_version: Sp<TlsVersion> = "1.2";
         /// client certificates (mTLS)
         client_auth: Sp<Option<ClientAuth>> = "off";
+    }
+}
+
+impl ListenerTls {
+    /// Certificates from files.
+    #[must_use]
+    pub fn files(&self) -> &[Sp<Certificate>] {
+        self.certificates.as_ref().map_or(&[], |list| &list.0)
+    }
+}
+
+object! {
+    /// Certificates from an ACME authority such as Let's Encrypt.
+    Acme = "tls.acme", short email {
+        /// contact of the account
+        email: Sp<String> = req;
+        /// DNS names, each of which gets a certificate
+        names: Option<Sp<Many<super::units::HostPatternText>>> = none as "hosts of the listener's routes that `certificates` do not cover";
+        /// folder for account and certificates; several proxies can share it
+        storage: Sp<OutputPath> = "/var/lib/bellwether/acme";
+        /// the authority
+        directory: Sp<Url> = "https://acme-v02.api.letsencrypt.org/directory";
+        /// test server that must validate a refused name before its first certificate is ordered again
+        staging: Option<Sp<Url>> = none as "that of Let's Encrypt for the default `directory`";
+        /// root certificates for connections to the authority
+        ca: Option<Sp<FilePath>> = none as "system roots";
     }
 }
 

@@ -26,6 +26,7 @@ mod attempt_guard;
 mod attempts;
 mod body;
 mod breaker;
+mod challenge;
 mod compressed;
 mod copy;
 mod cx;
@@ -190,6 +191,9 @@ impl Frontend {
                 let response = direct.response(headers, &entered.values(cx, &route.name));
                 Ok(ClientResponse::Local(response))
             }
+            Action::AcmeChallenge(open) => Ok(ClientResponse::Local(
+                Box::pin(challenge::respond(open, entered)).await,
+            )),
             Action::Redirect(redirect) => {
                 let values = entered.values(cx, &route.name);
                 let scheme = view.hop.client_scheme(headers, cx.client_ip);

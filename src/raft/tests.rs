@@ -200,6 +200,7 @@ fn settings(file: &Path) -> VoterSettings {
     let mut authority = Authority::new("fleet");
     let issued = authority.issue("a", &["fleet"]);
     let server = ServerSettings {
+        acme: None,
         certificates: vec![CertificateSource {
             cert: issued.cert,
             key: issued.key,

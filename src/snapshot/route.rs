@@ -104,6 +104,8 @@ pub enum Action {
     Redirect(Redirect),
     /// Responds without an endpoint.
     Direct(DirectResponse),
+    /// Responds to HTTP-01 challenges of an ACME authority.
+    AcmeChallenge(Arc<bellwether_net::tls::AcmeChallenges>),
     /// Runs a transaction.
     Transaction(Arc<TransactionRoute>),
 }
@@ -135,7 +137,7 @@ impl Action {
             Self::Forward(Target::Cluster(id) | Target::Among(id, _)) => std::slice::from_ref(id),
             Self::Forward(Target::Replicated(route)) => std::slice::from_ref(&route.cluster.id),
             Self::Forward(Target::Split { clusters, .. }) => clusters,
-            Self::Redirect(_) | Self::Direct(_) | Self::Transaction(_) => &[],
+            Self::Redirect(_) | Self::Direct(_) | Self::AcmeChallenge(_) | Self::Transaction(_) => &[],
         }
     }
 }

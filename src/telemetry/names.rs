@@ -231,7 +231,7 @@ register! {
         TLS_HANDSHAKES = Counter "bellwether_tls_handshakes_total" Count ["side", "result"]
             "TLS handshakes, by result";
         CERTIFICATE_NOT_AFTER = Gauge "bellwether_certificate_not_after_timestamp_seconds" Seconds ["name"]
-            "Expiry time of a certificate in use";
+            "Expiry time of a certificate in use (0: not issued yet)";
     }
     "Circuit breakers" {
         BREAKER_STATE = Gauge "bellwether_breaker_state" Flag ["scope", "route", "cluster", "state"]

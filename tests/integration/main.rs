@@ -16,6 +16,7 @@
 )]
 #![allow(unreachable_pub, reason = "one binary; nothing is public")]
 
+mod acme;
 mod admission;
 mod attempts;
 mod balancing;
@@ -43,6 +44,7 @@ mod leaders_seen;
 mod lifecycle;
 mod limits;
 mod listeners;
+mod monitoring;
 mod nginx;
 mod observability;
 mod outages;

@@ -17,8 +17,8 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::{Decode as _, Encode as _};
-use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 use x509_cert::time::Time;
 
@@ -57,6 +57,27 @@ impl CertificateNames {
 /// The error of the parser; a certificate without names is no error.
 pub(super) fn names(certificate: &CertificateDer<'_>) -> Result<CertificateNames, String> {
     names_of(&parse(certificate)?)
+}
+
+/// DNS names in a certificate file; none if it cannot be used. **Blocks** on the file system.
+pub fn names_in_file(path: &Path) -> Vec<String> {
+    let chain = CertificateFiles::default().certificates(path, Material::Certificate);
+    let found = chain
+        .iter()
+        .flatten()
+        .filter_map(|certificate| names(certificate).ok());
+    found.flat_map(|names| names.dns).collect()
+}
+
+/// Key identifier of a certificate's issuer, and the bytes of its serial number as they are encoded.
+pub(super) fn issuer_and_serial(certificate: &CertificateDer<'_>) -> Option<(Vec<u8>, Vec<u8>)> {
+    let parsed = parse(certificate).ok()?;
+    let content = parsed.tbs_certificate();
+    let (_, issuer) = content.get_extension::<AuthorityKeyIdentifier>().ok()??;
+    Some((
+        issuer.key_identifier?.as_bytes().to_vec(),
+        content.serial_number().as_bytes().to_vec(),
+    ))
 }
 
 /// Parses a certificate; rustls decides whether it is trusted.
@@ -108,6 +129,13 @@ impl Fingerprint {
 }
 
 impl CertificateFiles {
+    /// Uses `pem` as the content of a file that is not written yet.
+    pub(super) fn holding(path: &Path, pem: &str) -> Self {
+        Self {
+            contents: [(path.to_owned(), tidy(pem.as_bytes()))].into(),
+        }
+    }
+
     pub(super) fn fingerprint(&self) -> Fingerprint {
         let hash = |(path, bytes): (&PathBuf, &Vec<u8>)| (path.clone(), xxhash_rust::xxh3::xxh3_128(bytes));
         Fingerprint(self.contents.iter().map(hash).collect())

@@ -4,7 +4,9 @@
 //! explicit provider (aws-lc-rs, post-quantum hybrid key exchange first), because a second provider in the process would make
 //! rustls' defaults panic. Invariant: files are read while loading or reloading, never during a handshake.
 
+mod acme;
 mod certificate;
+mod challenge;
 mod client;
 mod names;
 mod peer_names;
@@ -24,11 +26,13 @@ use rustls::{CertificateError, CipherSuite, CommonState, HandshakeKind, Supporte
 
 use super::io::Io;
 
-pub use certificate::CertificateFacts;
+pub use acme::{AcmeAuthority, AcmeCertificate, AcmeCertificates, AcmeName, AcmeSettings, AcmeTrouble};
+pub use certificate::{CertificateFacts, names_in_file};
+pub use challenge::AcmeChallenges;
 pub use client::{ClientSettings, ClientTls, Identity};
 pub use names::NamePattern;
 pub use problem::{Material, TlsProblem, TlsProblemKind};
-pub use server::{CertificateSource, ClientAuth, ServerSettings, ServerTls};
+pub use server::{CertificateSource, ClientAuth, ServerSettings, ServerTls, covers};
 
 /// TLS session with a client, over any stream.
 pub(super) type ServerStream = tokio_rustls::server::TlsStream<Io>;

@@ -26,6 +26,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::TlsAcceptor;
 
+use super::acme::{AcmeCertificates, AcmeSettings};
 use super::certificate::{self, CertificateFacts, CertificateFiles, Certified, Fingerprint};
 use super::pinned::{PinnedClients, Pins};
 use super::problem::{Material, TlsProblem, TlsProblemKind};
@@ -35,8 +36,10 @@ use crate::Io;
 /// TLS settings of a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerSettings {
-    /// Certificates, at least one; the first is for clients that request no known name.
+    /// Certificates from files; the first is for clients that request no known name.
     pub certificates: Vec<CertificateSource>,
+    /// Certificates from an ACME authority.
+    pub acme: Option<AcmeSettings>,
     /// Oldest accepted TLS version.
     pub min_version: MinVersion,
     /// Client authentication; `None` requests no certificate.
@@ -83,6 +86,7 @@ struct ServerMaterial {
     certificates: Arc<[CertificateFacts]>,
     /// Keys, one for each of `certificates`.
     keys: Vec<Arc<CertifiedKey>>,
+    acme: Option<Arc<AcmeCertificates>>,
     verifier: Arc<dyn ClientCertVerifier>,
     files: Fingerprint,
     /// Settings and files against which resumed sessions were once verified.
@@ -148,9 +152,17 @@ impl ServerTls {
         &self.settings
     }
 
-    /// Certificates in use, in the order of the settings.
+    /// Certificates in use, in the order of the settings, then those from ACME.
     pub fn certificates(&self) -> Arc<[CertificateFacts]> {
-        self.live.load().certificates.clone()
+        let live = self.live.load();
+        let names = live.acme.iter().flat_map(|acme| acme.names());
+        let issued = names.filter_map(|name| Some(name.certificate()?.facts.clone()));
+        live.certificates.iter().cloned().chain(issued).collect()
+    }
+
+    /// Certificates from an ACME authority, if the listener has one.
+    pub fn acme(&self) -> Option<Arc<AcmeCertificates>> {
+        self.live.load().acme.clone()
     }
 
     /// Files to watch.
@@ -163,8 +175,11 @@ impl ServerTls {
     /// # Errors
     /// The reason of the failure; the connection is closed then, after an alert where the protocol has one.
     pub async fn accept(&self, io: Io) -> Result<(Io, TlsInfo), HandshakeError> {
-        let acceptor = TlsAcceptor::from(self.live.load().config.clone());
-        let stream = acceptor.accept(io).await?;
+        let config = self.live.load().config.clone();
+        let stream = match self.settings.acme.as_ref().and_then(|_| self.acme()) {
+            None => TlsAcceptor::from(config).accept(io).await?,
+            Some(acme) => Box::pin(acme.challenges.accept(io, config)).await?,
+        };
         let (_, session) = stream.get_ref();
         let info = TlsInfo::new(session, session.server_name());
         Ok((Io::tls_server(stream), info))
@@ -211,11 +226,19 @@ impl ServerMaterial {
             Some(before) if before.trust == trust => Sessions::of(&before.config),
             Some(_) | None => Sessions::new().map_err(|error| refused(&error))?,
         };
+        let acme = match (instead, &settings.acme) {
+            (Some(old), _) => old.acme.clone(),
+            (None, Some(acme)) => {
+                let loaded = AcmeCertificates::load(acme, before.and_then(|before| before.acme.as_deref()));
+                Some(Arc::new(loaded.map_err(|error| refused(&error))?))
+            }
+            (None, None) => None,
+        };
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(settings.min_version.protocol_versions())
             .map_err(|error| refused(&error))?
             .with_client_cert_verifier(Arc::clone(&verifier))
-            .with_cert_resolver(Arc::new(loaded.served()));
+            .with_cert_resolver(Arc::new(loaded.served(acme.clone())));
         config.alpn_protocols = alpn_on_the_wire(&settings.alpn);
         config.ticketer = sessions.ticketer;
         // One ticket is enough and costs half of two; clients that open more connections can resume from the same one.
@@ -226,6 +249,7 @@ impl ServerMaterial {
             config: Arc::new(config),
             certificates: loaded.facts.into(),
             keys: loaded.keys,
+            acme,
             verifier,
             // Includes files that are missing now, so that they are watched too.
             files: instead
@@ -288,10 +312,11 @@ impl LoadedCertificates {
     }
 
     /// Certificates by name. Expired ones come after valid ones for the same names.
-    fn served(&self) -> Served {
+    fn served(&self, acme: Option<Arc<AcmeCertificates>>) -> Served {
         let now = certificate::unix_now();
         let mut served = Served {
             default: self.keys.first().cloned().into_iter().collect(),
+            acme,
             ..Served::default()
         };
         for is_expired in [false, true] {
@@ -381,7 +406,7 @@ fn sni_names(
 }
 
 /// True if the certificate's name covers `name`. RFC 6125 §6.4.3: `*` is exactly one label, the leftmost.
-fn covers(certificate: &str, name: &str) -> bool {
+pub fn covers(certificate: &str, name: &str) -> bool {
     certificate == name
         || certificate.strip_prefix("*.").is_some_and(|parent| {
             name.split_once('.')
@@ -392,6 +417,7 @@ fn covers(certificate: &str, name: &str) -> bool {
 /// Selects the certificate: by exact name, then by wildcard, then the first.
 #[derive(Debug, Default)]
 struct Served {
+    acme: Option<Arc<AcmeCertificates>>,
     default: Vec<Arc<CertifiedKey>>,
     exact: HashMap<String, Vec<Arc<CertifiedKey>>>,
     /// Certificates for wildcards, by the part after `*.`.
@@ -424,6 +450,13 @@ impl Served {
 
 impl ResolvesServerCert for Served {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if let Some(acme) = &self.acme {
+            match hello.server_name().and_then(|name| acme.key(name)) {
+                Some(key) => return Some(key),
+                None if self.default.is_empty() => return acme.default_key(),
+                None => {}
+            }
+        }
         let candidates = self.candidates(hello.server_name());
         let usable = |key: &&Arc<CertifiedKey>| key.key.choose_scheme(hello.signature_schemes()).is_some();
         candidates

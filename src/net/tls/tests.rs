@@ -26,6 +26,7 @@ pub(super) fn serving(certificates: &[&Issued]) -> ServerSettings {
         names: vec![],
     };
     ServerSettings {
+        acme: None,
         certificates: certificates.iter().map(source).collect(),
         min_version: MinVersion::Tls12,
         client_auth: None,

@@ -250,7 +250,7 @@ fn compare(
             None => Some(404),
             Some(Action::Redirect(redirect)) => Some(redirect.status().as_u16()),
             Some(Action::Direct(answer)) => Some(answer.response(&asks.headers, &values).status().as_u16()),
-            Some(Action::Forward(_) | Action::Transaction(_)) => None,
+            Some(Action::Forward(_) | Action::Transaction(_) | Action::AcmeChallenge(_)) => None,
         };
         let got = got.map(|status| status.to_string());
         report.differs("status", status.span, &status.value.to_string(), got.as_deref());

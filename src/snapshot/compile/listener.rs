@@ -5,17 +5,16 @@ use std::sync::Arc;
 use bellwether_core::group::Operation;
 use bellwether_core::turn::BodyRate;
 
-use super::route::CompiledRoute;
-use super::{CompileContext, address, policy, tls};
-use crate::{Direction, LeaderTerms, Listener, OnLeaderChange, Tcp};
+use super::route::{CompiledRoute, is_attached};
+use super::{CompileContext, acme, address, policy, tls};
+use crate::{Action, Direction, LeaderTerms, Listener, OnLeaderChange, Tcp};
 use bellwether_config::Sp;
 use bellwether_config::listener as written;
-use bellwether_config::route::Route;
 use bellwether_config::units::WordOr;
 use bellwether_message::forwarded::TrustedProxies;
 use bellwether_message::reply::Detail;
 use bellwether_net::proxy_protocol::Presence;
-use bellwether_net::tls::Alpn;
+use bellwether_net::tls::{AcmeSettings, Alpn};
 use bellwether_route::RouteTable;
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::http2;
@@ -23,11 +22,15 @@ use bellwether_wire::http2;
 /// Maximum length of a request target, unless heads are limited to less.
 const MAX_TARGET: usize = 16 * 1024;
 
-pub(super) fn all(routes: &[Option<CompiledRoute>], cx: &mut CompileContext<'_>) -> Vec<Arc<Listener>> {
+pub(super) fn all(
+    routes: &mut Vec<Option<CompiledRoute>>,
+    cx: &mut CompileContext<'_>,
+) -> Vec<Arc<Listener>> {
     let document = cx.document;
+    let mut acme = acme::all(routes, cx);
     let listeners = document.config.listeners.iter();
     listeners
-        .filter_map(|(name, listener)| one(name, listener, routes, cx))
+        .filter_map(|(name, listener)| one(name, listener, acme.remove(&name.value), routes, cx))
         .map(Arc::new)
         .collect()
 }
@@ -35,6 +38,7 @@ pub(super) fn all(routes: &[Option<CompiledRoute>], cx: &mut CompileContext<'_>)
 fn one(
     name: &Sp<String>,
     listener: &Sp<written::Listener>,
+    acme: Option<AcmeSettings>,
     routes: &[Option<CompiledRoute>],
     cx: &mut CompileContext<'_>,
 ) -> Option<Listener> {
@@ -51,7 +55,8 @@ fn one(
         .into_iter()
         .filter_map(|(speaks, alpn)| speaks.then_some(alpn))
         .collect();
-    let tls = tls::server(&format!("listener {}", name.value), &listener.tls, &alpn, cx);
+    let owner = format!("listener {}", name.value);
+    let tls = tls::server(&owner, &listener.tls, acme, &alpn, cx);
     let (table, indices) = route_table(name, listener, routes, cx)?;
     let (timeouts, limits) = (&listener.timeouts, &listener.limits);
     let networks = listener
@@ -105,15 +110,20 @@ fn route_table(
     routes: &[Option<CompiledRoute>],
     cx: &mut CompileContext<'_>,
 ) -> Option<(RouteTable, Box<[u32]>)> {
-    let (indices, matches) = cx
-        .document
-        .config
-        .routes
+    let written = &cx.document.config.routes;
+    // The route for ACME challenges follows the written ones in the snapshot, and precedes them in the table.
+    let is_plain = listener.tls.value.is_none() && listener.direction.value == written::Direction::Inbound;
+    let challenges = compiled(routes).filter(|made| {
+        is_plain && made.is_some_and(|(_, made)| matches!(made.route.action, Action::AcmeChallenge(_)))
+    });
+    let attached = written
         .iter()
         .zip(compiled(routes))
+        .filter(|(route, _)| is_attached(route, &name.value, listener.direction.value));
+    let (indices, matches) = challenges
+        .chain(attached.map(|(_, made)| made))
         .filter(|_| listener.tcp.is_none())
-        .filter(|(route, _)| is_attached(route, &name.value, listener.direction.value))
-        .filter_map(|(_, made)| made.map(|(index, made)| (index, made.matches.clone())))
+        .filter_map(|made| made.map(|(index, made)| (index, made.matches.clone())))
         .unzip::<u32, _, Vec<_>, Vec<_>>();
     match RouteTable::new(matches) {
         Ok(table) => Some((table, indices.into())),
@@ -154,14 +164,6 @@ fn compiled(routes: &[Option<CompiledRoute>]) -> impl Iterator<Item = Option<(u3
         next += 1;
         Some((index, made))
     })
-}
-
-/// True if the listener has this route. A route without `listeners` belongs to all inbound ones.
-fn is_attached(route: &Route, listener: &str, direction: written::Direction) -> bool {
-    match &route.listeners {
-        Some(names) => names.iter().any(|name| name.value == listener),
-        None => direction == written::Direction::Inbound,
-    }
 }
 
 fn http1_settings(listener: &written::Listener) -> http1::server::Http1Settings {

@@ -9,6 +9,7 @@
 //!
 //! Invariant: if there is an error in the collector, there is no snapshot.
 
+mod acme;
 mod allow;
 mod breaker;
 mod cluster;
@@ -149,8 +150,8 @@ pub fn compile(
     cx.sessions = session::plans(&mut cx);
     cx.replicated = replication::clusters(&mut cx);
     let clusters = cluster::all(&mut cx);
-    let routes = route::all(&mut cx);
-    let listeners = listener::all(&routes, &mut cx);
+    let mut routes = route::all(&mut cx);
+    let listeners = listener::all(&mut routes, &mut cx);
     let transactions = transaction::store(&listeners, &mut cx);
     let telemetry = telemetry::all(&mut cx);
     let admin = admin(&mut cx);
@@ -359,7 +360,13 @@ fn admin(cx: &mut CompileContext<'_>) -> Option<AdminSettings> {
         bearer_token: token(auth.and_then(|auth| auth.bearer_token.as_ref())),
         viewer_token: token(auth.and_then(|auth| auth.viewer_token.as_ref())),
         heartbeat_token: token(auth.and_then(|auth| auth.heartbeat_token.as_ref())),
-        tls: tls::server("admin", &written.tls, &[bellwether_net::tls::Alpn::Http1], cx),
+        tls: tls::server(
+            "admin",
+            &written.tls,
+            None,
+            &[bellwether_net::tls::Alpn::Http1],
+            cx,
+        ),
     })
 }
 

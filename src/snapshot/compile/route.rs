@@ -9,8 +9,10 @@ use http::{HeaderName, Method};
 use super::{CompileContext, breaker, cluster, edge, operation, policy, session, transaction};
 use crate::{Action, Fallback, FallbackTo, Mirror, Route, Target};
 use bellwether_config::Sp;
+use bellwether_config::diagnostic::Span;
 use bellwether_config::edge::StatusOr;
-use bellwether_config::effective::login_route;
+use bellwether_config::effective::{built_in_route, login_route};
+use bellwether_config::listener::Direction;
 use bellwether_config::policy::{Fallback as WrittenFallback, Policy};
 use bellwether_config::route as written;
 use bellwether_config::units::{Auto, UrlPath, WordOr};
@@ -46,6 +48,30 @@ pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<Option<CompiledRoute>> {
         all.push(route.and_then(|route| one(all.len(), &route, &route.policy, cx)));
     }
     all
+}
+
+/// True if the listener has this route. A route without `listeners` belongs to all inbound ones.
+pub(super) fn is_attached(route: &written::Route, listener: &str, direction: Direction) -> bool {
+    match &route.listeners {
+        Some(names) => names.iter().any(|name| name.value == listener),
+        None => direction == Direction::Inbound,
+    }
+}
+
+/// A route that the setting at `at` adds. `defaults` do not apply to it, so no limit or login can block it.
+pub(super) fn built_in(
+    name: &str,
+    at: Span,
+    matches: MatchSettings,
+    action: Action,
+    cx: &mut CompileContext<'_>,
+) -> Option<CompiledRoute> {
+    let written = built_in_route(name, at, cx.out)?;
+    let mut route = one(cx.document.config.routes.len(), &written, &written.policy, cx)?.route;
+    let own = Arc::get_mut(&mut route)?;
+    own.path = matches.path.clone();
+    own.action = action;
+    Some(CompiledRoute { route, matches })
 }
 
 /// Name of a route, or `route-N`.

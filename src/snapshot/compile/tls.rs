@@ -11,8 +11,8 @@ use bellwether_config::tls::{ClientAuthMode, ClusterTls, ListenerTls, TlsVersion
 use bellwether_config::units::FilePath;
 use bellwether_config::{Many, Sp};
 use bellwether_net::tls::{
-    Alpn, CertificateFacts, CertificateSource, ClientAuth, ClientSettings, ClientTls, Identity, Material,
-    MinVersion, NamePattern, ServerSettings, ServerTls, TlsProblem, TlsProblemKind as Kind,
+    AcmeSettings, Alpn, CertificateFacts, CertificateSource, ClientAuth, ClientSettings, ClientTls, Identity,
+    Material, MinVersion, NamePattern, ServerSettings, ServerTls, TlsProblem, TlsProblemKind as Kind,
 };
 
 /// Time before the expiry of a certificate from which on there is a warning, in seconds.
@@ -22,23 +22,21 @@ const SOON: i64 = 14 * 86_400;
 pub(super) fn server(
     owner: &str,
     written: &Sp<Option<ListenerTls>>,
+    acme: Option<AcmeSettings>,
     alpn: &[Alpn],
     cx: &mut CompileContext<'_>,
 ) -> Option<Arc<ServerTls>> {
     let tls = written.value.as_ref()?;
+    require_certificates(tls, written.key, cx)?;
     let mut files: Vec<&Sp<FilePath>> = Vec::new();
-    let certificates = tls.certificates.iter().map(|certificate| {
+    let certificates = tls.files().iter().map(|certificate| {
         let certificate = &certificate.value;
         files.extend([&certificate.cert, &certificate.key]);
+        let names = certificate.sni.iter().flat_map(|names| names.iter());
         CertificateSource {
             cert: certificate.cert.path.clone(),
             key: certificate.key.path.clone(),
-            names: certificate
-                .sni
-                .iter()
-                .flat_map(|names| names.iter())
-                .map(|name| name.0.clone())
-                .collect(),
+            names: names.map(|name| name.0.clone()).collect(),
         }
     });
     let certificates = certificates.collect();
@@ -60,6 +58,7 @@ pub(super) fn server(
     });
     let settings = ServerSettings {
         certificates,
+        acme,
         min_version: min_version(tls.min_version.value),
         client_auth,
         alpn: alpn.to_vec(),
@@ -67,7 +66,7 @@ pub(super) fn server(
     let owner: Arc<str> = owner.into();
     match cx.registry.server_tls(&owner, &settings) {
         Ok(made) => {
-            for (facts, certificate) in made.certificates().iter().zip(tls.certificates.iter()) {
+            for (facts, certificate) in made.certificates().iter().zip(tls.files()) {
                 warn_of_end(facts, certificate.cert.span, cx);
             }
             cx.certificates.push(Certificates::Server {
@@ -81,6 +80,16 @@ pub(super) fn server(
             None
         }
     }
+}
+
+fn require_certificates(tls: &ListenerTls, at: Span, cx: &mut CompileContext<'_>) -> Option<()> {
+    if tls.certificates.is_some() || tls.acme.is_some() {
+        return Some(());
+    }
+    let label =
+        "add `certificates: [{ cert: tls/cert.pem, key: tls/key.pem }]`, or `acme` with your email address";
+    cx.error("E0202", "`tls` has no `certificates`", at, label);
+    None
 }
 
 /// TLS context of a cluster; none if TLS is off or there is an error.
@@ -212,6 +221,7 @@ pub(super) fn mutual(
         alpn: vec![Alpn::Http2],
     };
     let server = ServerSettings {
+        acme: None,
         client_auth: Some(ClientAuth {
             required: true,
             ca: ca.path.clone(),

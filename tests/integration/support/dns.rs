@@ -97,6 +97,23 @@ impl Drop for NameServer {
     }
 }
 
+/// A server on a port of the kernel's choice, for programs that can name one. It resolves these names to 127.0.0.1, and
+/// ends with the runtime of the test.
+pub(crate) fn loopback_names(names: &[&'static str]) -> std::net::SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    socket.set_nonblocking(true).expect("a socket");
+    let address = socket.local_addr().expect("bound");
+    let zone = names
+        .iter()
+        .map(|name| (*name, Says::Addresses(vec![address.ip()], 0)));
+    tokio::spawn(serve(
+        socket,
+        Arc::new(Mutex::new(zone.collect())),
+        Arc::default(),
+    ));
+    address
+}
+
 async fn serve(socket: UdpSocket, zone: Arc<Mutex<BTreeMap<&'static str, Says>>>, asked: Arc<AtomicUsize>) {
     let socket = tokio::net::UdpSocket::from_std(socket).expect("a socket");
     let mut buffer = [0; 512];

@@ -1,6 +1,7 @@
 //! Peers of the proxy, and the proxy itself as a process.
 
 pub(crate) mod client;
+pub(crate) mod daemon;
 pub(crate) mod dns;
 pub(crate) mod etcd;
 pub(crate) mod frames;
@@ -10,6 +11,7 @@ pub(crate) mod h2;
 pub(crate) mod http1;
 pub(crate) mod kubernetes;
 pub(crate) mod load;
+pub(crate) mod pebble;
 pub(crate) mod pki;
 pub(crate) mod postgres;
 pub(crate) mod proxy;

@@ -1,0 +1,145 @@
+# Print an optspec for argparse to handle cmd's options that are independent of any subcommand.
+function __fish_bellwether_global_optspecs
+    string join \n h/help V/version
+end
+
+function __fish_bellwether_needs_command
+    # Figure out if the current invocation already has a command.
+    set -l cmd (commandline -opc)
+    set -e cmd[1]
+    argparse -s (__fish_bellwether_global_optspecs) -- $cmd 2>/dev/null
+    or return
+    if set -q argv[1]
+        # Also print the command, so this can be used to figure out what it is.
+        echo $argv[1]
+        return 1
+    end
+    return 0
+end
+
+function __fish_bellwether_using_subcommand
+    set -l cmd (__fish_bellwether_needs_command)
+    test -z "$cmd"
+    and return 1
+    contains -- $cmd[1] $argv
+end
+
+complete -c bellwether -n "__fish_bellwether_needs_command" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_needs_command" -s V -l version -d 'Print version'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "run" -d 'Serve in the foreground, watch the file, drain on SIGTERM'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "demo" -d 'Start small services and a proxy in front of them, to try things out'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "check" -d 'Parse and validate a configuration, and run its tests'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "config" -d 'Show the configuration in force'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "explain" -d 'Show the route that a request takes, and the reasons against earlier ones'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "leader" -d 'Show the leader of a cluster and the evidence for it; pause writes for a switchover'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "transaction" -d 'List transactions, show one, or retry, undo or skip its steps'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "fleet" -d 'Show the Raft voters of the fleet, or replace one'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "schema" -d 'Print the JSON Schema of the configuration'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "reload" -d 'Apply the configuration file now, and print the changes or the errors'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "drain" -d 'Report the proxy as not ready, and finish running requests'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "undrain" -d 'End a drain'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "quit" -d 'Drain, then end the process'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "wait" -d 'Wait until the proxy is ready, and run a command if there is one'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "log-level" -d 'Change the level of the diagnostic log of the running proxy'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "version" -d 'Print the version'
+complete -c bellwether -n "__fish_bellwether_using_subcommand run" -s c -l config -d 'Configuration file; `-` reads standard input' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand run" -l seed -d 'Seed for all random choices, to repeat a run' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand run" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand demo" -l listen -d 'Address on which the proxy listens' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand demo" -l admin -d 'Address of metrics and admin API' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand demo" -l script -d 'Run a script without user input, and exit with 0 if no client saw an error and no confirmed write was lost, otherwise with 1' -r -f -a "chaos\t'Kill, freeze and cut off the leader of the ledger, one after the other, under load'"
+complete -c bellwether -n "__fish_bellwether_using_subcommand demo" -l calm -d 'Time between two actions of the script' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand demo" -l no-hold -d 'Refuse writes while the ledger has no leader, instead of holding them'
+complete -c bellwether -n "__fish_bellwether_using_subcommand demo" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand check" -s c -l config -d 'Configuration file; `-` reads standard input' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand check" -l with -d 'Configuration of another proxy, which must elect leaders in the same registries; may be repeated' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand check" -s o -l output -d 'Format of the output' -r -f -a "text\t'Text for people'
+json\t'A single JSON document in a stable format'
+github\t'Annotations of GitHub Actions'
+sarif\t'SARIF 2.1.0, for code scanning tools'"
+complete -c bellwether -n "__fish_bellwether_using_subcommand check" -l strict -d 'Fail on warnings too'
+complete -c bellwether -n "__fish_bellwether_using_subcommand check" -s v -l verbose -d 'Also show hints'
+complete -c bellwether -n "__fish_bellwether_using_subcommand check" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand config; and not __fish_seen_subcommand_from show" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand config; and not __fish_seen_subcommand_from show" -f -a "show" -d 'Print all settings in force, including defaults'
+complete -c bellwether -n "__fish_bellwether_using_subcommand config; and __fish_seen_subcommand_from show" -s c -l config -d 'Configuration file; `-` reads standard input' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand config; and __fish_seen_subcommand_from show" -l only -d 'Only this part, for example `clusters.app` or `routes.shop.retry`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand config; and __fish_seen_subcommand_from show" -l origin -d 'Add the origin of each value: file:line, profile or default'
+complete -c bellwether -n "__fish_bellwether_using_subcommand config; and __fish_seen_subcommand_from show" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s H -l header -d 'A header of the request, `name: value`; may be repeated' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l client-ip -d 'Address of the client; this machine by default' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l listener -d 'Listener that receives the request; by default the first that fits the URL' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s d -l data -d 'Body of the request, if it matters for telling reads from writes' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s o -l output -d 'Format of the output' -r -f -a "text\t'Text for people'
+json\t'JSON of the admin API'"
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l live -d 'Ask the running proxy instead of using the file'
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l max -d 'Time limit of a pause' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l reason -d 'Reason, which is recorded in the events' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -s o -l output -d 'Format of the output' -r -f -a "text\t'Text for people'
+json\t'JSON of the admin API'"
+complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l reason -d 'Reason, which is recorded in the history' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l state -d 'List transactions in this state: open, stuck, doing, confirming, undoing, done, undone or unknown' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l route -d 'List transactions of this route only' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -s o -l output -d 'Format of the output' -r -f -a "text\t''
+json\t''"
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -s o -l output -d 'Format of the output' -r -f -a "text\t'Text for people'
+json\t'JSON of the admin API'"
+complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand schema" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -l dry-run -d 'Only print the changes, without applying them'
+complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -l wait -d 'Wait until the proxy is ready with the new configuration, for at most a minute'
+complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand drain" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand drain" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand drain" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand drain" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand drain" -l max -d 'Time limit for `--wait`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand drain" -l wait -d 'Wait until there are no connections and no requests'
+complete -c bellwether -n "__fish_bellwether_using_subcommand drain" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand undrain" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand undrain" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand undrain" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand undrain" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand undrain" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand quit" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand quit" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand quit" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand quit" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand quit" -l now -d 'End without waiting for running requests'
+complete -c bellwether -n "__fish_bellwether_using_subcommand quit" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand wait" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand wait" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand wait" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand wait" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand wait" -l timeout -d 'Time limit for waiting' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand wait" -l quit -d 'Stop the proxy when the command has ended'
+complete -c bellwether -n "__fish_bellwether_using_subcommand wait" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand log-level" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand log-level" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand log-level" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand log-level" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand log-level" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand version" -s h -l help -d 'Print help'

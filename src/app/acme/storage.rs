@@ -1,0 +1,119 @@
+//! Files of ACME: the account, the schedule of each name, and the lock of the proxies that share them.
+//!
+//! Errors are descriptions that name the file. Invariants: only the holder of the lock writes; a file is replaced as a
+//! whole; a record that cannot be read is never overwritten.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::task::block_in_place;
+
+/// Version of both records.
+const VERSION: u64 = 1;
+
+/// Content of `account.json`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredAccount {
+    pub(super) url: String,
+    /// PKCS#8 in base64.
+    pub(super) key: String,
+}
+
+/// Content of `NAME.schedule`. Times are seconds since 1970.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct OrderSchedule {
+    /// No order is made before this time.
+    pub(super) next_attempt: i64,
+    /// Refused attempts since the last certificate.
+    pub(super) refusals: u32,
+    /// Other failed attempts since the last certificate.
+    pub(super) failures: u32,
+    pub(super) error: Option<String>,
+    pub(super) suggestion: Option<RenewalSuggestion>,
+}
+
+/// The authority's last response about the time of a renewal.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct RenewalSuggestion {
+    /// ID of the certificate that it applies to.
+    pub(super) certificate: String,
+    pub(super) renew_at: Option<i64>,
+    pub(super) ask_again: i64,
+}
+
+/// Takes the lock of a folder until the file is dropped or the process ends. None if another process has it.
+pub(super) fn lock(folder: &Path) -> Result<Option<File>, String> {
+    let path = folder.join("lock");
+    block_in_place(|| {
+        let file = create(&path).map_err(|error| unwritable(&path, &error))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(format!("{} cannot be locked: {error}", path.display())),
+        }
+    })
+}
+
+/// Reads a record; none if there is no file.
+pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, String> {
+    let file = path.display();
+    let bytes = match block_in_place(|| fs::read(path)) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(format!("{file} cannot be read: {error}; {STORAGE_ADVICE}")),
+    };
+    let damaged = |error| format!("{file} is damaged ({error}); restore or remove it");
+    let record: Value = serde_json::from_slice(&bellwether_core::text::utf8(&bytes)).map_err(damaged)?;
+    let version = &record["version"];
+    if *version != VERSION {
+        return Err(format!(
+            "{file} has version {version}, and this proxy reads version {VERSION}; upgrade it"
+        ));
+    }
+    serde_json::from_value(record).map(Some).map_err(damaged)
+}
+
+/// Writes a record with its version.
+pub(super) fn save(path: &Path, record: &impl Serialize) -> Result<(), String> {
+    let mut record = serde_json::to_value(record).map_err(|error| error.to_string())?;
+    record["version"] = VERSION.into();
+    write(path, &format!("{record:#}\n"))
+}
+
+/// Replaces a file atomically and durably.
+pub(super) fn write(path: &Path, content: &str) -> Result<(), String> {
+    let new = path.with_added_extension("new");
+    let written = block_in_place(|| {
+        let mut file = create(&new)?;
+        file.write_all(content.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&new, path)?;
+        path.parent()
+            .map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    });
+    written.map_err(|error| unwritable(path, &error))
+}
+
+/// Creates a file and its folders, for the user of the proxy alone.
+fn create(path: &Path) -> io::Result<File> {
+    if let Some(folder) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    }
+    File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> String {
+    format!("{} cannot be written: {error}; {STORAGE_ADVICE}", path.display())
+}
+
+const STORAGE_ADVICE: &str = "`acme.storage` must be a folder that the user of the proxy can write";

@@ -1,0 +1,139 @@
+//! The Grafana dashboard and the alerts of `deploy/`, in a real Prometheus.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::support::client::get;
+use crate::support::daemon::{Daemon, ReservedPort};
+use crate::support::eventually_async;
+use crate::support::group::{self, Member};
+use crate::support::pki::Authority;
+use crate::support::proxy::{Proxy, proxy};
+use crate::support::upstream::Upstream;
+
+const DASHBOARD: &str = include_str!("../../deploy/grafana/bellwether.json");
+const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus");
+
+#[test]
+fn alerts_fire_for_lasting_faults_only() {
+    let output = Command::new("promtool")
+        .args(["test", "rules", "alert-tests.yaml"])
+        .current_dir(RULES)
+        .output();
+    let output = output.expect("this test needs `apt-get install prometheus`");
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[tokio::test]
+async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_alerts_begin() {
+    let members = [Member::new("a")];
+    members[0].leads(1);
+    let (good, bad, down) = (
+        Upstream::named("good"),
+        Upstream::answers(503, ""),
+        Upstream::answers(503, ""),
+    );
+    let mut pki = Authority::new("test");
+    let files = pki.issue("web", &["shop.test"]);
+    let routes = format!(
+        "  secure: {{ address: '127.0.0.1:0', tls: {{ certificates: [{{ cert: {}, key: {} }}] }} }}\nroutes:\n  \
+         - {{ name: pay, match: {{ path: /pay }}, cluster: payments }}\n  \
+         - {{ name: search, match: {{ path: /search }}, cluster: search }}\n",
+        files.cert.display(),
+        files.key.display()
+    );
+    let clusters = format!(
+        "  payments: {{ endpoints: [{}] }}\n  search: {{ load_balancing: round_robin, endpoints: [{}, {}] }}\n",
+        down.address(),
+        good.address(),
+        bad.address()
+    );
+    let proxy = proxy(&(group::config(&members, "", "").replace("routes:\n", &routes) + &clusters)).await;
+    let port = ReservedPort::new();
+    let _prometheus = prometheus(&proxy, &port).await;
+    // Rates need a sample from before the fault.
+    eventually_async("the first scrape", || async {
+        !query(port.address(), "up == 1").await.is_empty()
+    })
+    .await;
+    let alerts = [
+        r#"ALERTS{alertname="BellwetherBreakerOpen",route="pay"}"#,
+        r#"ALERTS{alertname="BellwetherErrorBudgetBurnsFast",route="pay"}"#,
+        r#"ALERTS{alertname="BellwetherEndpointsEjected",cluster="search"}"#,
+    ];
+    for expression in alerts.map(str::to_owned).into_iter().chain(dashboard_queries()) {
+        eventually_async(&expression, || async {
+            for path in ["/pay", "/search"] {
+                get(proxy.web(), path).await;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let series = query(port.address(), &expression).await;
+            series
+                .iter()
+                .any(|one| !["0", "NaN"].contains(&one["value"][1].as_str().unwrap()))
+        })
+        .await;
+    }
+    let firing = query(port.address(), r#"ALERTS{alertstate="firing"}"#).await;
+    let mut names: BTreeSet<_> = firing
+        .iter()
+        .map(|alert| alert["metric"]["alertname"].as_str().unwrap())
+        .collect();
+    // This one fires too if the test takes a minute.
+    names.remove("BellwetherBreakerOpen");
+    assert_eq!(
+        names,
+        ["BellwetherErrorBudgetBurns", "BellwetherErrorBudgetBurnsFast"].into()
+    );
+}
+
+async fn prometheus(proxy: &Proxy, port: &ReservedPort) -> Daemon {
+    let config = json!({
+        "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
+        "rule_files": [format!("{RULES}/bellwether-alerts.yaml")],
+        "scrape_configs": [{ "job_name": "bellwether", "static_configs": [{ "targets": [proxy.admin()] }] }],
+    });
+    std::fs::write(proxy.folder().join("prometheus.yml"), config.to_string()).unwrap();
+    let mut command = Command::new("prometheus");
+    command
+        .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
+        .arg(format!("--web.listen-address={}", port.address()))
+        .current_dir(proxy.folder());
+    let daemon = Daemon::start(&mut command, &[port]).await;
+    eventually_async("Prometheus is ready", || async {
+        get(port.address(), "/-/ready").await.status == 200
+    })
+    .await;
+    daemon
+}
+
+/// Queries of panels and variables, filled in as Grafana does.
+fn dashboard_queries() -> Vec<String> {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap().iter();
+    let targets = panels.flat_map(|panel| panel["targets"].as_array().unwrap());
+    let mut queries: Vec<_> = targets.map(|target| target["expr"].as_str().unwrap()).collect();
+    assert_eq!(queries.len(), DASHBOARD.matches("\"expr\"").count());
+    for variable in dashboard["templating"]["list"].as_array().unwrap() {
+        let arguments = variable["query"].as_str().unwrap().strip_prefix("label_values(");
+        queries.extend(arguments.map(|arguments| arguments.rsplit_once(',').unwrap().0));
+    }
+    let fill = |query: &str| {
+        query
+            .replace("$job", "bellwether")
+            .replace("$instance", ".+")
+            .replace("$__rate_interval", "5m")
+    };
+    queries.into_iter().map(fill).collect()
+}
+
+async fn query(prometheus: SocketAddr, expression: &str) -> Vec<Value> {
+    let encoded: String = expression.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    let answer = get(prometheus, &format!("/api/v1/query?query={encoded}")).await;
+    assert_eq!(answer.status, 200, "{expression}: {}", answer.text());
+    answer.json()["data"]["result"].as_array().unwrap().clone()
+}
