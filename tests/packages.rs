@@ -14,7 +14,7 @@ use clap_complete::Shell;
 #[test]
 fn the_man_pages_are_current() {
     is_current("deploy/man", |folder| {
-        clap_mangen::generate_to(Cli::command(), folder).expect("a writable folder")
+        clap_mangen::generate_to(Cli::command(), folder).expect("a writable folder");
     });
 }
 

@@ -1,4 +1,4 @@
-//! When a certificate is ordered from an ACME authority. Times are seconds since 1970, like the dates of certificates.
+//! Schedule of orders at an ACME authority. Times are seconds since 1970, like the dates of certificates.
 //!
 //! Authorities limit orders and failed validations per name, and block a name for days once a limit is reached. Invariant:
 //! every attempt is followed by a pause, whatever its result.

@@ -153,7 +153,7 @@ async fn new_order(
             .await
         {
             Err(error) if !is_problem(&error, "rateLimited") => {
-                tracing::debug!(%error, "ordering without `replaces`")
+                tracing::debug!(%error, "ordering without `replaces`");
             }
             ordered => return ordered,
         }
