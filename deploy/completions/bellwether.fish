@@ -30,9 +30,14 @@ complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "run" -d 'Serv
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "demo" -d 'Start small services and a proxy in front of them, to try things out'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "check" -d 'Parse and validate a configuration, and run its tests'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "config" -d 'Show the configuration in force'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "status" -d 'Show what is wrong in a running proxy, since when, why, and what to do'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "events" -d 'List the changes of state in a running proxy'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "breaker" -d 'Open a circuit breaker for maintenance, or close it'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "endpoint" -d 'Take an endpoint out of service for some time, or put it back'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "explain" -d 'Show the route that a request takes, and the reasons against earlier ones'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "leader" -d 'Show the leader of a cluster and the evidence for it; pause writes for a switchover'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "transaction" -d 'List transactions, show one, or retry, undo or skip its steps'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "copies" -d 'Show the writes that endpoints of replicated clusters lack'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "fleet" -d 'Show the Raft voters of the fleet, or replace one'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "schema" -d 'Print the JSON Schema of the configuration'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "reload" -d 'Apply the configuration file now, and print the changes or the errors'
@@ -66,6 +71,38 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand config; and __fish
 complete -c bellwether -n "__fish_bellwether_using_subcommand config; and __fish_seen_subcommand_from show" -l only -d 'Only this part, for example `clusters.app` or `routes.shop.retry`' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand config; and __fish_seen_subcommand_from show" -l origin -d 'Add the origin of each value: file:line, profile or default'
 complete -c bellwether -n "__fish_bellwether_using_subcommand config; and __fish_seen_subcommand_from show" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand status" -s o -l output -d 'Format of the output' -r -f -a "text\t'Text for people'
+json\t'JSON of the admin API'"
+complete -c bellwether -n "__fish_bellwether_using_subcommand status" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand status" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand status" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand status" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand status" -s w -l watch -d 'Show the status again every second, until Ctrl-C'
+complete -c bellwether -n "__fish_bellwether_using_subcommand status" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand events" -l kind -d 'Only these kinds, such as `problem,leader`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand events" -s o -l output -d 'Format of the output; JSON has an event per line' -r -f -a "text\t'Text for people'
+json\t'JSON of the admin API'"
+complete -c bellwether -n "__fish_bellwether_using_subcommand events" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand events" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand events" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand events" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand events" -s f -l follow -d 'Keep printing new events, until Ctrl-C'
+complete -c bellwether -n "__fish_bellwether_using_subcommand events" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -l for -d 'Time after which the order ends: 10m by default, 24h at most' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -l reason -d 'Reason, which the status and the log show' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l for -d 'Time after which the order ends: 10m by default, 24h at most' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l reason -d 'Reason, which the status and the log show' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l force -d 'Drain it even if no other endpoint is in service'
+complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s H -l header -d 'A header of the request, `name: value`; may be repeated' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l client-ip -d 'Address of the client; this machine by default' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l listener -d 'Listener that receives the request; by default the first that fits the URL' -r
@@ -97,6 +134,13 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l ad
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -s o -l output -d 'Format of the output' -r -f -a "text\t''
+json\t''"
+complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -s o -l output -d 'Format of the output' -r -f -a "text\t'Text for people'
 json\t'JSON of the admin API'"
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r

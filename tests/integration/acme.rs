@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
+use crate::status;
 use crate::support::client::ask;
 use crate::support::pebble::Pebble;
 use crate::support::pki::Authority;
@@ -178,6 +179,7 @@ async fn the_authority_can_ask_for_an_early_renewal_and_a_failed_one_keeps_the_c
     ));
     end_pause(&pebble);
     logs(&proxy, "too many orders (rateLimited)").await;
+    assert_eq!(status::problem(&proxy, "renewal_failed").await["state"], "later");
     assert_eq!((pebble.orders().len(), pause(&pebble)), (2, 30));
     assert_eq!(pebble.orders()[1]["replaces"], id);
     assert_eq!(
@@ -211,6 +213,13 @@ async fn the_pause_after_a_refusal_grows_and_survives_restarts() {
         logs(&running, "TLS-ALPN-01: ").await;
         assert_eq!((pebble.orders().len(), pause(&pebble)), (refusals, hours));
     }
+    eventually_async("the status has the refusal and the way out", || async {
+        let problem = status::problem(&running, "certificate_missing").await.to_string();
+        ["TLS-ALPN-01: ", SCHEDULE, "refusing"]
+            .iter()
+            .all(|part| problem.contains(part))
+    })
+    .await;
     pebble.https.forward_to(running.web());
     fs::remove_file(pebble.file(SCHEDULE)).unwrap();
     issued(&running, "shop.test", &pebble).await;
@@ -274,9 +283,12 @@ async fn another_proxy_takes_over_from_one_that_dies_during_an_order() {
 #[tokio::test]
 async fn challenges_pass_the_rules_for_clients_and_open_nothing_else() {
     let (pebble, clients) = (Pebble::start().await, Authority::new("clients"));
+    let login = Upstream::answers(401, "");
     let rules = format!(
-        "      client_auth: {{ ca: {} }}\n{PLAIN}defaults: {{ route: {{ fault: {{ abort: {{ status: 418 }} }} }} }}\n",
-        clients.ca().display()
+        "      client_auth: {{ ca: {} }}\n{PLAIN}defaults: {{ route: {{ allow: {{ forward_auth: {{ cluster: login, path: /verify }} }} }} }}\n\
+         clusters: {{ login: {{ endpoints: [{}] }} }}\n",
+        clients.ca().display(),
+        login.address()
     );
     // The lock keeps the proxy from ordering, so the challenge stays open.
     fs::create_dir_all(pebble.file("")).unwrap();
@@ -288,7 +300,7 @@ async fn challenges_pass_the_rules_for_clients_and_open_nothing_else() {
         ("Shop.Test:80", "token", 200),
         ("shop.test", "tok", 404),
         ("shop.test", "lock", 404),
-        ("blog.test", "token", 418),
+        ("blog.test", "token", 401),
     ] {
         let path = format!("/.well-known/acme-challenge/{token}");
         let answer = ask(
@@ -301,6 +313,7 @@ async fn challenges_pass_the_rules_for_clients_and_open_nothing_else() {
         .await;
         assert_eq!(answer.status, status, "{host} {token}");
     }
+    assert_eq!(login.only().target, "/verify");
     let script = "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | openssl s_client -ign_eof -alpn acme-tls/1 -servername shop.test -connect $0";
     let output = Command::new("sh")
         .args(["-c", script, &proxy.web().to_string()])

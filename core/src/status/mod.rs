@@ -6,6 +6,7 @@
 //! To add a cause, add a variant of [`Notice`] with its sentences. An endpoint that a source takes out of service needs
 //! nothing: the evidence of that source is shown.
 
+mod acme;
 mod facts;
 mod finding;
 mod journal;
@@ -18,6 +19,7 @@ pub mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use acme::DueCertificate;
 pub use facts::{BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, LeaderFacts, RouteFacts};
 pub use finding::{Finding, Impact};
 pub use journal::{JournalLine, OpenProblem, ProblemJournal};

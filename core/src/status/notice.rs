@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::acme::DueCertificate;
 use super::finding::{Finding, Impact};
 use super::words::{counted, span};
 use crate::moment::Moment;
@@ -24,6 +25,8 @@ pub enum Notice {
         lifetime: Duration,
         left: Duration,
     },
+    /// ACME has not issued or not renewed a certificate.
+    CertificateDue(DueCertificate),
     /// A changed certificate file could not be loaded.
     CertificateRefused { owner: String, error: String },
     /// A listener has refused connections in the last ten seconds, because of the limit with this key.
@@ -100,6 +103,7 @@ impl Notice {
                 lifetime,
                 left,
             } => Self::expires_soon(*lifetime, *left).then(|| certificate(file, owner, *left))?,
+            Self::CertificateDue(due) => due.finding(),
             Self::CertificateRefused { owner, error } => certificate_refused(owner, error),
             Self::ConnectionLimit {
                 listener,

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use bellwether_core::status::Notice;
+use bellwether_core::status::{DueCertificate, Notice};
 
 use super::board::BoardState;
 use super::clusters::STARTING;
 use crate::context::AdminContext;
-use bellwether_net::tls::CertificateFacts;
+use bellwether_net::tls::{AcmeCertificates, CertificateFacts};
 use bellwether_snapshot::Snapshot;
 
 pub(super) fn gather(context: &AdminContext, snapshot: &Snapshot, state: &mut BoardState) -> Vec<Notice> {
@@ -27,6 +27,9 @@ pub(super) fn gather(context: &AdminContext, snapshot: &Snapshot, state: &mut Bo
             });
         }
         if let Some(tls) = &listener.tls {
+            if let Some(acme) = tls.acme() {
+                of_acme(&acme, state, &mut notices);
+            }
             notices.extend(
                 tls.certificates()
                     .iter()
@@ -111,6 +114,24 @@ fn of_copies(snapshot: &Snapshot, state: &BoardState, notices: &mut Vec<Notice>)
                     .is_incomplete
                     .then_some(Notice::Incomplete { cluster, address }),
             );
+        }
+    }
+}
+
+fn of_acme(acme: &AcmeCertificates, state: &BoardState, notices: &mut Vec<Notice>) {
+    for entry in acme.names() {
+        let (trouble, is_missing) = (entry.trouble.load_full(), entry.certificate().is_none());
+        let is_listed =
+            |notice: &Notice| matches!(notice, Notice::CertificateDue(due) if due.name == entry.name);
+        if (is_missing || trouble.is_some()) && !notices.iter().any(is_listed) {
+            let next_attempt = trouble.as_ref().and_then(|trouble| trouble.next_attempt);
+            notices.push(Notice::CertificateDue(DueCertificate {
+                name: entry.name.clone(),
+                is_missing,
+                error: trouble.map(|trouble| trouble.error.clone()),
+                next_attempt: next_attempt.map(|seconds| state.moment(seconds.unsigned_abs())),
+                schedule: acme.settings.schedule_file(&entry.name).display().to_string(),
+            }));
         }
     }
 }

@@ -168,7 +168,7 @@ impl NameRenewal<'_> {
     }
 
     fn schedule_file(&self) -> PathBuf {
-        self.settings.authority.file(&self.entry.name, "schedule")
+        self.settings.schedule_file(&self.entry.name)
     }
 }
 

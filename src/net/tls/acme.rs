@@ -41,7 +41,7 @@ pub struct AcmeAuthority {
 
 impl AcmeAuthority {
     /// File that belongs to a name.
-    pub fn file(&self, name: &str, extension: &str) -> PathBuf {
+    fn file(&self, name: &str, extension: &str) -> PathBuf {
         self.folder.join(format!("{name}.{extension}"))
     }
 }
@@ -134,6 +134,11 @@ impl AcmeSettings {
     pub fn challenge_files(&self) -> impl Iterator<Item = (String, PathBuf)> {
         let names = self.names.iter();
         names.map(|name| (name.clone(), self.challenge_file(name)))
+    }
+
+    /// File that holds the pause until the next order for a name.
+    pub fn schedule_file(&self, name: &str) -> PathBuf {
+        self.authority.file(name, "schedule")
     }
 
     /// File that holds the response to a challenge during an order, also for the staging authority.
