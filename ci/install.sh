@@ -42,6 +42,10 @@ have nginx || [ -x /usr/sbin/nginx ] || missing+=(nginx)
 have etcd || missing+=(etcd-server)
 have initdb || compgen -G "/usr/lib/postgresql/*/bin/initdb" >/dev/null || missing+=(postgresql)
 { have redis-server && have redis-cli; } || missing+=(redis-server redis-tools)
+{ have mariadbd || [ -x /usr/sbin/mariadbd ]; } && have mariadb || missing+=(mariadb-server-core mariadb-client-core)
+have nft || [ -x /usr/sbin/nft ] || missing+=(nftables)
+have ss || missing+=(iproute2)
+have openssl || missing+=(openssl)
 have shellcheck || missing+=(shellcheck)
 python3 -m pip --version >/dev/null 2>&1 || missing+=(python3-pip)
 if [ "${#missing[@]}" -eq 0 ]; then
@@ -70,6 +74,12 @@ if [ "$(target/ruff/bin/ruff --version 2>/dev/null)" != "ruff $ruff" ]; then
     python3 -m pip install --quiet --disable-pip-version-check --target target/ruff "ruff==$ruff" ||
         echo "could not be installed; its lints are left out"
 fi
+
+say "rotel"
+# The collector for the tests of tracing.
+[ -x target/rotel/rotel/rotel-agent ] ||
+    python3 -m pip install --quiet --disable-pip-version-check --target target/rotel "rotel==0.0.1a15" ||
+    echo "could not be installed; its tests are left out"
 
 say "cargo-deny"
 if cargo deny --version >/dev/null 2>&1; then

@@ -30,7 +30,7 @@ listeners:
       max_requests_per_connection: 10000
     error_detail: minimal
   egress:
-    address: 127.0.0.1:15001
+    address: ":15001"
     direction: outbound
     original_destination: true
   pg:

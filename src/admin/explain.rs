@@ -564,7 +564,15 @@ fn not_found(
     listener: &Listener,
     view: &RequestView<'_>,
 ) {
-    "no route: would be answered with 404".clone_into(&mut explanation.result);
+    let result = match listener
+        .capture
+        .as_ref()
+        .and_then(|capture| capture.unrouted.as_ref())
+    {
+        Some(_) => "no route: would be sent to its original destination",
+        None => "no route: would be answered with 404",
+    };
+    result.clone_into(&mut explanation.result);
     let near = listener.table.nearest(view, NEAREST).into_iter();
     explanation.nearest = near
         .filter_map(|miss| {

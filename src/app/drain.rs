@@ -132,6 +132,7 @@ impl Supervisor {
         if let Some(keeper) = self.transactions.take() {
             keeper.stop().await;
         }
+        self.spans.finish().await;
         if cut == 0 {
             tracing::info!("drained");
             ProcessEnd::Drained

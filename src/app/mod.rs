@@ -22,6 +22,7 @@ mod status;
 pub mod supervisor;
 pub mod systemd;
 mod test_connects;
+mod traces;
 mod transactions;
 pub mod upgrade;
 mod upkeep;
@@ -191,6 +192,7 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
     let (outbox, inbox) = channels(opened.commands, options.signals);
     let mut supervisor = Supervisor {
         transactions: transactions::start(opened.store, &opened.parts.cell, &opened.workers).await,
+        spans: traces::SpanExportTask::start(&opened.parts.cell, &shared.recorder),
         load: options.source,
         registry: shared.registry,
         clock: shared.clock,

@@ -124,7 +124,13 @@ fn listener_line(listener: &Listener, snapshot: &Snapshot, sockets: &Sockets) ->
         (None, Some(_), None) => "http1".to_owned(),
         (None, None, _) => "http2".to_owned(),
     };
-    format!("  listen   {:<8} {scheme}://{local}   {what}", listener.name)
+    let captured = listener.capture.as_ref().map_or_else(String::new, |capture| {
+        format!(" for captured ports {:?}", capture.http_ports)
+    });
+    format!(
+        "  listen   {:<8} {scheme}://{local}   {what}{captured}",
+        listener.name
+    )
 }
 
 fn route_line(route: &Route, snapshot: &Snapshot) -> String {

@@ -27,6 +27,7 @@ use super::namespaces::NamespaceTasks;
 use super::sockets::{Fresh, Sockets};
 use super::systemd;
 use super::test_connects;
+use super::traces::SpanExportTask;
 use super::transactions::StoreKeeper;
 use super::upgrade::{NotReplaced, Successor};
 use super::upkeep::upkeep;
@@ -69,6 +70,7 @@ pub struct Supervisor {
     pub(super) admin: Arc<AdminContext>,
     pub(super) vitals: Arc<Vitals>,
     pub(super) log: Arc<AccessLog>,
+    pub(super) spans: SpanExportTask,
     /// Ends the admin listeners when cancelled.
     pub operators: CancellationToken,
     /// Tasks of the admin listeners, which end when their last responses are sent.

@@ -1,5 +1,6 @@
 //! The command line: one subcommand per file.
 
+pub mod capture;
 pub mod check;
 pub mod client;
 pub mod config;
@@ -61,6 +62,8 @@ enum Job {
     Copies(copies::CopiesArgs),
     /// Show the Raft voters of the fleet, or replace one
     Fleet(fleet::FleetArgs),
+    /// Install, show or remove the nftables rules that redirect connections to the proxy
+    Capture(capture::CaptureArgs),
     /// Print the JSON Schema of the configuration
     Schema(schema::SchemaArgs),
     /// Apply the configuration file now, and print the changes or the errors
@@ -103,6 +106,7 @@ pub fn main() -> ExitCode {
         Some(Job::Events(args)) => events::run(&args),
         Some(Job::Breaker(args)) => orders::breaker(&args),
         Some(Job::Endpoint(args)) => orders::endpoint(&args),
+        Some(Job::Capture(args)) => capture::run(&args),
         Some(Job::Explain(args)) => explain::run(&args),
         Some(Job::Leader(args)) => leader::run(&args),
         Some(Job::Copies(args)) => copies::run(&args),

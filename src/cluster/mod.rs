@@ -5,6 +5,7 @@
 //! ([`pool`]), so checking one out takes no lock.
 
 pub mod active_breaker;
+pub mod collector;
 pub mod connect;
 pub mod discovery;
 pub mod endpoint;

@@ -122,6 +122,14 @@ pub const CODES: &[(&str, &str)] = &[
     ("E0620", "not a name or port that Kubernetes allows"),
     ("E0621", "names of peers that no certificate can match"),
     (
+        "E0625",
+        "`original_destination` on a listener that cannot capture",
+    ),
+    (
+        "E0626",
+        "captured requests without a route would pass by an `allow`",
+    ),
+    (
         "E0630",
         "an `allow` that is ambiguous, empty or impossible to meet",
     ),
@@ -142,6 +150,7 @@ pub const CODES: &[(&str, &str)] = &[
         "a user and a certificate that etcd does not take together",
     ),
     ("W0601", "a certificate that has expired or will soon"),
+    ("W0625", "an address at which not all captured connections arrive"),
     (
         "W0630",
         "an `allow`, `cors` or `sticky` that some clients do not reach",

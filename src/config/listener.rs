@@ -25,6 +25,10 @@ words! {
     ErrorDetail: "level of detail", "levels" { Minimal = "minimal", Standard = "standard", Full = "full" }
 }
 words! {
+    /// Treatment of captured traffic that no route takes.
+    PassOrRefuse: "treatment", "treatments" { Pass = "pass", Refuse = "refuse" }
+}
+words! {
     /// Purpose of a request or a connection.
     ReadOrWrite: "operation", "operations" { Read = "read", Write = "write" }
 }
@@ -50,8 +54,8 @@ object! {
         proxy_protocol: Sp<ProxyProtocolIn> = "off";
         /// peers whose X-Forwarded-*, Forwarded, PROXY header and x-bellwether-* are believed
         trusted_proxies: Option<Sp<Many<Cidr>>> = none;
-        /// outbound sidecar behind iptables REDIRECT/TPROXY
-        original_destination: Sp<bool> = "false";
+        /// takes connections that `bellwether capture install` redirects, and no others
+        original_destination: Sp<Option<OriginalDestination>> = "off";
         /// timeouts for clients
         timeouts: Sp<ListenerTimeouts> = "{}";
         /// limits for clients
@@ -62,6 +66,18 @@ object! {
         error_detail: Sp<ErrorDetail> = "standard";
         /// writes requests to the access log
         access_log: Sp<bool> = "true";
+    }
+}
+
+object! {
+    /// A listener for captured connections.
+    OriginalDestination = "listener.original_destination", short_true true {
+        /// destination ports whose connections get the listener's `tls` and routes
+        http_ports: Sp<Many<u32>> = "[80, 8080]";
+        /// requests without a route: pass = to their original destination, refuse = 404
+        unrouted: Sp<PassOrRefuse> = "pass";
+        /// connections to other ports: pass = as bytes to their original destination, without `tls`; refuse = reset
+        other_ports: Sp<PassOrRefuse> = "pass";
     }
 }
 

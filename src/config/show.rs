@@ -7,7 +7,6 @@ use std::fmt::Write as _;
 
 use super::Document;
 use super::diagnostic::{SourceFiles, Span};
-use super::supported;
 use super::table::{Lower as _, ShownValue};
 use super::transaction::FORWARDING_KEYS;
 
@@ -62,25 +61,7 @@ fn whole(document: &Document) -> ShownValue {
             .iter_mut()
             .for_each(|(route, _)| leave_out_forwarding(route));
     }
-    let mut shown = ShownValue::Map(rows);
-    leave_out_unperformed(&mut shown);
-    shown
-}
-
-/// Removes defaults of blocks that this version does not perform, because they are not in force.
-fn leave_out_unperformed(shown: &mut ShownValue) {
-    match shown {
-        ShownValue::Map(rows) => {
-            rows.retain(|(key, value, span)| {
-                !supported::UNPERFORMED.contains(&key.as_str()) || is_written(value, *span)
-            });
-            for (_, value, _) in rows {
-                leave_out_unperformed(value);
-            }
-        }
-        ShownValue::List(items) => items.iter_mut().for_each(|(item, _)| leave_out_unperformed(item)),
-        ShownValue::Text(_) | ShownValue::Verbatim(_) | ShownValue::Secret => {}
-    }
+    ShownValue::Map(rows)
 }
 
 /// Removes the defaults that do not apply to a route with a transaction.
@@ -89,15 +70,6 @@ fn leave_out_forwarding(route: &mut ShownValue) {
         && rows.iter().any(|(key, ..)| key == "transaction")
     {
         rows.retain(|(key, ..)| !FORWARDING_KEYS.contains(&key.as_str()));
-    }
-}
-
-fn is_written(shown: &ShownValue, span: Span) -> bool {
-    match shown {
-        ShownValue::Map(rows) => rows.iter().any(|(_, value, span)| is_written(value, *span)),
-        ShownValue::List(_) | ShownValue::Text(_) | ShownValue::Verbatim(_) | ShownValue::Secret => {
-            span.is_written()
-        }
     }
 }
 

@@ -6,61 +6,24 @@
 
 use super::Config;
 use super::diagnostic::{Diagnostic, Diagnostics, Span};
-use super::listener::{Listener, Protocol};
-use super::table::Sp;
+use super::listener::Protocol;
 
 /// Code of these errors.
 pub const CODE: &str = "E0610";
 
-/// Keys whose defaults are not in force either, so `config show` leaves them out unless they are written.
-pub const UNPERFORMED: &[&str] = &["original_destination", "tracing"];
-
 /// Refuses written blocks that this version does not perform.
 pub fn check(config: &Config, out: &mut Diagnostics) {
-    let mut refuse = Refuse { out };
-    for (_, listener) in config.listeners.iter() {
-        of_listener(listener, &mut refuse);
-    }
-    refuse.switch("telemetry.tracing", &config.telemetry.tracing);
-}
-
-fn of_listener(listener: &Listener, refuse: &mut Refuse<'_>) {
-    refuse.when(
-        listener.original_destination.value,
-        "original_destination",
-        listener.original_destination.key,
-    );
-    for protocol in listener
-        .protocols
+    let protocols = config
+        .listeners
         .iter()
-        .filter(|protocol| protocol.value == Protocol::Http3)
-    {
-        refuse.at("http3", protocol.span);
+        .flat_map(|(_, listener)| listener.protocols.iter());
+    for protocol in protocols.filter(|protocol| protocol.value == Protocol::Http3) {
+        out.push(refusal("http3", protocol.span));
     }
 }
 
-struct Refuse<'a> {
-    out: &'a mut Diagnostics,
-}
-
-impl Refuse<'_> {
-    fn at(&mut self, what: &str, at: Span) {
-        let label = "not built yet";
-        self.out.push(
-            Diagnostic::error(CODE, format!("`{what}` is not supported by this version"))
-                .at(at, label)
-                .help("remove it; nothing that is written is ever silently ignored"),
-        );
-    }
-
-    fn when(&mut self, refused: bool, what: &str, key: Span) {
-        if refused && key.is_written() {
-            self.at(what, key);
-        }
-    }
-
-    /// Refuses a block unless it is `off`.
-    fn switch<T>(&mut self, what: &str, field: &Sp<Option<T>>) {
-        self.when(field.value.is_some(), what, field.key);
-    }
+fn refusal(what: &str, at: Span) -> Diagnostic {
+    Diagnostic::error(CODE, format!("`{what}` is not supported by this version"))
+        .at(at, "not built yet")
+        .help("remove it; nothing that is written is ever silently ignored")
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::table::{List, Many, Map, Sp, object, words};
-use super::units::{ConfigAddress, HeaderName, Percent, Url, UrlPath};
+use super::tls::ClusterTls;
+use super::units::{ConfigAddress, HeaderName, Percent, Secret, Url, UrlPath};
 
 words! {
     /// Format of the lines.
@@ -85,13 +86,17 @@ object! {
 object! {
     /// Spans for a collector.
     Tracing = "telemetry.tracing" {
-        /// `http://otel:4318` or `grpc://otel:4317`
+        /// `http://otel:4318` or `grpc://otel:4317`; with TLS, `https` or `grpcs`
         otlp: Sp<Url> = req;
-        /// parent decision honoured
+        /// share of requests that are traced, among those whose client has not decided
         sample: Sp<Percent> = "1%";
         /// headers that carry the context
         propagation: Sp<Many<Propagation>> = "[w3c]" as "w3c";
         /// name of this service
         service_name: Sp<String> = "bellwether";
+        /// headers of every export, such as an API key
+        headers: Option<Sp<Map<Secret>>> = none;
+        /// for `https` and `grpcs`
+        tls: Sp<ClusterTls> = "true" as "system roots";
     }
 }

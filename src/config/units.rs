@@ -1594,7 +1594,7 @@ impl Scalar for Url {
         let Some((scheme, rest)) = text.split_once("://") else {
             return Err(refuse(format!("write `http://{text}`")));
         };
-        if !matches!(scheme, "http" | "https" | "grpc" | "redis" | "rediss") {
+        if !matches!(scheme, "http" | "https" | "grpc" | "grpcs" | "redis" | "rediss") {
             return Err(refuse(format!("`{scheme}` is not a scheme that is known here")));
         }
         if rest.is_empty() || rest.starts_with('/') || rest.contains(' ') {

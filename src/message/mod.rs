@@ -16,6 +16,7 @@ pub mod jwt;
 pub mod list;
 pub mod operation;
 pub mod path;
+pub mod propagation;
 pub mod protobuf;
 pub mod pushback;
 pub mod redirect;

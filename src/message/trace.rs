@@ -1,6 +1,6 @@
 //! W3C trace context.
 //!
-//! The proxy creates no spans yet, so a valid `traceparent` is forwarded unchanged, as the recommendation allows
+//! Unless the request gets spans, a valid `traceparent` is forwarded unchanged, as the recommendation allows
 //! ("forward unchanged"), together with its `tracestate`. An invalid one is dropped, and `tracestate` with it, because
 //! a state without a parent means nothing ("Trace Context", W3C recommendation, sections 3.2 and 4.3). The trace id
 //! appears in the access log.

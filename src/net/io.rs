@@ -73,6 +73,14 @@ impl Io {
         }
     }
 
+    /// The socket of a plain TCP connection.
+    pub(super) const fn as_tcp(&self) -> Option<&TcpStream> {
+        match &self.0 {
+            IoKind::Tcp(stream) => Some(stream),
+            _ => None,
+        }
+    }
+
     pub(super) fn tls_server(stream: ServerStream) -> Self {
         Self(IoKind::TlsServer(Box::new(stream)))
     }
@@ -350,7 +358,7 @@ impl Detached {
 pub struct PeerInfo {
     /// Address of the peer's end of the socket.
     pub peer: SocketAddress,
-    /// Address of the local end of the socket.
+    /// Address of the local end of the socket; for a captured connection, its original destination.
     pub local: SocketAddress,
     /// Result of the TLS handshake; `None` on a plain connection.
     pub tls: Option<TlsInfo>,

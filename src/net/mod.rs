@@ -5,6 +5,7 @@
 //! here depends on HTTP, configuration or policy.
 
 pub mod address;
+pub mod capture;
 pub mod clock;
 pub mod io;
 pub mod memory;

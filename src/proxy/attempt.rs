@@ -17,6 +17,7 @@ use super::body::Streaming;
 use super::cx::{RequestCx, Timings};
 use super::expect;
 use super::request_head::UpstreamRequest;
+use super::spans::AttemptSpan;
 use super::upgrade::{self, Translated};
 use bellwether_cluster::connect::ConnectError;
 use bellwether_cluster::exchange::{
@@ -142,7 +143,7 @@ pub(super) async fn attempt(
         upstream: worker.tools.wheel.now().since(started),
     };
     cx.phase.set(Phase::Send);
-    let (mut exchange, translated) = match start(cx, request, checkout) {
+    let (mut exchange, translated) = match start(cx, request, checkout, guard.span.as_deref()) {
         Ok(started) => started,
         Err(error) => {
             let failed = not_started(endpoint, &error);
@@ -250,14 +251,20 @@ fn start(
     cx: &RequestCx,
     request: &UpstreamRequest<'_>,
     checkout: Checkout,
+    span: Option<&AttemptSpan>,
 ) -> Result<(Exchange, Option<Translated>), ExchangeError> {
-    let request = match upgrade::may_ignore(request, &checkout) {
+    let mut request = match upgrade::may_ignore(request, &checkout) {
         true => UpstreamRequest {
             upgrade: None,
             ..*request
         },
         false => *request,
     };
+    let traced;
+    if let Some(span) = span {
+        traced = span.headers(request.headers);
+        request.headers = &traced;
+    }
     let translated = upgrade::translate(&request, checkout.is_http2(), &cx.worker);
     let mut outgoing = match &translated {
         Some(translated) => translated.outgoing(&request),

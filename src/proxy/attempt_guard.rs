@@ -17,6 +17,7 @@ use bellwether_core::{AttemptOutcome, Moment, Origin, outlier};
 use http::{HeaderMap, StatusCode};
 
 use super::cx::RequestCx;
+use super::spans::AttemptSpan;
 use super::worker::Worker;
 use bellwether_cluster::outliers::{Attempted, EventContext, kind_of};
 use bellwether_cluster::{Cluster, ClusterSeat, Picked};
@@ -86,8 +87,10 @@ pub(super) struct AttemptGuard {
     seat: Option<ClusterSeat>,
     /// The response time counts for the adaptive limit of the cluster.
     pub(super) measured: bool,
-    /// Generation of the configuration.
-    generation: u64,
+    /// Generation of the configuration; 32 bits fit beside the flags, which keeps the future of a request small.
+    generation: u32,
+    /// Set if the request is sampled.
+    pub(super) span: Option<Box<AttemptSpan>>,
     worker: Rc<Worker>,
     started: Moment,
     /// Time from which the endpoint could respond: later than `started` if the body had to come first.
@@ -131,7 +134,12 @@ impl AttemptGuard {
             permit,
             seat,
             measured: false,
-            generation: cx.view.snapshot.generation,
+            generation: cx.view.snapshot.generation as u32,
+            span: cx
+                .record
+                .spans
+                .as_ref()
+                .map(|trace| AttemptSpan::begin(cx, trace, cluster, index)),
             worker: Rc::clone(worker),
             started: now,
             asked: now,
@@ -241,7 +249,7 @@ impl AttemptGuard {
         EventContext {
             worker: self.worker.id,
             events: &self.worker.events,
-            generation: self.generation,
+            generation: self.generation.into(),
             now,
             score: self.worker.vitals.score(),
         }
@@ -339,6 +347,14 @@ impl AttemptGuard {
     pub(super) fn switched(&mut self) {
         self.ending = Ending::Switched;
         self.judge(self.worker.tools.wheel.recent());
+    }
+
+    /// Ends the span of the attempt, if it has an open one.
+    #[inline]
+    pub(super) fn end_span(&mut self) {
+        if let Some(span) = self.span.take() {
+            span.end(&self.worker, self.ending, self.code, self.grpc);
+        }
     }
 
     /// Ends the attempt with the verdict of its response head.
@@ -516,5 +532,6 @@ impl Drop for AttemptGuard {
                 .last_failure
                 .record(failure_of(self.ending), self.code, now);
         }
+        self.end_span();
     }
 }

@@ -480,10 +480,12 @@ impl<'a> Forwarding<'a> {
     }
 
     /// Decides whether a response goes to the client.
-    fn judge_answer(&mut self, cx: &mut RequestCx, index: usize, response: UpstreamResponse) -> NextStep {
+    fn judge_answer(&mut self, cx: &mut RequestCx, index: usize, mut response: UpstreamResponse) -> NextStep {
         if let Some(trigger) = retryable(&self.retries, &response) {
             let pushback = pushback_of(cx, &response);
             if let Some(pause) = self.decide(cx, index, Exposure::Maybe, trigger, pushback) {
+                // The response is kept during the pause, which is no part of its attempt.
+                response.rest.attempt.end_span();
                 self.last = LastResult::Answer(response);
                 return NextStep::Retry(pause);
             }
@@ -612,6 +614,9 @@ impl<'a> Forwarding<'a> {
                     self.exclude(endpoint);
                 }
                 self.next = Some(target);
+                if let Some(trace) = &cx.record.spans {
+                    trace.retry.set(Some(trigger));
+                }
                 Some(after)
             }
             RetryDecision::Stop(veto) => {

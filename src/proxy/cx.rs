@@ -20,6 +20,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 
 use super::edge_request::EdgeRequest;
 use super::leader_lease::LeaseGuard;
+use super::trace::RequestTrace;
 use super::worker::{ConnectionView, Worker};
 use bellwether_cluster::ClusterSeat;
 use bellwether_message::forwarded::{Scheme, Trust};
@@ -165,6 +166,8 @@ pub(super) struct RequestRecord {
     /// Kept only if the access log has custom fields, or the route an error page.
     pub(super) host: Option<Box<str>>,
     pub(super) trace: Option<TraceContext>,
+    /// Set if the request is sampled.
+    pub(super) spans: Option<Box<RequestTrace>>,
     pub(super) status: u16,
     pub(super) grpc_status: Option<u8>,
     /// Reason for which the request failed.

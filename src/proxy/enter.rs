@@ -11,6 +11,7 @@ use http_body::Body as _;
 
 use super::cx::RequestCx;
 use super::edge_request::EdgeRequest;
+use super::spans;
 use super::worker::ConnectionView;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::hygiene::HeaderFlags;
@@ -156,6 +157,9 @@ pub(super) fn enter(
     cx: &mut RequestCx,
     request: &mut Request<RequestBody>,
 ) -> Result<Entered, Reason> {
+    if let Some(settings) = &view.snapshot.tracing {
+        spans::begin(cx, settings, request);
+    }
     let body = std::mem::take(request.body_mut());
     let (uri, version) = (std::mem::take(request.uri_mut()), request.version());
     let extended = request
@@ -196,16 +200,9 @@ pub(super) fn enter(
         client_ip: cx.client_ip,
     };
     cx.phase.set(Phase::Route);
-    let Some(index) = view
-        .listener
-        .table
-        .find(&request_view)
-        .and_then(|index| view.listener.routes.get(index))
-    else {
-        return Err(Reason::NoRoute);
-    };
+    let index = route_of(view, cx, &request_view).ok_or(Reason::NoRoute)?;
     let is_as_sent = path.is_none() || view.listener.passes(&request_view, uri.path());
-    cx.enter_route(*index);
+    cx.enter_route(index);
     if seen.any(HeaderFlags::TRACE) {
         cx.record.trace = trace::take(headers);
     }
@@ -225,6 +222,25 @@ pub(super) fn enter(
         extended: extended.is_some(),
         seen,
     })
+}
+
+/// Index of the request's route in its snapshot.
+#[inline]
+fn route_of(view: &ConnectionView, cx: &RequestCx, request: &RequestView<'_>) -> Option<u32> {
+    match view.listener.table.find(request) {
+        Some(found) => view.listener.routes.get(found).copied(),
+        None => to_original_destination(view, cx, request.headers),
+    }
+}
+
+/// Route of a captured request that matches no configured one. The destination gets the protocol that the client spoke,
+/// except after TLS: there HTTP/2 was agreed with this proxy, and only gRPC shows that the destination speaks it.
+#[cold]
+fn to_original_destination(view: &ConnectionView, cx: &RequestCx, headers: &HeaderMap) -> Option<u32> {
+    let appended = view.listener.capture.as_ref()?.unrouted.as_ref()?;
+    let http1 = view.snapshot.routes.len().checked_sub(appended.len())?;
+    let is_http2 = cx.version == Version::HTTP_2 && (cx.peer.tls.is_none() || grpc::is_grpc(headers));
+    u32::try_from(http1 + usize::from(is_http2)).ok()
 }
 
 /// Host of a request, from its target or its `Host` header; empty if there is none.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, Version};
 
 use super::cx::{RequestCx, Timings};
+use super::spans;
 use super::worker::{ConnectionView, Worker};
 use bellwether_message::operation::Operation;
 use bellwether_message::reply::ErrorFormat;
@@ -231,6 +232,9 @@ impl Drop for RequestCx {
             },
         );
         self.write_line(total);
+        if self.record.spans.is_some() {
+            spans::end(self);
+        }
     }
 }
 

@@ -115,7 +115,10 @@ impl ConnectionView {
             Trust::Untrusted
         };
         Self {
-            snapshot: Arc::clone(&source),
+            snapshot: match (&listener.capture, peer.local.ip()) {
+                (Some(capture), Some(destination)) => capture.toward(destination, &source),
+                _ => Arc::clone(&source),
+            },
             source,
             hop: Hop::new(client, scheme, port, trust),
             listener,

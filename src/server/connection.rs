@@ -11,8 +11,8 @@ use std::task::Poll;
 use bellwether_core::Prng;
 use bytes::BytesMut;
 
-use super::ConnectionPlace;
 use super::refusal::{ConnectionRefusal, ConnectionStep, RefusalCause};
+use super::{ConnectionPlace, capture};
 use bellwether_cluster::connect;
 use bellwether_net::proxy_protocol::{self, Header, Presence};
 use bellwether_net::tls::{Alpn, ServerTls};
@@ -83,21 +83,21 @@ async fn run(
 ) -> Result<(), ConnectionRefusal> {
     let accepted = *accepted;
     let (mut io, mut peer, mut place) = (accepted.io, accepted.peer, accepted.place);
+    if let Some(settings) = &listener.capture
+        && let Some((world, settings)) = capture::classify(settings, &source, &mut io, &mut peer)?
+    {
+        drop(source);
+        take_place(&listener, &mut io, &peer, &mut place)?;
+        Box::pin(tcp::serve(worker, world, listener, settings, io, peer)).await;
+        return Ok(());
+    }
     let wheel = worker.tools.wheel.clone();
     let timer = wheel.timer();
     timer.set(wheel.now().plus(listener.handshake_timeout));
-    if let Some(presence) = listener
-        .proxy_protocol
-        .filter(|_| listener.trusts(peer.peer.ip().map(|peer| peer.ip())))
-    {
+    if let Some(presence) = expected_proxy_header(&listener, &peer) {
         io = Box::pin(read_proxy_header(io, presence, &timer, &mut peer)).await?;
     }
-    if !has_room(&listener, &peer, &mut place) {
-        if listener.tcp.is_some() {
-            io.abort();
-        }
-        return Err(ConnectionRefusal::new(RefusalCause::TooManyOfOne, &peer));
-    }
+    take_place(&listener, &mut io, &peer, &mut place)?;
     let mut chosen = None;
     if let Some(tls) = &listener.tls {
         (io, chosen) = Box::pin(secure(io, tls, &timer, &worker, &mut peer)).await?;
@@ -155,13 +155,25 @@ async fn run(
 
 /// Takes a place under the limit per client address. Trusted proxies are exempt, because they have connections for many
 /// clients.
-fn has_room(listener: &Listener, peer: &PeerInfo, place: &mut ConnectionPlace) -> bool {
-    match (listener.max_connections_per_ip, peer.client()) {
+fn take_place(
+    listener: &Listener,
+    io: &mut Io,
+    peer: &PeerInfo,
+    place: &mut ConnectionPlace,
+) -> Result<(), ConnectionRefusal> {
+    let has_room = match (listener.max_connections_per_ip, peer.client()) {
         (Some(limit), Some(client)) => {
             listener.trusts(Some(client.ip())) || place.for_client(client.ip(), limit)
         }
         _ => true,
+    };
+    if has_room {
+        return Ok(());
     }
+    if listener.tcp.is_some() || listener.capture.is_some() {
+        io.abort();
+    }
+    Err(ConnectionRefusal::new(RefusalCause::TooManyOfOne, peer))
 }
 
 /// Refusal that a connection of HTTP/2 ends with, if any.
@@ -174,6 +186,13 @@ fn refusal_of(ended: &http2::server::Http2End, client: Option<SocketAddr>) -> Re
         )),
         http2::server::Http2End::Cleanly | http2::server::Http2End::Failed(_) => Ok(()),
     }
+}
+
+/// Expectation of a PROXY header; only trusted peers may send one.
+fn expected_proxy_header(listener: &Listener, peer: &PeerInfo) -> Option<Presence> {
+    listener
+        .proxy_protocol
+        .filter(|_| listener.trusts(peer.peer.ip().map(|peer| peer.ip())))
 }
 
 /// Reads the PROXY header, which names the client of a trusted peer.

@@ -170,7 +170,7 @@ impl Accepting {
         let (source, listener) = self.look();
         let Some(place) = self.shared.enter(listener.max_connections) else {
             ConnectionRefusal::new(RefusalCause::Full, &peer).record(&listener, &self.shared, &self.worker);
-            if listener.tcp.is_some() {
+            if listener.tcp.is_some() || listener.capture.is_some() {
                 // An orderly close would look like an empty response.
                 io.abort();
             }

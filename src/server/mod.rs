@@ -3,6 +3,7 @@
 //! Each worker accepts from its own socket of a listener's group. Limits that hold over all workers (connections in total and per
 //! client) are counted in [`ListenerCounts`]; everything else belongs to the worker.
 
+mod capture;
 pub mod connection;
 pub mod listener;
 pub mod refusal;

@@ -39,6 +39,14 @@ pub(super) enum RefusalCause {
     Late(ConnectionStep),
     /// The client opened HTTP/2 streams only to reset them.
     Flood,
+    /// The connection was not redirected, and the listener takes only captured ones.
+    NotCaptured,
+    /// The captured connection was meant for this listener of the proxy.
+    ToProxy(SocketAddr),
+    /// The captured connection was opened by the proxy's own user.
+    FromProxy,
+    /// The captured connection was meant for a port that is refused.
+    Port(SocketAddr),
 }
 
 /// Step of a connection that has a time limit.
@@ -74,6 +82,9 @@ impl ConnectionRefusal {
             RefusalCause::Tls(_) => ConnectionRejection::Tls,
             RefusalCause::Late(_) => ConnectionRejection::Timeout,
             RefusalCause::Flood => ConnectionRejection::Flood,
+            RefusalCause::NotCaptured => ConnectionRejection::NotCaptured,
+            RefusalCause::ToProxy(_) | RefusalCause::FromProxy => ConnectionRejection::Loop,
+            RefusalCause::Port(_) => ConnectionRejection::Port,
         };
         if let RefusalCause::Tls(error) = &self.cause {
             listener
@@ -134,6 +145,10 @@ impl RefusalCause {
             Self::Late(ConnectionStep::Handshake) => "late handshake",
             Self::Late(ConnectionStep::Head) => "late head",
             Self::Flood => "flood",
+            Self::NotCaptured => "not captured",
+            Self::ToProxy(_) => "to proxy",
+            Self::FromProxy => "from proxy",
+            Self::Port(_) => "port",
         })
     }
 
@@ -172,6 +187,22 @@ impl RefusalCause {
                 format!("a request's head took longer than `listeners.{name}.timeouts.headers` allows")
             }
             Self::Flood => "it opened HTTP/2 streams only to reset them; no key changes this".to_owned(),
+            Self::NotCaptured => format!(
+                "it was not redirected by `bellwether capture install`, and `listeners.{name}.original_destination` takes \
+                 no others. Clients that call the proxy by its address need another listener"
+            ),
+            Self::ToProxy(address) => format!(
+                "it was captured on its way to {address}, which is this proxy. If other hosts are to reach that port, \
+                 name it in `bellwether capture install --except-port`"
+            ),
+            Self::FromProxy => format!(
+                "it was captured from the proxy's own user and could loop. Run `bellwether capture install` with \
+                 `--except-user {}`, and the application as another user",
+                bellwether_net::capture::own_user()
+            ),
+            Self::Port(address) => format!(
+                "it was meant for {address}, and `listeners.{name}.original_destination.other_ports` is `refuse`"
+            ),
         }
     }
 }

@@ -231,6 +231,7 @@ pub fn with_members(
         raft: current.raft.clone(),
         session_keys: Arc::clone(&current.session_keys),
         unrouted: Arc::clone(&current.unrouted),
+        tracing: current.tracing.clone(),
         access_log: current.access_log.clone(),
         access_fields: Arc::clone(&current.access_fields),
     })

@@ -5,6 +5,7 @@
 //! publisher stores into the [`cell::Cell`]; a request reads it once.
 
 pub mod blueprint;
+mod capture;
 pub mod cell;
 pub mod compile;
 pub mod diff;
@@ -19,6 +20,7 @@ pub mod route;
 mod shared_rate;
 pub mod step_route;
 pub mod tcp;
+mod traces;
 pub mod transaction;
 
 use std::net::IpAddr;
@@ -31,6 +33,7 @@ pub use route::{
 };
 
 pub use blueprint::with_members;
+pub use capture::Capture;
 pub use compile::{Compiled, Plan, check_restart_only, compile, dry_run};
 pub use diff::{Outline, SnapshotDiff};
 pub use failure::FailureWhen;
@@ -39,6 +42,7 @@ pub use rate::RateLimit;
 pub use registry::StateStore;
 pub use shared_rate::SharedLimits;
 pub use tcp::{LeaderTerms, OnLeaderChange, Tcp};
+pub use traces::TraceSettings;
 
 use bellwether_core::Mode;
 use bellwether_core::turn::BodyRate;
@@ -57,7 +61,7 @@ use bellwether_telemetry::{AccessSettings, ListenerMetrics, RouteMetrics};
 use bellwether_wire::{http1, http2};
 
 /// All settings of one configuration, with links to the learned state.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Snapshot {
     /// Number of the configuration, counted from 1. Changes of members do not increase it.
     pub generation: u64,
@@ -83,6 +87,8 @@ pub struct Snapshot {
     pub session_keys: Arc<Keyring>,
     /// Metrics of requests that match no route.
     pub unrouted: Arc<RouteMetrics>,
+    /// Settings of tracing; none if it is off.
+    pub tracing: Option<Arc<TraceSettings>>,
     /// Settings of the access log; none if it is off.
     pub access_log: Option<AccessSettings>,
     /// Additional fields of the access log. Templates cannot show header fields of requests, so nothing has to be redacted.
@@ -143,6 +149,8 @@ pub struct Listener {
     pub direction: Direction,
     /// Settings of a TCP listener, which passes bytes through and has no routes; none for HTTP.
     pub tcp: Option<Arc<Tcp>>,
+    /// Settings of `original_destination`; none if it is off.
+    pub capture: Option<Arc<Capture>>,
     /// Settings of HTTP/1.1; none if it is off.
     pub http1: Option<Arc<http1::server::Http1Settings>>,
     /// Settings of HTTP/2; none if it is off.

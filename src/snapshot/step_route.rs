@@ -44,6 +44,7 @@ impl Listener {
             address: Address::Unix(std::path::PathBuf::new()),
             direction: Direction::Outbound,
             tcp: None,
+            capture: None,
             http1: None,
             http2: None,
             tls: None,
@@ -165,6 +166,7 @@ impl Snapshot {
             transactions: None,
             session_keys: Arc::clone(&self.session_keys),
             unrouted: Arc::clone(&self.unrouted),
+            tracing: self.tracing.clone(),
             access_log: self.access_log.clone(),
             access_fields: Arc::clone(&self.access_fields),
         }

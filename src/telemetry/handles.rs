@@ -28,6 +28,7 @@ use super::labels::{
     ReadResult, ReloadResult, ReloadTrigger, RetryResult, ServedBy, SessionToken, ShedReason, ShedScope,
     Side, TlsResult, UpstreamFailure,
 };
+use super::spans::SpanQueue;
 use super::traffic::TrafficWindow;
 use super::transactions::TransactionMetrics;
 
@@ -937,6 +938,8 @@ pub struct ProcessMetrics {
     pub(crate) has_fleet: AtomicBool,
     /// Metrics of transactions and their store.
     pub transactions: Arc<TransactionMetrics>,
+    /// Spans that wait for their export, and the counts of earlier ones.
+    pub spans: Arc<SpanQueue>,
     /// True if the voter is part of a working majority; none if this proxy does not vote.
     pub(crate) voter_up: parking_lot::Mutex<Option<bool>>,
 }
@@ -1003,6 +1006,7 @@ impl ProcessMetrics {
             }),
             has_fleet: AtomicBool::new(false),
             transactions: Arc::default(),
+            spans: Arc::new(SpanQueue::new(layout.workers)),
             voter_up: parking_lot::Mutex::default(),
         }
     }

@@ -74,6 +74,24 @@ labels! {
         Timeout = "timeout",
         /// The client caused more work than requests, by resets or control frames.
         Flood = "flood",
+        /// A listener with `original_destination` got a connection that was not redirected.
+        NotCaptured = "not_captured",
+        /// A captured connection came from the proxy, or was meant for it.
+        Loop = "loop",
+        /// A captured connection was meant for a port that `other_ports` refuses.
+        Port = "port",
+    }
+
+    /// Fate of a span, as label `result` of `spans_total`.
+    SpanResult {
+        /// The collector has accepted it.
+        Exported = "exported",
+        /// The buffer of its worker was full.
+        QueueFull = "queue_full",
+        /// The collector was unavailable, also for the retry.
+        Failed = "failed",
+        /// The collector has refused it.
+        Rejected = "rejected",
     }
 
     /// Reason why an attempt failed, as label `reason` of `upstream_failures_total`.

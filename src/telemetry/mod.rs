@@ -17,10 +17,12 @@ mod exposition;
 mod handles;
 mod labels;
 pub mod names;
+mod otlp;
 mod process;
 mod recorder;
 mod sampling;
 mod scrape;
+mod spans;
 mod traffic;
 mod transactions;
 mod vitals;
@@ -39,8 +41,10 @@ pub use handles::{
     LeaderSeen, ListenerMetrics, ProcessMetrics, RateMetrics, RequestEnd, RouteMetrics, TcpMetrics,
 };
 pub use labels::*;
+pub use otlp::{OtlpSpan, SpanKind};
 pub use process::{Descriptors, ProcessUsage};
 pub use recorder::{BuildInfo, Recorder, RecorderSettings};
+pub use spans::{SpanBatch, SpanQueue};
 pub use traffic::{RecentCounts, TRAFFIC_SAMPLES, TrafficSum, TrafficWindow};
 pub use transactions::TransactionMetrics;
 pub use vitals::{SAMPLE, VitalSigns, Vitals, WORKER_HEARTBEAT};

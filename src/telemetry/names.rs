@@ -16,7 +16,7 @@ use super::labels::{
     DeadlineStage, Direction, DiscoveryResult, DrainState, ElectionResult, EndpointLabel, FallbackCause,
     FleetQuestion, FleetResult, HealthSource, HealthTo, HeartbeatResult, HedgeResult, Label, LeaderChange,
     LeaderProbe, LeaderWait, OperationLabel, OutcomeLabel, ReadResult, ReloadResult, ReloadTrigger,
-    RetryResult, ServedBy, SessionToken, ShedReason, ShedScope, Side, TlsResult, UpstreamFailure,
+    RetryResult, ServedBy, SessionToken, ShedReason, ShedScope, Side, SpanResult, TlsResult, UpstreamFailure,
 };
 use super::transactions::{RESULTS, STEP_RESULTS};
 
@@ -340,6 +340,8 @@ register! {
             "Times an endpoint above max_endpoints was folded into endpoint=\"other\"";
         ACCESS_LOG_DROPPED = Counter "bellwether_access_log_dropped_total" Count []
             "Access log lines lost because they could not be written fast enough, or at all";
+        SPANS = Counter "bellwether_spans_total" Count ["result"]
+            "Spans of traced requests; all but the exported ones are lost";
         INVARIANT_VIOLATIONS = Counter "bellwether_invariant_violations_total" Count ["site"]
             "Internal errors that should be impossible: please report them";
     }
@@ -443,6 +445,7 @@ fn words() -> Vec<(Option<&'static Metric>, &'static str, Vec<&'static str>)> {
         (Some(DEADLINE_EXPIRED), "stage", all::<DeadlineStage>()),
         (Some(UPSTREAM_FAILURES), "reason", all::<UpstreamFailure>()),
         (Some(UPSTREAM_BYTES), "direction", all::<Direction>()),
+        (Some(SPANS), "result", all::<SpanResult>()),
         (
             Some(DOWNSTREAM_CONNECTIONS_REJECTED),
             "reason",

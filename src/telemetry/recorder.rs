@@ -352,6 +352,7 @@ impl Recorder {
         }
         scrape.folded(folded);
         scrape.transactions(&self.process.transactions);
+        scrape.spans(&self.process.spans);
         scrape.process(&self.process, self.build);
         if let Some(usage) = ProcessUsage::read() {
             scrape.usage(&usage);

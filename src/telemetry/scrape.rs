@@ -27,11 +27,12 @@ use super::labels::{
     ElectionResult, EndpointLabel, FallbackCause, FleetQuestion, FleetResult, HealthSource, HealthTo,
     HeartbeatResult, HedgeResult, Label, LeaderChange, LeaderProbe, LeaderWait, OperationLabel, OutcomeLabel,
     ReadResult, ReloadResult, ReloadTrigger, RetryResult, ServedBy, SessionToken, ShedReason, ShedScope,
-    Side, TlsResult, UpstreamFailure,
+    Side, SpanResult, TlsResult, UpstreamFailure,
 };
 use super::names::{self, Metric, MetricKind, Unit};
 use super::process::ProcessUsage;
 use super::recorder::BuildInfo;
+use super::spans::SpanQueue;
 use super::transactions::{RESULTS, STEP_RESULTS, TransactionMetrics};
 
 const METADATA: Metadata<'static> = Metadata::new("bellwether", LogLevel::INFO, None);
@@ -690,6 +691,12 @@ impl Scrape {
                 sum.add(&block.lag);
             }
             self.histogram(names::RUNTIME_LAG, &[&worker.to_string()], &layout.overhead, &sum);
+        }
+    }
+
+    pub(crate) fn spans(&self, queue: &SpanQueue) {
+        for result in SpanResult::ALL {
+            self.counter(names::SPANS, &[result.word()], queue.counted(*result));
         }
     }
 

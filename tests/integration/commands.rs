@@ -41,7 +41,10 @@ async fn check_says_what_is_wrong_and_starts_nothing() {
 
 #[tokio::test]
 async fn what_this_version_does_not_perform_is_refused_at_its_line() {
-    let config = format!("telemetry:\n  tracing: {{ otlp: \"http://127.0.0.1:4317\" }}\n{GOOD}");
+    let config = GOOD.replace(
+        "127.0.0.1:0",
+        "{ address: 127.0.0.1:0, protocols: [http1, http3] }",
+    );
     let finished = Start::new(&config).fail().await;
     assert_eq!(finished.status.code(), Some(3), "{finished:?}");
     let said = &finished.stderr;

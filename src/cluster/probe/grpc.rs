@@ -61,7 +61,7 @@ pub(super) async fn ask(io: Io, host: &str, is_tls: bool, service: &str) -> Chec
 }
 
 /// Makes one call and reads the whole response.
-pub(super) async fn call(
+pub(crate) async fn call(
     io: Io,
     host: &str,
     is_tls: bool,

@@ -6,7 +6,7 @@
 //!
 //! Invariant: at most [`MAX_BODY`] bytes of a response body are held.
 
-mod grpc;
+pub(crate) mod grpc;
 mod outcome;
 pub(crate) mod settings;
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::super::Config;
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
-use super::super::listener::{Direction, Listener, ListenerTcp, Protocol};
+use super::super::listener::{Direction, Listener, ListenerTcp, PassOrRefuse, Protocol};
 use super::super::suggest;
 use super::super::table::{Lower, ShownValue, Sp};
 use super::super::units::{ConfigAddress, ConfigHost, Scalar as _};
@@ -24,7 +24,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
                 .is_some_and(|names| names.iter().any(|n| n.value == name.value))
         };
         if listener.direction.value == Direction::Outbound
-            && listener.tcp.is_none()
+            && needs_routes(listener)
             && !config.routes.iter().any(|r| named(r))
         {
             out.push(
@@ -44,6 +44,12 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
         }
     }
     fleet::check(config, out);
+}
+
+/// True if the listener would respond 404 to everything without a route.
+fn needs_routes(listener: &Listener) -> bool {
+    let capture = listener.original_destination.value.as_ref();
+    listener.tcp.is_none() && capture.is_none_or(|capture| capture.unrouted.value == PassOrRefuse::Refuse)
 }
 
 /// Checks a TCP listener: its cluster, and that it has no settings or guarantees that need HTTP.
@@ -130,12 +136,12 @@ pub(super) fn required(config: &Config, written: &[Rc<str>], out: &mut Diagnosti
         );
         return;
     }
-    let all_tcp = !config.listeners.entries.is_empty()
+    let all_pass = !config.listeners.entries.is_empty()
         && config
             .listeners
             .iter()
-            .all(|(_, listener)| listener.tcp.is_some());
-    if !meant("routes") && !all_tcp {
+            .all(|(_, listener)| !needs_routes(listener));
+    if !meant("routes") && !all_pass {
         let at = if config.listeners.is_written() {
             config.listeners.key
         } else {

@@ -6,6 +6,7 @@
 //! everything.
 
 mod agreement;
+mod capture;
 mod clusters;
 mod edge;
 mod elections;
@@ -34,6 +35,7 @@ use super::table::Sp;
 pub fn all(config: &Config, effective: &Effective, written: &[std::rc::Rc<str>], out: &mut Diagnostics) {
     listeners::required(config, written, out);
     listeners::check(config, out);
+    capture::check(config, effective, out);
     routes::check(config, effective, out);
     clusters::check(config, effective, out);
     promises::check(config, effective, out);

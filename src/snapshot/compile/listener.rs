@@ -6,7 +6,7 @@ use bellwether_core::group::Operation;
 use bellwether_core::turn::BodyRate;
 
 use super::route::CompiledRoute;
-use super::{CompileContext, address, policy, tls};
+use super::{CompileContext, address, capture, policy, tls};
 use crate::{Direction, LeaderTerms, Listener, OnLeaderChange, Tcp};
 use bellwether_config::Sp;
 use bellwether_config::listener as written;
@@ -66,6 +66,7 @@ fn one(
             written::Direction::Outbound => Direction::Outbound,
         },
         tcp,
+        capture: capture::of_listener(&name.value, listener, cx),
         http1: http1.then(|| Arc::new(http1_settings(listener))),
         http2: http2.then(|| Arc::new(http2_settings(listener))),
         tls,

@@ -11,6 +11,7 @@
 
 mod allow;
 mod breaker;
+mod capture;
 mod cluster;
 mod edge;
 mod expectations;
@@ -30,6 +31,7 @@ mod telemetry;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod traces;
 mod transaction;
 
 use std::collections::HashMap;
@@ -153,6 +155,7 @@ pub fn compile(
     let listeners = listener::all(&routes, &mut cx);
     let transactions = transaction::store(&listeners, &mut cx);
     let telemetry = telemetry::all(&mut cx);
+    let tracing = traces::settings(&mut cx);
     let admin = admin(&mut cx);
     let session_keys = session::keys(&cx);
     let certificates = std::mem::take(&mut cx.certificates);
@@ -170,6 +173,7 @@ pub fn compile(
             transactions,
             session_keys,
             unrouted: registry.recorder().unrouted(),
+            tracing,
             access_log: telemetry.access_log,
             access_fields: telemetry.access_fields,
         },

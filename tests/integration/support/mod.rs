@@ -10,6 +10,7 @@ pub(crate) mod h2;
 pub(crate) mod http1;
 pub(crate) mod kubernetes;
 pub(crate) mod load;
+pub(crate) mod otlp;
 pub(crate) mod pki;
 pub(crate) mod postgres;
 pub(crate) mod proxy;

@@ -1,0 +1,186 @@
+//! Conditions and verdicts of an nftables rule. Numbers are those of `linux/netfilter/nf_tables.h`.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::netlink::{NetlinkAttributes, attributes, field, values};
+
+/// `NFT_REG_1`: every condition loads a value into this register and compares it.
+const REGISTER: u32 = 1;
+
+/// Expressions of one rule, in the order of their evaluation.
+#[derive(Debug, Default, Clone)]
+pub(super) struct RuleExpressions(pub(super) NetlinkAttributes);
+
+impl RuleExpressions {
+    /// `meta l4proto tcp`
+    pub(super) fn tcp() -> Self {
+        const L4PROTO: u32 = 16;
+        Self::default().meta(L4PROTO).equals(&[6])
+    }
+
+    /// `meta skuid USER`
+    pub(super) fn of_user(self, user: u32) -> Self {
+        const SKUID: u32 = 10;
+        self.meta(SKUID).equals(&user.to_ne_bytes())
+    }
+
+    /// `iif lo`; the loopback interface has index 1 in every namespace.
+    pub(super) fn on_loopback(self) -> Self {
+        const IIF: u32 = 4;
+        self.meta(IIF).equals(&1_u32.to_ne_bytes())
+    }
+
+    /// `tcp dport PORT`
+    pub(super) fn for_port(self, port: u16) -> Self {
+        self.load(TRANSPORT_HEADER, 2, 2).equals(&port.to_be_bytes())
+    }
+
+    /// `ip daddr NETWORK` or `ip6 daddr NETWORK`
+    pub(super) fn for_network(self, network: IpNet) -> Self {
+        const NFPROTO: u32 = 15;
+        let (family, offset, length) = match network {
+            IpNet::V4(_) => (2, 16, 4),
+            IpNet::V6(_) => (10, 24, 16),
+        };
+        self.meta(NFPROTO)
+            .equals(&[family])
+            .load(NETWORK_HEADER, offset, length)
+            .mask(&octets(network.netmask()))
+            .equals(&octets(network.network()))
+    }
+
+    /// `fib daddr type local`
+    pub(super) fn for_this_host(self) -> Self {
+        let (address_type, of_destination, local) = (3, 2, 2_u32);
+        let lookup = into_register().number(2, address_type).number(3, of_destination);
+        self.add("fib", &lookup).equals(&local.to_ne_bytes())
+    }
+
+    /// `tcp flags & (syn | ack) == syn`
+    pub(super) fn opening(self) -> Self {
+        let (syn, ack) = (0x02, 0x10);
+        self.load(TRANSPORT_HEADER, 13, 1)
+            .mask(&[syn | ack])
+            .equals(&[syn])
+    }
+
+    /// `ct state & invalid == invalid`
+    pub(super) fn invalid(self) -> Self {
+        let (state, invalid) = (0, 1_u32.to_ne_bytes());
+        self.conntrack(state).mask(&invalid).equals(&invalid)
+    }
+
+    /// `ct status & dnat == 0`
+    pub(super) fn not_redirected(self) -> Self {
+        let (status, dnat) = (2, 32_u32.to_ne_bytes());
+        self.conntrack(status).mask(&dnat).equals(&[0; 4])
+    }
+
+    /// `counter accept`
+    pub(super) fn accept(self) -> Self {
+        self.verdict(1)
+    }
+
+    /// `counter drop`
+    pub(super) fn discard(self) -> Self {
+        self.verdict(0)
+    }
+
+    /// `counter redirect to :PORT`
+    pub(super) fn redirect(self, port: u16) -> Self {
+        let has_port = 2;
+        self.add("counter", &attributes())
+            .add(
+                "immediate",
+                &into_register().nested(2, &data(&port.to_be_bytes())),
+            )
+            .add("redir", &attributes().number(1, REGISTER).number(3, has_port))
+    }
+
+    fn verdict(self, code: u32) -> Self {
+        let verdict_register = 0;
+        let verdict = attributes().nested(2, &attributes().number(1, code));
+        self.add("counter", &attributes()).add(
+            "immediate",
+            &attributes().number(1, verdict_register).nested(2, &verdict),
+        )
+    }
+
+    fn meta(self, key: u32) -> Self {
+        self.add("meta", &into_register().number(2, key))
+    }
+
+    fn conntrack(self, key: u32) -> Self {
+        self.add("ct", &into_register().number(2, key))
+    }
+
+    fn load(self, header: u32, offset: u32, length: u32) -> Self {
+        self.add(
+            "payload",
+            &into_register()
+                .number(2, header)
+                .number(3, offset)
+                .number(4, length),
+        )
+    }
+
+    fn mask(self, mask: &[u8]) -> Self {
+        let (length, xor) = (mask.len() as u32, vec![0; mask.len()]);
+        let in_place = attributes().number(1, REGISTER).number(2, REGISTER);
+        self.add(
+            "bitwise",
+            &in_place
+                .number(3, length)
+                .nested(4, &data(mask))
+                .nested(5, &data(&xor)),
+        )
+    }
+
+    fn equals(self, value: &[u8]) -> Self {
+        let equal = 0;
+        self.add(
+            "cmp",
+            &attributes()
+                .number(1, REGISTER)
+                .number(2, equal)
+                .nested(3, &data(value)),
+        )
+    }
+
+    fn add(self, name: &str, arguments: &NetlinkAttributes) -> Self {
+        let expression = attributes().text(NAME, name).nested(ARGUMENTS, arguments);
+        Self(self.0.nested(ELEMENT, &expression))
+    }
+}
+
+/// Number of packets in the counter of a rule that the kernel has listed.
+pub(super) fn packets(expressions: &[u8]) -> Option<u64> {
+    const PACKETS: u16 = 2;
+    let counter =
+        values(expressions, ELEMENT).find(|one| values(one, NAME).any(|name| name == b"counter\0"))?;
+    let count = values(values(counter, ARGUMENTS).next()?, PACKETS).next()?;
+    field(count, 0).map(u64::from_be_bytes)
+}
+
+fn into_register() -> NetlinkAttributes {
+    attributes().number(1, REGISTER)
+}
+
+fn data(value: &[u8]) -> NetlinkAttributes {
+    attributes().bytes(1, value)
+}
+
+fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().into(),
+        IpAddr::V6(address) => address.octets().into(),
+    }
+}
+
+const ELEMENT: u16 = 1;
+const NAME: u16 = 1;
+const ARGUMENTS: u16 = 2;
+const NETWORK_HEADER: u32 = 1;
+const TRANSPORT_HEADER: u32 = 2;

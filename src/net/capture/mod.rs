@@ -1,0 +1,13 @@
+//! Capture of TCP connections: the kernel's rules that redirect them to the proxy, and facts about redirected sockets.
+//!
+//! Rules are set through netlink, because the container image has neither `nft` nor `iptables`.
+
+mod expression;
+mod netlink;
+mod nftables;
+mod rules;
+mod socket;
+
+pub use nftables::{InstalledRule, install, installed, remove};
+pub use rules::CaptureRules;
+pub use socket::{is_from_own_user, is_local, original_destination, own_user};

@@ -1,0 +1,131 @@
+//! The table `inet bellwether` in the network namespace of this process.
+//!
+//! Invariant: every change is one transaction of the kernel, so a packet sees either all old rules or all new ones.
+
+use std::io;
+
+use rustix::net::netlink::NETFILTER;
+
+use super::expression;
+use super::netlink::{self, ACK, APPEND, CREATE, DUMP, NetlinkAttributes, attributes, values};
+use super::rules::CaptureRules;
+
+/// A rule as the kernel lists it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstalledRule {
+    /// Name of its chain.
+    pub chain: String,
+    /// Comment of the rule; none if another program has added it without one.
+    pub description: Option<String>,
+    /// Packets that have matched.
+    pub packets: Option<u64>,
+}
+
+/// Replaces the table, or creates it.
+///
+/// # Errors
+/// The error of the kernel; nothing has changed then.
+pub fn install(rules: &CaptureRules) -> io::Result<()> {
+    let mut changes = removal();
+    changes.push((NEW_TABLE, CREATE, table()));
+    for chain in rules.chains() {
+        let hook = attributes()
+            .number(1, chain.hook)
+            .number(2, chain.priority.cast_unsigned());
+        let created = table()
+            .text(CHAIN_NAME, chain.name)
+            .nested(CHAIN_HOOK, &hook)
+            .text(CHAIN_TYPE, chain.kind);
+        changes.push((NEW_CHAIN, CREATE, created));
+        for (description, expressions) in chain.rules {
+            // Type 0, length and text: the form that `nft` shows as a comment.
+            let comment = [&[0, description.len() as u8 + 1], description.as_bytes(), &[0]].concat();
+            let rule = table()
+                .text(RULE_CHAIN, chain.name)
+                .nested(RULE_EXPRESSIONS, &expressions.0)
+                .bytes(RULE_USERDATA, &comment);
+            changes.push((NEW_RULE, CREATE | APPEND, rule));
+        }
+    }
+    commit(&changes)
+}
+
+/// Deletes the table, if it exists.
+///
+/// # Errors
+/// The error of the kernel.
+pub fn remove() -> io::Result<()> {
+    commit(&removal())
+}
+
+/// Lists the rules of the table; empty if it does not exist.
+///
+/// # Errors
+/// The error of the kernel.
+pub fn installed() -> io::Result<Vec<InstalledRule>> {
+    let text = |bytes| String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned();
+    let listed = netlink::exchange(NETFILTER, &message(GET_RULE, DUMP, &table()))?;
+    let rules = listed.iter().filter_map(|payload| {
+        let value = |kind| values(payload.get(INET.len()..)?, kind).next();
+        Some(InstalledRule {
+            chain: text(value(RULE_CHAIN)?),
+            description: value(RULE_USERDATA)
+                .and_then(|comment| comment.get(2..))
+                .map(text),
+            packets: value(RULE_EXPRESSIONS).and_then(expression::packets),
+        })
+    });
+    Ok(rules.collect())
+}
+
+/// Type, flags and attributes of a message.
+type TableChange = (u16, u16, NetlinkAttributes);
+
+/// Creates the table before it deletes it, because deleting a missing table would fail the transaction.
+fn removal() -> Vec<TableChange> {
+    vec![(NEW_TABLE, CREATE, table()), (DELETE_TABLE, 0, table())]
+}
+
+/// The table's name, which is attribute 1 of tables, chains and rules.
+fn table() -> NetlinkAttributes {
+    attributes().text(1, "bellwether")
+}
+
+fn commit(changes: &[TableChange]) -> io::Result<()> {
+    let of_nftables = [0, 0, 0, SUBSYSTEM];
+    let mut batch = netlink::request(BATCH_BEGIN, 0, &of_nftables);
+    for (index, (kind, flags, attributes)) in changes.iter().enumerate() {
+        // All errors are reported before the acknowledgement of the last change.
+        let ack = if index + 1 == changes.len() { ACK } else { 0 };
+        batch.extend(message(*kind, flags | ack, attributes));
+    }
+    batch.extend(netlink::request(BATCH_END, 0, &of_nftables));
+    netlink::exchange(NETFILTER, &batch).map(drop)
+}
+
+fn message(kind: u16, flags: u16, attributes: &NetlinkAttributes) -> Vec<u8> {
+    netlink::request(
+        u16::from(SUBSYSTEM) << 8 | kind,
+        flags,
+        &[&INET[..], &attributes.0].concat(),
+    )
+}
+
+/// `nfgenmsg` for the family `inet`, which covers IPv4 and IPv6.
+const INET: [u8; 4] = [1, 0, 0, 0];
+const SUBSYSTEM: u8 = 10;
+const BATCH_BEGIN: u16 = 16;
+const BATCH_END: u16 = 17;
+
+const NEW_TABLE: u16 = 0;
+const DELETE_TABLE: u16 = 2;
+const NEW_CHAIN: u16 = 3;
+const NEW_RULE: u16 = 6;
+const GET_RULE: u16 = 7;
+
+const CHAIN_NAME: u16 = 3;
+const CHAIN_HOOK: u16 = 4;
+const CHAIN_TYPE: u16 = 7;
+const RULE_CHAIN: u16 = 2;
+const RULE_EXPRESSIONS: u16 = 4;
+const RULE_USERDATA: u16 = 7;

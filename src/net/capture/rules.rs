@@ -1,0 +1,143 @@
+//! The chains and rules that capture connections.
+//!
+//! Only the opening packet of a connection is redirected. Connection tracking takes a connection from before the rules
+//! for a new one, and redirecting it would break it: for example the proxy's own watch of the Kubernetes API.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+
+use super::expression::RuleExpressions;
+
+/// Selection of the connections to capture.
+#[derive(Debug, Clone)]
+pub struct CaptureRules {
+    /// Port of the listener for connections from other hosts; none leaves them alone.
+    pub inbound: Option<u16>,
+    /// Port of the listener for connections of local processes; none leaves them alone.
+    pub outbound: Option<u16>,
+    /// Users whose connections are not captured. The proxy must run as one of them.
+    pub except_users: Vec<u32>,
+    /// Local ports that other hosts reach directly.
+    pub except_inbound_ports: Vec<u16>,
+    /// Remote ports that local processes reach directly.
+    pub except_outbound_ports: Vec<u16>,
+    /// Networks that local processes reach directly.
+    pub except_networks: Vec<IpNet>,
+}
+
+/// A base chain of nftables.
+pub(super) struct RuleChain {
+    pub(super) name: &'static str,
+    pub(super) kind: &'static str,
+    pub(super) hook: u32,
+    pub(super) priority: i32,
+    pub(super) rules: Vec<DescribedRule>,
+}
+
+/// A rule and its description, which is stored as its comment.
+type DescribedRule = (String, RuleExpressions);
+
+impl CaptureRules {
+    pub(super) fn chains(&self) -> Vec<RuleChain> {
+        let nat = |name, hook, rules| RuleChain {
+            name,
+            kind: "nat",
+            hook,
+            priority: DSTNAT,
+            rules,
+        };
+        let outbound = self
+            .outbound
+            .map(|port| nat("outbound", OUTPUT, self.outbound_rules(port)));
+        let inbound = self
+            .inbound
+            .map(|port| nat("inbound", PREROUTING, self.inbound_rules(port)));
+        let guard = RuleChain {
+            name: "guard",
+            kind: "filter",
+            hook: INPUT,
+            priority: 0,
+            rules: self.guard_rules(),
+        };
+        outbound.into_iter().chain(inbound).chain([guard]).collect()
+    }
+
+    fn outbound_rules(&self, port: u16) -> Vec<DescribedRule> {
+        let mut rules: Vec<_> = self.except_users.iter().copied().map(except_user).collect();
+        // The original destination has no interface, so the proxy could not reach a link-local address.
+        let networks = LOOPBACK.iter().chain([&LINK_LOCAL]).chain(&self.except_networks);
+        rules.extend(networks.copied().map(except_network));
+        rules.extend(self.except_outbound_ports.iter().copied().map(except_port));
+        rules.push(redirect(RuleExpressions::tcp(), port));
+        rules
+    }
+
+    fn inbound_rules(&self, port: u16) -> Vec<DescribedRule> {
+        // Otherwise a neighbour could use the proxy to reach loopback addresses, or as a relay to other hosts.
+        let mut rules = Vec::from(LOOPBACK.map(except_network));
+        rules.extend(self.except_inbound_ports.iter().copied().map(except_port));
+        rules.push(redirect(RuleExpressions::tcp().for_this_host(), port));
+        rules
+    }
+
+    fn guard_rules(&self) -> Vec<DescribedRule> {
+        // An invalid packet is not translated. It would find no socket, and the reset would end the real connection.
+        let invalid = RuleExpressions::tcp().invalid().discard();
+        let mut rules = vec![("drop invalid packets".to_owned(), invalid)];
+        let Some(listener) = self.inbound else {
+            return rules;
+        };
+        // A connection that is tracked before its opening packet arrives does not pass the inbound chain again.
+        let missed = || RuleExpressions::tcp().opening().not_redirected();
+        rules.push(("except local clients".to_owned(), missed().on_loopback().accept()));
+        for port in self.except_inbound_ports.iter().chain([&listener]) {
+            rules.push((format!("except port {port}"), missed().for_port(*port).accept()));
+        }
+        rules.push((
+            "drop connections that were not redirected".to_owned(),
+            missed().discard(),
+        ));
+        rules
+    }
+}
+
+fn except_user(user: u32) -> DescribedRule {
+    (
+        format!("except user {user}"),
+        RuleExpressions::tcp().of_user(user).accept(),
+    )
+}
+
+fn except_port(port: u16) -> DescribedRule {
+    (
+        format!("except port {port}"),
+        RuleExpressions::tcp().for_port(port).accept(),
+    )
+}
+
+fn except_network(network: IpNet) -> DescribedRule {
+    (
+        format!("except network {}", network.trunc()),
+        RuleExpressions::tcp().for_network(network).accept(),
+    )
+}
+
+fn redirect(condition: RuleExpressions, port: u16) -> DescribedRule {
+    (
+        format!("redirect to port {port}"),
+        condition.opening().redirect(port),
+    )
+}
+
+const LOOPBACK: [IpNet; 2] = [
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::LOCALHOST), 8),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
+];
+const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10);
+
+const PREROUTING: u32 = 0;
+const INPUT: u32 = 1;
+const OUTPUT: u32 = 3;
+/// Usual priority of chains that change the destination.
+const DSTNAT: i32 = -100;

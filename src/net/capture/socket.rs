@@ -1,0 +1,90 @@
+//! Facts that the kernel has about a redirected connection.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use rustix::net::netlink::SOCK_DIAG;
+use socket2::SockRef;
+
+use super::netlink::{self, ACK, field};
+use crate::Io;
+
+/// Address that the client connected to, before it was redirected to `local`; none if it was not redirected.
+pub fn original_destination(io: &Io, local: SocketAddr) -> Option<SocketAddr> {
+    let socket = SockRef::from(io.as_tcp()?);
+    // The family of the connection counts, not that of a dual-stack socket.
+    let original = match local.ip().to_canonical() {
+        IpAddr::V4(_) => socket.original_dst_v4(),
+        IpAddr::V6(_) => socket.original_dst_v6(),
+    };
+    let original = original.ok()?.as_socket()?;
+    // For a tracked connection that was not redirected, the kernel returns the local address.
+    Some(SocketAddr::new(original.ip(), original.port())).filter(|original| *original != local)
+}
+
+/// User that this process runs as.
+pub fn own_user() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+/// True if a socket of this process's user has connected from `source` to `destination`, and has received no data yet; see
+/// sock_diag(7).
+///
+/// # Errors
+/// The process may not use netlink.
+pub fn is_from_own_user(source: SocketAddr, destination: SocketAddr) -> io::Result<bool> {
+    const BY_FAMILY: u16 = 20;
+    const LISTENING: u8 = 10;
+    /// `INET_DIAG_INFO`, the attribute with `tcp_info`.
+    const INFO: u16 = 2;
+    let (family, tcp) = (if source.is_ipv4() { 2 } else { 10 }, 6);
+    let (all_states, any_interface, no_cookie) = ([0xff; 4], [0; 4], [0xff; 8]);
+    // `inet_diag_req_v2`
+    let query: [&[u8]; 8] = [
+        &[family, tcp, 1 << (INFO - 1), 0],
+        &all_states,
+        &source.port().to_be_bytes(),
+        &destination.port().to_be_bytes(),
+        &padded(source.ip()),
+        &padded(destination.ip()),
+        &any_interface,
+        &no_cookie,
+    ];
+    let found = match netlink::exchange(SOCK_DIAG, &netlink::request(BY_FAMILY, ACK, &query.concat())) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        found => found?,
+    };
+    // `inet_diag_msg`. A closed socket has no inode, and may be reported as root's.
+    Ok(found.iter().any(|socket| {
+        let (state, user, inode) = (field(socket, 1), field(socket, 64), field(socket, 68));
+        let info = netlink::values(socket.get(72..).unwrap_or_default(), INFO).next();
+        let data_segments_in = info
+            .and_then(|info| field(info, 152))
+            .map_or(0, u32::from_ne_bytes);
+        data_segments_in == 0
+            && state != Some([LISTENING])
+            && inode != Some([0; 4])
+            && user == Some(own_user().to_ne_bytes())
+    }))
+}
+
+/// True if the address belongs to this host: the kernel then chooses it as the source too. No packet is sent.
+pub fn is_local(address: SocketAddr) -> bool {
+    let any: IpAddr = match address {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let source = || {
+        let socket = UdpSocket::bind((any, 0))?;
+        socket.connect(address)?;
+        socket.local_addr()
+    };
+    address.ip().is_loopback() || source().is_ok_and(|source| source.ip() == address.ip())
+}
+
+fn padded(address: IpAddr) -> [u8; 16] {
+    match address {
+        IpAddr::V4(address) => (u128::from(address.to_bits()) << 96).to_be_bytes(),
+        IpAddr::V6(address) => address.octets(),
+    }
+}

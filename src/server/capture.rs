@@ -1,0 +1,75 @@
+//! First step of a connection to a listener with `original_destination`: HTTP, bytes, or a refusal.
+//!
+//! The destination port alone decides. Nothing is read first, so a server that speaks before its client loses no time.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Once};
+
+use super::refusal::{ConnectionRefusal, RefusalCause};
+use bellwether_net::{Io, PeerInfo, capture};
+use bellwether_snapshot::cell::World;
+use bellwether_snapshot::{Capture, Tcp};
+
+/// Replaces the local address in `peer` by the original destination. Returns the snapshot and the settings with which
+/// the bytes are passed on; none for HTTP.
+pub(super) fn classify(
+    settings: &Capture,
+    source: &World,
+    io: &mut Io,
+    peer: &mut PeerInfo,
+) -> Result<Option<(World, Arc<Tcp>)>, ConnectionRefusal> {
+    let classified = destination(settings, io, peer).and_then(|destination| {
+        peer.local = destination.into();
+        if settings.http_ports.contains(&destination.port()) {
+            return Ok(None);
+        }
+        let tcp = settings
+            .other_ports
+            .clone()
+            .ok_or(RefusalCause::Port(destination))?;
+        Ok(Some((Rc::new(settings.toward(destination, source)), tcp)))
+    });
+    classified.map_err(|cause| {
+        // An orderly close would look like an empty response.
+        io.abort();
+        ConnectionRefusal::new(cause, peer)
+    })
+}
+
+fn destination(settings: &Capture, io: &Io, peer: &PeerInfo) -> Result<SocketAddr, RefusalCause> {
+    // A direct connection is not served: an outbound listener would lend the proxy's certificate to other hosts.
+    let (client, local) = peer
+        .peer
+        .ip()
+        .zip(peer.local.ip())
+        .ok_or(RefusalCause::NotCaptured)?;
+    let destination = capture::original_destination(io, local).ok_or(RefusalCause::NotCaptured)?;
+    if settings.is_own(destination) {
+        return Err(RefusalCause::ToProxy(destination));
+    }
+    // Only connections of local processes are redirected to a loopback address.
+    if local.ip().is_loopback() && is_loop(settings, client, destination) {
+        return Err(RefusalCause::FromProxy);
+    }
+    Ok(destination)
+}
+
+/// True for the second connection in a row that comes from the proxy. A single one can be chance: the redirection changes
+/// a source port that is taken, and the new one can be that of a socket of the proxy.
+fn is_loop(settings: &Capture, client: SocketAddr, destination: SocketAddr) -> bool {
+    let is_suspect = is_from_proxy(client, destination);
+    // Ordering: Relaxed; a lone value.
+    settings.suspects_loop.swap(is_suspect, Ordering::Relaxed) && is_suspect
+}
+
+fn is_from_proxy(client: SocketAddr, destination: SocketAddr) -> bool {
+    static WARNED: Once = Once::new();
+    capture::is_from_own_user(client, destination).unwrap_or_else(|error| {
+        WARNED.call_once(|| {
+            tracing::warn!(%error, "cannot check captured connections for loops; allow the proxy to use AF_NETLINK");
+        });
+        false
+    })
+}

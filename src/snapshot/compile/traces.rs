@@ -1,0 +1,121 @@
+//! `telemetry.tracing`.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use super::{CompileContext, tls};
+use crate::TraceSettings;
+use bellwether_cluster::collector::{CollectorUrl, TraceCollector};
+use bellwether_config::telemetry::{Propagation, Tracing};
+use bellwether_message::propagation::TraceFormats;
+use bellwether_net::tls::Alpn;
+
+/// Headers that belong to the transport of an export.
+const RESERVED: [&str; 7] = [
+    "connection",
+    "content-encoding",
+    "content-length",
+    "content-type",
+    "host",
+    "te",
+    "transfer-encoding",
+];
+
+/// Settings of tracing; none if it is off or has an error.
+pub(super) fn settings(cx: &mut CompileContext<'_>) -> Option<Arc<TraceSettings>> {
+    let written = cx.document.config.telemetry.tracing.value.as_ref()?;
+    if written.propagation.is_empty() {
+        cx.error(
+            "E0204",
+            "`propagation` is empty",
+            written.propagation.span,
+            "write `w3c`, `b3` or both",
+        );
+    }
+    if written.service_name.trim().is_empty() {
+        cx.error(
+            "E0204",
+            "`service_name` is empty",
+            written.service_name.span,
+            "write a name, or remove the line",
+        );
+    }
+    let has = |format| written.propagation.iter().any(|known| known.value == format);
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
+    let mut resource = vec![("service.name", written.service_name.value.clone())];
+    resource.extend(host.map(|host| ("host.name", host.trim().to_owned())));
+    Some(Arc::new(TraceSettings {
+        sample: written.sample.fraction(),
+        formats: TraceFormats {
+            w3c: has(Propagation::W3c),
+            b3: has(Propagation::B3),
+        },
+        resource,
+        collector: collector(written, cx)?,
+    }))
+}
+
+fn collector(written: &Tracing, cx: &mut CompileContext<'_>) -> Option<TraceCollector> {
+    let headers = headers(written, cx);
+    let url = CollectorUrl::parse(&written.otlp.0)
+        .map_err(|advice| {
+            cx.error(
+                "E0306",
+                "`otlp` is not the URL of a collector",
+                written.otlp.span,
+                advice,
+            );
+        })
+        .ok()?;
+    let alpn = if url.is_grpc { Alpn::Http2 } else { Alpn::Http1 };
+    let tls = match url.is_tls {
+        true => Some(tls::wanted(
+            "tracing",
+            &written.tls,
+            written.otlp.span,
+            &[alpn],
+            cx,
+        )?),
+        false => None,
+    };
+    let wanted = &written.tls;
+    let has_files = wanted.ca.is_some() || wanted.cert.is_some();
+    let has_names = wanted.server_name.is_some() || wanted.peer_names.is_some();
+    if !url.is_tls && (has_files || has_names || wanted.insecure_skip_verify.value) {
+        let message = "`tls` has settings, but spans would be sent in plain text";
+        cx.error(
+            "E0306",
+            message,
+            written.otlp.span,
+            "write `https://` or `grpcs://`, or remove `tls`",
+        );
+    }
+    Some(TraceCollector { url, tls, headers })
+}
+
+fn headers(written: &Tracing, cx: &mut CompileContext<'_>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for (name, value) in written.headers.iter().flat_map(|map| map.iter()) {
+        let problem = match (
+            HeaderName::try_from(&name.value),
+            HeaderValue::from_str(value.reveal().trim()),
+        ) {
+            (Err(_), _) => "write letters, digits and `-`",
+            (Ok(name), _) if RESERVED.contains(&name.as_str()) => "the proxy sets this header itself",
+            (Ok(_), Err(_)) => "its value has a line break or another control character",
+            (Ok(name), Ok(mut value)) => {
+                value.set_sensitive(true);
+                headers.append(name, value);
+                continue;
+            }
+        };
+        cx.error(
+            "E0314",
+            format!("header `{}` cannot be set", name.value),
+            name.span,
+            problem,
+        );
+    }
+    headers
+}

@@ -1,0 +1,49 @@
+//! Capture with the real kernel. The scenarios are in `tests/capture/try.py`, which gives each its own namespaces.
+
+use std::path::Path;
+use std::process::Command;
+
+fn run(script: &str, arguments: &[&str]) {
+    // Root is needed for a second user, and containers often forbid namespaces even then.
+    let namespaces = ["--net", "--pid", "--fork", "--mount-proc", "true"];
+    let probe = Command::new("unshare").args(namespaces).output();
+    if !probe.is_ok_and(|probe| probe.status.success()) {
+        return eprintln!("left out: capture needs root and network namespaces");
+    }
+    let done = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(script))
+        .args(["--binary", env!("CARGO_BIN_EXE_bellwether")])
+        .args(arguments)
+        .output()
+        .expect("the script starts");
+    let output = [done.stdout, done.stderr].concat();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&output));
+}
+
+#[test]
+fn an_unchanged_client_and_server_talk_with_mutual_tls() {
+    run("examples/capture/run.sh", &[]);
+}
+
+macro_rules! scenarios {
+    ($($name:ident,)+) => {$(
+        #[test]
+        fn $name() {
+            run("tests/capture/try.py", &[stringify!($name)]);
+        }
+    )+};
+}
+
+scenarios! {
+    rules_are_replaced_shown_and_removed,
+    requests_take_their_route_or_their_original_destination,
+    http2_and_grpc_reach_a_server_without_http1,
+    other_ports_pass_before_the_client_has_sent_anything,
+    only_exceptions_go_directly,
+    a_loop_ends_at_its_third_connection,
+    a_source_port_that_the_proxy_also_uses_is_no_loop,
+    inbound_rules_relay_nothing_and_fail_closed,
+    the_proxy_and_loopback_stay_private,
+    open_connections_survive_changes_of_the_rules,
+    an_invalid_packet_causes_no_reset,
+    postgresql_and_mariadb_work_through_two_sidecars,
+}
