@@ -67,6 +67,7 @@ impl Group {
             .group
             .set_members(&leadership.settings, &ids, tools.wheel.now());
         let tcp = Tcp {
+            allow: bellwether_snapshot::edge::AllowedNetworks(None),
             cluster: of_listener.cluster,
             idle_timeout: of_listener.idle_timeout,
             terms: LeaderTerms {
