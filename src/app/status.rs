@@ -66,7 +66,13 @@ impl Supervisor {
 
     /// Begins to look for changes of the files that no reload follows.
     pub(super) fn expect_reloads(&mut self) {
-        let files = self.plan.files.iter().cloned().collect();
+        let files = self
+            .plan
+            .files
+            .iter()
+            .chain(&self.plan.user_files)
+            .cloned()
+            .collect();
         let task = compare_files(
             Arc::clone(&self.admin),
             files,

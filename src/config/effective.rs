@@ -150,6 +150,26 @@ pub(super) fn apply_profile(config: &mut Config) {
     }
 }
 
+/// Route of the proxy's own requests to the login service in this cluster. It inherits nothing from `defaults`, where a
+/// fallback with status 200 would admit every client.
+#[must_use]
+pub fn login_route(cluster: &Sp<String>, out: &mut Diagnostics) -> Option<Sp<super::route::Route>> {
+    let reader = super::read::ConfigReader::new();
+    let node = Node::of_default("{}", Span::DEFAULT);
+    let mut route = super::route::Route::lower(&node, &mut Cx::new(out, &reader))?;
+    let (span, key) = (cluster.span, cluster.key);
+    let value = format!("forward_auth/{}", cluster.value);
+    route.name = Some(Sp { value, span, key });
+    route.cluster = Some(cluster.clone());
+    route.policy.timeout.value = Some(super::units::WordOr::Value(Duration::from_secs(10)));
+    route.policy.max_duration.value = Some(Duration::from_secs(15));
+    Some(Sp {
+        value: route,
+        span,
+        key,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -291,24 +311,4 @@ mod tests {
         let listener = &document.config.listeners.entries.first().expect("one").value;
         assert_eq!(listener.limits.max_connections_per_ip.value, None);
     }
-}
-
-/// Route of the proxy's own requests to the login service in this cluster. It inherits nothing from `defaults`, where a
-/// fallback with status 200 would admit every client.
-#[must_use]
-pub fn login_route(cluster: &Sp<String>, out: &mut Diagnostics) -> Option<Sp<super::route::Route>> {
-    let reader = super::read::ConfigReader::new();
-    let node = Node::of_default("{}", Span::DEFAULT);
-    let mut route = super::route::Route::lower(&node, &mut Cx::new(out, &reader))?;
-    let (span, key) = (cluster.span, cluster.key);
-    let value = format!("forward_auth/{}", cluster.value);
-    route.name = Some(Sp { value, span, key });
-    route.cluster = Some(cluster.clone());
-    route.policy.timeout.value = Some(super::units::WordOr::Value(Duration::from_secs(10)));
-    route.policy.max_duration.value = Some(Duration::from_secs(15));
-    Some(Sp {
-        value: route,
-        span,
-        key,
-    })
 }
