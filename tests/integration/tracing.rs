@@ -461,3 +461,15 @@ async fn mistakes_in_the_settings_are_refused_with_their_remedy() {
         );
     }
 }
+
+#[tokio::test]
+async fn the_attempt_of_a_fallback_names_its_cause() {
+    let (app, spare, collector) = (scripted(&[503]), Upstream::answers(200, ""), collector());
+    let route = "    retry: off\n    fallback: { cluster: spare, when: retry_exhausted }\n";
+    let cluster = format!("  spare: {{ endpoints: [{}] }}\n", spare.address());
+    let proxy = proxy(&(with(route, &cluster, &[app.address()]) + &tracing(collector.address(), ALL))).await;
+    assert_eq!(get(proxy.web(), "/").await.status, 200);
+    let [_, _, second] = spans(&collector).await;
+    assert_eq!(story(&second), ["2", "fallback", "response"]);
+    assert_eq!(second.name, "GET spare");
+}
