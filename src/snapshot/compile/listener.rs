@@ -6,7 +6,7 @@ use bellwether_core::group::Operation;
 use bellwether_core::turn::BodyRate;
 
 use super::route::{CompiledRoute, is_attached};
-use super::{CompileContext, acme, address, policy, tls};
+use super::{CompileContext, acme, address, capture, policy, tls};
 use crate::{Action, Direction, LeaderTerms, Listener, OnLeaderChange, Tcp};
 use bellwether_config::Sp;
 use bellwether_config::listener as written;
@@ -71,6 +71,7 @@ fn one(
             written::Direction::Outbound => Direction::Outbound,
         },
         tcp,
+        capture: capture::of_listener(&name.value, listener, cx),
         http1: http1.then(|| Arc::new(http1_settings(listener))),
         http2: http2.then(|| Arc::new(http2_settings(listener))),
         tls,
