@@ -1,18 +1,16 @@
-# A sidecar: mTLS into the pod, plain HTTP out of it.
+# A sidecar in Kubernetes: mutual TLS between pods, plain HTTP inside. See docs/sidecar.md.
+# Outside a pod it starts too, is not ready, and logs what is missing.
 version: 1
 profile: sidecar
+
+identity:                               # a SPIFFE agent; docs/identity.md has the same with certificate files
+  spiffe: "${SPIFFE_ENDPOINT_SOCKET:-unix:/var/run/bellwether/agent.sock}"
 
 listeners:
   in:
     address: ":8443"
     direction: inbound
-    tls:
-      certificates:
-        - { cert: /var/run/bellwether/tls.crt, key: /var/run/bellwether/tls.key }
-      client_auth:
-        mode: require
-        ca: /var/run/bellwether/ca.crt
-        allowed_names: ["spiffe://prod/ns/shop/sa/*"]
+    tls: { spiffe: "spiffe://prod/ns/shop/sa/*" }
   out:
     address: 127.0.0.1:15001            # the app calls http://127.0.0.1:15001 with a Host header
     direction: outbound
@@ -45,12 +43,8 @@ clusters:
     limits: { max_in_flight: 200, queue_timeout: 100ms }
     adaptive_concurrency: { mode: observe }
   payments:
-    discovery: { dns: { name: "payments.pay.svc.cluster.local:8443" } }
-    tls:
-      server_name: payments
-      ca: /var/run/bellwether/ca.crt
-      cert: /var/run/bellwether/tls.crt
-      key: /var/run/bellwether/tls.key
+    discovery: { kubernetes: { service: payments, namespace: pay, port: 8443 } }
+    tls: { spiffe: "spiffe://prod/ns/pay/sa/payments" }
   inventory:
     discovery: { kubernetes: { service: inventory, port: http } }
     load_balancing: { policy: peak_ewma, zone_aware: true }
@@ -60,4 +54,4 @@ telemetry:
   access_log: { only: errors }
 
 runtime:
-  drain: { min: 5s, max: 25s, wait_for_app: true }
+  drain: { min: 0s, max: 10s, wait_for_app: false }   # a native sidecar is stopped after its application

@@ -167,7 +167,10 @@ groups:
           summary: "{{ $labels.instance }} does not get all answers of the store that the proxies share"
           description: Shared rate limits are those of each proxy alone meanwhile. The log and the events of kind fleet say why.
       - alert: BellwetherCertificateExpires
-        expr: (bellwether_certificate_not_after_timestamp_seconds > 0) - time() < 7 * 86400
+        # The SVID of a SPIFFE agent lasts about an hour, and is renewed at half of that.
+        expr: >-
+          (bellwether_certificate_not_after_timestamp_seconds{name!="identity"} > 0) - time() < 7 * 86400
+          or bellwether_certificate_not_after_timestamp_seconds{name="identity"} - time() < 600
         labels: { severity: ticket }
         annotations:
           summary: "Certificate {{ $labels.name }} ends in {{ $value | humanizeDuration }}"

@@ -154,6 +154,7 @@ impl<'a> ListenerView<'a> {
                 })
                 .collect(),
             client_certificates: match &tls.settings().client_auth {
+                None if tls.settings().spiffe.is_some() => "required",
                 None => "off",
                 Some(auth) if auth.required => "required",
                 Some(_) => "optional",

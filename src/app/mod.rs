@@ -12,6 +12,7 @@ mod elections;
 mod epochs;
 mod handover_state;
 mod heartbeats;
+mod identity;
 mod leaders;
 mod namespaces;
 mod pressure;

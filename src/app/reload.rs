@@ -199,6 +199,7 @@ impl Supervisor {
         for worker in &self.workers {
             worker.send(WorkerOrder::Sweep);
         }
+        self.reconcile_identity();
         self.reconcile_discovery();
         self.reconcile_probes(&snapshot);
         self.reconcile_heartbeats(&snapshot);

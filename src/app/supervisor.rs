@@ -14,7 +14,7 @@ use bellwether_core::Prng;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use bellwether_core::status::words::one_line;
 use tokio::sync::{Notify, mpsc};
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::{Instant, Interval};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -44,6 +44,7 @@ use bellwether_config::Document;
 use bellwether_config::diagnostic::Diagnostics;
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
+use bellwether_net::tls::WorkloadIdentity;
 use bellwether_snapshot::blueprint::with_members;
 use bellwether_snapshot::cell::Cell;
 use bellwether_snapshot::compile::{Certificates, DiscoveryTask, Plan, ProbePlan};
@@ -101,6 +102,7 @@ pub struct Supervisor {
 pub(super) struct Tasks {
     pub(super) discovery: HashMap<Arc<str>, (DiscoveryTask, CancellationToken)>,
     pub(super) namespaces: NamespaceTasks,
+    pub(super) identity: Option<(Arc<WorkloadIdentity>, JoinSet<()>)>,
     pub(super) probes: HashMap<(Arc<str>, SocketAddress), (ProbePlan, probe::CheckTarget, CancellationToken)>,
     pub(super) heartbeats: HashMap<Arc<str>, HeartbeatWatch>,
     pub(super) leaders: HashMap<Arc<str>, CancellationToken>,
@@ -319,7 +321,7 @@ impl Supervisor {
 
     // ---- discovery and health checks ----
 
-    fn discovered(&mut self, event: &DiscoveryEvent) {
+    pub(super) fn discovered(&mut self, event: &DiscoveryEvent) {
         let recorder = self.registry.recorder();
         let metrics = recorder.cluster(&event.cluster);
         let result = match event.asked {
@@ -549,6 +551,8 @@ impl Supervisor {
                 }
             }
         }
+        let svid = self.plan.identity.as_ref().and_then(|identity| identity.svid());
+        facts.extend(svid.map(|svid| ("identity".into(), svid.not_after)));
         self.registry.recorder().process().set_certificates(facts);
     }
 

@@ -349,6 +349,7 @@ fn trust(ca: Option<&Path>) -> Result<Arc<ClientTls>, CommandFailure> {
         identity: None,
         min_version: MinVersion::default(),
         peer_names: Vec::new(),
+        spiffe: None,
         insecure_skip_verify: false,
         alpn: Vec::new(),
     };

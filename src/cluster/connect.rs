@@ -371,6 +371,7 @@ mod tests {
                 identity: None,
                 min_version: MinVersion::Tls12,
                 peer_names: Vec::new(),
+                spiffe: None,
                 insecure_skip_verify: true,
                 alpn: Vec::new(),
             });

@@ -135,6 +135,7 @@ async fn trusting(ca: Option<PathBuf>) -> Result<Arc<ClientTls>, String> {
         identity: None,
         min_version: MinVersion::Tls12,
         peer_names: Vec::new(),
+        spiffe: None,
         insecure_skip_verify: false,
         alpn: vec![Alpn::Http1],
     };

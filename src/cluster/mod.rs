@@ -32,6 +32,7 @@ mod state;
 mod sticky;
 #[cfg(test)]
 mod testing;
+pub mod workload_api;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -87,6 +87,8 @@ object! {
         policies: Sp<Map<Policy>> = "{}";
         /// settings for every route and cluster
         defaults: Sp<Defaults> = "{}";
+        /// SPIFFE agent that issues the certificate for `tls.spiffe`
+        identity: Option<Sp<tls::IdentitySource>> = none;
         /// metrics, logs, traces
         telemetry: Sp<Telemetry> = "{}";
         /// API and dashboard

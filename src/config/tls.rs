@@ -17,9 +17,11 @@ object! {
     /// TLS for clients.
     ListenerTls = "listener.tls" {
         /// chosen by SNI, first is the default; watched, reloaded on change
-        certificates: Option<Sp<List<Certificate>>> = none as "required without `acme`";
+        certificates: Option<Sp<List<Certificate>>> = none as "required without `acme` or `spiffe`";
         /// gets and renews certificates automatically, and accepts the authority's terms of service
         acme: Option<Sp<Acme>> = none;
+        /// IDs that clients may have; mutual TLS with the SVID of `identity`, instead of `certificates` and `client_auth`
+        spiffe: Option<Sp<Many<String>>> = none;
         /// the oldest version accepted; quote it: "1.3"
         min_version: Sp<TlsVersion> = "1.2";
         /// client certificates (mTLS)
@@ -66,6 +68,14 @@ object! {
 }
 
 object! {
+    /// Source of the proxy's own identity.
+    IdentitySource = "identity" {
+        /// socket of the SPIFFE Workload API, `unix:/run/spire/sockets/agent.sock`
+        spiffe: Sp<String> = req;
+    }
+}
+
+object! {
     /// Certificates of clients.
     ClientAuth = "tls.client_auth" {
         /// makes client certificates required or optional
@@ -92,6 +102,8 @@ object! {
         cert: Option<Sp<FilePath>> = none;
         /// key of the client certificate; may be the same file
         key: Option<Sp<FilePath>> = none;
+        /// IDs that endpoints may have; mutual TLS with the SVID of `identity`, instead of files and `peer_names`
+        spiffe: Option<Sp<Many<String>>> = none;
         /// the oldest version accepted
         min_version: Sp<TlsVersion> = "1.2";
         /// accepts any certificate; causes a warning at every start

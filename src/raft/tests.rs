@@ -201,6 +201,7 @@ fn settings(file: &Path) -> VoterSettings {
     let issued = authority.issue("a", &["fleet"]);
     let server = ServerSettings {
         acme: None,
+        spiffe: None,
         certificates: vec![CertificateSource {
             cert: issued.cert,
             key: issued.key,
@@ -216,6 +217,7 @@ fn settings(file: &Path) -> VoterSettings {
         identity: None,
         min_version: MinVersion::Tls13,
         peer_names: Vec::new(),
+        spiffe: None,
         insecure_skip_verify: false,
         alpn: Vec::new(),
     };

@@ -155,6 +155,10 @@ impl RefusalCause {
     /// Text for the log: the cause, and the configuration key that changes it.
     fn explain(&self, listener: &Listener) -> String {
         let name = &*listener.name;
+        let uses_spiffe = listener
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.settings().spiffe.is_some());
         let most = |limit: Option<u32>| limit.map_or_else(String::new, |limit| limit.to_string());
         match self {
             Self::Full => format!(
@@ -174,6 +178,9 @@ impl RefusalCause {
                 "it begins with a PROXY header, which is only read with `listeners.{name}.proxy_protocol` and from addresses \
                  in `listeners.{name}.trusted_proxies`"
             ),
+            Self::Tls(error) if uses_spiffe && error.failure != HandshakeFailure::NotTls => {
+                format!("TLS handshake: {} (`listeners.{name}.tls.spiffe`)", error.source)
+            }
             Self::Tls(error) => format!("TLS handshake: {}", handshake(error, name)),
             Self::Late(ConnectionStep::ProxyHeader) => format!(
                 "no PROXY header came within {:?} (`listeners.{name}.proxy_protocol`, `timeouts.tls_handshake`)",

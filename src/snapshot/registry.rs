@@ -14,6 +14,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -29,7 +30,9 @@ use bellwether_cluster::{ClusterState, EndpointState};
 use bellwether_message::session::Keyring;
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
-use bellwether_net::tls::{ClientSettings, ClientTls, ServerSettings, ServerTls, TlsProblem};
+use bellwether_net::tls::{
+    ClientSettings, ClientTls, ServerSettings, ServerTls, TlsProblem, WorkloadIdentity,
+};
 use bellwether_store::TransactionStore;
 use bellwether_telemetry::Recorder;
 
@@ -63,6 +66,7 @@ pub(super) struct KnownState {
     /// TLS contexts, the newest last. There are several only while connections from before a reload still use an old one.
     servers: HashMap<Arc<str>, Vec<KeptRecord<ServerTls>>>,
     clients: HashMap<Arc<str>, Vec<KeptRecord<ClientTls>>>,
+    identities: Vec<KeptRecord<WorkloadIdentity>>,
     /// Stores that proxies share, the newest last.
     fleets: Vec<KeptRecord<FleetStore>>,
     /// Queues of copied writes, with the names of their clusters.
@@ -287,6 +291,18 @@ impl StateStore {
         Ok(made)
     }
 
+    /// Identity from the agent at a socket: the existing one with its SVID, if there is one.
+    pub fn identity(&self, socket: &Path) -> Arc<WorkloadIdentity> {
+        let now = self.now();
+        let identities = &mut self.known.lock().identities;
+        if let Some(same) = identities.iter_mut().find(|kept| kept.value.socket() == socket) {
+            return same.take(now);
+        }
+        let made = Arc::new(WorkloadIdentity::new(socket.to_owned()));
+        identities.push(KeptRecord::new(Arc::clone(&made), now));
+        made
+    }
+
     /// Store that the proxies of a fleet share: the existing one with its connections if the settings are equal.
     pub fn fleet(&self, settings: FleetSettings) -> Arc<FleetStore> {
         let now = self.now();
@@ -312,6 +328,7 @@ impl StateStore {
         known.issuer_keys.retain(|_, kept| kept.keep(now, after));
         known.routes.retain(|_, kept| kept.keep(now, after));
         known.members.retain(|name, _| known.clusters.contains_key(name));
+        known.identities.retain_mut(|kept| kept.keep(now, after));
         known.fleets.retain_mut(|kept| kept.keep(now, after));
         known.servers.retain(|_, kept| {
             kept.retain_mut(|kept| kept.keep(now, after));

@@ -90,6 +90,7 @@ impl Site {
                 .map(|Issued { cert, key, .. }| Identity { cert, key }),
             min_version: MinVersion::Tls13,
             peer_names: Vec::new(),
+            spiffe: None,
             insecure_skip_verify: false,
             alpn: vec![Alpn::Http2],
         };

@@ -34,6 +34,7 @@ impl AcmeTransport {
         let settings = ClientSettings {
             server_name: None,
             peer_names: Vec::new(),
+            spiffe: None,
             ca: ca.map(Path::to_owned),
             identity: None,
             min_version: MinVersion::Tls12,

@@ -23,6 +23,7 @@ use super::names::NamePattern;
 use super::peer_names::NamedServers;
 use super::pinned::PinnedServers;
 use super::problem::{Material, TlsProblem, TlsProblemKind};
+use super::spiffe::SpiffePeers;
 use super::{
     Alpn, Changed, HandshakeError, HandshakeFailure, MinVersion, TlsInfo, alpn_on_the_wire, provider,
     signature,
@@ -42,6 +43,8 @@ pub struct ClientSettings {
     pub min_version: MinVersion,
     /// Patterns, one of which must match a name in the certificate; if empty, the certificate must have the server name.
     pub peer_names: Vec<NamePattern>,
+    /// Identity of the workload and allowed IDs, instead of `ca`, `identity` and `peer_names`.
+    pub spiffe: Option<SpiffePeers>,
     /// True to accept every certificate. For experiments; the configuration check warns about it.
     pub insecure_skip_verify: bool,
     /// Protocols to offer, the preferred one first; empty offers none.
@@ -167,6 +170,9 @@ impl ClientTls {
     }
 
     async fn shake_hands(&self, io: Io, host: &str, offer: Offer) -> Result<(Io, TlsInfo), HandshakeError> {
+        if let Some(spiffe) = &self.settings.spiffe {
+            Box::pin(spiffe.identity.require()).await?;
+        }
         let name = match &self.server_name {
             Some(name) => name.clone(),
             None => parse_name(host).map_err(|problem| HandshakeError {
@@ -244,6 +250,9 @@ impl ClientMaterial {
         config.alpn_protocols = alpn_on_the_wire(&settings.alpn);
         // Sessions are kept per server name; an endpoint dialled by address has its own.
         config.resumption = Resumption::in_memory_sessions(1024);
+        if let Some(spiffe) = &settings.spiffe {
+            spiffe.present(&mut config);
+        }
         let own = identity.as_ref().and_then(|certified| certified.key.cert.first());
         let common_name = own.and_then(certificate::common_name);
         let identity = identity
@@ -268,6 +277,9 @@ fn load_verifier(
     files: &mut CertificateFiles,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, TlsProblem> {
+    if let Some(spiffe) = &settings.spiffe {
+        return Ok(spiffe.verifier());
+    }
     // A configured file must be valid even while nothing is verified, because it will be needed when verification is turned on.
     let roots = match &settings.ca {
         Some(path) => Some(files.authorities(path)?),

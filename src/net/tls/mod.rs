@@ -14,8 +14,10 @@ mod pinned;
 mod problem;
 mod server;
 mod signature;
+mod spiffe;
 #[cfg(test)]
 mod tests;
+mod workload;
 
 use std::fmt;
 use std::io;
@@ -33,6 +35,8 @@ pub use client::{ClientSettings, ClientTls, Identity};
 pub use names::NamePattern;
 pub use problem::{Material, TlsProblem, TlsProblemKind};
 pub use server::{CertificateSource, ClientAuth, ServerSettings, ServerTls, covers};
+pub use spiffe::SpiffePeers;
+pub use workload::{Svid, SvidUpdate, WorkloadIdentity};
 
 /// TLS session with a client, over any stream.
 pub(super) type ServerStream = tokio_rustls::server::TlsStream<Io>;
@@ -236,11 +240,13 @@ impl HandshakeFailure {
             Self::RefusedByPeer => {
                 "see its log; does it want a client certificate (`tls.cert`, `tls.key`) or another name (`tls.server_name`)?"
             }
-            Self::NameNotAllowed => "if it is the right server, allow its name in `tls.peer_names`",
-            // Servers always have a certificate, and revocation lists do not apply to them.
-            Self::Io | Self::Protocol | Self::NoCertificate | Self::Revoked => {
-                "see its log, and what is between it and us"
+            Self::NameNotAllowed => {
+                "if it is the right server, allow its name in `tls.peer_names` or `tls.spiffe`"
             }
+            // Servers always have a certificate, so the missing one is that of this proxy.
+            Self::NoCertificate => "check the SPIFFE agent, and the registration of this workload",
+            Self::Revoked => "replace its certificate",
+            Self::Io | Self::Protocol => "see its log, and what is between it and us",
         }
     }
 

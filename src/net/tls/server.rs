@@ -30,6 +30,7 @@ use super::acme::{AcmeCertificates, AcmeSettings};
 use super::certificate::{self, CertificateFacts, CertificateFiles, Certified, Fingerprint};
 use super::pinned::{PinnedClients, Pins};
 use super::problem::{Material, TlsProblem, TlsProblemKind};
+use super::spiffe::SpiffePeers;
 use super::{Alpn, Changed, HandshakeError, MinVersion, NamePattern, TlsInfo, alpn_on_the_wire, provider};
 use crate::Io;
 
@@ -40,6 +41,8 @@ pub struct ServerSettings {
     pub certificates: Vec<CertificateSource>,
     /// Certificates from an ACME authority.
     pub acme: Option<AcmeSettings>,
+    /// Identity of the workload and allowed IDs, instead of all other certificates and `client_auth`.
+    pub spiffe: Option<SpiffePeers>,
     /// Oldest accepted TLS version.
     pub min_version: MinVersion,
     /// Client authentication; `None` requests no certificate.
@@ -95,6 +98,7 @@ struct ServerMaterial {
 
 #[derive(Clone, PartialEq, Eq)]
 struct TrustedIssuers {
+    spiffe: Option<SpiffePeers>,
     client_auth: Option<ClientAuth>,
     files: Fingerprint,
 }
@@ -175,6 +179,9 @@ impl ServerTls {
     /// # Errors
     /// The reason of the failure; the connection is closed then, after an alert where the protocol has one.
     pub async fn accept(&self, io: Io) -> Result<(Io, TlsInfo), HandshakeError> {
+        if let Some(spiffe) = &self.settings.spiffe {
+            Box::pin(spiffe.identity.require()).await?;
+        }
         let config = self.live.load().config.clone();
         let stream = match self.settings.acme.as_ref().and_then(|_| self.acme()) {
             None => TlsAcceptor::from(config).accept(io).await?,
@@ -234,16 +241,13 @@ impl ServerMaterial {
             }
             (None, None) => None,
         };
-        let mut config = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(settings.min_version.protocol_versions())
-            .map_err(|error| refused(&error))?
-            .with_client_cert_verifier(Arc::clone(&verifier))
-            .with_cert_resolver(Arc::new(loaded.served(acme.clone())));
-        config.alpn_protocols = alpn_on_the_wire(&settings.alpn);
-        config.ticketer = sessions.ticketer;
-        // One ticket is enough and costs half of two; clients that open more connections can resume from the same one.
-        config.send_tls13_tickets = 1;
-        config.session_storage = sessions.cache;
+        let config = handshake_config(
+            settings,
+            Arc::clone(&verifier),
+            loaded.served(acme.clone()),
+            sessions,
+        );
+        let config = config.map_err(|error| refused(&error))?;
         let used = loaded.files.and(&trust.files);
         let live = Self {
             config: Arc::new(config),
@@ -259,6 +263,27 @@ impl ServerMaterial {
         };
         Ok((live, problems))
     }
+}
+
+fn handshake_config(
+    settings: &ServerSettings,
+    verifier: Arc<dyn ClientCertVerifier>,
+    served: Served,
+    sessions: Sessions,
+) -> Result<ServerConfig, rustls::Error> {
+    if let Some(spiffe) = &settings.spiffe {
+        return spiffe.server(settings.min_version, &settings.alpn);
+    }
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(settings.min_version.protocol_versions())?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(served));
+    config.alpn_protocols = alpn_on_the_wire(&settings.alpn);
+    config.ticketer = sessions.ticketer;
+    // One ticket is enough and costs half of two; clients that open more connections can resume from the same one.
+    config.send_tls13_tickets = 1;
+    config.session_storage = sessions.cache;
+    Ok(config)
 }
 
 /// Certificates of a listener with their keys, and the files that they come from.
@@ -340,6 +365,7 @@ fn trusted_issuers(
         None => WebPkiClientVerifier::no_client_auth(),
     };
     let trust = TrustedIssuers {
+        spiffe: settings.spiffe.clone(),
         client_auth: settings.client_auth.clone(),
         files: files.fingerprint(),
     };

@@ -27,6 +27,7 @@ pub(super) fn serving(certificates: &[&Issued]) -> ServerSettings {
     };
     ServerSettings {
         acme: None,
+        spiffe: None,
         certificates: certificates.iter().map(source).collect(),
         min_version: MinVersion::Tls12,
         client_auth: None,
@@ -41,6 +42,7 @@ pub(super) fn trusting(authority: &Authority) -> ClientSettings {
         identity: None,
         min_version: MinVersion::Tls12,
         peer_names: Vec::new(),
+        spiffe: None,
         insecure_skip_verify: false,
         alpn: vec![Alpn::Http2, Alpn::Http1],
     }

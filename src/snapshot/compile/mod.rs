@@ -17,6 +17,7 @@ mod cluster;
 mod edge;
 mod expectations;
 mod fleet;
+mod identity;
 mod kubernetes;
 mod leader;
 mod listener;
@@ -54,6 +55,7 @@ use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::units::{self, WordOr};
 use bellwether_net::Address;
 use bellwether_net::clock::Clock;
+use bellwether_net::tls::WorkloadIdentity;
 use bellwether_raft::RaftClient;
 use bellwether_telemetry::{Bounds, Recorder, RecorderSettings};
 
@@ -79,6 +81,8 @@ struct CompileContext<'a> {
     guards: breaker::BreakerPlans,
     /// Store that proxies share.
     fleet: Option<Arc<FleetStore>>,
+    /// Identity from the Workload API.
+    identity: Option<Arc<WorkloadIdentity>>,
     /// Client of the voters.
     raft: Option<Arc<RaftClient>>,
     /// Clusters that the proxy replicates.
@@ -139,6 +143,7 @@ pub fn compile(
         certificates: Vec::new(),
         guards: breaker::BreakerPlans::new(),
         fleet: None,
+        identity: None,
         raft: None,
         replicated: Vec::new(),
         sessions: session::SessionPlans::default(),
@@ -146,6 +151,7 @@ pub fn compile(
         login_clusters: allow::login_clusters(document),
         at_start: generation <= 1,
     };
+    cx.identity = identity::workload(&mut cx);
     cx.guards = breaker::plans(&cx);
     cx.fleet = fleet::store(&mut cx);
     let voter = raft::voter(&mut cx);
@@ -185,6 +191,7 @@ pub fn compile(
                 .collect(),
             probes: clusters.iter().filter_map(|made| made.probe.clone()).collect(),
             certificates,
+            identity: cx.identity,
             admin,
             voter,
             metrics: telemetry.metrics,

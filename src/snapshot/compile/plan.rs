@@ -12,7 +12,7 @@ use bellwether_cluster::discovery::{self, DiscoverySource, dns, file, fixed, htt
 use bellwether_cluster::probe;
 use bellwether_config as config;
 use bellwether_net::Address;
-use bellwether_net::tls::{Changed, ClientTls, ServerTls, TlsProblem};
+use bellwether_net::tls::{Changed, ClientTls, ServerTls, TlsProblem, WorkloadIdentity};
 use bellwether_telemetry::{AccessOutput, LogFormat, LogLevel};
 
 /// Settings for the supervisor.
@@ -24,6 +24,8 @@ pub struct Plan {
     pub probes: Vec<ProbePlan>,
     /// TLS contexts whose files are to be watched.
     pub certificates: Vec<Certificates>,
+    /// Identity that is to be fetched from a SPIFFE agent.
+    pub identity: Option<Arc<WorkloadIdentity>>,
     /// Settings of the admin listener; none if it is off.
     pub admin: Option<AdminSettings>,
     /// Settings of the Raft voter; none if this proxy does not vote.

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::{Certificates, CompileContext};
+use super::{Certificates, CompileContext, identity};
+use bellwether_config::Sp;
 use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::process::FleetTls;
 use bellwether_config::tls::{ClientAuthMode, ClusterTls, ListenerTls, TlsVersion};
 use bellwether_config::units::FilePath;
-use bellwether_config::{Many, Sp};
 use bellwether_net::tls::{
     AcmeSettings, Alpn, CertificateFacts, CertificateSource, ClientAuth, ClientSettings, ClientTls, Identity,
     Material, MinVersion, NamePattern, ServerSettings, ServerTls, TlsProblem, TlsProblemKind as Kind,
@@ -59,6 +59,7 @@ pub(super) fn server(
     let settings = ServerSettings {
         certificates,
         acme,
+        spiffe: identity::clients(tls, cx),
         min_version: min_version(tls.min_version.value),
         client_auth,
         alpn: alpn.to_vec(),
@@ -83,7 +84,7 @@ pub(super) fn server(
 }
 
 fn require_certificates(tls: &ListenerTls, at: Span, cx: &mut CompileContext<'_>) -> Option<()> {
-    if tls.certificates.is_some() || tls.acme.is_some() {
+    if tls.certificates.is_some() || tls.acme.is_some() || tls.spiffe.is_some() {
         return Some(());
     }
     let label =
@@ -140,7 +141,8 @@ pub(super) fn wanted(
         ca: tls.ca.as_ref().map(|file| file.path.clone()),
         identity,
         min_version: min_version(tls.min_version.value),
-        peer_names: peer_names(tls, cx),
+        peer_names: identity::peer_names(tls, cx),
+        spiffe: identity::servers(tls, cx),
         insecure_skip_verify: tls.insecure_skip_verify.value,
         alpn: alpn.to_vec(),
     };
@@ -165,41 +167,6 @@ pub(super) fn wanted(
     }
 }
 
-/// Patterns for the names of servers. Reports those that would verify nothing, or could never match.
-fn peer_names(tls: &ClusterTls, cx: &mut CompileContext<'_>) -> Vec<NamePattern> {
-    let Some(names) = &tls.peer_names else {
-        return Vec::new();
-    };
-    if tls.insecure_skip_verify.value {
-        let message = "`peer_names` is not verified with `insecure_skip_verify`";
-        cx.error(
-            "E0205",
-            message,
-            tls.insecure_skip_verify.key,
-            "remove this, and set `ca`",
-        );
-    }
-    patterns(names, cx)
-}
-
-fn patterns(names: &Sp<Many<String>>, cx: &mut CompileContext<'_>) -> Vec<NamePattern> {
-    if names.is_empty() {
-        cx.error(
-            "E0621",
-            "no peer is allowed",
-            names.span,
-            "write at least one name",
-        );
-    }
-    for name in names.iter() {
-        if let Some(advice) = NamePattern::mistake(name) {
-            let message = format!("`{}` can match no certificate", name.value);
-            cx.error("E0621", message, name.span, advice);
-        }
-    }
-    names.iter().map(|name| NamePattern::new(name)).collect()
-}
-
 /// TLS contexts for both ends of connections between proxies.
 pub(super) fn mutual(
     owner: &str,
@@ -217,11 +184,13 @@ pub(super) fn mutual(
         }),
         min_version: MinVersion::Tls13,
         peer_names: Vec::new(),
+        spiffe: None,
         insecure_skip_verify: false,
         alpn: vec![Alpn::Http2],
     };
     let server = ServerSettings {
         acme: None,
+        spiffe: None,
         client_auth: Some(ClientAuth {
             required: true,
             ca: ca.path.clone(),

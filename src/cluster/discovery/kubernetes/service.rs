@@ -58,7 +58,7 @@ impl ServiceFollower {
         let held_until = self.held_until.take();
         let (members, lack) = match slices.state(&self.service.name, &self.service.port) {
             ServiceState::Unusable(why) => return self.failed(&format!("{subject} {why}"), now),
-            ServiceState::Members(members) => (members, format!("{subject} has no ready endpoint")),
+            ServiceState::Members(members) => (members, None),
             ServiceState::Missing => {
                 let lack = format!("{subject} has no EndpointSlice; check that it exists and has a selector");
                 let until = held_until.unwrap_or(now + self.service.hold);
@@ -69,7 +69,7 @@ impl ServiceFollower {
                         ..self.failed(&lack, now)
                     };
                 }
-                (Vec::new(), lack)
+                (Vec::new(), Some(lack))
             }
         };
         self.has_members = !members.is_empty();
@@ -78,12 +78,12 @@ impl ServiceFollower {
             cluster: Arc::clone(&self.cluster),
             source: SourceKind::Kubernetes,
             at: now,
-            asked: match (self.has_members, is_changed) {
-                (false, _) => QueryResult::Empty,
-                (true, true) => QueryResult::Changed,
-                (true, false) => QueryResult::Unchanged,
+            asked: match (&lack, is_changed) {
+                (Some(_), _) => QueryResult::Empty,
+                (None, true) => QueryResult::Changed,
+                (None, false) => QueryResult::Unchanged,
             },
-            detail: (is_changed && !self.has_members).then(|| lack.into()),
+            detail: lack.map(Arc::from),
             stale: false,
             members: is_changed.then(|| self.reported.insert(members).clone()),
         }

@@ -1,0 +1,31 @@
+image: bellwether:0.1.0
+imagePullSecrets: []
+replicas: 2
+podAnnotations: {}
+
+resources:
+  requests: { cpu: 100m, memory: 64Mi }
+  limits: { memory: 512Mi }
+
+service:
+  type: ClusterIP
+  ports:
+    - { name: http, port: 80, targetPort: 8080 }
+
+# Further files below /var/run/bellwether, as sources of a projected volume: [{ secret: { name: web-tls } }]
+files: []
+
+# Longer than `runtime.drain.min` and `max` together.
+terminationGracePeriodSeconds: 80
+
+# The configuration: `--set-file config=bellwether.yaml`. Running pods reload it. The probes need the metrics on port 9901.
+config: |
+  listeners:
+    web: ":8080"
+  routes:
+    - cluster: app
+  clusters:
+    app:
+      discovery: { kubernetes: { service: app } }
+  telemetry:
+    metrics: { address: ":9901" }

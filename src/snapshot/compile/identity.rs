@@ -1,0 +1,118 @@
+//! Identities in mutual TLS: that of the workload, and the names that peers may have.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::CompileContext;
+use bellwether_config::diagnostic::Span;
+use bellwether_config::tls::{ClusterTls, ListenerTls};
+use bellwether_config::{Many, Sp};
+use bellwether_net::tls::{NamePattern, SpiffePeers, WorkloadIdentity};
+
+/// Identity from the Workload API; none if there is no such block, or an error in it.
+pub(super) fn workload(cx: &mut CompileContext<'_>) -> Option<Arc<WorkloadIdentity>> {
+    let written = &cx.document.config.identity.as_ref()?.spiffe;
+    let text = written.value.as_str();
+    let path = text
+        .strip_prefix("unix://")
+        .or_else(|| text.strip_prefix("unix:"));
+    let path = Path::new(path.unwrap_or(text));
+    if !path.is_absolute() {
+        let message = format!("`{text}` is not the absolute path of a Unix socket");
+        cx.error("E0306", message, written.span, format!("write `{USUAL_SOCKET}`"));
+        return None;
+    }
+    Some(cx.registry.identity(path))
+}
+
+/// Clients of a listener with `tls.spiffe`.
+pub(super) fn clients(tls: &ListenerTls, cx: &mut CompileContext<'_>) -> Option<SpiffePeers> {
+    let replaced = [
+        tls.certificates.as_ref().map(|field| field.key),
+        tls.acme.as_ref().map(|field| field.key),
+        tls.client_auth.is_written().then_some(tls.client_auth.key),
+    ];
+    peers(tls.spiffe.as_ref()?, &replaced, cx)
+}
+
+/// Servers of a cluster with `tls.spiffe`.
+pub(super) fn servers(tls: &ClusterTls, cx: &mut CompileContext<'_>) -> Option<SpiffePeers> {
+    let replaced = [
+        tls.ca.as_ref().map(|field| field.key),
+        tls.cert.as_ref().map(|field| field.key),
+        tls.key.as_ref().map(|field| field.key),
+        tls.peer_names.as_ref().map(|field| field.key),
+        tls.insecure_skip_verify
+            .value
+            .then_some(tls.insecure_skip_verify.key),
+    ];
+    peers(tls.spiffe.as_ref()?, &replaced, cx)
+}
+
+fn peers(
+    ids: &Sp<Many<String>>,
+    replaced: &[Option<Span>],
+    cx: &mut CompileContext<'_>,
+) -> Option<SpiffePeers> {
+    for key in replaced.iter().flatten() {
+        let message = "`spiffe` provides the certificate and verifies the peer";
+        cx.error("E0205", message, *key, "remove this, or `spiffe`");
+    }
+    for id in ids
+        .iter()
+        .filter(|id| !id.starts_with("spiffe://") && NamePattern::mistake(id).is_none())
+    {
+        let advice = "write the IDs that peers may have: `spiffe://prod/ns/shop/sa/*`";
+        cx.error(
+            "E0621",
+            format!("`{}` is not a SPIFFE ID", id.value),
+            id.span,
+            advice,
+        );
+    }
+    if cx.document.config.identity.is_none() {
+        let advice = format!("add `identity: {{ spiffe: \"{USUAL_SOCKET}\" }}` at the top level");
+        cx.error("E0202", "`spiffe` needs the socket of an agent", ids.key, advice);
+    }
+    Some(SpiffePeers {
+        allowed: patterns(ids, cx),
+        identity: cx.identity.clone()?,
+    })
+}
+
+/// Patterns for the names of servers. Reports those that would verify nothing, or could never match.
+pub(super) fn peer_names(tls: &ClusterTls, cx: &mut CompileContext<'_>) -> Vec<NamePattern> {
+    let Some(names) = &tls.peer_names else {
+        return Vec::new();
+    };
+    if tls.insecure_skip_verify.value {
+        let message = "`peer_names` is not verified with `insecure_skip_verify`";
+        cx.error(
+            "E0205",
+            message,
+            tls.insecure_skip_verify.key,
+            "remove this, and set `ca`",
+        );
+    }
+    patterns(names, cx)
+}
+
+fn patterns(names: &Sp<Many<String>>, cx: &mut CompileContext<'_>) -> Vec<NamePattern> {
+    if names.is_empty() {
+        cx.error(
+            "E0621",
+            "no peer is allowed",
+            names.span,
+            "write at least one name",
+        );
+    }
+    for name in names.iter() {
+        if let Some(advice) = NamePattern::mistake(name) {
+            let message = format!("`{}` can match no certificate", name.value);
+            cx.error("E0621", message, name.span, advice);
+        }
+    }
+    names.iter().map(|name| NamePattern::new(name)).collect()
+}
+
+const USUAL_SOCKET: &str = "unix:/run/spire/sockets/agent.sock";

@@ -1,0 +1,259 @@
+"""Runs the manifests and Kubernetes discovery against a real control plane. See README.md."""
+
+import argparse
+import collections
+import contextlib
+import http.client
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from control_plane import NAMESPACE, SERVER, ControlPlane, Json, get, run, start, until
+from node import OBJECTS, run_pods
+
+HERE = Path(__file__).resolve().parent
+SLICES = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
+ORDERS = f"{SLICES}?labelSelector=kubernetes.io/service-name%3Dorders"
+EXAMPLE = "deploy/kubernetes/example"
+WEB, ADMIN = "127.0.0.1:8080", "127.0.0.1:9900"
+RATE, CONNECTIONS = 300, 30
+
+
+@contextlib.contextmanager
+def load(results: collections.Counter[str]) -> Iterator[None]:
+    """Sends requests on a fixed schedule, and counts `ok` or the kind of failure."""
+    stop, lock, began = threading.Event(), threading.Lock(), time.monotonic()
+
+    def client(due: float) -> None:
+        connection = http.client.HTTPConnection(WEB, timeout=30)
+        while not stop.wait(due - time.monotonic()):
+            due += CONNECTIONS / RATE
+            try:
+                connection.request("GET", "/")
+                response = connection.getresponse()
+                body = response.read().decode()
+                result = "ok" if response.status == 200 else f"{response.status} {response.getheader('x-bellwether-rejected', body)}"
+            except (OSError, http.client.HTTPException) as error:
+                result = type(error).__name__
+                connection.close()
+            with lock:
+                results[result] += 1
+        connection.close()
+
+    clients = [threading.Thread(target=client, args=[began + index / RATE], daemon=True) for index in range(CONNECTIONS)]
+    for each in clients:
+        each.start()
+    yield
+    stop.set()
+    for each in clients:
+        each.join()
+    print(f"        {dict(results)}, {results.total() / (time.monotonic() - began):.0f} requests/s", flush=True)
+
+
+def members() -> list[Json]:
+    return json.loads(get(ADMIN, "/api/v1/clusters/orders/endpoints")[1])["endpoints"]
+
+
+def logged(pattern: str, file: str = "proxy.log") -> re.Match[str]:
+    return until(f"`{pattern}` in {file}", lambda: re.search(pattern, "".join(log.read_text() for log in Path().glob(file))))
+
+
+def own_slice(name: str, service: str, endpoints: list[Json]) -> Json:
+    return {"metadata": {"name": name, "labels": {"kubernetes.io/service-name": service}},
+            "addressType": "IPv4", "ports": [{"name": "mesh", "port": 8443}], "endpoints": endpoints}
+
+
+class Trial:
+    def __init__(self, binary: str) -> None:
+        self.binary, self.api, self.failed = binary, ControlPlane(), 0
+        self.recorded: dict[str, bytes] = {}
+        threading.Thread(target=run_pods, args=[self.api, binary], daemon=True).start()
+
+    def check(self, claim: str, holds: object) -> None:
+        print("ok     " if holds else "FAILED ", claim, flush=True)
+        self.failed += not holds
+
+    def pods(self, selector: str = "app%3Dorders") -> list[Json]:
+        return self.api.call("GET", f"{OBJECTS}/pods?labelSelector={selector}")["items"]
+
+    @contextlib.contextmanager
+    def proxy(self, service: str = "orders", account: str = "shop", port: str = "mesh") -> Iterator[None]:
+        """A proxy outside the cluster, without retries and ejections, which would hide wrong endpoints."""
+        Path("token").write_text(self.api.token_of(account))
+        source = {"service": service, "port": port, "namespace": NAMESPACE, "server": SERVER, "token": "token", "ca": "api.crt"}
+        own = f"{EXAMPLE}/identity/shop.pem"
+        tls = {"ca": f"{EXAMPLE}/identity/ca.crt", "cert": own, "key": own, "peer_names": "spiffe://example/ns/*/sa/orders"}
+        Path("proxy.yaml").write_text(json.dumps({
+            "listeners": {"web": WEB}, "routes": [{"cluster": "orders", "retry": False}], "telemetry": {"access_log": {"only": "errors"}},
+            "clusters": {"orders": {"discovery": {"kubernetes": source}, "tls": tls, "load_balancing": "round_robin",
+                                    "outlier_detection": False, "connect_timeout": "5s"}},
+            "runtime": {"overload": False, "worker_threads": 1},
+        }).replace("false", "off"))
+        process = start("proxy", f"{shlex.quote(self.binary)} run -c proxy.yaml")
+        until("the proxy", lambda: get(ADMIN, "/livez"), 30)
+        yield
+        process.kill()
+        process.wait()
+
+    def example(self) -> None:
+        run(f"{EXAMPLE}/certificates.sh")
+        run(f"kubectl apply -k {EXAMPLE}")
+        run("kubectl rollout status deployment/orders deployment/shop")
+        self.check("shop calls orders through two sidecars, under Pod Security `restricted`", logged("hello from orders", "shop-*.app.log"))
+        self.check("pods get the zone of their node", all("topology.kubernetes.io/zone" in pod["metadata"]["labels"] for pod in self.pods()))
+        self.check("the port for probes serves nothing else", get(f"{self.pods()[0]['status']['podIP']}:8081")[0] == 404)
+
+    def components(self) -> None:
+        Path("deploy/job").mkdir()
+        pod = {"restartPolicy": "Never", "containers": [{"name": "app", "image": "app"}],
+               "initContainers": [{"name": "own", "image": "app"}],
+               "volumes": [{"name": "bellwether-config"}, {"name": "bellwether-identity"}]}
+        metadata = {"name": "job", "labels": {"bellwether/sidecar": "true", "bellwether/capture": "true"}}
+        job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": {"template": {"spec": pod}}}
+        Path("deploy/job/job.json").write_text(json.dumps(job))
+        Path("deploy/job/kustomization.yaml").write_text("resources: [job.json]\ncomponents: [../kubernetes/sidecar, ../kubernetes/capture]\n")
+        order = run("kubectl -n default apply --dry-run=server -k deploy/job -o jsonpath={..initContainers[*].name}")
+        self.check("capture and sidecar start before the init containers of a Job", order == "bellwether-capture bellwether own")
+
+    def chart(self) -> None:
+        Path("edge.yaml").write_text(Path(EXAMPLE, "shop-proxy.yaml").read_text().replace("127.0.0.1:15001", '":8080"')
+                                     .replace("match: { host: orders }, ", ""))
+        run("helm lint --strict deploy/helm/bellwether")
+        run("helm install plain deploy/helm/bellwether --set replicas=1")
+        run("helm install edge deploy/helm/bellwether --set replicas=1,files[0].secret.name=shop-identity --set-file config=edge.yaml")
+        run("kubectl rollout status deployment/plain deployment/edge")
+        address = self.pods("app.kubernetes.io/instance%3Dedge")[0]["status"]["podIP"]
+        self.check("the Helm chart starts with its defaults, and serves with a configuration", get(f"{address}:8080")[0] == 200)
+        run("helm uninstall plain edge")
+
+    def mistakes(self) -> None:
+        self.recorded["forbidden.json"] = self.api.open("GET", ORDERS, token=self.api.token_of("default")).read()
+        run("kubectl delete role bellwether-discovery")
+        with self.proxy(account="default"):
+            commands = logged("apply the Role: `(.*?)`")[1]
+            self.check("without rights the proxy is not ready", get(ADMIN, "/readyz")[0] == 503)
+            for command in commands.split(";"):
+                run(command)
+            self.check("the commands in its log grant them", until("members", members))
+        with self.proxy(port="443"):
+            self.check("a wrong port is reported with the right ones", logged(r"no target port 443.*`mesh` \(8443\)"))
+
+    def changes(self) -> tuple[collections.Counter[str], float]:
+        """Under load: every endpoint moves to another slice and back, and then the Deployment replaces all pods."""
+        results: collections.Counter[str] = collections.Counter()
+        until("three members", lambda: len(members()) == 3)
+        began = time.monotonic()
+        with load(results):
+            time.sleep(1)
+            slices = self.api.call("GET", ORDERS)["items"]
+            self.api.call("POST", SLICES, own_slice("orders-moved", "orders", [one for each in slices for one in each["endpoints"]]))
+            for each in slices:
+                self.api.call("DELETE", f"{SLICES}/{each['metadata']['name']}")
+            until("new slices", lambda: sum(len(each["endpoints"] or []) for each in self.api.call("GET", ORDERS)["items"]) == 6)
+            self.api.call("DELETE", f"{SLICES}/orders-moved")
+            run("kubectl rollout restart deployment/orders")
+            run("kubectl rollout status deployment/orders")
+            until("the end of the old pods", lambda: len(self.pods()) == 3)
+            time.sleep(2)
+        return results, results.total() / (time.monotonic() - began)
+
+    def rolling_update(self) -> None:
+        listed = self.recorded["list.json"] = self.api.open("GET", f"{ORDERS}&resourceVersion=0").read()
+        with self.proxy():
+            before = len(logged("(?s).+", "shop-*.app.log")[0].splitlines())
+            results, rate = self.changes()
+            self.check("a rolling update fails no request", set(results) == {"ok"})
+            self.check(f"the machine was idle enough for {RATE} requests/s", rate > 0.97 * RATE)
+            lines = logged("(?s).+", "shop-*.app.log")[0].splitlines()[before:]
+            self.check("the pod `shop` saw no failure", lines and all(line.startswith("hello") for line in lines))
+            expected = {(f"{pod['status']['podIP']}:8443", pod["spec"]["nodeName"]) for pod in self.pods()}
+            self.check("the members are the new pods, with zones", {(one["address"], f"node-{one['zone']}") for one in members()} == expected)
+        watch = f"{ORDERS}&watch=1&allowWatchBookmarks=true&timeoutSeconds=5&resourceVersion="
+        self.recorded["rolling-update.jsonl"] = self.api.open("GET", watch + json.loads(listed)["metadata"]["resourceVersion"]).read()
+
+    def follow_differences(self) -> None:
+        """The control: applies what each event adds and removes, and publishes the result as the service `differences`."""
+        slices: dict[str, Json] = {}
+        known: Json = {}
+        self.api.call("POST", SLICES, own_slice("differences", "differences", []))
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            for event in map(json.loads, self.api.open("GET", f"{ORDERS}&watch=1")):
+                name, endpoints = event["object"]["metadata"]["name"], event["object"]["endpoints"] or []
+                for address in slices.get(name, {}):
+                    known.pop(address, None)
+                slices[name] = {} if event["type"] == "DELETED" else {one["addresses"][0]: one for one in endpoints}
+                known |= slices[name]
+                self.api.call("PATCH", f"{SLICES}/differences", {"endpoints": list(known.values())})
+
+    def control(self) -> None:
+        threading.Thread(target=self.follow_differences, daemon=True).start()
+        with self.proxy("differences"):
+            self.check("control: a follower of differences fails requests", self.changes()[0]["503 no_endpoint"])
+
+    def outage(self) -> None:
+        results: collections.Counter[str] = collections.Counter()
+        self.api.call("PATCH", f"{OBJECTS}/services/orders", {"spec": {"ipFamilyPolicy": "RequireDualStack"}})
+        until("IPv6 slices", lambda: self.api.open("GET", ORDERS).read().count(b"fd00:244") == 3)
+        self.recorded["dual-stack.json"] = self.api.open("GET", ORDERS).read()
+        with self.proxy():
+            self.check("a dual-stack service has one member per pod", len(until("members", members)) == 3)
+            with load(results):
+                self.api.server.kill()
+                self.api.server.wait()
+                logged("the last endpoints stay")
+                time.sleep(5)
+            self.check("no request fails while the API server is away", set(results) == {"ok"})
+            self.api.start_server()
+            self.recorded["expired.jsonl"] = self.api.open("GET", f"{ORDERS}&watch=1&timeoutSeconds=5&resourceVersion=1").read()
+            run("kubectl scale deployment/orders --replicas 0")
+            self.check("after its restart, scaling to zero is followed", until("no members", lambda: not members()))
+        until("empty slices", lambda: b"addresses" not in self.api.open("GET", ORDERS).read())
+        self.recorded["no-pods.json"] = self.api.open("GET", ORDERS).read()
+
+
+def isolated(binary: Path, record: bool) -> int:
+    """Runs this script again in namespaces of its own, with no route and no variable that leads to another cluster."""
+    path = f"{os.environ['PATH']}:/usr/sbin"
+    needed = ["etcd", "kube-apiserver", "kube-controller-manager", "kubectl", "helm", "openssl", "ip", str(binary)]
+    if missing := [name for name in needed if not shutil.which(name, path=path)]:
+        sys.exit(f"not found: {', '.join(missing)}; see {HERE / 'README.md'}")
+    folder = tempfile.mkdtemp(prefix="bellwether-kubernetes-")
+    shutil.copytree(HERE.parents[1] / "deploy", Path(folder, "deploy"))
+    command = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child", sys.executable, str(HERE / "try.py"),
+               "--inside", "--binary", shutil.copy(binary, folder), *(["--record"] if record else [])]
+    if code := subprocess.call(command, cwd=folder, env={"PATH": path, "HOME": folder}):
+        print(f"the logs are in {folder}")
+    else:
+        shutil.rmtree(folder)
+    return code
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--binary", type=Path, default=HERE.parents[1] / "target/debug/bellwether")
+    parser.add_argument("--record", action="store_true", help="write the responses of the API server to recorded/")
+    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if not options.inside:
+        return isolated(options.binary.resolve(), options.record)
+    run("mount -n -t tmpfs none /run")
+    run("ip link set lo up")
+    trial = Trial(str(options.binary))
+    for part in [trial.example, trial.components, trial.chart, trial.mistakes, trial.rolling_update, trial.control, trial.outage]:
+        part()
+        for name, content in trial.recorded.items() if options.record else []:
+            (HERE / "recorded" / name).write_bytes(content)
+    return int(trial.failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
