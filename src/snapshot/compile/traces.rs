@@ -81,7 +81,7 @@ fn collector(written: &Tracing, cx: &mut CompileContext<'_>) -> Option<TraceColl
     };
     let wanted = &written.tls;
     let has_files = wanted.ca.is_some() || wanted.cert.is_some();
-    let has_names = wanted.server_name.is_some() || wanted.peer_names.is_some();
+    let has_names = wanted.server_name.is_some() || wanted.peer_names.is_some() || wanted.spiffe.is_some();
     if !url.is_tls && (has_files || has_names || wanted.insecure_skip_verify.value) {
         let message = "`tls` has settings, but spans would be sent in plain text";
         cx.error(
