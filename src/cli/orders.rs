@@ -7,7 +7,7 @@ use bellwether_core::status::words::span;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
-use super::client::{self, AdminArgs, CommandFailure, escaped};
+use super::client::{self, AdminArgs, AdminClient, CommandFailure, escaped};
 use super::status::text;
 use bellwether_config::units::Scalar as _;
 
@@ -88,7 +88,7 @@ pub fn breaker(args: &BreakerArgs) -> ExitCode {
             ),
             (BreakerVerb::Close, None) => ("DELETE", json!({ "reason": reason }), "closed".to_owned()),
         };
-        for id in breakers_named(&args.name, &client.get("/api/v1/breakers").await?.done()?)? {
+        for id in breakers_named(&args.name, &client).await? {
             client
                 .send(
                     method,
@@ -105,7 +105,19 @@ pub fn breaker(args: &BreakerArgs) -> ExitCode {
 
 /// The breaker with this name, or its two halves in a cluster with a leader. A breaker that the route shares is only
 /// suggested, because an order would affect other routes.
-fn breakers_named(name: &str, list: &Value) -> Result<Vec<String>, CommandFailure> {
+async fn breakers_named(name: &str, client: &AdminClient) -> Result<Vec<String>, CommandFailure> {
+    let mut named = Vec::new();
+    for id in ["", "/write", "/read"].map(|half| format!("{name}{half}")) {
+        let answer = client.get(&format!("/api/v1/breakers/{}", escaped(&id))).await?;
+        if answer.status != http::StatusCode::NOT_FOUND {
+            answer.done()?;
+            named.push(id);
+        }
+    }
+    if !named.is_empty() {
+        return Ok(named);
+    }
+    let list = client.get("/api/v1/breakers").await?.done()?;
     let ids = |fits: &dyn Fn(&Value) -> bool| -> Vec<String> {
         let all = list["breakers"].as_array().into_iter().flatten();
         all.filter(|breaker| fits(breaker))
@@ -113,15 +125,6 @@ fn breakers_named(name: &str, list: &Value) -> Result<Vec<String>, CommandFailur
             .map(|breaker| text(&breaker["id"]))
             .collect()
     };
-    let named = ids(&|breaker| {
-        matches!(
-            text(&breaker["id"]).strip_prefix(name),
-            Some("" | "/read" | "/write")
-        )
-    });
-    if !named.is_empty() {
-        return Ok(named);
-    }
     let used = ids(&|breaker| {
         breaker["routes"]
             .as_array()

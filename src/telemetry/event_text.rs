@@ -25,6 +25,11 @@ impl EventDetails {
             EventKind::Config => Some(format!("The configuration has changed to {to}")),
             EventKind::Panic if to == "panic" => Some(format!("{subject} has too few available endpoints")),
             EventKind::Panic => Some(format!("{subject} has enough available endpoints again")),
+            EventKind::Replacement if to == "recalled" => {
+                Some("The state of the previous process is taken over".to_owned())
+            }
+            EventKind::Drain if to == "announced" => Some("The proxy announces a drain".to_owned()),
+            EventKind::Drain => Some(format!("The proxy is {to}")),
             EventKind::SelfHealth => Some(format!("This process is {to}")),
             EventKind::Overload => Some(format!("The overload level is {to}")),
             _ => None,
@@ -33,7 +38,7 @@ impl EventDetails {
             let reason = if self.reason.is_empty() {
                 String::new()
             } else {
-                format!(", {}", self.reason)
+                format!(", {}", self.reason.replace('_', " "))
             };
             format!("{subject}: {} {to}{reason}", self.kind.name())
         });
@@ -86,7 +91,8 @@ impl EventDetails {
             ("history_forked", _) => format!("The history of {subject} has forked"),
             _ if is_change && (from.is_empty() || from == to) => format!("{to} leads {subject}"),
             _ if is_change => format!("{to} leads {subject} instead of {from}"),
-            _ => return None,
+            (_, "") => return None,
+            (reason, _) => format!("Leadership of {subject}, {to}: {}", reason.replace('_', " ")),
         })
     }
 }

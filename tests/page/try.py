@@ -184,7 +184,7 @@ def restarts(stage: Stage, browser: Browser) -> None:
     look(stage, browser, "restart")
     stage.process.send_signal(signal.SIGUSR2)
     stage.process.wait()
-    browser.shows("#events", "recalled")
+    browser.shows("#events", "is taken over")
     look(stage, browser, "upgrade")
     stage.kill()
     browser.shows("#headline", "No connection")

@@ -59,6 +59,8 @@ pub struct ClusterFacts {
     pub is_needed: bool,
     /// True if the latest attempts at some endpoint have succeeded.
     pub succeeds: bool,
+    /// Requests of all its routes in the last ten seconds.
+    pub requests: u64,
     /// Requests that wait because of a concurrency limit.
     pub queued: u32,
     /// Leadership, unless a leader takes writes.
@@ -74,6 +76,8 @@ pub struct EndpointFacts {
     pub trouble: String,
     /// True if the trouble is a failed TLS handshake.
     pub fails_tls: bool,
+    /// True if the failures are old, and no attempt has confirmed or ended them.
+    pub is_unconfirmed: bool,
     /// Time since which the endpoint is out of service; none if it still gets requests.
     pub out_since: Option<Moment>,
     /// Time of the next test request, if one is planned.

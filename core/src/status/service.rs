@@ -25,7 +25,7 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
     let finding = breaker_open(cluster, routes)
         .or_else(|| down(cluster, routes))
         .or_else(|| {
-            failing(name, &troubles(cluster), routes)
+            failing(name, &troubles(cluster), routes, cluster.requests)
                 .filter(|finding| finding.may_begin || cluster.queued == 0)
         })
         .or_else(|| queued(cluster))?;
@@ -34,7 +34,7 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
 
 /// Problem of a route that forwards to no cluster.
 pub(super) fn of_route(route: &RouteFacts) -> Option<Finding> {
-    let finding = failing(&format!("route {}", route.name), "", &[route])?;
+    let finding = failing(&format!("route {}", route.name), "", &[route], route.requests)?;
     Some(with_damage(finding, format!("route/{}", route.name), &[route]))
 }
 
@@ -122,6 +122,17 @@ fn down(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
     if cluster.troubled.len() < cluster.endpoints || cluster.succeeds {
         return None;
     }
+    if cluster.troubled.iter().any(|endpoint| endpoint.is_unconfirmed) && !has_failures {
+        return Some(
+            Finding::new("down", name, Impact::Later, format!("{name} may still be down"))
+                .why(format!(
+                    "There are no recent requests. Last seen: {}",
+                    troubles(cluster)
+                ))
+                .does("Learns more from the next request.")
+                .you("Send a request to find out."),
+        );
+    }
     let finding = match cluster.troubled.iter().all(|endpoint| endpoint.fails_tls) {
         true => Finding::new("tls_failed", name, impact, format!("TLS to {name} fails")),
         false => Finding::new("down", name, impact, format!("{name} is down")),
@@ -130,7 +141,7 @@ fn down(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
     Some(finding.why(troubles(cluster)).does(does).you(advice(cluster)))
 }
 
-fn failing(name: &str, troubles: &str, routes: &[&RouteFacts]) -> Option<Finding> {
+fn failing(name: &str, troubles: &str, routes: &[&RouteFacts], all_requests: u64) -> Option<Finding> {
     let reaches =
         |route: &RouteFacts, percent| route.failed > 0 && route.failed * 100 >= route.requests * percent;
     let routes: Vec<_> = routes.iter().filter(|route| reaches(route, ENDS_AT)).collect();
@@ -173,9 +184,12 @@ fn failing(name: &str, troubles: &str, routes: &[&RouteFacts]) -> Option<Finding
         Impact::Refusing,
         format!("Requests to {name} fail"),
     );
+    let is_much = |failed, requests| failed >= LEAST_FAILURES && failed * 100 >= requests * BEGINS_AT;
+    // Failures can be spread over so many routes that none has enough of its own.
+    let is_widespread = is_much(routes.iter().map(|route| route.failed).sum(), all_requests);
     finding.may_begin = routes
         .iter()
-        .any(|route| route.newly_failed > 0 && route.failed >= LEAST_FAILURES && reaches(route, BEGINS_AT));
+        .any(|route| route.newly_failed > 0 && (is_widespread || is_much(route.failed, route.requests)));
     Some(finding.why(why).does(does).you(you))
 }
 

@@ -57,6 +57,7 @@ fn app(out: usize, failed: u64) -> StatusFacts {
             endpoints: 2,
             troubled: (0..out).map(endpoint).collect(),
             is_needed: true,
+            requests: 100,
             ..ClusterFacts::default()
         }],
         routes: vec![RouteFacts {
@@ -171,6 +172,20 @@ fn conditions_that_are_normal_begin_no_problem() {
 }
 
 #[test]
+fn single_failures_of_many_routes_add_up() {
+    let mut facts = app(0, 1);
+    let route = facts.routes.remove(0);
+    for count in 1..=5 {
+        facts.routes.push(RouteFacts {
+            name: count.to_string(),
+            requests: 2,
+            ..route.clone()
+        });
+        assert_eq!(Run::default().lasts(1, &facts).causes().len(), count / 5);
+    }
+}
+
+#[test]
 fn few_failures_begin_no_problem_but_keep_one_open() {
     let mut run = Run::default();
     assert!(run.lasts(5, &app(0, 4)).causes().is_empty());
@@ -225,6 +240,10 @@ fn failed_checks_hurt_only_if_requests_depend_on_them() {
         let finding = &run.lasts(1, &facts).journal.open()[0].finding;
         (finding.cause, finding.impact)
     };
+    assert_eq!(
+        first(|app| app.troubled[0].is_unconfirmed = true),
+        ("down", Impact::Later)
+    );
     assert_eq!(first(|_| {}), ("down", Impact::Refusing));
     assert_eq!(first(|app| app.is_needed = false), ("down", Impact::Covered));
     assert_eq!(

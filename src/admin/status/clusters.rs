@@ -31,6 +31,7 @@ pub(super) struct ClusterUsage {
     pub(super) has_failing_route: bool,
     pub(super) has_open_breaker: bool,
     pub(super) usable: usize,
+    pub(super) requests: u64,
     pub(super) failed: u64,
     /// Longest row of failures at an endpoint.
     pub(super) failures_in_row: u32,
@@ -79,6 +80,7 @@ pub(super) fn gather(
         let mut facts = ClusterFacts {
             name: cluster.name.to_string(),
             is_needed: usage.is_needed,
+            requests: usage.requests,
             queued,
             leader,
             ..ClusterFacts::default()
@@ -156,6 +158,9 @@ fn trouble(endpoint: &Endpoint, usage: &ClusterUsage, now: Moment) -> Option<End
     let fails_tls = failure
         .as_ref()
         .is_some_and(|failure| failure.kind == UpstreamFailure::Tls);
+    let is_old = failure
+        .as_ref()
+        .is_some_and(|failure| now.since(failure.at) >= RECENT);
     let (trouble, out_since) = if !endpoint.is_usable() {
         let mut grounds = endpoint.state.arbiter.grounds().into_iter();
         let (source, ground) =
@@ -187,17 +192,18 @@ fn trouble(endpoint: &Endpoint, usage: &ClusterUsage, now: Moment) -> Option<End
         )
     } else {
         // Behind an open breaker, there are no attempts that could confirm the failure.
-        let holds = |failure: &DescribedFailure| match usage.has_open_breaker {
+        let holds = match usage.has_open_breaker {
             true => endpoint.metrics.recent.counts().successes_in_row == 0,
-            false => in_row >= FAILING && now.since(failure.at) < RECENT,
+            false => in_row >= FAILING,
         };
-        (failure.filter(holds)?.what, None)
+        (failure.filter(|_| holds)?.what, None)
     };
     let awaits_probe = endpoint.state.availability().awaits_probe();
     Some(EndpointFacts {
         address: endpoint.label.to_string(),
         trouble,
         fails_tls,
+        is_unconfirmed: is_old && out_since.is_none(),
         out_since,
         next_test: endpoint.state.ejection.view(now).until.filter(|_| awaits_probe),
         test_due_for: Duration::ZERO,

@@ -20,13 +20,15 @@ pub(super) fn gather(
     usage: &mut [ClusterUsage],
     facts: &mut StatusFacts,
 ) -> TrafficSum {
-    let mut traffic = TrafficSum::default();
-    snapshot.unrouted.sample(&mut traffic);
+    let (mut traffic, mut own) = (sample_unrouted(snapshot), TrafficSum::default());
     let mut shut: BTreeMap<&str, (&ActiveBreaker, Vec<&Route>)> = BTreeMap::new();
     for route in snapshot.routes.iter() {
-        let counts = route.metrics.sample(&mut traffic);
+        // Questions to a login service are no requests of users.
+        let is_own = route.name.starts_with("forward_auth/");
+        let counts = route.metrics.sample(if is_own { &mut own } else { &mut traffic });
         for id in route.action.clusters() {
             usage[id.0 as usize].is_needed |= route.fallback.is_none();
+            usage[id.0 as usize].requests += u64::from(counts.requests);
         }
         let mut open = None;
         for breaker in route
@@ -58,17 +60,31 @@ pub(super) fn gather(
         .values()
         .filter_map(|(breaker, routes)| order(board, state, breaker, routes));
     facts.notices.extend(orders);
+    facts
+        .notices
+        .extend(endpoint_breakers(snapshot).filter_map(|breaker| order(board, state, breaker, &[])));
+    traffic
+}
+
+/// Samples the requests without a route, including captured ones, for which all listeners share a handle.
+fn sample_unrouted(snapshot: &Snapshot) -> TrafficSum {
+    let mut traffic = TrafficSum::default();
+    snapshot.unrouted.sample(&mut traffic);
+    let mut listeners = snapshot.listeners.iter();
+    if let Some(passed) = listeners.find_map(|listener| listener.capture.as_ref()?.unrouted.as_ref()) {
+        passed[0].metrics.sample(&mut traffic);
+    }
+    traffic
+}
+
+fn endpoint_breakers(snapshot: &Snapshot) -> impl Iterator<Item = &ActiveBreaker> {
     let guarded = snapshot
         .clusters
         .iter()
         .filter(|cluster| !cluster.guards.is_empty());
-    let of_endpoints = guarded
+    guarded
         .flat_map(|cluster| &cluster.endpoints)
-        .flat_map(|endpoint| &endpoint.guards);
-    facts
-        .notices
-        .extend(of_endpoints.filter_map(|breaker| order(board, state, breaker, &[])));
-    traffic
+        .flat_map(|endpoint| &endpoint.guards)
 }
 
 fn route_facts(
