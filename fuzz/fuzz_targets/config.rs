@@ -27,7 +27,8 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
             }
             let _said = render::text(&document.diagnostics, look);
         }
-        Err(diagnostics) => {
+        Err(mut diagnostics) => {
+            config::advice::advise(&reader, &mut diagnostics, &|_, _| {});
             assert!(diagnostics.has_errors());
             assert!(!render::text(&diagnostics, look).is_empty());
             let _forms = (

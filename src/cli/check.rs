@@ -6,9 +6,13 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 
-use bellwether_config::check::same_registries;
+use bellwether_config::advice::advise;
+use bellwether_config::check::{same_registries, surprises};
 use bellwether_config::render::{self, Look};
 use bellwether_config::{ConfigReader, Diagnostic, Diagnostics, Document, Severity};
+use bellwether_snapshot::compile::{self, Compiled};
+
+use crate::preflight;
 
 /// Default locations of the configuration file.
 const SEARCHED: [&str; 2] = ["./bellwether.yaml", "/etc/bellwether/bellwether.yaml"];
@@ -25,7 +29,7 @@ pub struct CheckArgs {
     /// Fail on warnings too
     #[arg(long)]
     strict: bool,
-    /// Also show hints
+    /// Also show all hints, and sample requests for each route
     #[arg(short, long)]
     verbose: bool,
     /// Format of the output
@@ -46,20 +50,22 @@ pub enum CheckFormat {
     Sarif,
 }
 
-/// Runs the command. `compile` performs the remaining checks (certificates, tests) and returns the number of tests that
-/// passed.
+/// Runs the command.
 #[must_use]
-pub fn run(args: &CheckArgs, compile: impl FnOnce(&Document, &mut Diagnostics) -> usize) -> ExitCode {
+pub fn run(args: &CheckArgs) -> ExitCode {
     let look = Look {
         hints: args.verbose || args.output != CheckFormat::Text,
         ..look(args.verbose)
     };
     let (document, name) = match load(args.config.as_deref()) {
         Ok(loaded) => loaded,
-        Err(failure) => return failure.report(args.output, look),
+        Err(failure) => return failure.advised().report(args.output, look),
     };
     let mut diagnostics = document.diagnostics.clone();
-    let tests = compile(&document, &mut diagnostics);
+    let compiled = examine(&document, &mut diagnostics);
+    advise(&ConfigReader::new(), &mut diagnostics, &|edited, out| {
+        drop(examine(edited, out))
+    });
     for other in &args.with {
         match load(Some(other)) {
             Ok((other, file)) => same_registries(&document.config, &other.config, &file, &mut diagnostics),
@@ -78,7 +84,16 @@ pub fn run(args: &CheckArgs, compile: impl FnOnce(&Document, &mut Diagnostics) -
     let said = match args.output {
         CheckFormat::Text => {
             complain(&render::text(&diagnostics, look));
-            success(&name, &document, &diagnostics, tests, args.verbose)
+            if let Some(compiled) = compiled.filter(|_| args.verbose) {
+                complain(&compile::sample_requests(&document, &compiled.snapshot));
+            }
+            success(
+                &name,
+                &document,
+                &diagnostics,
+                document.config.tests.len(),
+                args.verbose,
+            )
         }
         other => form(&diagnostics, other),
     };
@@ -86,6 +101,14 @@ pub fn run(args: &CheckArgs, compile: impl FnOnce(&Document, &mut Diagnostics) -
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::from(1),
     }
+}
+
+/// Performs the checks that follow the reading of a file: all that `run` does before it opens sockets and logs.
+pub fn examine(document: &Document, out: &mut Diagnostics) -> Option<Compiled> {
+    let compiled = compile::dry_run(document, out)?;
+    surprises(document, out);
+    preflight::outputs(document, out);
+    Some(compiled)
 }
 
 /// Result for a valid configuration, as `bellwether.yaml: ok (3 routes, 2 clusters, …)`.
@@ -113,7 +136,7 @@ pub fn success(
     if hints > 0 {
         parts.push(count(hints, "hint"));
     }
-    let more = if hints > 0 && !verbose {
+    let more = if !verbose && !diagnostics.iter().all(Diagnostic::is_always_shown) {
         "; bellwether check -v shows hints"
     } else {
         ""
@@ -133,6 +156,13 @@ pub struct RefusedConfig {
 }
 
 impl RefusedConfig {
+    /// Tries the advice for a configuration that could not be read.
+    #[must_use]
+    pub fn advised(mut self) -> Self {
+        advise(&ConfigReader::new(), &mut self.diagnostics, &|_, _| {});
+        self
+    }
+
     /// Prints the problems and returns the exit code.
     #[must_use]
     pub fn report(&self, format: CheckFormat, look: Look) -> ExitCode {

@@ -13,6 +13,7 @@ pub mod fleet;
 pub mod leader;
 pub mod loglevel;
 pub mod orders;
+mod preflight;
 pub mod reload;
 pub mod run;
 pub mod schema;
@@ -23,8 +24,6 @@ pub mod wait;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-
-use bellwether_snapshot::compile;
 
 /// A layer-7 proxy that keeps working when your services do not.
 #[derive(Debug, Parser)]
@@ -97,9 +96,7 @@ pub fn main() -> ExitCode {
     match cli.command {
         Some(Job::Run(args)) => run::run(&args),
         Some(Job::Demo(args)) => demo::run(&args),
-        Some(Job::Check(args)) => check::run(&args, |document, diagnostics| {
-            compile::dry_run(document, diagnostics).map_or(0, |_| document.config.tests.len())
-        }),
+        Some(Job::Check(args)) => check::run(&args),
         Some(Job::Config(args)) => config::run(&args),
         Some(Job::Schema(args)) => schema::run(&args),
         Some(Job::Status(args)) => status::run(&args),

@@ -30,6 +30,10 @@ pub const CODES: &[(&str, &str)] = &[
         "E0110",
         "a value starts with a sign that means something in YAML: quote it",
     ),
+    (
+        "E0111",
+        "a character that cannot be seen, or that looks like another one",
+    ),
     ("E0201", "an unknown field"),
     ("E0202", "a required field is missing"),
     (
@@ -160,6 +164,19 @@ pub const CODES: &[(&str, &str)] = &[
     ("H0701", "several endpoints and no health check"),
     ("H0702", "a route without a name"),
     ("H0703", "an election whose result can be lost"),
+    (
+        "H0710",
+        "a wildcard or regex in a condition that compares literally",
+    ),
+    (
+        "H0711",
+        "a variable of another proxy in a text that is sent as it is",
+    ),
+    ("H0712", "a rate limit without a `key`, which all clients share"),
+    ("H0713", "port 443 without `tls`"),
+    ("H0714", "a last route that takes only the path `/`"),
+    ("H0715", "a file that the proxy could not write on this machine"),
+    ("H0716", "a key without effect"),
 ];
 
 #[cfg(test)]

@@ -225,6 +225,12 @@ impl SourceFiles {
         self.files.get(file.0 as usize)
     }
 
+    /// Size of all files together.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.files.iter().map(|file| file.text.len()).sum()
+    }
+
     /// All files.
     pub fn iter(&self) -> impl Iterator<Item = &SourceFile> {
         self.files.iter()
@@ -315,6 +321,34 @@ pub struct Diagnostic {
     pub help: Option<String>,
     /// Additional fact.
     pub note: Option<String>,
+    /// Change of the text that was tried and mends the problem.
+    pub fix: Option<Box<Fix>>,
+    /// True for a hint that is shown without `-v`.
+    is_notice: bool,
+}
+
+/// A change that was applied in memory, after which the problem was gone.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fix {
+    /// True if the change makes a choice or has sample values, false if it only corrects the form.
+    pub is_example: bool,
+    /// Number of errors that are reported only after the change.
+    pub uncovers: usize,
+    /// Changed lines, in the order of the files.
+    pub changes: Vec<ChangedLines>,
+}
+
+/// Adjacent lines that a fix replaces.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangedLines {
+    /// File of the lines.
+    pub file: FileId,
+    /// First line, counted from 1. If none is removed, the new lines go in front of it.
+    pub line: usize,
+    /// Number of lines that are removed.
+    pub removed: usize,
+    /// New lines, without line breaks.
+    pub added: Vec<String>,
 }
 
 impl Diagnostic {
@@ -328,6 +362,8 @@ impl Diagnostic {
             secondary: Vec::new(),
             help: None,
             note: None,
+            fix: None,
+            is_notice: false,
         }
     }
 
@@ -344,6 +380,26 @@ impl Diagnostic {
     /// Creates a hint.
     pub fn hint(code: &'static str, message: impl Into<String>) -> Self {
         Self::new(Severity::Hint, code, message)
+    }
+
+    /// Creates a hint that is shown without `-v`. Unlike a warning, it does not fail `--strict`.
+    pub fn notice(code: &'static str, message: impl Into<String>) -> Self {
+        Self {
+            is_notice: true,
+            ..Self::hint(code, message)
+        }
+    }
+
+    /// False for hints that only `-v` shows.
+    #[must_use]
+    pub fn is_always_shown(&self) -> bool {
+        self.severity != Severity::Hint || self.is_notice
+    }
+
+    /// Text beside the caret.
+    #[must_use]
+    pub fn label(&self) -> &str {
+        self.primary.as_ref().map_or("", |label| &label.text)
     }
 
     /// Sets the position of the mistake and the text beside the caret, which can be empty.
@@ -400,6 +456,8 @@ impl Diagnostic {
 pub struct Diagnostics {
     /// Files to which the positions refer.
     pub sources: SourceFiles,
+    /// Number of problems whose advice was not tried, because that would take too long.
+    pub untried: usize,
     list: Vec<Diagnostic>,
 }
 
@@ -409,6 +467,7 @@ impl Diagnostics {
     pub fn new(sources: SourceFiles) -> Self {
         Self {
             sources,
+            untried: 0,
             list: Vec::new(),
         }
     }
@@ -434,6 +493,10 @@ impl Diagnostics {
     /// All problems, in the order in which they were found.
     pub fn iter(&self) -> impl Iterator<Item = &Diagnostic> {
         self.list.iter()
+    }
+
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut Diagnostic> {
+        self.list.get_mut(index)
     }
 
     /// Number of problems with this severity.

@@ -10,13 +10,18 @@
 //!
 //! Invariant: nothing here opens a socket; only files that the configuration names are read.
 
+pub mod advice;
 pub mod check;
 pub mod cluster;
 pub mod codes;
 pub mod diagnostic;
 pub mod edge;
 pub mod effective;
+pub mod examples;
+pub mod flow;
 pub mod interpolate;
+mod invisible;
+pub mod jobs;
 pub mod json;
 pub mod leader;
 pub mod listener;

@@ -11,7 +11,7 @@ use super::diagnostic::{Diagnostic, Diagnostics, FileId, Severity, SourceFiles, 
 use super::process::Admin;
 use super::table::{Cx, Lower};
 use super::yaml::{self, Key, Node, NodeKind};
-use super::{Config, Document, check, effective, supported};
+use super::{Config, Document, check, effective, invisible, supported};
 
 /// Maximum number of files of one configuration.
 const MAX_FILES: usize = 1_000;
@@ -40,6 +40,8 @@ pub struct ConfigReader {
     root: Option<PathBuf>,
     variables: Option<HashMap<String, String>>,
     every_block: bool,
+    /// Texts that are read in place of these included files, while advice is tried.
+    edited: HashMap<PathBuf, String>,
 }
 
 impl ConfigReader {
@@ -113,6 +115,20 @@ impl ConfigReader {
         self.document(name, None, bytes)
     }
 
+    /// Reads a configuration again, with other texts for its files. None if there is no file.
+    pub(crate) fn read_edited(&self, files: &SourceFiles) -> Option<Result<Document, Diagnostics>> {
+        let main = files.get(FileId::MAIN)?;
+        let included = files
+            .iter()
+            .skip(1)
+            .filter_map(|file| Some((file.path.clone()?, file.text.clone())));
+        let reader = Self {
+            edited: included.collect(),
+            ..self.clone()
+        };
+        Some(reader.document(&main.name, main.path.as_deref(), main.text.as_bytes()))
+    }
+
     fn document(&self, name: &str, path: Option<&Path>, bytes: &[u8]) -> Result<Document, Diagnostics> {
         let mut out = Diagnostics::default();
         let Some(root) = IncludeReader {
@@ -121,7 +137,7 @@ impl ConfigReader {
             open: Vec::new(),
         }
         .load(name.to_owned(), path, bytes) else {
-            return Err(out);
+            return Err(invisible::blame(out));
         };
         let written: Vec<Rc<str>> = match &root.kind {
             NodeKind::Map(entries) => entries.iter().map(|(key, _)| key.name.clone()).collect(),
@@ -144,7 +160,7 @@ impl ConfigReader {
             }
         }
         debug_assert!(out.has_errors(), "what cannot be lowered has been reported");
-        Err(out)
+        Err(invisible::blame(out))
     }
 
     /// Reads only the `admin` block, even if there are mistakes elsewhere in the file, so that commands can find the
@@ -222,6 +238,9 @@ impl ConfigReader {
 
     /// Content of a file, up to `limit` bytes; the error is a text for people.
     pub fn bytes(&self, path: &Path, limit: usize) -> Result<Vec<u8>, String> {
+        if let Some(text) = self.edited.get(path) {
+            return Ok(text.clone().into_bytes());
+        }
         let file = std::fs::File::open(path).map_err(|error| in_words(&error, path))?;
         if file.metadata().is_ok_and(|meta| meta.is_dir()) {
             return Err(format!("{} is a directory", path.display()));

@@ -8,10 +8,10 @@ use std::fmt::Write as _;
 use serde_json::{Value, json};
 use unicode_width::UnicodeWidthChar as _;
 
-use super::diagnostic::{Diagnostic, Diagnostics, Severity, SourceFile, SourceFiles, SpanLabel};
+use super::diagnostic::{Diagnostic, Diagnostics, Fix, Severity, SourceFile, SourceFiles, SpanLabel};
 
 /// Maximum number of diagnostics in one run. More would not help.
-const SHOWN: usize = 20;
+pub(crate) const SHOWN: usize = 20;
 
 /// Format of the text output.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ pub fn text(diagnostics: &Diagnostics, look: Look) -> String {
     let list: Vec<&Diagnostic> = diagnostics
         .sorted()
         .into_iter()
-        .filter(|d| look.hints || d.severity != Severity::Hint)
+        .filter(|d| look.hints || d.is_always_shown())
         .collect();
     for diagnostic in list.iter().take(SHOWN) {
         if !out.is_empty() {
@@ -51,6 +51,13 @@ pub fn text(diagnostics: &Diagnostics, look: Look) -> String {
     }
     if list.len() > SHOWN {
         let _infallible = writeln!(out, "\n… and {} more", list.len() - SHOWN);
+    }
+    if diagnostics.untried > 0 {
+        let _infallible = writeln!(
+            out,
+            "\nnote: the advice for {} of these was not tried, because the configuration is too large",
+            diagnostics.untried
+        );
     }
     out
 }
@@ -136,7 +143,79 @@ pub fn one(diagnostic: &Diagnostic, sources: &SourceFiles, look: Look) -> String
             let _infallible = writeln!(out, "{} {sign} {word} {text}", " ".repeat(digits));
         }
     }
+    out.extend(
+        diagnostic
+            .fix
+            .iter()
+            .map(|fix| fix_text(fix, file, sources, digits, &paint)),
+    );
     out
+}
+
+/// A fix as lines to remove (`-`) and to add (`+`), with the line numbers of the file as it is now.
+fn fix_text<'a>(
+    fix: &Fix,
+    mut file: Option<&'a str>,
+    sources: &'a SourceFiles,
+    digits: usize,
+    paint: &Paint,
+) -> String {
+    let (word, adapt) = if fix.is_example {
+        ("example:", "; adapt it to what you mean")
+    } else {
+        ("fix:", "")
+    };
+    let more = match fix.uncovers {
+        0 => String::new(),
+        1 => "; 1 other error shows after it".to_owned(),
+        count => format!("; {count} other errors show after it"),
+    };
+    let (gap, sign, word) = (
+        " ".repeat(digits),
+        paint.put(Tone::Blue, "="),
+        paint.put(Tone::Bold, word),
+    );
+    let mut out = format!("{gap} {sign} {word} this change was tried{adapt}{more}\n");
+    for change in &fix.changes {
+        let Some(source) = sources.get(change.file) else {
+            continue;
+        };
+        if file.replace(&source.name) != Some(&source.name) {
+            let _infallible = writeln!(
+                out,
+                "{gap}{} {}:{}:1",
+                paint.put(Tone::Blue, ":::"),
+                source.name,
+                change.line
+            );
+        }
+        let removed =
+            (change.line..change.line + change.removed).map(|line| (Some(line), '-', source.line(line)));
+        let added = change
+            .added
+            .iter()
+            .enumerate()
+            .map(|(at, text)| ((at == 0).then_some(change.line), '+', text.as_str()));
+        for (line, sign, text) in removed.chain(added) {
+            let line = line.map_or_else(String::new, |line| line.to_string());
+            let text: String = text.chars().map(|c| cell(c).0).collect();
+            let tone = if sign == '-' { Tone::Red } else { Tone::Green };
+            let _infallible = writeln!(
+                out,
+                "{}",
+                paint.put(tone, format!("{line:>digits$} {sign} {text}").trim_end())
+            );
+        }
+    }
+    out
+}
+
+fn fix_json(fix: &Fix, sources: &SourceFiles) -> Value {
+    let changes = fix.changes.iter().map(|change| {
+        let file = sources.get(change.file).map(|source| &source.name);
+        json!({ "file": file, "line": change.line, "remove": change.removed, "add": change.added })
+    });
+    json!({ "example": fix.is_example, "uncovers": fix.uncovers, "changes": changes.collect::<Vec<_>>() })
 }
 
 /// A label with its line and column.
@@ -242,6 +321,7 @@ impl ShownLine {
 #[derive(Clone, Copy)]
 enum Tone {
     Red,
+    Green,
     Yellow,
     Cyan,
     Blue,
@@ -259,6 +339,7 @@ impl Paint {
         }
         let code = match tone {
             Tone::Red => "1;31",
+            Tone::Green => "1;32",
             Tone::Yellow => "1;33",
             Tone::Cyan => "1;36",
             Tone::Blue => "1;34",
@@ -301,6 +382,11 @@ pub fn json(diagnostics: &Diagnostics) -> Value {
             if !others.is_empty() {
                 object.insert("related".to_owned(), Value::Array(others));
             }
+            object.extend(
+                d.fix
+                    .iter()
+                    .map(|fix| ("fix".to_owned(), fix_json(fix, &diagnostics.sources))),
+            );
             for (key, text) in [("help", &d.help), ("note", &d.note)] {
                 if let Some(text) = text {
                     object.insert(key.to_owned(), Value::String(text.clone()));

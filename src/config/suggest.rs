@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::diagnostic::{Diagnostic, Span};
+use super::jobs::{self, JobValue, KnownJob};
 use super::table::{FieldType, Table};
 use super::yaml::Key;
 
@@ -31,7 +32,13 @@ pub fn nearest<'w>(word: &str, words: impl IntoIterator<Item = &'w str>) -> Opti
 
 /// Reports a word that is not in a closed list.
 pub fn unknown_word(word: &str, span: Span, noun: &str, plural: &str, words: &[&str]) -> Diagnostic {
-    let label = match nearest(word, words.iter().copied()) {
+    let known = FOREIGN_VALUES
+        .iter()
+        .find(|(theirs, ours)| *theirs == word && words.contains(ours));
+    let label = match known
+        .map(|(_, ours)| *ours)
+        .or_else(|| nearest(word, words.iter().copied()))
+    {
         Some(near) => format!("did you mean `{near}`?"),
         None => match words {
             [only] => format!("write `{only}`"),
@@ -55,6 +62,13 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
     let unknown = |code| Diagnostic::error(code, format!("unknown field `{name}` in {place}"));
     let has = |word: &str| table.rows.iter().any(|row| row.key == word);
 
+    let job = jobs::find(name, table.name);
+    if let Some(job) = job.filter(|job| job.home == table.name) {
+        return known_job(unknown("E0207"), key, job);
+    }
+    if let Some(why) = jobs::needless(name) {
+        return unknown("E0207").at(key.span, format!("not needed: {why}"));
+    }
     // An exact match in the list of other proxies is better than a similar word.
     if let Some(word) = FOREIGN
         .iter()
@@ -74,13 +88,26 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
         };
         return unknown("E0207").at(key.span, format!("{whose} it that; here it is `{}`", word.ours));
     }
-    if let Some(near) = nearest(name, table.rows.iter().map(|row| row.key)) {
+    let children = blocks_with(name, table);
+    if let Some(job) = job.filter(|_| children.is_empty() || table.name == "root") {
+        return known_job(unknown("E0207"), key, job);
+    }
+    // The exact name of an inner key is more likely than two wrong letters.
+    let near = nearest(name, table.rows.iter().map(|row| row.key));
+    if let Some(near) =
+        near.filter(|near| children.is_empty() || strsim::damerau_levenshtein(name, near) <= 1)
+    {
         return unknown("E0201").at(key.span, format!("did you mean `{near}`?"));
     }
-    let children = blocks_with(name, table);
     if !children.is_empty() {
-        return Diagnostic::error("E0209", format!("`{name}` does not belong in {place}"))
+        let misplaced = Diagnostic::error("E0209", format!("`{name}` does not belong in {place}"))
             .at(key.span, format!("move it under {}", or_list(&children)));
+        return match (table.name, name) {
+            ("route", "headers") => misplaced.note(
+                "`request_headers: { set: { x-env: production } }` and `response_headers` change headers",
+            ),
+            _ => misplaced,
+        };
     }
     if let Some(word) = FOREIGN.iter().find(|word| word.theirs == name) {
         return unknown("E0207").at(key.span, format!("here it is `{}`, in another block", word.ours));
@@ -91,9 +118,51 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
             .at(key.span, format!("it belongs to {}", or_list(&elsewhere)));
     }
     let fields: Vec<&str> = table.rows.iter().map(|row| row.key).collect();
-    unknown("E0201")
-        .at(key.span, "no such field")
-        .note(format!("fields: {}", fields.join(", ")))
+    let note = match fields.len() {
+        ..=8 => format!("fields: {}", fields.join(", ")),
+        count => format!(
+            "docs/configuration.md lists the {count} fields of `{}`",
+            table.name
+        ),
+    };
+    unknown("E0201").at(key.span, "no such field").note(note)
+}
+
+/// Answers the key of another proxy with the YAML that does its job.
+fn known_job(unknown: Diagnostic, key: &Key, job: &KnownJob) -> Diagnostic {
+    let label = match job.value {
+        JobValue::NotBuilt(why) => why.to_owned(),
+        JobValue::Layout => "here a file has `listeners`, `routes` and `clusters`".to_owned(),
+        JobValue::Deny => "here `allow` lists the clients that pass, and all others get 403".to_owned(),
+        _ => format!("here `{}` does that", job.example.split(':').next().unwrap_or("")),
+    };
+    let place = match job.home {
+        "root" => "at the top of the file".to_owned(),
+        home => format!("in a {home}"),
+    };
+    unknown
+        .at(key.span, label)
+        .help(format!("{place}: `{}`", job.example))
+}
+
+/// True if a written key is one of ours, a misspelling of it, or what another proxy has in its place.
+#[must_use]
+pub fn stands_for(written: &str, ours: &str) -> bool {
+    let is_layout = || {
+        matches!(
+            (written, ours),
+            (
+                "http" | "server" | "servers" | "listen" | "port",
+                "listeners" | "routes"
+            ) | ("location", "routes")
+                | ("cert", "certificates")
+        )
+    };
+    nearest(written, [ours]).is_some()
+        || FOREIGN
+            .iter()
+            .any(|word| word.theirs == written && word.ours == ours)
+        || is_layout()
 }
 
 fn or_list(names: &[&str]) -> String {
@@ -160,6 +229,21 @@ pub fn singular(field: &str) -> &str {
         other => other,
     }
 }
+
+/// Values of other proxies, and their equivalents.
+const FOREIGN_VALUES: &[(&str, &str)] = &[
+    ("least_conn", "least_request"),
+    ("leastconn", "least_request"),
+    ("ip_hash", "ring_hash"),
+    ("source", "ring_hash"),
+    ("wrr", "round_robin"),
+    ("h2", "http2"),
+    ("h2c", "http2"),
+    ("grpc", "http2"),
+    ("TLSv1.2", "1.2"),
+    ("TLSv1.3", "1.3"),
+    ("warning", "warn"),
+];
 
 /// A key of another proxy, and its equivalent here.
 struct Foreign {
@@ -240,7 +324,6 @@ const FOREIGN: &[Foreign] = &[
     foreign("periodSeconds", "Kubernetes", "interval"),
     foreign("successThreshold", "Kubernetes", "healthy_threshold"),
     foreign("failureThreshold", "Kubernetes", "unhealthy_threshold"),
-    foreign("proxy_read_timeout", "nginx", "timeout"),
     foreign("response_header_timeout", "Caddy", "timeout"),
     foreign("max_stream_duration", "Envoy", "max_duration"),
     foreign("retries", "Istio", "retry"),
@@ -266,6 +349,7 @@ const FOREIGN: &[Foreign] = &[
     foreign("rules", "Gateway API", "routes"),
     foreign("listen", "nginx", "address"),
     foreign("bind", "HAProxy", "address"),
+    foreign("url", "Traefik", "address"),
     foreign("port", "", "address"),
     foreign("ssl", "nginx", "tls"),
     foreign("transport_socket", "Envoy", "tls"),
@@ -293,8 +377,6 @@ const FOREIGN: &[Foreign] = &[
     foreign("mirroring", "Traefik", "mirror"),
     foreign("request_mirror_policies", "Envoy", "mirror"),
     foreign("request_headers_to_add", "Envoy", "request_headers.add"),
-    foreign("proxy_set_header", "nginx", "request_headers.set"),
-    foreign("header_up", "Caddy", "request_headers.set"),
     foreign("accessLog", "Traefik", "access_log"),
     foreign("logging", "", "log"),
 ];

@@ -14,8 +14,8 @@ use std::ops::Deref;
 use std::rc::Rc;
 
 use super::diagnostic::{Diagnostic, Diagnostics, Span};
-use super::suggest;
 use super::yaml::{Key, Node, NodeKind, Style};
+use super::{examples, suggest};
 
 /// A value with its position and that of its key.
 ///
@@ -322,12 +322,18 @@ impl<'a> Cx<'a> {
                 format!("write [{text}] or one `- ` line per {each}")
             }
             (_, FieldType::Off(inner)) if inner.is_text() => {
-                format!("found {}; write {}", node.noun(), inner.example())
+                format!("found {}; write for example `{}`", node.noun(), inner.example())
             }
             _ if wanted.is_text() => {
                 format!("found {}; write for example `{}`", node.noun(), wanted.example())
             }
-            _ => format!("found {}", node.noun()),
+            _ => {
+                diagnostic.help = Some(match self.path.is_empty() {
+                    true => "the file is YAML, as in `listeners: { web: \":8080\" }`; docs/migrating.md compares it with other proxies".to_owned(),
+                    false => format!("for example `{}`", wanted.example()),
+                });
+                format!("found {}", node.noun())
+            }
         };
         let at = clip(self.out, node.span);
         diagnostic = diagnostic.at(at, label);
@@ -392,29 +398,7 @@ impl FieldType {
             Self::Either(a, _) => a.example(),
             Self::List(inner) => format!("[{}]", inner.example()),
             Self::Map(inner) => format!("{{ name: {} }}", inner.example()),
-            Self::Object(table) => {
-                let table = table();
-                let row = |key: &str| {
-                    table
-                        .rows
-                        .iter()
-                        .find(|row| row.key == key)
-                        .map(|row| row.ty.example())
-                };
-                match table.short {
-                    Some(short) => row(short).unwrap_or_default(),
-                    None => {
-                        let rows = table.rows.iter();
-                        let first = rows
-                            .clone()
-                            .find(|row| row.fallback == MissingValue::Required)
-                            .or(table.rows.first());
-                        first.map_or(String::new(), |row| {
-                            format!("{{ {}: {} }}", row.key, row.ty.example())
-                        })
-                    }
-                }
-            }
+            Self::Object(table) => examples::of_block(&table()),
         }
     }
 }
@@ -604,7 +588,7 @@ impl<'n> Block<'n> {
         let Some((key, node)) = self.find(name, cx) else {
             let value = F::absent(fallback, cx);
             if value.is_none() {
-                self.missing.push((name, F::ty().example()));
+                self.missing.push((name, examples::of_key(name, &F::ty())));
             }
             return value;
         };
@@ -654,7 +638,14 @@ impl<'n> Block<'n> {
         let table = table();
         if !self.missing.is_empty() {
             let at = self.entries.first().map_or(self.span, |(key, _)| key.span);
-            for (name, example) in &self.missing {
+            // A key under another name is one mistake, not two.
+            let unknown = self.entries.iter().zip(&self.used).filter(|(_, used)| !**used);
+            let is_misnamed = |name: &str| {
+                unknown
+                    .clone()
+                    .any(|((key, _), _)| suggest::stands_for(&key.name, name))
+            };
+            for (name, example) in self.missing.iter().filter(|(name, _)| !is_misnamed(name)) {
                 let place = cx.place();
                 cx.out.push(
                     Diagnostic::error("E0202", format!("{place} has no `{name}`"))
@@ -674,6 +665,11 @@ impl<'n> Block<'n> {
 }
 
 fn no_value(key: &Key, ty: &FieldType) -> Diagnostic {
+    // Both the default and `off` would admit every client.
+    if &*key.name == "allow" {
+        return Diagnostic::error("E0204", "`allow` has no value")
+            .at(key.span, "write for example `allow: 10.0.0.0/8`");
+    }
     let off = if matches!(ty, FieldType::Off(_)) {
         "write `off`, or"
     } else {

@@ -66,7 +66,7 @@ object! {
         slower_than: Sp<Duration> = "1s" in (1, u32::MAX);
         /// share of requests that are logged; errors always are
         sample: Sp<Percent> = "100%";
-        /// headers whose values are hidden
+        /// without effect: `fields` cannot show request headers
         redact: Sp<Many<HeaderName>> = "[authorization, cookie, set-cookie]" as "authorization, cookie, set-cookie";
         /// extra fields, templates allowed
         fields: Option<Sp<Map<String>>> = none;

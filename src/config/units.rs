@@ -453,8 +453,14 @@ impl Scalar for Size {
                 let known = SIZE_UNITS
                     .iter()
                     .find(|(name, _)| name.eq_ignore_ascii_case(other));
-                let unit = known.map_or("KiB", |(name, _)| name);
-                refuse(format!("write `{number}{unit}` (units: B KB KiB MB MiB GB GiB)"))
+                // Any other unit would change the size, so the first letter decides.
+                let initial = other.chars().next().unwrap_or(' ').to_ascii_uppercase();
+                refuse(
+                    match known.or_else(|| SIZE_UNITS.iter().find(|(name, _)| name.starts_with(initial))) {
+                        Some((unit, _)) => format!("write `{number}{unit}` (units: B KB KiB MB MiB GB GiB)"),
+                        None => "a size is a number and one of B KB KiB MB MiB GB GiB".to_owned(),
+                    },
+                )
             }
         })
     }
@@ -598,12 +604,18 @@ impl Scalar for RateText {
             });
         }
         let number = if number.is_empty() { "100" } else { number };
-        let unit = match unit.trim().trim_start_matches('/').trim() {
-            "m" | "min" | "minute" | "rpm" => "m",
-            "h" | "hour" => "h",
-            _ => "s",
+        let unit = unit.to_ascii_lowercase();
+        let unit = match unit.trim_end_matches(';').rsplit(['/', ' ']).next().unwrap_or("") {
+            "" | "s" | "1s" | "sec" | "second" | "rps" | "qps" => Some("s"),
+            "m" | "1m" | "min" | "minute" | "rpm" => Some("m"),
+            "h" | "1h" | "hr" | "hour" => Some("h"),
+            _ => None,
+        }
+        .filter(|_| !unit.starts_with(['k', ',', '_']));
+        let label = match unit {
+            Some(unit) => format!("write `{number}/{unit}` (units: /s /m /h)"),
+            None => "a rate is a whole number and one of /s /m /h".to_owned(),
         };
-        let label = format!("write `{number}/{unit}` (units: /s /m /h)");
         Err(InvalidText::new(
             "E0304",
             format!("`{text}` is not a rate"),
@@ -797,6 +809,9 @@ fn other_notation(text: &str) -> Option<String> {
             format!("{bare}:{}", if scheme == "https" { 443 } else { 80 })
         };
         return Some(format!("write `{bare}` (the scheme belongs to `tls:`{hint})"));
+    }
+    if text.trim().contains(' ') && !text.contains(',') {
+        return Some("an address has no spaces; options are keys beside `address`".to_owned());
     }
     if text.starts_with('/') {
         return Some(format!("write `unix:{text}` for a socket file"));
@@ -1324,6 +1339,14 @@ impl Scalar for UrlPath {
         text_type("path", "^/", "/healthz")
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
+        if text.starts_with(['^', '~', '=', '*']) {
+            let label = "a path starts with `/`; patterns belong in `match.path_regex` or `rewrite.regex`";
+            return Err(InvalidText::new(
+                "E0316",
+                format!("`{text}` is not a path"),
+                label,
+            ));
+        }
         if !text.starts_with('/') {
             let bare = text.rsplit("://").next().unwrap_or(text);
             let bare = if text.contains("://") {

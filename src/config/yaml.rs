@@ -483,7 +483,8 @@ impl Builder<'_> {
     }
 }
 
-fn count(node: &Node, limit: usize) -> usize {
+/// Number of values in a tree; counting ends above `limit`.
+pub(crate) fn count(node: &Node, limit: usize) -> usize {
     match &node.kind {
         NodeKind::Empty | NodeKind::Scalar(_) => 1,
         NodeKind::List(list) => list
@@ -562,6 +563,7 @@ fn explain(source: &SourceFile, file: FileId, error: &ScanError) -> Diagnostic {
             None => Diagnostic::error("E0104", "`*` must be quoted").at(here, "a bare * starts a YAML alias"),
         },
         kind => cut_short(source, file, offset)
+            .or_else(|| not_indentation(source, file, offset))
             .or_else(|| Some(value.filter(FailedValue::needs_quotes)?.quote()))
             .or_else(|| open_bracket(source, file, offset))
             .or_else(|| misaligned(source, file, offset))
@@ -570,6 +572,37 @@ fn explain(source: &SourceFile, file: FileId, error: &ScanError) -> Diagnostic {
                 Diagnostic::error("E0101", format!("this is not YAML: {what}")).at(here, "")
             }),
     }
+}
+
+/// Mistakes that the parser reports like a wrong indentation: text after a quote, and the fence of a Markdown block.
+fn not_indentation(source: &SourceFile, file: FileId, offset: usize) -> Option<Diagnostic> {
+    let number = source.position(offset).line;
+    let (line, start) = (source.line(number), line_start(source, number));
+    if line.starts_with("```") {
+        let at = Span::new(file, start, start + line.trim_end().len());
+        return Some(
+            Diagnostic::error("E0108", "a fence of Markdown is not YAML").at(at, "delete this line"),
+        );
+    }
+    let (before, rest) = line.split_at_checked(offset.checked_sub(start)?)?;
+    let quote = before
+        .trim_end()
+        .chars()
+        .last()
+        .filter(|c| matches!(c, '"' | '\''))?;
+    let open = before.trim_end().strip_suffix(quote)?.rfind(quote)?;
+    let end = before.len() + rest.split(" #").next()?.trim_end().len();
+    let text = line
+        .get(open..end)
+        .filter(|_| !before[..open].contains(['{', '[']) && !rest.starts_with(':'))?;
+    let label = format!(
+        "quotes go around the whole value: write '{}' (or delete the rest)",
+        text.replace('\'', "''")
+    );
+    Some(
+        Diagnostic::error("E0101", "text after the closing quote")
+            .at(Span::new(file, start + open, start + end), label),
+    )
 }
 
 /// Diagnostic for a quote at the start of `rest` that is never closed.
@@ -705,6 +738,14 @@ fn misaligned(source: &SourceFile, file: FileId, offset: usize) -> Option<Diagno
             continue;
         }
         let mine = indent(text);
+        // The first line of a block has no siblings above it.
+        let above = (1..line)
+            .rev()
+            .map(|above| source.line(above))
+            .find(|text| is_content(text));
+        if above.is_some_and(|above| above.trim_end().ends_with(':') && indent(above) < mine) {
+            continue;
+        }
         // Columns of the blocks that are open here; `- a: 1` opens two.
         let mut open: Vec<usize> = Vec::new();
         for above in (1..line).rev() {
@@ -726,7 +767,6 @@ fn misaligned(source: &SourceFile, file: FileId, offset: usize) -> Option<Diagno
         }
         let nearest = open.iter().copied().min_by_key(|level| level.abs_diff(mine));
         if let Some(sibling) = nearest.filter(|level| *level != mine) {
-            // A line that is indented further than the one above starts a new block, and is not misaligned.
             let start = source.text.len().min(line_start(source, line) + mine);
             let word = text.trim_start();
             let len = word.find([':', ' ']).unwrap_or(word.len()).max(1);

@@ -1,4 +1,4 @@
-//! What a user reads, byte for byte: one folder per case, the same texts for `check`, `run`, `reload` and the API.
+//! What a user reads, byte for byte: one folder per case. `run`, `reload` and the API print the same without the fixes.
 //!
 //! A case is a folder under `cases/` with `bellwether.yaml` (and whatever it names), `expected.txt` and
 //! `expected.json`. `options` may say `every-block` (accept what this version does not perform), `hints`, or
@@ -10,12 +10,20 @@
     reason = "a helper of a test fails the test"
 )]
 
+mod advice;
+mod follow;
+mod tables;
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use bellwether::cli::check;
+use bellwether::config::advice::advise;
+use bellwether::config::check::surprises;
 use bellwether::config::render::{self, Look};
-use bellwether::config::{ConfigReader, Diagnostics, Document, codes, reference, schema, show, supported};
+use bellwether::config::{
+    ConfigReader, Diagnostics, Document, codes, jobs, reference, schema, show, supported,
+};
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
@@ -36,11 +44,16 @@ fn compare(path: &Path, actual: &str) -> Option<String> {
     })
 }
 
-/// One case: the answer for people and the answer for tools.
-fn answer(case: &Path) -> (String, String) {
+/// Result of `check` for a case, before its files are compiled.
+struct Checked {
+    document: Option<Document>,
+    diagnostics: Diagnostics,
+    look: Look,
+}
+
+fn checked(case: &Path, mut reader: ConfigReader) -> Checked {
     let options = std::fs::read_to_string(case.join("options")).unwrap_or_default();
     let mut variables: Vec<(&str, &str)> = Vec::new();
-    let mut reader = ConfigReader::new();
     let mut look = Look::default();
     for option in options.lines() {
         match option.split_once(' ') {
@@ -51,6 +64,29 @@ fn answer(case: &Path) -> (String, String) {
         }
     }
     let reader = reader.with_variables(variables);
+    let (document, mut diagnostics) = match reader.read_as("bellwether.yaml", &case.join("bellwether.yaml")) {
+        Ok(document) => {
+            let mut diagnostics = document.diagnostics.clone();
+            surprises(&document, &mut diagnostics);
+            (Some(document), diagnostics)
+        }
+        Err(diagnostics) => (None, diagnostics),
+    };
+    advise(&reader, &mut diagnostics, &surprises);
+    Checked {
+        document,
+        diagnostics,
+        look,
+    }
+}
+
+/// One case: the answer for people and the answer for tools.
+fn answer(case: &Path) -> (String, String) {
+    let Checked {
+        document,
+        diagnostics,
+        look,
+    } = checked(case, ConfigReader::new());
     let name = "bellwether.yaml";
     let said = |diagnostics: &Diagnostics, last: &str| {
         let text = render::text(diagnostics, look);
@@ -63,16 +99,11 @@ fn answer(case: &Path) -> (String, String) {
             json.replace(&place, "/srv/conf"),
         )
     };
-    match reader.read_as(name, &case.join(name)) {
-        Ok(document) => said(
-            &document.diagnostics,
-            &check::success(name, &document, &document.diagnostics, 0, look.hints),
-        ),
-        Err(diagnostics) => said(
-            &diagnostics,
-            &format!("{name}: {}\n", render::counts(&diagnostics)),
-        ),
-    }
+    let last = match document {
+        Some(document) => check::success(name, &document, &diagnostics, 0, look.hints),
+        None => format!("{name}: {}\n", render::counts(&diagnostics)),
+    };
+    said(&diagnostics, &last)
 }
 
 #[test]
@@ -228,6 +259,28 @@ fn the_reference_is_current() {
         panic!("run `BLESS=1 cargo test --test golden`\n{difference}");
     }
     assert!(reference::markdown().contains(codes::CODES[0].0));
+}
+
+#[test]
+fn the_table_of_jobs_is_current() {
+    let path = folder("docs/migrating.md");
+    let page = std::fs::read_to_string(&path).expect("the page");
+    let head = "| keys of other proxies | block | here |\n|---|---|---|\n";
+    let mut page = page.split_once(head).expect("the table").0.to_owned() + head;
+    let keys = |words: &str| format!("`{}`", words.replace(' ', "`, `"));
+    for job in jobs::JOBS {
+        let here = match job.value {
+            jobs::JobValue::NotBuilt(why) => why.to_owned(),
+            _ => format!("`{}`", job.example),
+        };
+        writeln!(page, "| {} | {} | {here} |", keys(job.words), job.home).expect("infallible");
+    }
+    for (words, why) in jobs::NEEDLESS {
+        writeln!(page, "| {} | | not needed: {why} |", keys(words)).expect("infallible");
+    }
+    if let Some(difference) = compare(&path, &page) {
+        panic!("run `BLESS=1 cargo test --test golden`\n{difference}");
+    }
 }
 
 #[test]

@@ -35,6 +35,7 @@ mod etcd;
 mod fleet;
 mod floods;
 mod grpc;
+mod guesses;
 mod h1;
 mod h2;
 mod health;

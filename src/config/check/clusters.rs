@@ -80,7 +80,7 @@ fn preference(cluster: &Sp<Cluster>, config: &Config, out: &mut Diagnostics) {
         out.push(
             Diagnostic::error("E0202", "`prefer` needs a cluster with `leader`")
                 .at(prefer.key, "the endpoints have no roles")
-                .help("add `leader`; to prefer some endpoints without it, use their `priority` or `zone`"),
+                .help("add `leader`, or remove it; to prefer some endpoints without a leader, use their `priority` or `zone`"),
         );
     }
 }
@@ -344,7 +344,7 @@ fn epochs(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Diagnostics)
                 format!("endpoints of `{name}` name an epoch when they push and none when they are asked"),
             )
             .at(beats.key, "the two cannot be compared")
-            .help("add `epoch:` to the probe, or remove one of the two"),
+            .help("add `epoch:` to the probe, or remove `heartbeat` or the probe"),
         );
         return;
     }
@@ -359,7 +359,7 @@ fn epochs(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Diagnostics)
         out.push(
             Diagnostic::warning("W0504", format!("no source of cluster `{name}` gives an epoch"))
                 .at(cluster.leader.key, "two leaders at once cannot be told apart")
-                .help("add `epoch:` to `leader.http`, or a source that has one (`etcd_key`, `kubernetes_lease`)"),
+                .help("if members report an epoch, add its place, as in `http: { epoch: /term }`; `etcd_key` and `kubernetes_lease` have one"),
         );
     }
 }

@@ -41,7 +41,9 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
         return;
     };
     one_redis(redis, out);
-    if let (Some(at), None) = (tokens.first(), &config.runtime.session_keys) {
+    if let (Some(at), None) = (tokens.first(), &config.runtime.session_keys)
+        && !out.has_errors_within(config.runtime.span)
+    {
         out.push(
             Diagnostic::error("E0511", "`store: fleet` needs keys that all proxies have")
                 .at(

@@ -37,7 +37,7 @@ fn wrong_port(port: &Sp<String>) -> Option<Diagnostic> {
         Ok(1..=65_535) => None,
         Ok(number) => Some(
             Diagnostic::error("E0620", format!("{number} is not a port"))
-                .at(port.span, "use 1 to 65535, or a name"),
+                .at(port.span, "write 1 to 65535, or a name"),
         ),
         Err(_) => wrong_name("port", port),
     }

@@ -121,11 +121,7 @@ fn other<T: Lower>(what: &'static str, field: &Sp<T>, default: &str) -> Option<(
 
 /// E0202 at the top: a file without listeners or routes. Not reported if an unknown key may be a misspelled one of them.
 pub(super) fn required(config: &Config, written: &[Rc<str>], out: &mut Diagnostics) {
-    let meant = |name: &str| {
-        written
-            .iter()
-            .any(|key| &**key == name || suggest::nearest(key, [name]).is_some())
-    };
+    let meant = |name: &str| written.iter().any(|key| suggest::stands_for(key, name));
     let top = Span::new(super::super::diagnostic::FileId::MAIN, 0, 0);
     let first = config.routes.key.min(config.clusters.key);
     let at = if first.is_written() { first } else { top };

@@ -19,9 +19,11 @@ mod raft;
 mod replicate;
 mod routes;
 mod shadow;
+mod surprises;
 mod transactions;
 
 pub use agreement::same_registries;
+pub use surprises::surprises;
 
 use super::Config;
 use super::diagnostic::{Diagnostic, Diagnostics, Span};

@@ -84,9 +84,10 @@ fn promise(
             )
             .at(level.span, "")
             .also(declared.span, "no `leader:` here")
-            .help(format!(
-                "add `leader: patroni` (or etcd, consul, vault, rqlite, or your own probe) to `clusters.{name}`"
-            )),
+            .help(match level.value {
+                ConsistencyPolicy::Strong => format!("add `leader: etcd` (or another source that can prove `strong`) to `clusters.{name}`"),
+                _ => format!("add `leader: patroni` (or etcd, consul, vault, rqlite, or your own probe) to `clusters.{name}`"),
+            }),
         );
         return;
     };

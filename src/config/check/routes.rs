@@ -385,7 +385,7 @@ fn settings(name: &str, route: &Sp<Route>, policy: &Policy, out: &mut Diagnostic
         out.push(
             Diagnostic::warning("W0503", format!("route `{name}` may execute a write twice"))
                 .at(all.span, "POST and PATCH are sent again after a failure that may have come too late")
-                .help("name the methods that may be repeated, or write `operation: read` if nothing is written here"),
+                .help("write `methods: idempotent` or name the methods that may be repeated; write `operation: read` if nothing is written here"),
         );
     }
     content_rules(name, &policy.operation, out);

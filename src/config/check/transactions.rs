@@ -104,7 +104,13 @@ fn whole(transaction: &Transaction, out: &mut Diagnostics) {
     let steps = &transaction.steps;
     if !(1..=MAX_STEPS).contains(&steps.len()) {
         let message = format!("a transaction cannot have {} steps", steps.len());
-        out.push(Diagnostic::error("E0312", message).at(steps.key, format!("write 1 to {MAX_STEPS}")));
+        let mut problem =
+            Diagnostic::error("E0312", message).at(steps.key, format!("write 1 to {MAX_STEPS}"));
+        if steps.is_empty() {
+            problem =
+                problem.help("write for example `steps: [{ name: order, cluster: app, do: POST /orders }]`");
+        }
+        out.push(problem);
     }
     if transaction.deadline.value > MAX_DEADLINE {
         out.push(

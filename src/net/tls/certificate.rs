@@ -298,19 +298,31 @@ impl CertificateFiles {
                 io::ErrorKind::NotFound => Kind::NotFound,
                 _ => Kind::Unreadable(error.to_string()),
             })?;
+            if is_pkcs12(&bytes) {
+                return Err(Kind::Pkcs12);
+            }
             self.contents.insert(path.to_owned(), tidy(&bytes));
         }
         let bytes = self.contents.get(path).map_or(&[][..], |bytes| bytes);
         if holds(bytes, "-----BEGIN ") {
             return Ok(bytes);
         }
-        // 0x30 begins an ASN.1 sequence: certificates, keys, lists and PKCS#12 containers alike.
+        // 0x30 begins an ASN.1 sequence: certificates, keys and lists alike.
         Err(if bytes.first() == Some(&0x30) {
             Kind::Der
         } else {
             Kind::NoPem
         })
     }
+}
+
+/// True for an ASN.1 sequence that begins with version 3 (RFC 7292 §4). Keys have version 0 or 1.
+fn is_pkcs12(bytes: &[u8]) -> bool {
+    let [0x30, length @ 0x80..=0x84, rest @ ..] = bytes else {
+        return false;
+    };
+    rest.get(usize::from(length - 0x80)..)
+        .is_some_and(|content| content.starts_with(&[2, 1, 3]))
 }
 
 /// Normalises PEM text: other encodings, blanks around lines, and blocks in a single line.

@@ -65,8 +65,11 @@ pub enum TlsProblemKind {
     #[error("holds no PEM block")]
     NoPem,
     /// The file is binary.
-    #[error("is binary (DER or PKCS#12), not PEM")]
+    #[error("is binary (DER), not PEM")]
     Der,
+    /// The file is a container of certificates and a key (`.p12`, `.pfx`).
+    #[error("is a PKCS#12 container, not PEM")]
+    Pkcs12,
     /// The file has PEM blocks, but not the required one.
     #[error("holds no {0}")]
     Missing(Material),

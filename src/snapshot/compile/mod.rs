@@ -28,6 +28,7 @@ mod raft;
 mod registries;
 mod replication;
 mod route;
+mod samples;
 mod session;
 mod telemetry;
 #[cfg(test)]
@@ -45,6 +46,7 @@ pub use plan::{
     AdminSettings, Certificates, DiscoveryTask, LogSettings, MetricsSettings, Plan, ProbePlan,
     RuntimeSettings, SourcePlan,
 };
+pub use samples::sample_requests;
 pub use transaction::check_same_store;
 
 use super::registry::StateStore;

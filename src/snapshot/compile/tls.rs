@@ -300,6 +300,15 @@ fn key_mismatch(key: &Path, certificate: &Path, at: Span) -> Diagnostic {
         ))
 }
 
+fn container(what: Material, file: &Path, at: Span) -> Diagnostic {
+    let command = format!("openssl pkcs12 -in {}", file.display());
+    Diagnostic::error("E0602", format!("the {what} is not PEM"))
+        .at(at, "this file is a PKCS#12 container")
+        .help(format!(
+            "`{command} -nokeys -out cert.pem` and `{command} -nocerts -nodes -out key.pem` unpack it"
+        ))
+}
+
 /// Command that converts a file from DER to PEM.
 fn conversion(what: Material, file: &Path) -> String {
     let (command, name) = match what {
@@ -329,8 +338,9 @@ fn describe(problem: &TlsProblem, at: Span) -> Diagnostic {
                 "`openssl pkey -in {file} -out plain.key` writes one without; protect it by file permissions"
             )),
         Kind::Der => Diagnostic::error("E0602", format!("the {what} is not PEM"))
-            .at(at, "DER or PKCS#12")
+            .at(at, "this file is DER")
             .help(format!("`{}` converts it", conversion(what, &problem.file))),
+        Kind::Pkcs12 => container(what, &problem.file, at),
         Kind::KeyInsteadOfCertificate => Diagnostic::error(
             "E0602",
             "a private key where the certificate belongs",

@@ -1,0 +1,53 @@
+//! Files that `run` creates, examined by `check` without creating them.
+//!
+//! `check` often runs on another machine or as another user than the proxy, so these are notices and not errors.
+
+use std::path::Path;
+
+use bellwether_config::{Diagnostic, Diagnostics, Document};
+use rustix::fs::{Access, access};
+
+/// Adds a notice for each file that this user could not write on this machine.
+pub(crate) fn outputs(document: &Document, out: &mut Diagnostics) {
+    const FATAL: &str = "the proxy would not start on this machine";
+    let config = &document.config;
+    let log = config.telemetry.access_log.value.as_ref().map(|log| &log.output);
+    let log = log.filter(|output| !matches!(output.as_str(), "stdout" | "stderr"));
+    let store = config.transactions.as_ref().and_then(|store| store.file.as_ref());
+    let state = config.runtime.state_file.as_ref();
+    let files = [
+        log.map(|log| (out.sources.directory(log.span).join(&log.value), log.span, FATAL)),
+        store.map(|file| (file.path.clone(), file.span, FATAL)),
+        state.map(|file| {
+            (
+                file.path.clone(),
+                file.span,
+                "learned state would not be saved on this machine",
+            )
+        }),
+    ];
+    for (path, at, consequence) in files.into_iter().flatten() {
+        if let Some(obstacle) = obstacle(&path) {
+            let help = "name a file in a folder that exists and that the user of the proxy may change";
+            out.push(
+                Diagnostic::notice("H0715", consequence)
+                    .at(at, obstacle)
+                    .help(help),
+            );
+        }
+    }
+}
+
+fn obstacle(file: &Path) -> Option<String> {
+    let file = std::path::absolute(file).ok()?;
+    if file.is_dir() {
+        return Some(format!("{} is a folder", file.display()));
+    }
+    let folder = file.parent()?;
+    if !folder.is_dir() {
+        return Some(format!("there is no folder {}", folder.display()));
+    }
+    let target = if file.exists() { &file } else { folder };
+    let error = access(target, Access::WRITE_OK).err()?;
+    Some(format!("{} is not writable: {error}", target.display()))
+}

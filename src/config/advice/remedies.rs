@@ -1,0 +1,369 @@
+//! Edits for problems whose advice is no single phrase, by their code.
+
+use super::draft::Draft;
+use super::edit::TextEdit;
+use super::place::{TreePlace, line_around};
+use super::{directives, phrases, servers};
+use crate::diagnostic::{Diagnostic, Span};
+use crate::table::FieldType;
+use crate::yaml::NodeKind;
+use crate::{examples, flow, invisible};
+
+/// Edits that may mend a problem, the most likely first.
+pub(super) fn edits(draft: &Draft, problem: &Diagnostic) -> Vec<TextEdit> {
+    let mut edits = of_text(draft, problem).unwrap_or_default();
+    if let Some(place) = draft.place(problem.span()) {
+        // A list whose dashes are not indented has the position of its first item.
+        let list = place
+            .outwards()
+            .find(|outer| matches!(outer.node.kind, NodeKind::List(_)));
+        let place = list
+            .filter(|_| problem.label().starts_with("found a list"))
+            .unwrap_or(&place);
+        let other = problem
+            .secondary
+            .first()
+            .and_then(|label| draft.place(label.span));
+        edits.extend(corrections(problem, place, other.as_ref()).into_iter().flatten());
+        edits.extend(
+            choices(problem, place, other.as_ref())
+                .into_iter()
+                .flatten()
+                .map(TextEdit::example),
+        );
+    }
+    edits
+}
+
+/// Edits that need no tree, because the text may not be YAML.
+fn of_text(draft: &Draft, problem: &Diagnostic) -> Option<Vec<TextEdit>> {
+    let span = problem.span();
+    let (file, text) = (span.file()?, &draft.sources.of(span)?.text);
+    let range = line_around(text, span.start());
+    let line = text.get(range.clone())?.trim_end_matches(['\r', '\n']);
+    let marked = draft.sources.slice(span);
+    let part = |from: usize, to: usize, new: &str| {
+        TextEdit::replace(Span::new(file, range.start + from, range.start + to), new)
+    };
+    let indent = |width: usize| part(0, line.len() - line.trim_start().len(), &" ".repeat(width));
+    Some(match problem.code {
+        "E0101" => vec![indent(
+            problem
+                .label()
+                .strip_prefix("align with column ")?
+                .parse::<usize>()
+                .ok()?
+                .checked_sub(1)?,
+        )],
+        "E0102" => {
+            let above = text
+                .get(..range.start)?
+                .lines()
+                .rfind(|line| !line.trim().is_empty())?;
+            let key = above.len() - above.trim_start_matches([' ', '-']).len();
+            let sibling = key + if above.trim_end().ends_with(':') { 2 } else { 0 };
+            (0..=sibling).rev().step_by(2).take(6).map(indent).collect()
+        }
+        "E0103" => {
+            let close = phrases::quoted(problem.help.as_ref()?.strip_prefix("close it")?).next()?;
+            let code = line.split(" #").next()?.trim_end();
+            let ends = [code.trim_end_matches([']', '}', ' ']).len(), code.len()];
+            ends.map(|end| part(end, end, if close == "}" { " }" } else { close }))
+                .into()
+        }
+        "E0107" => {
+            vec![TextEdit::replace(Span::new(file, text.len(), text.len()), examples::FIRST_FILE).example()]
+        }
+        "E0108" if marked == line.trim() => vec![part(0, range.len(), "")],
+        "E0108" => vec![TextEdit::replace(span.part(0, marked.len() + 1), "")],
+        "E0111" => vec![part(0, line.len(), &invisible::retyped(line))],
+        "E0307" if problem.help.as_ref()?.starts_with("a literal") => {
+            let is_double = draft.sources.slice(draft.place(span)?.node.span).starts_with('"');
+            vec![TextEdit::replace(span.part(0, 0), if is_double { "\\\\" } else { "\\" }).example()]
+        }
+        "E0310" if problem.label().starts_with("close it") => {
+            vec![TextEdit::replace(span, format!("{marked}}}"))]
+        }
+        "E0316" if marked.len() == 1 => vec![TextEdit::replace(
+            span,
+            format!("%{:02X}", marked.bytes().next()?),
+        )],
+        _ => return None,
+    })
+}
+
+/// Edits that keep what the file says.
+fn corrections(
+    problem: &Diagnostic,
+    place: &TreePlace<'_>,
+    other: Option<&TreePlace<'_>>,
+) -> Vec<Option<TextEdit>> {
+    let value = || flow::line(place.node);
+    match problem.code {
+        "E0106" if place.outwards().count() == 2 => {
+            vec![place.swap(&format!("{}: {}", flow::scalar(place.name()), value()))]
+        }
+        "E0203" => reshaped(place),
+        "E0207" if problem.label().starts_with("not needed") => vec![place.remove()],
+        "E0209" => vec![directives::pair_of_keys(place)],
+        "E0207" => vec![
+            directives::pair_of_keys(place),
+            servers::layout(place),
+            directives::job(place),
+            renamed(problem, place),
+        ],
+        "E0305" => vec![
+            place
+                .node
+                .text()
+                .map(|text| place.set(&flow::scalar(&crate::jobs::templates(text)))),
+        ],
+        "E0306" => vec![directives::endpoint(place)],
+        "E0314" if place.name().eq_ignore_ascii_case("host") => {
+            let edits = place.outwards().find(|outer| outer.name() == "request_headers");
+            let rewrite = edits.and_then(|edits| {
+                edits
+                    .inside("route")?
+                    .add(&format!("rewrite: {{ host: {} }}", value()))
+            });
+            vec![rewrite.zip(place.remove()).map(|(add, remove)| remove.and(add))]
+        }
+        "E0316" if place.inside("route.match").is_some() => vec![
+            place
+                .node
+                .text()
+                .and_then(|text| place.swap(&directives::location(text))),
+        ],
+        "W0501" => vec![other.and_then(|other| place.inside("route")?.move_before(other.inside("route")?))],
+        _ => Vec::new(),
+    }
+}
+
+/// Edits that decide something, or put in a sample value.
+fn choices(
+    problem: &Diagnostic,
+    place: &TreePlace<'_>,
+    other: Option<&TreePlace<'_>>,
+) -> Vec<Option<TextEdit>> {
+    let is_key = place.key.is_some_and(|key| key.span == problem.span());
+    let help = problem.help.as_deref().unwrap_or("");
+    let sample = || {
+        place
+            .ty()
+            .filter(|_| !is_key)
+            .map(|ty| place.set(&examples::of_key(place.name(), &ty)))
+    };
+    let rename = |name: &str| Some(TextEdit::replace(problem.span(), flow::scalar(name)));
+    let first_of = |list: Option<TreePlace<'_>>, entry: &str| list?.children().first()?.add(entry);
+    match problem.code {
+        "E0106" if place.name() == "name" => {
+            vec![place.node.text().and_then(|name| rename(&format!("{name}-2")))]
+        }
+        "E0306" | "E0314" if is_key && place.name().contains(' ') => {
+            vec![rename(&place.name().replace(' ', "-"))]
+        }
+        "E0201" if problem.label() == "no such field" => vec![place.discard()],
+        "E0207" if is_said_twice(problem, place) => vec![place.discard()],
+        "E0209" if place.ty().is_some() => vec![place.discard()],
+        "E0314" if !is_key => vec![place.discard(), sample()],
+        "E0106" | "E0314" | "E0405" | "E0406" | "E0514" => vec![place.discard()],
+        "E0205" | "W0505" => {
+            let emptied = place
+                .parent
+                .as_ref()
+                .filter(|block| block.node.entries().len() == 1);
+            vec![place.discard(), emptied.and_then(|block| block.discard())]
+        }
+        _ if problem.label().contains("lower-case") => {
+            vec![place.node.text().and_then(|text| rename(&text.to_lowercase()))]
+        }
+        "E0206" => alternatives(problem.label(), place),
+        _ if help.starts_with("add one of") => alternatives(help, place),
+        "E0306" | "E0511" if place.inside("fleet.raft").is_some() => voters(place, is_key),
+        "E0630" if place.name() == "tcp" => vec![place.add("allow: 10.0.0.0/8")],
+        "E0630" if problem.label().starts_with("add ") => alternatives(problem.label(), place),
+        "E0634" if place.name() == "cookie" => vec![Some(place.set("server"))],
+        "E0635" => vec![Some(place.set("retry_exhausted"))],
+        "E0306" if other.is_some() => vec![place.discard()],
+        "E0315" if place.inside("transaction.step").is_some() => vec![placeholder(place)],
+        "E0517" => vec![later_step(place)],
+        "E0507" if !is_key => vec![Some(place.set("1"))],
+        "E0309" => vec![Some(place.set("503")), sample()],
+        "E0401" => vec![define(
+            place,
+            is_key,
+            "clusters",
+            "{ endpoints: [127.0.0.1:9001] }",
+        )],
+        "E0402" => vec![define(place, is_key, "listeners", "127.0.0.1:8081")],
+        "E0403" => vec![define(place, is_key, "policies", "{ timeout: 30s }")],
+        "E0501" => vec![place.item().and_then(TreePlace::remove)],
+        "E0505" => (1..4).map(|step| other_port(place, step)).collect(),
+        "E0509" if place.name() == "role" => vec![Some(place.set("replica"))],
+        "E0509" => vec![first_of(other.cloned(), "role: leader")],
+        "E0512" => vec![place.add("host: www.shop.example")],
+        "E0513" => vec![rename("path")],
+        "W0506" => vec![first_of(
+            place.root().child("routes"),
+            &format!("listeners: {}", listeners(place)),
+        )],
+        // No sample can stand in for a regex.
+        "E0307" => Vec::new(),
+        // A missing file is mended by creating it, not by another value.
+        _ if problem.label().starts_with("no such file") => Vec::new(),
+        code if code == "E0203" || code.starts_with("E03") && problem.is_error() => vec![sample()],
+        _ => Vec::new(),
+    }
+}
+
+/// The key of another proxy, renamed to the one that the label names.
+fn renamed(problem: &Diagnostic, place: &TreePlace<'_>) -> Option<TextEdit> {
+    // A diagnostic with an example describes a job, which is more than another name.
+    let ours = phrases::quoted(problem.label())
+        .next()
+        .filter(|_| problem.help.is_none())?;
+    let value = flow::line(place.node);
+    match ours.split_once('.') {
+        Some((block, key)) => place.swap(&format!("{block}: {{ {key}: {value} }}")),
+        None if is_said_twice(problem, place) => place.swap(&format!("{ours}: {value}")),
+        None => Some(TextEdit::replace(place.key?.span, ours)),
+    }
+}
+
+/// True if the block has our key beside the one of another proxy.
+fn is_said_twice(problem: &Diagnostic, place: &TreePlace<'_>) -> bool {
+    let ours = phrases::quoted(problem.label())
+        .next()
+        .filter(|_| problem.help.is_none());
+    ours.zip(place.parent.as_ref())
+        .is_some_and(|(ours, block)| block.node.get(ours).is_some())
+}
+
+/// The same content in the shape that the schema wants.
+fn reshaped(place: &TreePlace<'_>) -> Vec<Option<TextEdit>> {
+    let Some(ty) = place.ty() else { return Vec::new() };
+    let put = |value: String| place.swap(&format!("{}: {value}", flow::scalar(place.name())));
+    match (&place.node.kind, ty.inner()) {
+        (NodeKind::List(items), FieldType::Map(_)) => {
+            let named = items.iter().zip(1..).map(|(item, number)| {
+                let name = item.get("name").map_or_else(
+                    || format!("{}-{number}", crate::suggest::singular(place.name())),
+                    flow::line,
+                );
+                let rest: Vec<String> = item
+                    .entries()
+                    .iter()
+                    .filter(|(key, _)| &*key.name != "name")
+                    .map(flow::pair)
+                    .collect();
+                match rest.is_empty() {
+                    true => format!("{name}: {}", flow::line(item)),
+                    false => format!("{name}: {{ {} }}", rest.join(", ")),
+                }
+            });
+            let is_named = matches!(place.name(), "listeners" | "clusters" | "policies");
+            vec![put(format!("{{ {} }}", named.collect::<Vec<_>>().join(", "))).filter(|_| is_named)]
+        }
+        (NodeKind::List(items), _) if items.len() == 1 => {
+            vec![items.first().and_then(|only| put(flow::line(only)))]
+        }
+        (NodeKind::Map(entries), FieldType::List(_)) => {
+            let values: Vec<String> = entries.iter().map(|(_, value)| flow::line(value)).collect();
+            vec![
+                put(format!("[{}]", flow::line(place.node))),
+                put(format!("[{}]", values.join(", "))),
+            ]
+        }
+        (NodeKind::Scalar(_), _) => vec![directives::block_for_text(place).and_then(put)],
+        _ => Vec::new(),
+    }
+}
+
+/// Each key that a text offers, with a sample value.
+fn alternatives(offer: &str, place: &TreePlace<'_>) -> Vec<Option<TextEdit>> {
+    let Some((block, table)) = place.outwards().find_map(|block| Some((block, block.table()?))) else {
+        return Vec::new();
+    };
+    let cluster = place
+        .root()
+        .node
+        .get("clusters")
+        .and_then(|clusters| clusters.entries().first());
+    let words = offer.split([' ', ',', '`']);
+    let rows = words.filter_map(|word| table.rows.iter().find(|row| row.key == word));
+    rows.map(|row| match cluster {
+        Some((name, _)) if row.key == "cluster" => {
+            block.add(&format!("cluster: {}", flow::scalar(&name.name)))
+        }
+        _ => block.add(&format!("{}: {}", row.key, examples::of_key(row.key, &row.ty))),
+    })
+    .collect()
+}
+
+/// Defines a name that is used.
+fn define(place: &TreePlace<'_>, is_key: bool, section: &str, sample: &str) -> Option<TextEdit> {
+    let name = if is_key { place.name() } else { place.node.text()? };
+    if place.name() == "cluster" && name.contains(':') {
+        return directives::forward(place);
+    }
+    // The name may be defined under a key of another proxy, which has its own fix.
+    let mut keys = place.root().node.entries().iter();
+    if keys.any(|(key, _)| &*key.name != section && crate::suggest::stands_for(&key.name, section)) {
+        return None;
+    }
+    place
+        .root()
+        .add(&format!("{section}: {{ {}: {sample} }}", flow::scalar(name)))
+}
+
+/// Another name or address for a voter, or one more voter.
+fn voters(place: &TreePlace<'_>, is_key: bool) -> Vec<Option<TextEdit>> {
+    let edit = |number| match place.name() {
+        "peers" => place.add(&format!("voter-{number}: 10.0.0.1{number}:9700")),
+        _ if is_key => Some(TextEdit::replace(place.key?.span, format!("voter-{number}"))),
+        _ => Some(place.set(&format!("10.0.0.1{number}:9700"))),
+    };
+    (3..8).map(edit).collect()
+}
+
+/// Corrects a misspelled `{transaction}`.
+fn placeholder(place: &TreePlace<'_>) -> Option<TextEdit> {
+    let (text, right) = (place.node.text()?, "{transaction}");
+    let (_, wrong) = crate::jobs::variables(text)
+        .find(|(_, name)| *name != right && crate::suggest::nearest(name, [right]).is_some())?;
+    Some(place.set(&flow::scalar(&text.replace(wrong, right))))
+}
+
+/// Lets a step wait for the one whose response it uses.
+fn later_step(place: &TreePlace<'_>) -> Option<TextEdit> {
+    if let Some(together) = place.inside("route.transaction")?.child("together") {
+        return together.remove();
+    }
+    let (step, text) = (place.inside("transaction.step")?, place.node.text()?);
+    let is_used = |other: &TreePlace<'_>| {
+        other
+            .node
+            .get("name")
+            .is_some_and(|name| text.contains(&format!("{{{}:", flow::line(name))))
+    };
+    step.parent
+        .as_ref()?
+        .children()
+        .into_iter()
+        .rfind(is_used)?
+        .move_before(step)
+}
+
+fn other_port(place: &TreePlace<'_>, step: u32) -> Option<TextEdit> {
+    let (host, port) = place.node.text()?.rsplit_once(':')?;
+    Some(place.set(&flow::scalar(&format!(
+        "{host}:{}",
+        u32::from(port.parse::<u16>().ok()?) + step
+    ))))
+}
+
+/// Names of a listener and its siblings, as a list.
+fn listeners(place: &TreePlace<'_>) -> String {
+    let all = place.parent.iter().flat_map(|parent| parent.node.entries());
+    flow::one_or_list(&all.map(|(key, _)| &*key.name).collect::<Vec<_>>())
+}

@@ -1,0 +1,369 @@
+//! Translation of nginx's layout (`http`, `server`, `location`, `upstream`) into listeners, routes and clusters.
+//!
+//! Only the layout changes here. Settings move along as they are and get their own advice, so that none is dropped.
+//! nginx chooses the most specific location and the proxy takes the first route that matches, so routes are sorted.
+
+use std::cmp::Reverse;
+
+use super::directives;
+use super::edit::{EditKind, TextEdit};
+use super::place::TreePlace;
+use crate::yaml::{Key, Node};
+use crate::{Config, flow, jobs};
+
+/// Keys whose content this module reads.
+const LAYOUT: [&str; 9] = [
+    "http",
+    "server",
+    "servers",
+    "listen",
+    "port",
+    "location",
+    "locations",
+    "upstream",
+    "upstreams",
+];
+/// Keys of a server that its locations do not inherit.
+const OF_SERVER: [&str; 3] = ["server_name", "ssl_certificate", "ssl_certificate_key"];
+
+type NginxSetting = (Key, Node);
+
+#[derive(Default)]
+struct NginxLayout {
+    listeners: Vec<NginxListener>,
+    servers: Vec<NginxServer>,
+    clusters: Vec<String>,
+    /// Settings for the top of the file.
+    global: Vec<String>,
+}
+
+struct NginxListener {
+    address: String,
+    certificates: Vec<String>,
+    settings: Vec<String>,
+}
+
+struct NginxServer {
+    /// Indices of its listeners.
+    listeners: Vec<usize>,
+    hosts: Vec<String>,
+    /// Path and settings of each location.
+    locations: Vec<(String, Vec<NginxSetting>)>,
+}
+
+/// One edit for all of nginx's blocks at the top of the file, if `place` is the first of them.
+pub(super) fn layout(place: &TreePlace<'_>) -> Option<TextEdit> {
+    let root = place.parent.as_deref().filter(|root| root.parent.is_none())?;
+    let children = root.children();
+    children
+        .iter()
+        .find(|child| LAYOUT.contains(&child.name()))
+        .filter(|first| first.key == place.key)?;
+    let has_routes = root.child("routes").is_some();
+    let table = Config::table();
+    let moves = |name: &str| {
+        let is_ours = table.rows.iter().any(|row| row.key == name);
+        let is_inherited = name == "allow" || jobs::find(name, "root").is_some_and(|job| job.home != "root");
+        LAYOUT.contains(&name)
+            || name.starts_with("ssl_certificate") && root.node.get("listen").is_some()
+            || !is_ours && !has_routes && is_inherited
+    };
+    let moved: Vec<NginxSetting> = root
+        .node
+        .entries()
+        .iter()
+        .filter(|(key, _)| moves(&key.name))
+        .cloned()
+        .collect();
+    let mut layout = NginxLayout::default();
+    layout.block(
+        &Node {
+            span: root.node.span,
+            kind: crate::yaml::NodeKind::Map(moved.into()),
+        },
+        &[],
+    )?;
+    let mut edit = place.swap(&layout.entries())?;
+    for other in children
+        .iter()
+        .filter(|child| moves(child.name()) && child.key != place.key)
+    {
+        edit = edit.and(other.remove()?);
+    }
+    edit.kind = EditKind::Layout;
+    Some(edit)
+}
+
+impl NginxLayout {
+    /// Reads the top of the file, an `http` block or a server.
+    fn block(&mut self, node: &Node, outer: &[NginxSetting]) -> Option<()> {
+        let mut own = Vec::new();
+        for entry in Some(node.entries()).filter(|entries| !entries.is_empty())? {
+            match &*entry.0.name {
+                // Traefik has an `http` block too.
+                "routers" | "services" => return None,
+                "upstream" | "upstreams" => self.upstreams(&entry.1)?,
+                name if LAYOUT.contains(&name) || OF_SERVER.contains(&name) || name == "routes" => {}
+                name if home(name) == "root" || jobs::needless(name).is_some() => {
+                    add_once(&mut self.global, flow::pair(entry))
+                }
+                _ => own.push(entry.clone()),
+            }
+        }
+        let settings = inherit(own, outer);
+        let inner: Vec<&Node> = values(node, &["http", "server", "servers"]).collect();
+        if inner.is_empty() {
+            return self.server(node, settings);
+        }
+        if values(node, &["listen", "port", "location", "locations", "routes"])
+            .chain(values(node, &OF_SERVER))
+            .next()
+            .is_some()
+        {
+            return None;
+        }
+        inner
+            .into_iter()
+            .try_for_each(|block| self.block(block, &settings))
+    }
+
+    fn upstreams(&mut self, node: &Node) -> Option<()> {
+        for item in node.items() {
+            if let Some(name) = item.get("name") {
+                let rest: Vec<String> = item
+                    .entries()
+                    .iter()
+                    .filter(|(key, _)| &*key.name != "name")
+                    .map(flow::pair)
+                    .collect();
+                self.clusters
+                    .push(format!("{}: {{ {} }}", flow::line(name), rest.join(", ")));
+                continue;
+            }
+            for entry in item.text().is_none().then(|| item.entries())? {
+                self.clusters.push(match entry.1.entries() {
+                    [] => format!(
+                        "{}: {{ endpoints: {} }}",
+                        flow::scalar(&entry.0.name),
+                        flow::line(&entry.1)
+                    ),
+                    _ => flow::pair(entry),
+                });
+            }
+        }
+        Some(())
+    }
+
+    fn server(&mut self, node: &Node, settings: Vec<NginxSetting>) -> Option<()> {
+        let listeners = values(node, &["listen", "port"]).map(|listen| self.listener(listen, node));
+        let mut listeners: Vec<usize> = listeners.collect::<Option<_>>()?;
+        listeners.sort_unstable();
+        listeners.dedup();
+        let (of_listener, settings): (Vec<_>, Vec<_>) = settings
+            .into_iter()
+            .partition(|(key, _)| !listeners.is_empty() && home(&key.name) == "listener");
+        let mut has_tls = false;
+        for index in &listeners {
+            let listener = self.listeners.get_mut(*index)?;
+            has_tls |= !listener.certificates.is_empty();
+            of_listener
+                .iter()
+                .for_each(|entry| add_once(&mut listener.settings, flow::pair(entry)));
+        }
+        if !has_tls
+            && values(node, &["ssl_certificate", "ssl_certificate_key"])
+                .next()
+                .is_some()
+        {
+            return None;
+        }
+        let mut locations = Vec::new();
+        for item in values(node, &["location", "locations", "routes"]) {
+            locations.extend(
+                locations_in(item)?
+                    .into_iter()
+                    .map(|(path, own)| (path, inherit(own, &settings))),
+            );
+        }
+        let names: Vec<Vec<&str>> = values(node, &["server_name"])
+            .map(Node::words)
+            .collect::<Option<_>>()?;
+        let hosts: Vec<String> = names
+            .concat()
+            .into_iter()
+            .filter(|host| *host != "_")
+            .map(str::to_owned)
+            .collect();
+        if locations.is_empty() && !(settings.is_empty() && hosts.is_empty()) {
+            locations.push(("/".to_owned(), settings));
+        }
+        locations.sort_by_key(|(path, _)| rank(path));
+        self.servers.push(NginxServer {
+            listeners,
+            hosts,
+            locations,
+        });
+        Some(())
+    }
+
+    /// Index of the listener for a line such as `443 ssl`.
+    fn listener(&mut self, listen: &Node, server: &Node) -> Option<usize> {
+        let words = listen.words()?;
+        let (address, options) = words.split_first()?;
+        if !options
+            .iter()
+            .all(|option| ["ssl", "http2", "default_server", "reuseport"].contains(option))
+        {
+            return None;
+        }
+        let port = address.trim_start_matches("[::]:").trim_start_matches("*:");
+        let address = port
+            .parse::<u16>()
+            .map_or_else(|_| (*address).to_owned(), |port| format!(":{port}"));
+        let index = self
+            .listeners
+            .iter()
+            .position(|known| known.address == address)
+            .unwrap_or(self.listeners.len());
+        if index == self.listeners.len() {
+            self.listeners.push(NginxListener {
+                address,
+                certificates: Vec::new(),
+                settings: Vec::new(),
+            });
+        }
+        let is_only = values(server, &["listen", "port"]).count() == 1;
+        if options.contains(&"ssl") || is_only && server.get("ssl_certificate").is_some() {
+            add_once(
+                &mut self.listeners.get_mut(index)?.certificates,
+                directives::certificate_of(server)?,
+            );
+        }
+        Some(index)
+    }
+
+    /// The entries for the top of the file.
+    fn entries(mut self) -> String {
+        let name = |index: usize| {
+            if index == 0 {
+                "web".to_owned()
+            } else {
+                format!("web-{}", index + 1)
+            }
+        };
+        let listeners = self.listeners.iter().enumerate().map(|(index, listener)| {
+            let tls = (!listener.certificates.is_empty()).then(|| directives::tls(&listener.certificates));
+            let more: Vec<String> = tls.into_iter().chain(listener.settings.iter().cloned()).collect();
+            let (name, address) = (name(index), flow::scalar(&listener.address));
+            match more.is_empty() {
+                true => format!("{name}: {address}"),
+                false => format!("{name}: {{ address: {address}, {} }}", more.join(", ")),
+            }
+        });
+        let listeners: Vec<String> = listeners.collect();
+        self.servers.sort_by_key(|server| {
+            (
+                server.hosts.is_empty(),
+                server.hosts.iter().any(|host| host.contains('*')),
+            )
+        });
+        let mut routes = Vec::new();
+        for server in &self.servers {
+            let names: Vec<String> = server.listeners.iter().copied().map(name).collect();
+            let only = (1..listeners.len())
+                .contains(&names.len())
+                .then(|| format!("listeners: [{}]", names.join(", ")));
+            let hosts: Vec<&str> = server.hosts.iter().map(String::as_str).collect();
+            let host = (!hosts.is_empty()).then(|| format!("host: {}", flow::one_or_list(&hosts)));
+            for (path, settings) in &server.locations {
+                let conditions: Vec<String> =
+                    host.iter().cloned().chain([directives::location(path)]).collect();
+                let head = only
+                    .iter()
+                    .cloned()
+                    .chain([format!("match: {{ {} }}", conditions.join(", "))]);
+                routes.push(format!(
+                    "{{ {} }}",
+                    head.chain(settings.iter().map(flow::pair))
+                        .collect::<Vec<_>>()
+                        .join(", ")
+                ));
+            }
+        }
+        let sections = [
+            ("listeners: {", listeners, '}'),
+            ("routes: [", routes, ']'),
+            ("clusters: {", self.clusters, '}'),
+        ];
+        let filled = sections.iter().filter(|(_, items, _)| !items.is_empty());
+        let sections = filled.map(|(open, items, close)| format!("{open}{}{close}", items.join(", ")));
+        sections.chain(self.global).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Locations in a block that has a `path`, or whose keys are paths.
+fn locations_in(item: &Node) -> Option<Vec<(String, Vec<NginxSetting>)>> {
+    if let Some(path) = item.text() {
+        return Some(vec![(path.to_owned(), Vec::new())]);
+    }
+    let mut entries = item.entries().to_vec();
+    if entries
+        .iter()
+        .all(|(key, _)| key.name.starts_with(['/', '=', '~', '^']))
+    {
+        let each = |(key, block): &NginxSetting| {
+            (!block.entries().is_empty()).then(|| (key.name.to_string(), block.entries().to_vec()))
+        };
+        return entries.iter().map(each).collect();
+    }
+    let is_path = |(key, value): &NginxSetting| {
+        matches!(&*key.name, "path" | "location" | "prefix" | "match") && value.text().is_some()
+    };
+    let path = match entries.iter().position(is_path) {
+        Some(at) => entries.remove(at).1.text()?.to_owned(),
+        None => "/".to_owned(),
+    };
+    Some(vec![(path, entries)])
+}
+
+/// Order in which nginx chooses: exact paths, `^~` prefixes, regexes as written, then the longest prefix.
+fn rank(path: &str) -> (u8, Reverse<usize>) {
+    match path.as_bytes() {
+        [b'=', ..] => (0, Reverse(0)),
+        [b'^', b'~', ..] => (1, Reverse(path.len())),
+        [b'~' | b'^', ..] => (2, Reverse(0)),
+        _ => (3, Reverse(path.len())),
+    }
+}
+
+/// Own settings, and those of the outer block that they do not replace.
+fn inherit(mut own: Vec<NginxSetting>, outer: &[NginxSetting]) -> Vec<NginxSetting> {
+    let more: Vec<_> = outer
+        .iter()
+        .filter(|(key, _)| own.iter().all(|(known, _)| known.name != key.name))
+        .cloned()
+        .collect();
+    own.extend(more);
+    own
+}
+
+/// Values of these keys, with the items of lists one by one.
+fn values<'a>(node: &'a Node, names: &'a [&str]) -> impl Iterator<Item = &'a Node> {
+    node.entries()
+        .iter()
+        .filter(|(key, _)| names.contains(&&*key.name))
+        .flat_map(|(_, value)| value.items())
+}
+
+fn home(name: &str) -> &'static str {
+    match name {
+        "ssl" | "tls" => "listener",
+        _ => jobs::find(name, "route").map_or("route", |job| job.home),
+    }
+}
+
+fn add_once(list: &mut Vec<String>, text: String) {
+    if !list.contains(&text) {
+        list.push(text);
+    }
+}

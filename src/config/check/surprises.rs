@@ -1,0 +1,296 @@
+//! Settings that are valid, and mean something else than in other proxies.
+//!
+//! Files rely on their meaning, and pipelines on `check --strict`, so these are notices: `check` says what holds and
+//! which line to write, and its exit code does not depend on them.
+
+use super::super::cluster::Cluster;
+use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
+use super::super::route::Route;
+use super::super::table::{Map, Sp};
+use super::super::units::{ConfigAddress, Scalar as _};
+use super::super::{Document, flow, jobs};
+
+/// Adds the notices about a valid configuration.
+pub fn surprises(document: &Document, out: &mut Diagnostics) {
+    let config = &document.config;
+    for route in config.routes.iter() {
+        patterns(route, out);
+        texts(route, out);
+    }
+    if let Some(log) = &config.telemetry.access_log.value {
+        values(log.fields.as_ref(), out);
+        // The output of `config show` has the default written out.
+        if !log
+            .redact
+            .iter()
+            .map(|name| name.value.written())
+            .eq(["authorization", "cookie", "set-cookie"])
+        {
+            out.push(
+                Diagnostic::notice("H0716", "`redact` has no effect")
+                    .at(
+                        log.redact.key,
+                        "`fields` cannot show request headers, so there is nothing to hide",
+                    )
+                    .help("remove it"),
+            );
+        }
+    }
+    if let Some(last) = config.routes.last() {
+        only_the_root(last, out);
+    }
+    shared_limits(document, out);
+    plain_http(document, out);
+}
+
+fn shared_limits(document: &Document, out: &mut Diagnostics) {
+    let mut seen = std::collections::HashSet::new();
+    let limits = document
+        .effective
+        .policies
+        .iter()
+        .flat_map(|policy| &policy.rate_limit.value);
+    for limit in limits.flat_map(|limits| limits.iter()) {
+        if !limit.value.key.is_written() && seen.insert(limit.span) {
+            out.push(
+                Diagnostic::notice(
+                    "H0712",
+                    format!(
+                        "all clients of a route share the limit of {}",
+                        limit.rate.value.written()
+                    ),
+                )
+                .at(limit.rate.span, "one client can use it up for all")
+                .help("add `key: client_ip` for a limit per client, or `key: route` to keep it shared"),
+            );
+        }
+    }
+}
+
+fn plain_http(document: &Document, out: &mut Diagnostics) {
+    let config = &document.config;
+    for (name, listener) in config.listeners.iter() {
+        if is_https_port(&listener.address) && !listener.tls.is_written() && listener.tcp.is_none() {
+            out.push(
+                Diagnostic::notice(
+                    "H0713",
+                    format!("listener `{}` speaks plain HTTP on port 443", name.value),
+                )
+                .at(listener.address.span, "the port does not switch TLS on")
+                .help("add `tls: { certificates: [{ cert: tls/cert.pem, key: tls/key.pem }] }`")
+                .note("`tls: off` confirms plain HTTP"),
+            );
+        }
+    }
+    let tcp: Vec<&str> = config
+        .listeners
+        .iter()
+        .filter_map(|(_, listener)| Some(listener.tcp.as_ref()?.cluster.as_str()))
+        .collect();
+    for (name, cluster) in &document.effective.clusters {
+        // A TCP listener passes the TLS of its clients through.
+        if !tcp.contains(&name.as_str()) {
+            plain_endpoints(name, cluster, out);
+        }
+    }
+}
+
+fn is_https_port(address: &ConfigAddress) -> bool {
+    matches!(address, ConfigAddress::Tcp { port: 443, .. })
+}
+
+fn plain_endpoints(name: &str, cluster: &Cluster, out: &mut Diagnostics) {
+    let mut endpoints = cluster.endpoints.iter().flat_map(|list| list.iter());
+    let listed = endpoints
+        .find(|endpoint| is_https_port(&endpoint.address))
+        .map(|endpoint| endpoint.address.span);
+    let dns = cluster
+        .discovery
+        .as_ref()
+        .and_then(|discovery| discovery.dns.as_ref());
+    let resolved = dns
+        .filter(|dns| dns.name.ends_with(":443"))
+        .map(|dns| dns.name.span);
+    if let Some(at) = listed.or(resolved).filter(|_| !cluster.tls.is_written()) {
+        out.push(
+            Diagnostic::notice("H0713", format!("cluster `{name}` sends plain HTTP to port 443"))
+                .at(at, "the port does not switch TLS on")
+                .help("add `tls: true`")
+                .note("`tls: off` confirms plain HTTP"),
+        );
+    }
+}
+
+fn only_the_root(last: &Route, out: &mut Diagnostics) {
+    if let Some(paths) = &last.matches.path
+        && let [only] = paths.0.as_slice()
+        && only.0 == "/"
+        && only.span == paths.span
+    {
+        out.push(
+            Diagnostic::notice("H0714", "the last route takes `/` and no other path")
+                .at(only.span, "`/index.html` does not match")
+                .help("write `path_prefix: /` instead to take every path")
+                .note("`path: [/]` confirms that only `/` is meant"),
+        );
+    }
+}
+
+/// Wildcards and regexes in conditions that compare literally.
+fn patterns(route: &Route, out: &mut Diagnostics) {
+    let matched = &route.matches;
+    for host in matched.host.iter().flat_map(|hosts| hosts.iter()) {
+        if host.0.contains(['^', '$', '{', '~', '\\', '(']) || host.0.starts_with('.') || host.0 == "_" {
+            out.push(
+                Diagnostic::notice("H0710", format!("`{}` is not a pattern here", host.0))
+                    .at(host.span, "only a host with these very characters matches")
+                    .help("a host is exact or starts with `*.`; a route without `host` takes every host"),
+            );
+        }
+    }
+    for path in [&matched.path, &matched.path_prefix]
+        .into_iter()
+        .flatten()
+        .flat_map(|paths| paths.iter())
+    {
+        if let Some((key, value)) = jobs::path_pattern(&path.0) {
+            let below = if key == "path_regex" && matched.path.is_none() && !value.ends_with(['*', '$']) {
+                "(/.*)?"
+            } else {
+                ""
+            };
+            out.push(
+                Diagnostic::notice("H0710", format!("`{}` is not a pattern here", path.0))
+                    .at(path.span, "only a path with these very characters matches")
+                    .help(format!(
+                        "write `{key}: {}` instead",
+                        flow::scalar(&(value + below))
+                    ))
+                    .note("if the characters are meant, `path_regex` with a backslash before them says so"),
+            );
+        }
+    }
+    for (_, condition) in [&matched.headers, &matched.query]
+        .into_iter()
+        .flatten()
+        .flat_map(|map| map.iter())
+    {
+        let Some(exact) = condition
+            .exact
+            .as_ref()
+            .filter(|exact| exact.span == condition.span)
+        else {
+            continue;
+        };
+        let meant = match exact.as_str() {
+            "*" => "present: true".to_owned(),
+            regex if regex.starts_with('^') => format!(
+                "regex: {}",
+                flow::scalar(&format!("{regex}.*").replace("$.*", "$"))
+            ),
+            glob if glob.contains('*') && glob != "*/*" => format!(
+                "regex: {}",
+                flow::scalar(&regex::escape(glob).replace("\\*", ".*"))
+            ),
+            _ => continue,
+        };
+        out.push(
+            Diagnostic::notice(
+                "H0710",
+                format!("`{}` is not a pattern here", out.sources.slice(exact.span)),
+            )
+            .at(
+                exact.span,
+                format!("it is compared literally; write `{{ {meant} }}`"),
+            )
+            .note("`{ exact: … }` confirms that the characters are meant"),
+        );
+    }
+}
+
+/// Variables in texts that are sent as they are.
+fn texts(route: &Route, out: &mut Diagnostics) {
+    for edits in [&route.request_headers, &route.response_headers]
+        .into_iter()
+        .flatten()
+    {
+        values(edits.set.as_ref(), out);
+        values(edits.add.as_ref(), out);
+    }
+    if let Some(response) = &route.direct_response {
+        values(response.headers.as_ref(), out);
+        // A body can hold prices, scripts and styles, so only well-known variables count.
+        response
+            .body
+            .iter()
+            .filter(|body| jobs::templates(body) != body.value)
+            .for_each(|body| template(body.span, out));
+    }
+    if let Some(redirect) = &route.redirect {
+        redirect
+            .host
+            .iter()
+            .chain(&redirect.path)
+            .for_each(|text| template(text.span, out));
+        redirect
+            .path_prefix
+            .iter()
+            .for_each(|path| fixed_path(path.span, out));
+    }
+    if let Some(rewrite) = &route.rewrite {
+        rewrite.host.iter().for_each(|host| template(host.span, out));
+        rewrite
+            .path
+            .iter()
+            .chain(&rewrite.path_prefix)
+            .for_each(|path| fixed_path(path.span, out));
+    }
+}
+
+fn values(map: Option<&Sp<Map<String>>>, out: &mut Diagnostics) {
+    for (_, value) in map.iter().flat_map(|map| map.iter()) {
+        template(value.span, out);
+    }
+}
+
+/// Variables in a text as it stands in the file, so that `$$`, `${…}` and the secrets behind it are left out.
+fn written_variables(raw: &str) -> impl Iterator<Item = &str> {
+    jobs::variables(raw)
+        .filter(|(at, _)| !raw[..*at].ends_with('$'))
+        .map(|(_, variable)| variable)
+}
+
+fn literal(variable: &str, at: Span, label: String) -> Diagnostic {
+    let notice = Diagnostic::notice(
+        "H0711",
+        format!("`{variable}` is not filled in here, and is sent as it is"),
+    )
+    .at(at, label);
+    if variable.starts_with('$') {
+        notice.note("`$$` confirms that a dollar sign is meant")
+    } else {
+        notice
+    }
+}
+
+fn template(at: Span, out: &mut Diagnostics) {
+    let raw = out.sources.slice(at);
+    let Some(variable) = written_variables(raw).find(|variable| variable.contains(['$', '.', ':'])) else {
+        return;
+    };
+    let text = flow::parse(raw).and_then(|node| node.text().map(jobs::templates));
+    let notice = match text.filter(|text| !text.contains(variable)) {
+        Some(ours) => literal(variable, at, format!("write {}", flow::scalar(&ours))),
+        None => literal(variable, at, String::new())
+            .help("the fields are {client_ip}, {host}, {path}, {request_id}, {route}, {cluster}, {endpoint} and {tls_peer}; `path_prefix` in `redirect` and `rewrite` keeps the rest of a path"),
+    };
+    out.push(notice);
+}
+
+fn fixed_path(at: Span, out: &mut Diagnostics) {
+    let raw = out.sources.slice(at);
+    let variable = written_variables(raw).next().or(raw.contains('*').then_some("*"));
+    if let Some(notice) = variable.map(|variable| literal(variable, at, String::new())) {
+        out.push(notice.help("`path_prefix: /new` keeps the rest of the path; groups need `rewrite: { regex: { pattern: /old/(.*), substitution: /new/$1 } }`"));
+    }
+}

@@ -1,0 +1,265 @@
+//! Jobs that other proxies do under other names, each with the YAML that does it here.
+//!
+//! A key is looked up here before it is taken for a misspelling. Keys that only have another name are in `suggest.rs`.
+//! A test compiles every example.
+
+/// A job, and the way to do it here.
+#[derive(Debug)]
+pub struct KnownJob {
+    /// Keys of nginx, Traefik, Caddy, HAProxy and Envoy, and keys that are often guessed, separated by spaces.
+    pub words: &'static str,
+    /// Table of the block in which the job is configured: `route`, `cluster`, `listener` or `root`.
+    pub home: &'static str,
+    /// One entry of that block which does the job.
+    pub example: &'static str,
+    /// Translation of the value that was written.
+    pub value: JobValue,
+}
+
+/// Translation of a value of another proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobValue {
+    /// An entry in which `@` stands for the value.
+    Into(&'static str),
+    /// An entry in which `@` stands for the words of the value, as a list.
+    Words(&'static str),
+    /// The value is `on`, and the example says the same.
+    Switch,
+    /// The value cannot be translated, so the example must be adapted.
+    Sample,
+    /// The job is not built, for this reason; the example is the nearest thing.
+    NotBuilt(&'static str),
+    /// nginx's `location`.
+    Location,
+    /// nginx's `proxy_pass`.
+    Forward,
+    /// nginx's `return`.
+    Return,
+    /// Headers with their values, for the block in which `@` stands.
+    Headers(&'static str),
+    /// nginx's `limit_req`.
+    RateLimit,
+    /// nginx's `proxy_next_upstream`.
+    RetryCauses,
+    /// Number of attempts, including the first.
+    Tries,
+    /// nginx's `deny`.
+    Deny,
+    /// nginx's `ssl_certificate` and its key.
+    Certificate,
+    /// nginx's `http`, `server` and `location` blocks.
+    Layout,
+}
+
+use JobValue::{
+    Certificate, Deny, Forward, Headers, Into, Layout, Location, NotBuilt, RateLimit, RetryCauses, Return,
+    Sample, Switch, Tries, Words,
+};
+
+const fn job(home: &'static str, words: &'static str, example: &'static str, value: JobValue) -> KnownJob {
+    KnownJob {
+        words,
+        home,
+        example,
+        value,
+    }
+}
+
+/// All jobs.
+#[rustfmt::skip]
+pub const JOBS: &[KnownJob] = &[
+    job("root", "http server servers listen port", "listeners: { web: \":8080\" }", Layout),
+    job("root", "location locations", "routes: [{ match: { path_prefix: /api }, cluster: app }]", Layout),
+    job("root", "upstream", "clusters: { app: { endpoints: [127.0.0.1:9001] } }", Layout),
+    job("root", "worker_processes nbthread concurrency", "runtime: { worker_threads: 4 }", Into("runtime: { worker_threads: @ }")),
+    job("root", "access_log", "telemetry: { access_log: { output: access.log } }", Sample),
+    job("root", "log_format", "telemetry: { access_log: { format: json } }", Sample),
+    job("root", "error_log log_level", "telemetry: { log: { level: warn } }", Sample),
+    job("root", "stub_status stats prometheus", "telemetry: { metrics: { address: 127.0.0.1:9901 } }", Sample),
+    job("route", "location path prefix path_beg handle", "match: { path_prefix: /api }", Location),
+    job("route", "path_prefix", "match: { path_prefix: /api }", Into("match: { path_prefix: @ }")),
+    job("route", "server_name host hosts hostnames domain domains", "match: { host: shop.example }", Words("match: { host: @ }")),
+    job("route", "methods", "match: { method: [GET, HEAD] }", Words("match: { method: @ }")),
+    job("route", "proxy_pass reverse_proxy default_backend target url", "cluster: app", Forward),
+    job("route", "return respond", "direct_response: { status: 200, body: ok }", Return),
+    job("route", "redirect_scheme https_redirect force_https ssl_redirect", "redirect: { scheme: https }", Sample),
+    job("route", "redir redirect_regex", "redirect: { host: www.shop.example, status: 301 }", Sample),
+    job("route", "strip_prefix strip_path handle_path", "rewrite: { path_prefix: / }", Sample),
+    job("route", "prefix_rewrite", "rewrite: { path_prefix: /v2 }", Into("rewrite: { path_prefix: @ }")),
+    job("route", "replace_path set_path", "rewrite: { path: /index.html }", Into("rewrite: { path: @ }")),
+    job("route", "regex_rewrite replace_path_regex add_prefix", "rewrite: { regex: { pattern: /(.*), substitution: /v2/$1 } }", Sample),
+    job("route", "host_rewrite host_rewrite_literal", "rewrite: { host: app.internal }", Into("rewrite: { host: @ }")),
+    job("route", "proxy_set_header header_up custom_request_headers set_header", "request_headers: { set: { x-real-ip: \"{client_ip}\" } }", Headers("request_headers: { set: @ }")),
+    job("route", "add_header response_headers_to_add", "response_headers: { add: { x-frame-options: DENY } }", Headers("response_headers: { add: @ }")),
+    job("route", "header_down custom_response_headers", "response_headers: { set: { x-frame-options: DENY } }", Headers("response_headers: { set: @ }")),
+    job("route", "proxy_hide_header response_headers_to_remove", "response_headers: { remove: x-powered-by }", Words("response_headers: { remove: @ }")),
+    job("route", "request_headers_to_remove del_header", "request_headers: { remove: cookie }", Words("request_headers: { remove: @ }")),
+    job("route", "hsts sts_seconds", "response_headers: { set: { strict-transport-security: max-age=31536000 } }", Sample),
+    job("route", "expires", "response_headers: { set: { cache-control: max-age=3600 } }", Sample),
+    job("route", "limit_req limit_req_zone local_rate_limit stick_table", "rate_limit: { rate: 10/s, key: client_ip }", RateLimit),
+    job("route", "proxy_read_timeout proxy_send_timeout read_timeout timeout_server request_timeout", "timeout: 30s", Into("timeout: @")),
+    job("route", "timeout_tunnel stream_idle_timeout", "idle_timeout: 1h", Into("idle_timeout: @")),
+    job("route", "proxy_next_upstream", "retry: { retry_on: [connect_failure, 503] }", RetryCauses),
+    job("route", "proxy_next_upstream_tries", "retry: { num_retries: 2 }", Tries),
+    job("route", "ip_allow_list ip_white_list allowlist whitelist source_range", "allow: 10.0.0.0/8", Words("allow: @")),
+    job("route", "deny", "allow: 10.0.0.0/8", Deny),
+    job("route", "auth_basic_user_file users_file", "allow: { users: users.htpasswd }", Into("allow: { users: @ }")),
+    job("route", "auth_basic basic_auth userlist", "allow: { users: users.htpasswd }", Sample),
+    job("route", "auth_request forward_auth ext_authz", "allow: { forward_auth: { cluster: app, path: /verify } }", Sample),
+    job("route", "auth_jwt jwt_authn", "allow: { jwt: { jwks: https://login.example/keys, issuer: https://login.example, audience: shop } }", Sample),
+    job("route", "cors_policy enable_cors allow_origins access_control_allow_origin_list", "cors: https://app.example", Sample),
+    job("route", "gzip compress encode compressor", "compression: true", Switch),
+    job("route", "gzip_types", "compression: { types: [text/html, application/json] }", Words("compression: { types: @ }")),
+    job("route", "client_max_body_size max_request_body_bytes max_request_bytes body_limit", "max_body_size: 10MiB", Into("max_body_size: @")),
+    job("route", "error_page errors errorfile handle_errors proxy_intercept_errors", "fallback: { when: [5xx], direct_response: { body: Sorry } }", Sample),
+    job("route", "root alias index try_files file_server autoindex", "cluster: app", NotBuilt("serving folders is not built; run a web server for them as a cluster")),
+    job("route", "proxy_cache proxy_cache_path proxy_cache_valid cache", "cluster: app", NotBuilt("caching is not built; run a cache such as Varnish as a cluster")),
+    job("route", "fastcgi_pass php_fastcgi uwsgi_pass", "cluster: app", NotBuilt("FastCGI and uwsgi are not built; run an HTTP server for the application as a cluster")),
+    job("cluster", "server", "endpoints: [127.0.0.1:9001]", Into("endpoints: @")),
+    job("cluster", "least_conn", "load_balancing: least_request", Switch),
+    job("cluster", "ip_hash", "load_balancing: { policy: ring_hash, hash_on: client_ip }", Switch),
+    job("cluster", "hash hash_policy", "load_balancing: { policy: ring_hash, hash_on: path }", Sample),
+    job("cluster", "sticky sticky_sessions session_affinity stateful_session cookie", "sticky: true", Switch),
+    job("cluster", "proxy_connect_timeout connect_timeout timeout_connect dial_timeout", "connect_timeout: 2s", Into("connect_timeout: @")),
+    job("cluster", "health_check health_uri httpchk", "health_check: /healthz", Into("health_check: @")),
+    job("cluster", "keepalive", "connection_pool: { max_idle_per_endpoint: 32 }", Into("connection_pool: { max_idle_per_endpoint: @ }")),
+    job("cluster", "max_fails", "outlier_detection: { consecutive_local_errors: 3 }", Into("outlier_detection: { consecutive_local_errors: @ }")),
+    job("cluster", "fail_timeout", "outlier_detection: { base_ejection_time: 10s }", Into("outlier_detection: { base_ejection_time: @ }")),
+    job("cluster", "grpc_pass h2c http2_protocol_options", "protocol: http2", Switch),
+    job("cluster", "proxy_ssl_trusted_certificate root_cas", "tls: { ca: tls/cert.pem }", Into("tls: { ca: @ }")),
+    job("cluster", "send_proxy", "proxy_protocol: v1", Switch),
+    job("cluster", "resolver resolvers server_template", "discovery: { dns: { name: app.internal:8080 } }", Sample),
+    job("listener", "ssl_certificate ssl_certificate_key", "tls: { certificates: [{ cert: tls/cert.pem, key: tls/key.pem }] }", Certificate),
+    job("listener", "letsencrypt cert_resolver certificates_resolvers auto_https acme_certificate", "tls: { acme: ops@shop.example }", Sample),
+    job("listener", "mode stream tcp_proxy", "tcp: { cluster: app }", Sample),
+    job("listener", "set_real_ip_from trusted_ips", "trusted_proxies: 10.0.0.0/8", Words("trusted_proxies: @")),
+    job("listener", "keepalive_timeout timeout_http_keep_alive", "timeouts: { keep_alive: 75s }", Into("timeouts: { keep_alive: @ }")),
+    job("listener", "client_header_timeout timeout_http_request", "timeouts: { headers: 10s }", Into("timeouts: { headers: @ }")),
+    job("listener", "client_body_timeout timeout_client", "timeouts: { body_idle: 60s }", Into("timeouts: { body_idle: @ }")),
+    job("listener", "client_max_body_size", "limits: { max_body_size: 10MiB }", Into("limits: { max_body_size: @ }")),
+    job("listener", "limit_conn", "limits: { max_connections_per_ip: 20 }", Into("limits: { max_connections_per_ip: @ }")),
+    job("listener", "worker_connections events", "limits: { max_connections: 4096 }", Into("limits: { max_connections: @ }")),
+];
+
+/// Keys of other proxies for what needs no setting here, with the reason.
+#[rustfmt::skip]
+pub const NEEDLESS: &[(&str, &str)] = &[
+    ("proxy_http_version", "endpoints get HTTP/1.1 or HTTP/2, with keep-alive"),
+    ("websocket websockets upgrade_configs", "WebSocket works on every route"),
+    ("proxy_buffering proxy_request_buffering proxy_buffers flush_interval", "bodies are always streamed"),
+    ("forwardfor real_ip_header", "X-Forwarded-For is always set, and is read from `trusted_proxies`"),
+    ("pass_host_header preserve_host", "the Host of the client is passed on unless `rewrite.host` is set"),
+    ("http2", "listeners accept HTTP/2 unless `protocols` leaves it out"),
+    ("sendfile tcp_nopush tcp_nodelay", "socket options need no tuning"),
+    ("nodelay", "requests within the burst are never delayed"),
+    ("daemon pid", "the proxy runs in the foreground"),
+];
+
+/// Variables of nginx and Caddy, and our template fields.
+const VARIABLES: &[(&str, &str)] = &[
+    (
+        "$remote_addr $binary_remote_addr {remote_host} {remote_ip} {http.request.remote.host}",
+        "{client_ip}",
+    ),
+    (
+        "$host $http_host $server_name {hostport} {http.request.host}",
+        "{host}",
+    ),
+    ("$uri $document_uri {http.request.uri.path}", "{path}"),
+    ("$request_id {http.request.uuid}", "{request_id}"),
+    ("$upstream_addr $proxy_host {upstream_hostport}", "{endpoint}"),
+];
+
+/// True if a key is one of these words, in any case and with `-`, `_` or nothing between its parts.
+fn is_among(key: &str, words: &str) -> bool {
+    fn letters(word: &str) -> impl Iterator<Item = u8> {
+        word.bytes()
+            .filter(|b| !b"_- ".contains(b))
+            .map(|b| b.to_ascii_lowercase())
+    }
+    words.split(' ').any(|word| letters(word).eq(letters(key)))
+}
+
+/// The job that a key in a block of this table stands for. A job of that block has priority.
+#[must_use]
+pub fn find(key: &str, table: &str) -> Option<&'static KnownJob> {
+    if !matches!(table, "root" | "route" | "policy" | "cluster" | "listener") {
+        return None;
+    }
+    let jobs = JOBS.iter().filter(|job| is_among(key, job.words));
+    jobs.filter(|job| job.value != Layout || table == "root")
+        .min_by_key(|job| job.home != table)
+}
+
+/// Reason why a key of another proxy is not needed.
+#[must_use]
+pub fn needless(key: &str) -> Option<&'static str> {
+    NEEDLESS
+        .iter()
+        .find(|(words, _)| is_among(key, words))
+        .map(|(_, why)| *why)
+}
+
+/// Offsets and texts of everything that looks like a variable: `$1`, `$name`, `{name}`, `{a.b}`, `{a:b}`.
+pub fn variables(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    text.match_indices(['$', '{']).filter_map(|(at, sign)| {
+        let rest = &text[at + 1..];
+        let signs = if sign == "$" { "_" } else { "_.:-" };
+        let length = rest
+            .find(|c: char| !c.is_ascii_alphanumeric() && !signs.contains(c))
+            .unwrap_or(rest.len());
+        let is_complete = length > 0 && (sign == "$" || rest[length..].starts_with('}'));
+        is_complete.then(|| (at, &text[at..at + 1 + length + usize::from(sign == "{")]))
+    })
+}
+
+/// A text with our template fields in place of the variables of other proxies.
+#[must_use]
+pub fn templates(text: &str) -> String {
+    let (mut out, mut done) = (String::new(), 0);
+    for (at, variable) in variables(text) {
+        if let Some((_, ours)) = VARIABLES
+            .iter()
+            .find(|(theirs, _)| theirs.split(' ').any(|word| word == variable))
+        {
+            out.extend([&text[done..at], ours]);
+            done = at + variable.len();
+        }
+    }
+    out + &text[done..]
+}
+
+/// The condition of `match` for a path with `*`, `{name}` or `:name`, as other proxies write patterns.
+#[must_use]
+pub fn path_pattern(path: &str) -> Option<(&'static str, String)> {
+    let is_name =
+        |part: &str| part.len() > 1 && part.starts_with(':') || part.starts_with('{') && part.ends_with('}');
+    let is_regex = |path: &str| {
+        [".*", ".+", "]+", "]*", "\\"]
+            .iter()
+            .any(|sign| path.contains(sign))
+            || path.ends_with('$')
+    };
+    let is_pattern = |path: &str| path.contains('*') || is_regex(path) || path.split('/').any(is_name);
+    if !is_pattern(path) {
+        return None;
+    }
+    let stem = ["/*", "/**", "/.*"].iter().find_map(|end| path.strip_suffix(end));
+    if let Some(stem) = stem.filter(|stem| !is_pattern(stem)) {
+        return Some(("path_prefix", if stem.is_empty() { "/" } else { stem }.to_owned()));
+    }
+    if is_regex(path) {
+        return Some(("path_regex", path.to_owned()));
+    }
+    let part = |part: &str| {
+        if is_name(part) {
+            "[^/]+".to_owned()
+        } else {
+            regex::escape(part).replace("\\*", ".*")
+        }
+    };
+    Some((
+        "path_regex",
+        path.split('/').map(part).collect::<Vec<_>>().join("/"),
+    ))
+}
