@@ -19,6 +19,9 @@ _bellwether() {
             bellwether,breaker)
                 cmd="bellwether__subcmd__breaker"
                 ;;
+            bellwether,capture)
+                cmd="bellwether__subcmd__capture"
+                ;;
             bellwether,check)
                 cmd="bellwether__subcmd__check"
                 ;;
@@ -79,6 +82,15 @@ _bellwether() {
             bellwether,wait)
                 cmd="bellwether__subcmd__wait"
                 ;;
+            bellwether__subcmd__capture,install)
+                cmd="bellwether__subcmd__capture__subcmd__install"
+                ;;
+            bellwether__subcmd__capture,remove)
+                cmd="bellwether__subcmd__capture__subcmd__remove"
+                ;;
+            bellwether__subcmd__capture,show)
+                cmd="bellwether__subcmd__capture__subcmd__show"
+                ;;
             bellwether__subcmd__config,show)
                 cmd="bellwether__subcmd__config__subcmd__show"
                 ;;
@@ -89,7 +101,7 @@ _bellwether() {
 
     case "${cmd}" in
         bellwether)
-            opts="-h -V --help --version run demo check config status events breaker endpoint explain leader transaction copies fleet schema reload drain undrain quit wait log-level version"
+            opts="-h -V --help --version run demo check config status events breaker endpoint explain leader transaction copies fleet capture schema reload drain undrain quit wait log-level version"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -137,6 +149,86 @@ _bellwether() {
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__capture)
+            opts="-h --help install remove show"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__capture__subcmd__install)
+            opts="-h --inbound --outbound --except-user --except-port --except-outbound-port --except-network --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --inbound)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --outbound)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --except-user)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --except-port)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --except-outbound-port)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --except-network)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__capture__subcmd__remove)
+            opts="-h --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__capture__subcmd__show)
+            opts="-h --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
                 *)
                     COMPREPLY=()
                     ;;

@@ -39,6 +39,7 @@ complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "leader" -d 'S
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "transaction" -d 'List transactions, show one, or retry, undo or skip its steps'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "copies" -d 'Show the writes that endpoints of replicated clusters lack'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "fleet" -d 'Show the Raft voters of the fleet, or replace one'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "capture" -d 'Install, show or remove the nftables rules that redirect connections to the proxy'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "schema" -d 'Print the JSON Schema of the configuration'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "reload" -d 'Apply the configuration file now, and print the changes or the errors'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "drain" -d 'Report the proxy as not ready, and finish running requests'
@@ -63,7 +64,7 @@ json\t'A single JSON document in a stable format'
 github\t'Annotations of GitHub Actions'
 sarif\t'SARIF 2.1.0, for code scanning tools'"
 complete -c bellwether -n "__fish_bellwether_using_subcommand check" -l strict -d 'Fail on warnings too'
-complete -c bellwether -n "__fish_bellwether_using_subcommand check" -s v -l verbose -d 'Also show hints'
+complete -c bellwether -n "__fish_bellwether_using_subcommand check" -s v -l verbose -d 'Also show all hints, and sample requests for each route'
 complete -c bellwether -n "__fish_bellwether_using_subcommand check" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c bellwether -n "__fish_bellwether_using_subcommand config; and not __fish_seen_subcommand_from show" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand config; and not __fish_seen_subcommand_from show" -f -a "show" -d 'Print all settings in force, including defaults'
@@ -148,6 +149,19 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -l admin-to
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show" -f -a "install" -d 'Redirect new TCP connections of this whole network namespace; replaces earlier capture rules'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show" -f -a "remove" -d 'Delete the capture rules, if there are any'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show" -f -a "show" -d 'List the capture rules with their packet counts; exit code 1 if there are none'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l inbound -d 'Redirect connections from other hosts to the listener on this port' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l outbound -d 'Redirect connections of local processes to the listener on this port' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-user -d 'Users whose connections are not captured; the proxy must run as one of them' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-port -d 'Local ports that other hosts reach directly, for probes and metrics' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-outbound-port -d 'Remote ports that local processes reach directly' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-network -d 'Addresses or networks that local processes reach directly' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from remove" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from show" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand schema" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F

@@ -25,6 +25,7 @@ const BLOCKS: &[(&str, &str)] = &[
     ("allow.jwt", "{ jwks: https://login.example/keys, issuer: https://login.example, audience: shop }"),
     ("cors", "https://app.example"),
     ("tls.acme", "ops@shop.example"),
+    ("identity", "{ spiffe: unix:/run/spire/sockets/agent.sock }"),
     ("operation.grpc", "{ read_methods: shop.v1.Cart/Get }"),
     ("endpoint", "127.0.0.1:9001"),
     ("cluster.limits", "{ max_in_flight: 100 }"),

@@ -160,6 +160,7 @@ const BASES: &[&str] = &[
                   circuit_breaker: { slow_call_duration: 1s, slow_call_rate: 50% } }],
        policies: { other: { timeout: 3s } }, fleet: { redis: { url: redis://127.0.0.1:6379, password: a } },
        telemetry: { access_log: { only: slow } }, transactions: { file: t.db }, runtime: { zone: a },
+       identity: { spiffe: unix:/nonexistent/a.sock },
        clusters: { app: { endpoints: [127.0.0.1:9001], leader: { preset: patroni }, heartbeat: { source: push },
                           load_balancing: { policy: ring_hash, hash_on: host } },
                    other: { endpoints: [127.0.0.1:9002], leader: patroni } } }",
@@ -188,6 +189,8 @@ fn samples(key: &str, ty: &FieldType) -> Vec<Value> {
                 "PUT",
                 "host",
                 "a.B/C",
+                "spiffe://prod/a",
+                "unix:/nonexistent/b.sock",
                 "ann@shop.example",
                 "https://127.0.0.1:7",
                 "192.0.2.0/24",
@@ -272,7 +275,7 @@ const UNSEEN: &[&str] = &[
     "fleet.raft.file", "fleet.raft.name", "fleet.raft.peers", "leader.elect", "leader.etcd_key.password",
     "leader.etcd_key.user", "leader.grpc.request", "leader.password", "leader.redis_lease.user", "leader.static",
     "leader.user", "operation.grpc.descriptor_set", "rewrite.regex.pattern", "route.split_key",
-    "route.conflicts", "route.transaction.answer", "tls.client_auth.crl", "transactions.postgres.url",
+    "listener.tls.spiffe", "route.conflicts", "route.transaction.answer", "tls.client_auth.crl", "transactions.postgres.url",
     // Not in the description of a snapshot.
     "endpoint.labels", "runtime.session_keys",
     // Used while the file is read or tested.
