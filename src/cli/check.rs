@@ -64,7 +64,7 @@ pub fn run(args: &CheckArgs) -> ExitCode {
     let mut diagnostics = document.diagnostics.clone();
     let compiled = examine(&document, &mut diagnostics);
     advise(&ConfigReader::new(), &mut diagnostics, &|edited, out| {
-        drop(examine(edited, out))
+        drop(examine(edited, out));
     });
     for other in &args.with {
         match load(Some(other)) {

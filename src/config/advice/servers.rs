@@ -105,7 +105,7 @@ impl NginxLayout {
                 "upstream" | "upstreams" => self.upstreams(&entry.1)?,
                 name if LAYOUT.contains(&name) || OF_SERVER.contains(&name) || name == "routes" => {}
                 name if home(name) == "root" || jobs::needless(name).is_some() => {
-                    add_once(&mut self.global, flow::pair(entry))
+                    add_once(&mut self.global, flow::pair(entry));
                 }
                 _ => own.push(entry.clone()),
             }
