@@ -233,7 +233,7 @@ impl Start {
 fn write_config(folder: &Path, config: &str) {
     let mut config = config.to_owned();
     assert!(
-        !config.contains(" acme:") || config.contains("directory: https://127.0.0.1:"),
+        !config.contains("acme:") || config.contains("directory: https://127.0.0.1:"),
         "a test must not contact a public authority: name a `directory` on loopback"
     );
     let has = |config: &str, key: &str| config.lines().any(|line| line.starts_with(key));
