@@ -618,6 +618,10 @@ async fn head_gets_the_fields_without_the_content() {
 #[tokio::test]
 async fn every_part_of_the_snapshot_can_be_seen() {
     let served = served().await;
+    // Once the monitor has stopped, the stream of the status ends after its first line, and can be read like other paths.
+    let stop = CancellationToken::new();
+    stop.cancel();
+    crate::monitor(Arc::clone(&served.context), stop).await;
     let index = served.get("/api/v1").await.json();
     assert_eq!(
         (&index["name"], &index["generation"]),
