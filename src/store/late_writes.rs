@@ -17,6 +17,8 @@ use super::sql::StoreError;
 
 /// Version of the tables and of the requests in them. A change needs a migration and a new file in `tests/stored`.
 const FORMAT: i64 = 1;
+/// Space that new writes leave free; a quarter of a small disk.
+const RESERVE: u64 = 64 << 20;
 const SCHEMA: &str = "create table bellwether_late (format integer not null);
 create table endpoints (name text primary key, incomplete integer not null);
 create table writes (id integer primary key, arrived integer not null, request blob not null);
@@ -140,12 +142,36 @@ impl LateWrites {
         writes: &[NewWrite<R>],
     ) -> Result<(), StoreError> {
         let mut connection = self.writer.lock();
-        let result = write_batch(&mut connection, changes, writes);
-        if result.is_err() {
-            // On a full disk, the space of SQLite's log is all that the next commit can get.
-            drop(connection.execute_batch("pragma wal_checkpoint(truncate)"));
+        let free_log =
+            |connection: &Connection| drop(connection.execute_batch("pragma wal_checkpoint(truncate)"));
+        let bytes = writes
+            .iter()
+            .map(|write| write.request.as_ref().len() as u64)
+            .sum();
+        if bytes > 0 && !self.has_room(bytes) {
+            free_log(&connection);
+            if !self.has_room(bytes) {
+                return Err(StoreError::new("the disk is full"));
+            }
         }
-        result
+        write_batch(&mut connection, changes, writes).inspect_err(|_| free_log(&connection))
+    }
+
+    /// True if new writes leave room to delete them again. SQLite writes to its log first and then copies the log to the file;
+    /// on a disk without room for that, the queues could never shrink.
+    fn has_room(&self, bytes: u64) -> bool {
+        let log = self
+            .path
+            .with_extension("db-wal")
+            .metadata()
+            .map_or(0, |log| log.len());
+        let disk = rustix::fs::fstatvfs(&self.turn)
+            .ok()
+            .filter(|disk| disk.f_blocks > 0);
+        disk.is_none_or(|disk| {
+            let reserve = RESERVE.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 4);
+            disk.f_bavail.saturating_mul(disk.f_frsize) > reserve + log + 2 * bytes
+        })
     }
 }
 
