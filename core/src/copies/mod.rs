@@ -98,7 +98,7 @@ pub struct CopyStatus {
 }
 
 /// Endpoints that may serve a read: the complete ones that lack no write, otherwise those that are least behind. Endpoints
-/// that are not in service count only if there is no other.
+/// in service set the standard. Others that meet it are included, because an ejected endpoint returns only by a request.
 #[must_use]
 pub fn readers(endpoints: &[(CopyStatus, bool)]) -> Vec<usize> {
     let rank = |(status, is_usable): &(CopyStatus, bool)| {
@@ -107,7 +107,11 @@ pub fn readers(endpoints: &[(CopyStatus, bool)]) -> Vec<usize> {
     };
     let best = endpoints.iter().filter_map(rank).max();
     (0..endpoints.len())
-        .filter(|index| best.is_some() && rank(&endpoints[*index]) == best)
+        .filter(|index| {
+            rank(&endpoints[*index])
+                .zip(best)
+                .is_some_and(|(own, best)| own.1 >= best.1)
+        })
         .collect()
 }
 

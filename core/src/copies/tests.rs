@@ -77,7 +77,7 @@ fn an_endpoint_that_loses_a_write_by_size_or_age_gets_no_reads() {
         assert_eq!(readers(&[(full, true), (behind, true)]), [0]);
         assert_eq!(
             readers(&[(full, false), (behind, true)]),
-            [usize::from(left == 2)]
+            [0, 1][..=usize::from(left == 2)]
         );
     }
 }

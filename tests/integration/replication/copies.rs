@@ -84,6 +84,19 @@ async fn a_late_endpoint_gets_its_writes_in_order_and_no_reads_before() {
 }
 
 #[tokio::test]
+async fn an_ejected_endpoint_returns_without_a_write() {
+    let stores = Stores::new();
+    let proxy = proxy(&stores.config("", "true")).await;
+    stores.set([Up, Up, Dead]);
+    eventually_async("it is ejected", || async {
+        readers(&proxy).await == "01" && proxy.stderr().contains("ejected")
+    })
+    .await;
+    stores.set([Up; 3]);
+    eventually_async("it serves reads", || async { readers(&proxy).await == "012" }).await;
+}
+
+#[tokio::test]
 async fn the_client_is_told_what_happened_and_the_write_is_delivered_all_the_same() {
     for (route, modes, expected) in [
         ("ack: 1", [Up, Dead, Hangs], (201, "")),
