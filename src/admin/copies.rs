@@ -66,10 +66,12 @@ pub(super) async fn show(
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
     let snapshot = context.cell.load();
-    let (cluster, queue) = find(&snapshot, &name)?;
-    Ok(problem::ok(&CopiesView {
-        endpoints: view(cluster, queue),
-    }))
+    let endpoints = match find(&snapshot, &name) {
+        Ok((cluster, queue)) => view(cluster, queue),
+        Err(_) if snapshot.clusters.iter().any(|cluster| *cluster.name == *name) => Vec::new(),
+        Err(problem) => return Err(problem),
+    };
+    Ok(problem::ok(&CopiesView { endpoints }))
 }
 
 pub(super) async fn command(

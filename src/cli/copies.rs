@@ -54,7 +54,7 @@ pub fn run(args: &CopiesArgs) -> ExitCode {
         }
         let view: CopiesView = client::understood(answer)?;
         Ok(match view.endpoints.is_empty() {
-            true => client::print("this proxy copies the writes of no cluster\n"),
+            true => client::print("no writes are copied; that needs `replicate` without `versions`\n"),
             false => client::print(&view.endpoints.iter().map(line).collect::<String>()),
         })
     })

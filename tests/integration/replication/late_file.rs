@@ -129,7 +129,7 @@ async fn a_file_of_every_version_is_delivered_and_a_later_one_is_refused() {
         rusqlite::Connection::open(&path)
             .unwrap()
             .execute_batch(sql)
-            .unwrap()
+            .unwrap();
     };
     for (name, address) in ["a", "b", "c"].iter().zip(stores.addresses()) {
         change(&format!(

@@ -2,11 +2,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bellwether_checkers::history::{History, Kind, Operation, Outcome};
 use bellwether_checkers::linear::{self, Verdict};
 use rustix::process::Signal;
+use tokio::time::Instant;
 
 use super::stores::Mode::{Dead, Hangs, LosesWrites, Responds, Up};
 use super::stores::*;
