@@ -152,7 +152,7 @@ pub fn stands_for(written: &str, ours: &str) -> bool {
         matches!(
             (written, ours),
             (
-                "http" | "server" | "servers" | "listen" | "port",
+                "http" | "stream" | "server" | "servers" | "listen" | "port",
                 "listeners" | "routes"
             ) | ("location", "routes")
                 | ("cert", "certificates")

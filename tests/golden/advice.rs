@@ -211,6 +211,10 @@ fn no_change_drops_a_restriction_and_no_fix_invents_a_number() {
 fn other_habits_are_mended_by_fixes_alone() {
     for text in [
         "port: 8080\nproxy_pass: http://localhost:3000\n",
+        "stream:\n  server:\n    listen: 5433\n    proxy_pass: 127.0.0.1:5432\n",
+        "listeners:\n  - port: 8443\n    ssl: on\n    ssl_certificate: a.pem\n    ssl_certificate_key: a.pem\n\
+         routes:\n  - proxy_pass: http://localhost:3000\n",
+        &route("auth_basic: Restricted\n    auth_basic_user_file: a.pem"),
         "listeners:\n- name: web\n  port: 8080\nroutes:\n- { path: /api, upstream: api }\n\
          upstreams:\n- name: api\n  servers:\n  - host: 127.0.0.1\n    port: 3000\n",
         "entryPoints:\n  web:\n    address: :8443\n    tls:\n      cert: a.pem\n      key: a.pem\n\

@@ -37,6 +37,11 @@ pub(super) fn job(place: &TreePlace<'_>) -> Option<TextEdit> {
         JobValue::Switch | JobValue::Sample if matches!(text, Some("off" | "false" | "no" | "http")) => {
             return place.remove().map(TextEdit::example);
         }
+        // In nginx this is only the realm; the key beside it names the users.
+        JobValue::Sample if place.name() == "auth_basic" => match block.child("auth_basic_user_file") {
+            Some(file) => return Some(self::job(&file)?.and(place.remove()?)),
+            None => None,
+        },
         JobValue::Sample => None,
         JobValue::Switch => matches!(text, Some("on" | "true" | "yes")).then(|| job.example.to_owned()),
         JobValue::Into(entry) => {
@@ -429,7 +434,20 @@ fn certificate(place: &TreePlace<'_>) -> Option<TextEdit> {
         block.child("ssl_certificate")?,
         block.child("ssl_certificate_key")?,
     );
-    Some(put(&cert, "listener", &tls(&[certificate_of(block.node)?]))?.and(key.remove()?))
+    let edit = put(&cert, "listener", &tls(&[certificate_of(block.node)?]))?.and(key.remove()?);
+    match block.child("ssl").filter(is_on) {
+        Some(switch) => Some(edit.and(switch.remove()?)),
+        None => Some(edit),
+    }
+}
+
+/// Replaces `ssl: on` together with the certificate beside it.
+pub(super) fn ssl_switch(place: &TreePlace<'_>) -> Option<TextEdit> {
+    certificate(place).filter(|_| place.name() == "ssl" && is_on(place))
+}
+
+fn is_on(place: &TreePlace<'_>) -> bool {
+    matches!(place.node.text(), Some("on" | "true" | "yes"))
 }
 
 /// The certificate that a block of nginx names.

@@ -1,7 +1,7 @@
 //! Edits for problems whose advice is no single phrase, by their code.
 
 use super::draft::Draft;
-use super::edit::TextEdit;
+use super::edit::{EditKind, TextEdit};
 use super::place::{TreePlace, line_around};
 use super::{directives, phrases, servers};
 use crate::diagnostic::{Diagnostic, Span};
@@ -109,6 +109,8 @@ fn corrections(
         "E0207" => vec![
             directives::pair_of_keys(place),
             servers::layout(place),
+            servers::stream(place),
+            directives::ssl_switch(place),
             directives::job(place),
             renamed(problem, place),
         ],
@@ -262,7 +264,12 @@ fn reshaped(place: &TreePlace<'_>) -> Vec<Option<TextEdit>> {
                 }
             });
             let is_named = matches!(place.name(), "listeners" | "clusters" | "policies");
-            vec![put(format!("{{ {} }}", named.collect::<Vec<_>>().join(", "))).filter(|_| is_named)]
+            let edit = put(format!("{{ {} }}", named.collect::<Vec<_>>().join(", "))).filter(|_| is_named);
+            // Mistakes inside the items get their own advice. A sample in their place would drop settings such as TLS.
+            vec![edit.map(|edit| TextEdit {
+                kind: EditKind::Layout,
+                ..edit
+            })]
         }
         (NodeKind::List(items), _) if items.len() == 1 => {
             vec![items.first().and_then(|only| put(flow::line(only)))]

@@ -94,6 +94,37 @@ pub(super) fn layout(place: &TreePlace<'_>) -> Option<TextEdit> {
     Some(edit)
 }
 
+/// TCP listeners for nginx's `stream` block, if its servers have only `listen` and `proxy_pass`.
+pub(super) fn stream(place: &TreePlace<'_>) -> Option<TextEdit> {
+    let has_only =
+        |node: &Node, names: &[&str]| node.entries().iter().all(|(key, _)| names.contains(&&*key.name));
+    if place.name() != "stream" || !has_only(place.node, &["server", "servers", "upstream", "upstreams"]) {
+        return None;
+    }
+    let mut layout = NginxLayout::default();
+    values(place.node, &["upstream", "upstreams"]).try_for_each(|node| layout.upstreams(node))?;
+    for server in values(place.node, &["server", "servers"]) {
+        let target = server
+            .get("proxy_pass")
+            .filter(|_| has_only(server, &["listen", "proxy_pass"]))?;
+        let index = layout.listener(server.get("listen")?, server)?;
+        let mut cluster = flow::line(target);
+        if target.text()?.contains(':') {
+            let endpoint = std::mem::replace(&mut cluster, format!("stream-{}", index + 1));
+            layout
+                .clusters
+                .push(format!("{cluster}: {{ endpoints: [{endpoint}] }}"));
+        }
+        layout
+            .listeners
+            .get_mut(index)?
+            .settings
+            .push(format!("tcp: {{ cluster: {cluster} }}"));
+    }
+    layout.listeners.first()?;
+    place.swap(&layout.entries())
+}
+
 impl NginxLayout {
     /// Reads the top of the file, an `http` block or a server.
     fn block(&mut self, node: &Node, outer: &[NginxSetting]) -> Option<()> {
