@@ -451,9 +451,10 @@ impl LeaderKeeper {
                 evidence,
                 generation: event_cx.generation,
             });
+            let (cluster, text, evidence) = (&*self.cluster, &*event.text, &*event.evidence);
             match reason {
-                "history_forked" => tracing::debug!(cluster = &*self.cluster, reason, "{}", event.text),
-                _ => tracing::info!(cluster = &*self.cluster, from, to, reason, "{}", event.text),
+                "history_forked" => tracing::debug!(text, cluster, from, to, reason, evidence, "leader"),
+                _ => tracing::info!(text, cluster, from, to, reason, evidence, "leader"),
             }
         });
     }

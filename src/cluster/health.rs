@@ -97,7 +97,8 @@ impl Cluster {
             evidence,
             generation: event_cx.generation,
         });
-        tracing::info!(subject = &*event.subject, from, to, reason, "{}", event.text);
+        let (text, subject, evidence) = (&*event.text, &*event.subject, &*event.evidence);
+        tracing::info!(text, subject, from, to, reason, evidence, "health");
     }
 
     /// True if any other endpoint of the cluster is usable.

@@ -149,6 +149,18 @@ async fn a_write_that_no_endpoint_applies_is_not_kept() {
 }
 
 #[tokio::test]
+async fn access_rules_and_the_body_limit_come_before_any_copy() {
+    let stores = Stores::new();
+    for replicate in ["true", "{ versions: latest }"] {
+        for (route, status) in [("allow: 10.0.0.0/8", 403), ("max_body_size: 1KiB", 413)] {
+            let proxy = proxy(&stores.config(route, replicate)).await;
+            assert_eq!(ask(proxy.web(), "PUT", "/k", "", &[0; 1025]).await.status, status);
+        }
+    }
+    assert_eq!(stores.servers.each_ref().map(|server| server.requests()), [0; 3]);
+}
+
+#[tokio::test]
 async fn a_cache_without_the_object_has_purged_it() {
     let stores = Stores::new();
     let proxy = proxy(&stores.config("ack: { copies: all, within: 30s }", "true")).await;
