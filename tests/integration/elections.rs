@@ -343,7 +343,7 @@ async fn writes_wait_for_the_successor_of_a_dead_leader() {
     let services = services();
     let proxy = in_front_of(&services, &in_etcd(&etcd)).await;
     assert_eq!(leader(&proxy).await, services[0].address());
-    services[0].upstream.stop();
+    services[0].upstream.stopped().await;
     let writes: Vec<_> = (0..100)
         .map(|place| {
             let address = proxy.web();

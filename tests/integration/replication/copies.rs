@@ -130,7 +130,7 @@ async fn the_client_is_told_what_happened_and_the_write_is_delivered_all_the_sam
 async fn a_write_that_no_endpoint_applies_is_not_kept() {
     let stores = Stores::new();
     let proxy = proxy(&stores.config(MAJORITY, "true")).await;
-    stores.servers[2].stop();
+    stores.servers[2].stopped().await;
     for status in [400, 429, 500, 503] {
         assert_eq!(
             ask(proxy.web(), "POST", &format!("/status/{status}"), "", b"")
@@ -141,7 +141,9 @@ async fn a_write_that_no_endpoint_applies_is_not_kept() {
         assert_eq!(post(&proxy, "good").await.status, 201);
     }
     late_writes_become(&proxy, 4.0).await;
-    stores.servers.iter().for_each(|server| server.stop());
+    for server in &stores.servers {
+        server.stopped().await;
+    }
     eventually_async("writes are refused", || async {
         outcome(&post(&proxy, "a").await) == (503, "not-executed")
     })

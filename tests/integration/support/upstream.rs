@@ -265,6 +265,17 @@ impl Upstream {
         self.stop.send_replace(true);
     }
 
+    /// Stops, and waits until the port and every connection are closed.
+    pub(crate) async fn stopped(&self) {
+        self.stop();
+        self.stop.closed().await;
+        // A child process that is just being started still has the socket.
+        super::eventually("the port is closed", || {
+            std::net::TcpStream::connect(self.address).is_err()
+        })
+        .await;
+    }
+
     fn complaints(&self) -> Vec<String> {
         self.log.complaints.lock().clone()
     }
