@@ -14,6 +14,22 @@ import socket
 import subprocess
 import threading
 import time
+from collections.abc import Sequence
+
+#: With `Host`, the twelve fields of a `fetch()` by Chromium. h2load sends the names in lower case.
+BROWSER = (
+    "Connection: keep-alive",
+    'sec-ch-ua-platform: "Linux"',
+    "User-Agent: Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0.0.0 Safari/537.36",
+    'sec-ch-ua: "Chromium";v="140", "Not=A?Brand";v="24"',
+    "sec-ch-ua-mobile: ?0",
+    "Accept: */*",
+    "Sec-Fetch-Site: same-origin",
+    "Sec-Fetch-Mode: cors",
+    "Sec-Fetch-Dest: empty",
+    "Accept-Encoding: gzip, deflate, br, zstd",
+    "Accept-Language: en-US,en;q=0.9",
+)
 
 
 @dataclasses.dataclass
@@ -54,9 +70,11 @@ class Generator:
         failed = refused + (sum(int(count) for count in broken.groups()) if broken else 0)
         return Done(done - refused, failed)
 
-    def h2load(self, url, requests, connections, streams=1, http1=False):
+    def h2load(
+        self, url: str, requests: int, connections: int, streams: int = 1, http1: bool = False, headers: Sequence[str] = ()
+    ) -> Done:
         """A number of requests, over HTTP/2 with prior knowledge or ALPN, or over HTTP/1.1."""
-        command = ["h2load", "-t1", f"-c{connections}", f"-n{requests}", f"-m{streams}"]
+        command = ["h2load", "-t1", f"-c{connections}", f"-n{requests}", f"-m{streams}", *(f"-H{header}" for header in headers)]
         said = self.run([*command, *(["--h1"] if http1 else []), url], 120)
         done = number(r"(\d+) 2xx", said)
         return Done(done, requests - done)

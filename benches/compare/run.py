@@ -60,6 +60,8 @@ def parse():
     parser.add_argument("--load-core", default="1", help="where generators and upstream run (1)")
     parser.add_argument("--json", default="compare.json", help="where the figures go (compare.json)")
     parser.add_argument("--keep", action="store_true", help="keep configurations and logs")
+    parser.add_argument("--alone", action="store_true", help="without other proxies")
+    parser.add_argument("--callgrind-out", type=pathlib.Path, metavar="FOLDER", help="keep callgrind's files, of 5,000 requests each")
     arguments = parser.parse_args()
     arguments.only = arguments.only.split(",")
     if unknown := set(arguments.only) - set(keys):
@@ -70,7 +72,7 @@ def parse():
 def compare(arguments, wanted, directory):
     missing = tools.ensure(PROGRAMS)
     binaries = {"haproxy": tools.find("haproxy"), "nginx": tools.find("nginx")}
-    kinds = [peers.HAProxy, peers.Nginx]
+    kinds = [] if arguments.alone else [peers.HAProxy, peers.Nginx]
     versions = {
         "haproxy": tools.version(binaries["haproxy"], ["-v"]),
         "nginx": tools.version(binaries["nginx"], ["-v"]),
@@ -98,6 +100,7 @@ def compare(arguments, wanted, directory):
             rounds=arguments.rounds,
             seconds=arguments.seconds,
             missing=missing,
+            callgrind_out=arguments.callgrind_out,
         )
         rows = []
         for kind in wanted:

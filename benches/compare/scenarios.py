@@ -7,6 +7,7 @@ wanted of bellwether: at most `goal` in the unit, or at most `goal_ratio` times 
 import contextlib
 import dataclasses
 import pathlib
+import shutil
 import statistics
 import time
 
@@ -30,6 +31,7 @@ class Bench:
     rounds: int
     seconds: int
     missing: set
+    callgrind_out: pathlib.Path | None
     made: int = 0
 
     def make(self, kind):
@@ -199,12 +201,13 @@ class SystemCalls(Scenario):
 class Instructions(Scenario):
     """User instructions, exact where time is noisy; the difference of two loads, so that connecting cancels out."""
 
-    key, title, digits, goal = "instructions", "user instructions per HTTP/1.1 keep-alive request", 0, 28_000
+    key, title, digits, goal = "instructions", "user instructions per HTTP/1.1 keep-alive request", 0, 16_000
     FEW, MANY = 1_000, 5_000
+    headers: tuple[str, ...] = ()
 
     def load(self, bench, peer, requests):
         url = f"http://127.0.0.1:{peer.ports.http}/"
-        return bench.generator.h2load(url, requests, connections=64, http1=True)
+        return bench.generator.h2load(url, requests, connections=64, http1=True, headers=self.headers)
 
     def run(self, bench):
         if "valgrind" in bench.missing:
@@ -224,11 +227,20 @@ class Instructions(Scenario):
                 (few, cost_of_few), (many, cost_of_many) = counts
                 values[peer.label] = [(cost_of_many - cost_of_few) / (many - few)]
                 tools.note(f"  {peer.label}: {values[peer.label][0]:.0f}")
+                if bench.callgrind_out:
+                    bench.callgrind_out.mkdir(parents=True, exist_ok=True)
+                    kept = bench.callgrind_out / f"{self.key}.{peer.directory.name}.out"
+                    shutil.copy(peer.directory / f"callgrind.{peer.process.pid}.3", kept)
             except Exception as problem:  # noqa: BLE001 -- a peer that valgrind cannot run is left out, with the reason
                 tools.note(f"  {peer.label} not counted: {problem}")
             finally:
                 peer.stop()
         return values
+
+
+class BrowserInstructions(Instructions):
+    key, title, goal = "browser-instructions", "user instructions per HTTP/1.1 request with a browser's 12 fields", 18_000
+    headers = load.BROWSER
 
 
 class Policies(Instructions):
@@ -371,6 +383,7 @@ ALL = [
     AccessLog,
     SystemCalls,
     Instructions,
+    BrowserInstructions,
     Policies,
     Http2Instructions,
     IdleConnections,
