@@ -21,6 +21,7 @@ PACKAGES = {
     "nginx": "nginx",
     "wrk": "wrk",
     "h2load": "nghttp2-client",
+    "nghttpd": "nghttp2-server",
     "openssl": "openssl",
     "taskset": "util-linux",
     "unshare": "util-linux",
@@ -103,7 +104,7 @@ def envoy(cache):
 
 
 def build(root):
-    """Builds the binary that is published, and returns its path."""
+    """Builds a release without a profile, and returns its path."""
     note("building a release of bellwether (minutes at the first time)")
     subprocess.run(["cargo", "build", "--release", "--bin", "bellwether"], cwd=root, check=True)
     target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", pathlib.Path(root) / "target"))

@@ -1,7 +1,7 @@
 """The work that every proxy is given, and how much of it was done.
 
 Each function returns `Done`: requests answered well, and the rest. All of them end by themselves, by a number of
-requests or by a time. The generators are the usual ones (wrk, h2load, openssl), pinned together with the upstream to
+requests or by a time. The generators are the usual ones (h2load, wrk), pinned together with the upstream to
 the core that the proxies do not use; what they cannot do (many idle connections, waiting for the first answer) is
 done here with plain sockets.
 """
@@ -14,7 +14,6 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Sequence
 
 #: With `Host`, the twelve fields of a `fetch()` by Chromium. h2load sends the names in lower case.
 BROWSER = (
@@ -30,6 +29,25 @@ BROWSER = (
     "Accept-Encoding: gzip, deflate, br, zstd",
     "Accept-Language: en-US,en;q=0.9",
 )
+CLOSE = ("Connection: close",)
+GRPC = ("content-type: application/grpc", "te: trailers")
+
+
+def grpc_message(size: int) -> bytes:
+    """One message of `size` bytes, including its prefix of five."""
+    return (size - 5).to_bytes(5) + b"x" * (size - 5)
+
+
+@dataclasses.dataclass(frozen=True)
+class Traffic:
+    """Requests of one kind. With `streams` they use HTTP/2; with a `body` they are POSTs."""
+
+    path: str = "/"
+    connections: int = 64
+    streams: int = 0
+    tls: bool = False
+    headers: tuple[str, ...] = ()
+    body: bytes = dataclasses.field(default=b"", repr=False)
 
 
 @dataclasses.dataclass
@@ -40,13 +58,13 @@ class Done:
 
 @dataclasses.dataclass
 class Generator:
-    """Starts load generators pinned to `core`."""
+    """Starts load generators pinned to `core`, if there is one."""
 
-    core: str
+    core: str | None
     directory: pathlib.Path
 
     def pinned(self, command):
-        return ["taskset", "-c", self.core, *(str(word) for word in command)]
+        return [*(["taskset", "-c", self.core] if self.core else []), *(str(word) for word in command)]
 
     def run(self, command, seconds):
         answer = subprocess.run(
@@ -54,15 +72,9 @@ class Generator:
         )
         return answer.stdout + answer.stderr
 
-    def wrk(self, url, seconds, connections=64, script=None, headers=()):
+    def wrk(self, url, seconds, connections=64):
         """Keep-alive requests for some seconds, one outstanding per connection."""
         command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout", "10s"]
-        for header in headers:
-            command += ["-H", header]
-        if script:
-            path = self.directory / "wrk.lua"
-            path.write_text(script)
-            command += ["-s", path]
         said = self.run([*command, url], seconds)
         done = number(r"(\d+) requests in", said)
         refused = number(r"Non-2xx or 3xx responses: (\d+)", said)
@@ -70,38 +82,21 @@ class Generator:
         failed = refused + (sum(int(count) for count in broken.groups()) if broken else 0)
         return Done(done - refused, failed)
 
-    def h2load(
-        self, url: str, requests: int, connections: int, streams: int = 1, http1: bool = False, headers: Sequence[str] = ()
-    ) -> Done:
-        """A number of requests, over HTTP/2 with prior knowledge or ALPN, or over HTTP/1.1."""
-        command = ["h2load", "-t1", f"-c{connections}", f"-n{requests}", f"-m{streams}", *(f"-H{header}" for header in headers)]
-        said = self.run([*command, *(["--h1"] if http1 else []), url], 120)
-        done = number(r"(\d+) 2xx", said)
+    def h2load(self, port: int, traffic: Traffic, requests: int) -> Done:
+        """A number of requests. Only complete responses with a status of 2xx count."""
+        command = ["h2load", "-t1", f"-c{traffic.connections}", f"-n{requests}", f"-m{traffic.streams}" if traffic.streams else "--h1"]
+        command += [f"-H{header}" for header in traffic.headers]
+        if traffic.body:
+            (self.directory / "body").write_bytes(traffic.body)
+            command += ["-d", self.directory / "body"]
+        said = self.run([*command, f"{'https' if traffic.tls else 'http'}://127.0.0.1:{port}{traffic.path}"], 120)
+        done = min(number(r"(\d+) 2xx", said), number(r"(\d+) succeeded", said))
         return Done(done, requests - done)
-
-    def handshakes(self, port, seconds, clients=6):
-        """Full TLS handshakes with one small request each. `s_time -new` never resumes a session."""
-        command = ["openssl", "s_time", "-connect", f"127.0.0.1:{port}", "-new", "-www", "/", "-time", seconds]
-        running = [
-            subprocess.Popen(self.pinned(command), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-            for _ in range(clients)
-        ]
-        done = 0
-        for client in running:
-            said, _ = client.communicate(timeout=seconds + 60)
-            # The first "connections in" is by processor time, the second by the clock; the count is the same.
-            done += number(r"(\d+) connections in", said)
-        return Done(done)
 
 
 def number(pattern, text):
     found = re.search(pattern, text)
     return int(found.group(1)) if found else 0
-
-
-def upload(path, size):
-    """A script for wrk that sends bodies of `size` bytes."""
-    return f'wrk.method = "POST"\nwrk.path = "{path}"\nwrk.body = string.rep("x", {size})\n'
 
 
 def ask(port, path="/", timeout=10.0, connection=None):
@@ -144,11 +139,8 @@ def first_answer(port, started, limit=60.0, alive=lambda: True):
     raise TimeoutError(f"port {port} did not answer with 200 within {limit:.0f} s")
 
 
-class Apart:
-    """A service that writes the head and the content of its answers apart, as many small servers do.
-
-    Nagle's algorithm, which is on unless a program says otherwise, then keeps the content until the head is acknowledged.
-    """
+class ThreadedService:
+    """Two endpoints with a thread for each connection."""
 
     def __init__(self):
         self.listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(2)]
@@ -164,6 +156,21 @@ class Apart:
                 return
             threading.Thread(target=self.serve, args=[connection], daemon=True).start()
 
+    def serve(self, connection: socket.socket) -> None:
+        raise NotImplementedError
+
+    def stop(self):
+        for listener in self.listeners:
+            listener.shutdown(socket.SHUT_RDWR)
+            listener.close()
+
+
+class Apart(ThreadedService):
+    """A service that writes the head and the content of its answers apart, as many small servers do.
+
+    Nagle's algorithm, which is on unless a program says otherwise, then keeps the content until the head is acknowledged.
+    """
+
     def serve(self, connection):
         try:
             with connection, connection.makefile("rb") as lines:
@@ -173,11 +180,6 @@ class Apart:
                         connection.sendall(b"apart")
         except OSError:
             pass  # the proxy has closed it
-
-    def stop(self):
-        for listener in self.listeners:
-            listener.shutdown(socket.SHUT_RDWR)
-            listener.close()
 
 
 class Idle:

@@ -67,8 +67,7 @@ def executed(binary: pathlib.Path, directory: pathlib.Path) -> set[int]:
         peer.start("0", prefix=measure.callgrind(["--dump-instr=yes", "--compress-pos=no"], peer.directory))
         # The first load opens connections and fills caches.
         for _ in range(2):
-            url = f"http://127.0.0.1:{peer.ports.http}/"
-            load.Generator("0", directory).h2load(url, REQUESTS, connections=1, http1=True)
+            load.Generator("0", directory).h2load(peer.ports.http, load.Traffic(connections=1), REQUESTS)
             measure.instructions_since_last(peer.process.pid, peer.directory)
         maps = pathlib.Path(f"/proc/{peer.process.pid}/maps").read_text().splitlines()
         base = next(int(line.split("-")[0], 16) for line in maps if line.endswith(str(binary)))

@@ -8,7 +8,9 @@ for bellwether these are the policies of the quickstart (retry, ejection, breake
 import dataclasses
 import pathlib
 import signal
+import socket
 import subprocess
+import time
 
 import load
 from process import Process, free_ports
@@ -30,6 +32,9 @@ class Ports:
     def free(cls):
         return cls(*free_ports(4))
 
+    def of(self, traffic: load.Traffic) -> int:
+        return self.tls if traffic.tls else self.http2 if traffic.streams else self.http
+
 
 class Peer:
     """A proxy: how its configuration reads and how it is started."""
@@ -37,6 +42,12 @@ class Peer:
     name: str
     #: What its processes are asked with to load the configuration anew.
     reload_signal = signal.SIGHUP
+    #: Whether it uses HTTP/2 to the endpoints; only Bellwether and HAProxy are configured for that.
+    to_http2 = False
+
+    @classmethod
+    def variant(cls, **attributes: object) -> type["Peer"]:
+        return type(cls.__name__, (cls,), attributes)
 
     def __init__(self, binary, directory, certificate, upstreams, label=None):
         self.binary = binary
@@ -106,8 +117,9 @@ routes:
 {self.route}
 clusters:
   app:
-    health_check: /healthz
+    health_check: {"{ tcp: true }" if self.to_http2 else "/healthz"}
 {self.cluster}
+    {"protocol: http2" if self.to_http2 else ""}
     endpoints: ["127.0.0.1:{one}", "127.0.0.1:{two}"]
 telemetry:
   access_log: {self.access_log}
@@ -156,26 +168,30 @@ POLICIES = {
 def with_policy(label):
     """Bellwether with one policy changed."""
     route, cluster = ("\n".join("    " + line for line in lines) for lines in POLICIES[label])
-    return type("Changed", (Bellwether,), {"name": label, "route": route, "cluster": cluster})
+    return Bellwether.variant(name=label, route=route, cluster=cluster)
 
 
 class HAProxy(Peer):
-    name = "haproxy"
+    name = "HAProxy"
     file = "haproxy.cfg"
     reload_signal = signal.SIGUSR2
+    splice = False
 
     def config(self, reloadable):
         ports = self.ports
         servers = "\n".join(
-            f"    server s{number} 127.0.0.1:{port} check inter 5s"
+            f"    server s{number} 127.0.0.1:{port} check inter 5s" + (" proto h2" if self.to_http2 else "")
             for number, port in enumerate(self.upstreams)
         )
+        # HAProxy's HTTP check fails on a response with trailers, so these endpoints get a TCP check.
+        check = "" if self.to_http2 else "option httpchk GET /healthz"
         # Old and new workers of a reload hand the listening sockets over through this.
         socket_line = f"    stats socket {self.directory}/admin.sock level admin expose-fd listeners" if reloadable else ""
         return f"""# generation {self.generation}
 global
     nbthread 1
     maxconn 8000
+    {"maxpipes 256" if self.splice else ""}
     ssl-default-bind-options ssl-min-ver TLSv1.2
 {socket_line}
 defaults
@@ -188,6 +204,7 @@ defaults
     option redispatch
     http-reuse always
     option forwardfor
+    {"option splice-response" if self.splice else ""}
 frontend web
     bind 127.0.0.1:{ports.http}
     bind 127.0.0.1:{ports.http2} proto h2
@@ -195,7 +212,7 @@ frontend web
     default_backend app
 backend app
     balance roundrobin
-    option httpchk GET /healthz
+    {check}
     default-server pool-max-conn -1
 {servers}
 """
@@ -330,6 +347,9 @@ static_resources:
 class Upstream:
     """nginx with the answers that everybody proxies, on the core that the proxies do not use."""
 
+    #: Further lines for the server block.
+    extra = ""
+
     def __init__(self, binary, directory, core):
         self.directory = pathlib.Path(directory) / "upstream"
         (self.directory / "files").mkdir(parents=True)
@@ -379,6 +399,7 @@ http {{
     location = / {{ return 200 "{'x' * SMALL}"; }}
     location = /healthz {{ return 200 "ok"; }}
     location = /large {{ }}
+{self.extra}
     location = /upload {{
       proxy_pass http://inner/;
       proxy_http_version 1.1;
@@ -399,12 +420,44 @@ http {{
         self.process.stop()
 
 
+class Http2Upstream:
+    """Two nghttpd without TLS. Unlike nginx, it reads a request's body before it responds, as a gRPC service does."""
+
+    def __init__(self, binary: str, directory: pathlib.Path, core: str | None, trailers: tuple[str, ...] = ()) -> None:
+        directory.mkdir()
+        files = {"index.html": b"x" * SMALL, "large": b"x" * LARGE, "healthz": b"ok", "call.grpc": load.grpc_message(100)}
+        for name, content in files.items():
+            (directory / name).write_bytes(content)
+        (directory / "types").write_text("application/grpc grpc\napplication/octet-stream html\n")
+        command = [binary, "--no-tls", "--address=127.0.0.1", f"--htdocs={directory}", f"--mime-types-file={directory}/types"]
+        if trailers:
+            command += ["--no-content-length", *(f"--trailer={trailer}" for trailer in trailers)]
+        self.endpoints = free_ports(2)
+        self.processes = [Process([*command, str(port)], directory / "log", core) for port in self.endpoints]
+        for port, process in zip(self.endpoints, self.processes, strict=True):
+            while not accepts(port):
+                if not process.alive() or time.monotonic() - process.started > 30:
+                    self.stop()
+                    raise RuntimeError(f"nghttpd does not listen: {process.said()}")
+                time.sleep(0.01)
+
+    def stop(self) -> None:
+        for process in self.processes:
+            process.stop()
+
+
+def accepts(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 def certificate(openssl, directory):
     """A self-signed ECDSA P-256 certificate; the path without its ending."""
     path = pathlib.Path(directory) / "server"
     subprocess.run(
         [openssl, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "30"]
         + ["-subj", "/CN=bench.test", "-addext", "subjectAltName=DNS:bench.test,IP:127.0.0.1"]
+        + ["-addext", "basicConstraints=critical,CA:FALSE"]
         + ["-keyout", f"{path}.key", "-out", f"{path}.crt"],
         check=True,
         capture_output=True,

@@ -1,83 +1,83 @@
 """From figures to the table of docs/benchmarks.md.
 
-A cell is the median over the rounds. The ratio is the median of the rounds' ratios with the least and the greatest
-beside it: where that spread reaches the goal, the answer is "about equal", not a win.
+A cell is the median over the rounds. A ratio is the mean of the ratios within the rounds, with its standard error, and names
+the version that it refers to.
 """
 
+import math
 import statistics
+from typing import Any
 
-NAMES = {"haproxy": "HAProxy", "nginx": "nginx", "envoy": "Envoy"}
-SUBJECT = "bellwether"
+import haproxies
+import peers
+from scenarios import Policies, Scenario
+
+SUBJECT = peers.Bellwether.name
+Row = dict[str, Any]
 
 
-def row(scenario, values):
+def row(scenario: Scenario, values: dict[str, list[float]]) -> Row:
     """What one scenario found, ready for JSON."""
-    found = {
+    mine = values.get(scenario.subject, [])
+    others = [label for label in values if label != scenario.subject and label not in (peers.Nginx.name, peers.Envoy.name)]
+    ratios = {label: ratio(mine, values[label]) for label in others if mine and all(values[label])}
+    return {
         "key": scenario.key,
         "title": scenario.title,
         "unit": scenario.unit,
         "digits": scenario.digits,
+        "subject": scenario.subject,
         "values": {label: [round(figure, 4) for figure in figures] for label, figures in values.items()},
-        "goal": scenario.goal,
-        "goal_ratio": scenario.goal_ratio,
-        "against": scenario.against,
+        "ratios": ratios,
+        "goals": goals(scenario, mine, ratios) if mine else {},
         "failed": scenario.failed,
     }
-    return {**found, **verdict(found)}
 
 
-def subject(found):
-    """The label that the goal speaks of: a variant of bellwether where the row has one."""
-    labels = [label for label in found["values"] if label.startswith(SUBJECT)]
-    return next((label for label in labels if label != SUBJECT), labels[0] if labels else None)
+def ratio(mine: list[float], theirs: list[float]) -> dict[str, float]:
+    each = [one / other for one, other in zip(mine, theirs, strict=True)]
+    error = {"error": statistics.stdev(each) / math.sqrt(len(each))} if len(each) > 1 else {}
+    return {"mean": statistics.mean(each), **error}
 
 
-def verdict(found):
-    label, values = subject(found), found["values"]
-    other = values.get(found["against"])
-    ratios = []
-    if label and other and other is not values[label] and len(other) == len(values[label]):
-        ratios = [mine / theirs for mine, theirs in zip(values[label], other) if theirs]
-    met = None
-    if label and found["goal"] is not None:
-        met = statistics.median(values[label]) <= found["goal"]
-    elif ratios and found["goal_ratio"] is not None:
-        met = statistics.median(ratios) <= found["goal_ratio"]
-    return {"ratios": [round(ratio, 3) for ratio in ratios], "met": met}
+def goals(scenario: Scenario, mine: list[float], ratios: dict[str, dict[str, float]]) -> dict[str, bool | None]:
+    """Whether each goal is met; None if the proxy to compare with is missing, or requests failed."""
+    found: dict[str, bool | None] = {}
+    if scenario.goal is not None:
+        found[f"{scenario.goal:,} {scenario.unit}".strip()] = statistics.median(mine) <= scenario.goal
+    labels = [label for label in ratios if label.startswith(peers.HAProxy.name)]
+    current = next((label for label in labels if haproxies.is_current(label.split()[1])), "HAProxy 3.2")
+    installed = labels[-1] if labels else peers.HAProxy.name
+    for limit, label in ((scenario.goal_current, current), (scenario.goal_ratio, scenario.against or installed)):
+        if limit is not None:
+            comparable = label in ratios and label not in scenario.failed
+            found[f"{limit} of {label}"] = ratios[label]["mean"] <= limit if comparable else None
+    return dict.fromkeys(found) if scenario.subject in scenario.failed else found
 
 
-def markdown(results):
-    labels = []
+def markdown(results: dict[str, Any]) -> str:
+    columns, facts = results["columns"], results["machine"]
+    lines = [f"| measured | {' | '.join(columns.values())} | ratio | goal: at most |", "|---|" + "---:|" * len(columns) + "---|---|"]
     for found in results["rows"]:
-        labels += [label for label in found["values"] if label not in labels and label in (SUBJECT, *NAMES)]
-    versions = results["versions"]
-    heads = [f"{NAMES.get(label, label)} {versions.get(label, '')}".strip() for label in labels]
-    lines = [
-        "| | " + " | ".join(heads) + " | ratio to HAProxy | goal |",
-        "|---|" + "---:|" * len(heads) + "---|---|",
-    ]
-    for found in results["rows"]:
-        cells = [cell(found, column(found, label)) for label in labels]
-        lines.append(f"| {found['title']} | " + " | ".join(cells) + f" | {ratio(found)} | {goal(found)} |")
-    facts = results["machine"]
+        cells = [cell(found, found["subject"] if label == SUBJECT else label) for label in columns]
+        lines.append(f"| {found['title']} | {' | '.join(cells)} | {ratio_cell(found, columns)} | {goal_cell(found)} |")
     lines += [
         "",
-        (f"{facts['processor']}, {facts['cpus']} CPUs, Linux {facts['kernel']}, load {facts['load_at_start']} at the "
-        f"start; {results['rounds']} rounds; one proxy thread on one core, load and upstream on the other."),
+        (
+            f"{facts['processor']}, {facts['cpus']} CPUs, Linux {facts['kernel']}, load {facts['load_at_start']} at the start; "
+            f"{results['rounds']} rounds with turns of {results['seconds']} s."
+        ),
     ]
+    lines += [f'Failed requests in "{found["title"]}": {found["failed"]}.' for found in results["rows"] if found["failed"]]
     for found in results["rows"]:
-        if bad := {label: count for label, count in found["failed"].items() if count}:
-            lines.append(f"Failed requests in \"{found['title']}\": {bad}.")
-    for found in results["rows"]:
-        lines += variants(found)
+        if found["key"] == Policies.key and SUBJECT in found["values"]:
+            lines += variants(found)
     return "\n".join(lines)
 
 
-def variants(found):
-    """A table of its own for a row about many variants of bellwether."""
-    of = {label: statistics.median(figures) for label, figures in found["values"].items() if figures}
-    if SUBJECT not in of or len(of) < 4 or any(label in NAMES for label in of if label != SUBJECT):
-        return []
+def variants(found: Row) -> list[str]:
+    """A table of its own for a row about many variants of Bellwether."""
+    of = {label: statistics.median(figures) for label, figures in found["values"].items()}
     plain = of.pop(SUBJECT)
     return [
         "",
@@ -88,32 +88,22 @@ def variants(found):
     ]
 
 
-def column(found, label):
-    """A row about a variant of bellwether shows the variant in bellwether's column."""
-    return subject(found) if label == SUBJECT and subject(found) else label
-
-
-def cell(found, label):
+def cell(found: Row, label: str) -> str:
     figures = found["values"].get(label)
     if not figures:
         return "-"
     return f"{statistics.median(figures):,.{found['digits']}f} {found['unit']}".strip()
 
 
-def ratio(found):
-    ratios = found["ratios"]
-    if not ratios or found["unit"] in ("MiB", "KiB", "ms"):
-        return ""
-    text = f"{statistics.median(ratios):.2f}"
-    if len(ratios) > 1:
-        text += f" ({min(ratios):.2f}-{max(ratios):.2f})"
-    return text if found["against"] != SUBJECT else f"{text} to itself"
+def ratio_cell(found: Row, columns: dict[str, str]) -> str:
+    parts = []
+    for label, figure in found["ratios"].items():
+        if label in columns:
+            error = f" ±{figure['error']:.2f}" if "error" in figure else ""
+            parts.append(f"{figure['mean']:.2f}{error} of {columns[label]}")
+    return "<br>".join(parts)
 
 
-def goal(found):
-    mark = {True: " met", False: " **missed**", None: ""}[found["met"]]
-    if found["goal"] is not None:
-        return f"<= {found['goal']:,} {found['unit']}".strip() + mark
-    if found["goal_ratio"] is not None:
-        return f"<= {found['goal_ratio']} x" + mark
-    return ""
+def goal_cell(found: Row) -> str:
+    marks = {True: "met", False: "**missed**", None: "not measured"}
+    return "<br>".join(f"{goal}: {marks[met]}" for goal, met in found["goals"].items())

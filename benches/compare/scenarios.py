@@ -1,15 +1,18 @@
 """What is measured: one class per row of the table.
 
 `run` returns `{label: [one figure per round]}`. A row says how its figures are read (`unit`, `digits`), and what is
-wanted of bellwether: at most `goal` in the unit, or at most `goal_ratio` times what `against` needs in the same round.
+wanted of Bellwether: at most `goal` in the unit, `goal_current` times what HAProxy 3.2 or later needs in the same round, and
+`goal_ratio` times what the installed HAProxy needs (or `against`, if that is set).
 """
 
 import contextlib
 import dataclasses
 import pathlib
+import random
 import shutil
 import statistics
 import time
+from collections.abc import Iterator
 
 import load
 import measure
@@ -29,7 +32,7 @@ class Bench:
     generator: load.Generator
     core: str
     rounds: int
-    seconds: int
+    seconds: float
     missing: set
     callgrind_out: pathlib.Path | None
     made: int = 0
@@ -37,7 +40,7 @@ class Bench:
     def make(self, kind):
         """A fresh instance of a peer, with ports and a directory of its own."""
         self.made += 1
-        binary = self.binaries["bellwether" if issubclass(kind, peers.Bellwether) else kind.name]
+        binary = self.binaries[kind.name if kind.name in self.binaries else peers.Bellwether.name]
         place = self.directory / str(self.made)
         return kind(binary, place, self.certificate, self.upstream.endpoints)
 
@@ -53,6 +56,16 @@ class Bench:
             for peer in started:
                 peer.stop()
 
+    @contextlib.contextmanager
+    def served_by(self, upstream: peers.Http2Upstream | load.Apart) -> Iterator[None]:
+        """Another upstream for the peers that start meanwhile; it is stopped at the end."""
+        usual, self.upstream = self.upstream, upstream
+        try:
+            yield
+        finally:
+            self.upstream = usual
+            upstream.stop()
+
 
 class Scenario:
     key: str
@@ -61,7 +74,10 @@ class Scenario:
     digits = 1
     goal = None
     goal_ratio = None
-    against = peers.HAProxy.name
+    goal_current = None
+    against = None
+    subject = peers.Bellwether.name
+    traffic = load.Traffic()
 
     def __init__(self):
         #: Requests that were not answered well, by label: a figure with failures is not a figure.
@@ -78,105 +94,133 @@ class Scenario:
             self.failed[peer.label] = self.failed.get(peer.label, 0) + done.failed
         return done.requests
 
+    def send(self, bench: Bench, peer: peers.Peer, requests: int) -> int:
+        """Sends the row's traffic and returns the number of successful requests."""
+        done = self.count(peer, bench.generator.h2load(peer.ports.of(self.traffic), self.traffic, requests))
+        if not done:
+            raise RuntimeError(f"{peer.label} answered nothing: {peer.process.said()}")
+        return done
+
 
 class Work(Scenario):
-    """Processor time per unit of work, in turns."""
+    """Processor time per unit of work. Turns are short, so that the machine's speed changes little within a round."""
 
     unit = "µs"
+    warm_up = 4_000
 
-    def work(self, bench, peer, seconds):
-        """Gives the peer its work and returns what was done of it."""
-        raise NotImplementedError
-
-    def figure(self, seconds, requests):
+    def figure(self, seconds: float, requests: int) -> float:
         return seconds * 1e6 / requests
 
-    def run(self, bench):
-        values = {}
+    def turn(self, bench: Bench, peer: peers.Peer, requests: int) -> tuple[float, int]:
+        """CPU seconds, and the requests that they were used for."""
+        before = measure.cpu_seconds(peer.process.pid)
+        done = self.send(bench, peer, requests)
+        return measure.cpu_seconds(peer.process.pid) - before, done
+
+    def run(self, bench: Bench) -> dict[str, list[float]]:
         with bench.running(self.kinds(bench)) as running:
-            for peer in running:
-                self.work(bench, peer, 1)
-            self.failed.clear()
-            for number in range(bench.rounds):
-                for peer in running:
-                    before = measure.cpu_seconds(peer.process.pid)
-                    requests = self.count(peer, self.work(bench, peer, bench.seconds))
-                    used = measure.cpu_seconds(peer.process.pid) - before
-                    if not requests:
-                        raise RuntimeError(f"{peer.label} answered nothing: {peer.process.said()}")
-                    values.setdefault(peer.label, []).append(self.figure(used, requests))
-                    tools.note(f"  round {number + 1} {peer.label}: {values[peer.label][-1]:.2f} {self.unit}")
-        return values
+            values = {peer.label: [] for peer in running}
+            requests, order = self.warm_up, random.Random(1)
+            # Two more rounds warm up. Each round sets the number of requests of the next, which bounds the time of a row.
+            for _ in range(2 + bench.rounds):
+                started = time.monotonic()
+                for peer in order.sample(running, len(running)):
+                    values[peer.label].append(self.figure(*self.turn(bench, peer, requests)))
+                rate = requests * len(running) / (time.monotonic() - started)
+                requests = max(self.warm_up, round(rate * bench.seconds))
+        return {label: figures[2:] for label, figures in values.items()}
+
+
+class ToHttp2(Scenario):
+    """A row whose endpoints use HTTP/2."""
+
+    trailers: tuple[str, ...] = ()
+
+    def kinds(self, bench: Bench) -> list[type[peers.Peer]]:
+        return [kind.variant(to_http2=True) for kind in bench.kinds if issubclass(kind, (peers.Bellwether, peers.HAProxy))]
+
+    def run(self, bench: Bench) -> dict[str, list[float]]:
+        upstream = peers.Http2Upstream(tools.find("nghttpd"), bench.directory / self.key, bench.generator.core, self.trailers)
+        with bench.served_by(upstream):
+            return super().run(bench)
 
 
 class KeepAlive(Work):
-    key, title, goal_ratio = "h1", "HTTP/1.1 keep-alive, 64 connections, 1 kB: CPU per request", 1.0
-
-    def work(self, bench, peer, seconds):
-        return bench.generator.wrk(f"http://127.0.0.1:{peer.ports.http}/", seconds)
+    key, title = "h1", "HTTP/1.1 keep-alive, 64 connections, 1 kB: CPU per request"
+    goal_current, goal_ratio = 0.85, 1.0
 
 
 class Http2(Work):
-    key, title, goal_ratio = "h2", "HTTP/2 to HTTP/1.1, 16 connections of 8 streams, 1 kB: CPU per request", 1.1
+    key, title = "h2", "HTTP/2 to HTTP/1.1, 16 connections of 8 streams, 1 kB: CPU per request"
+    goal_current, goal_ratio = 0.62, 1.1
+    traffic = load.Traffic(connections=16, streams=8)
 
-    def work(self, bench, peer, seconds):
-        url = f"http://127.0.0.1:{peer.ports.http2}/"
-        return bench.generator.h2load(url, 12_000 * seconds, connections=16, streams=8)
+
+class Http2ToHttp2(ToHttp2, Work):
+    key, title, goal_current = "h2-h2", "HTTP/2 to HTTP/2, 16 connections of 8 streams, 1 kB: CPU per request", 0.88
+    traffic = Http2.traffic
+
+
+class Grpc(ToHttp2, Work):
+    key, title, goal_current = "grpc", "gRPC-like, 37 bytes sent, 100 back, trailers: CPU per call", 0.62
+    traffic = load.Traffic("/call.grpc", connections=16, streams=8, headers=load.GRPC, body=load.grpc_message(37))
+    trailers = ("grpc-status: 0",)
 
 
 class Tls(Work):
     key, title, goal_ratio = "tls", "HTTP/1.1 keep-alive over TLS 1.3: CPU per request", 0.9
+    traffic = load.Traffic(tls=True)
+    warm_up = 8_000
 
-    def work(self, bench, peer, seconds):
-        return bench.generator.wrk(f"https://127.0.0.1:{peer.ports.tls}/", seconds)
+    def turn(self, bench: Bench, peer: peers.Peer, requests: int) -> tuple[float, int]:
+        """Subtracts the handshakes, which would be a large part of a short turn."""
+        handshakes, few = super().turn(bench, peer, self.traffic.connections)
+        seconds, many = super().turn(bench, peer, requests)
+        return seconds - handshakes, many - few
 
 
 class Handshake(Work):
     key, title, goal_ratio = "handshake", "full TLS 1.3 handshake (ECDSA P-256) and one request: CPU each", 0.65
-
-    def work(self, bench, peer, seconds):
-        return bench.generator.handshakes(peer.ports.tls, seconds)
+    traffic, warm_up = load.Traffic(connections=6, tls=True, headers=load.CLOSE), 60
 
 
 class Churn(Work):
-    key, title = "churn", "a new connection for every request: CPU per request"
-
-    def work(self, bench, peer, seconds):
-        url = f"http://127.0.0.1:{peer.ports.http}/"
-        return bench.generator.wrk(url, seconds, headers=["Connection: close"])
+    key, title, goal_current = "churn", "a new connection for every request: CPU per request", 0.97
+    traffic, warm_up = load.Traffic(headers=load.CLOSE), 1_000
 
 
 class Bodies(Work):
-    unit, digits, goal_ratio = "s/GiB", 2, 0.85
+    unit, digits, goal_ratio, warm_up = "s/GiB", 2, 0.85, 128
 
-    def figure(self, seconds, requests):
+    def figure(self, seconds: float, requests: int) -> float:
         return seconds / (requests * peers.LARGE / 2**30)
 
 
 class Down(Bodies):
-    key, title = "down", "1 MiB answers, 16 connections: CPU"
+    key, title, goal = "down", "1 MiB responses, 16 connections: CPU", 0.35
+    traffic = load.Traffic("/large", connections=16)
 
-    def work(self, bench, peer, seconds):
-        return bench.generator.wrk(f"http://127.0.0.1:{peer.ports.http}/large", seconds, connections=16)
+
+class DownSpliced(Bodies):
+    key, title, goal_ratio = "down-splice", "1 MiB responses, HAProxy with `option splice-response`: CPU", None
+    traffic = Down.traffic
+
+    def kinds(self, bench: Bench) -> list[type[peers.Peer]]:
+        ours = [kind for kind in bench.kinds if issubclass(kind, peers.Bellwether)]
+        return ours + [kind.variant(splice=True) for kind in bench.kinds if issubclass(kind, peers.HAProxy)]
 
 
 class Up(Bodies):
     key, title = "up", "1 MiB request bodies, 16 connections: CPU"
-
-    def work(self, bench, peer, seconds):
-        script = load.upload("/upload", peers.LARGE)
-        url = f"http://127.0.0.1:{peer.ports.http}"
-        return bench.generator.wrk(url, seconds, connections=16, script=script)
+    traffic = load.Traffic("/upload", connections=16, body=b"x" * peers.LARGE)
 
 
 class AccessLog(Work):
     key, title = "log", "JSON access log to a file, against the same without: CPU per request"
-    goal_ratio, against = 1.15, peers.Bellwether.name
+    subject, goal_ratio, against = peers.BellwetherLogging.name, 1.15, peers.Bellwether.name
 
     def kinds(self, bench):
         return [peers.BellwetherLogging, peers.Bellwether] if peers.Bellwether in bench.kinds else []
-
-    work = KeepAlive.work
 
 
 class SystemCalls(Scenario):
@@ -185,16 +229,15 @@ class SystemCalls(Scenario):
     def run(self, bench):
         values = {}
         with bench.running(self.kinds(bench)) as running:
-            for _ in range(bench.rounds):
-                for peer in running:
-                    url = f"http://127.0.0.1:{peer.ports.http}/"
-                    bench.generator.wrk(url, 1)
-                    counted = measure.count_system_calls(peer.process.pid, lambda url=url: bench.generator.wrk(url, 2))
-                    if counted is None:
-                        tools.note("  neither perf nor strace can count here")
-                        return {}
-                    done, calls = counted
-                    values.setdefault(peer.label, []).append(calls / self.count(peer, done))
+            for peer in running:
+                url = f"http://127.0.0.1:{peer.ports.http}/"
+                bench.generator.wrk(url, 1)
+                counted = measure.count_system_calls(peer.process.pid, lambda url=url: bench.generator.wrk(url, 2))
+                if counted is None:
+                    tools.note("  neither perf nor strace can count here")
+                    return {}
+                done, calls = counted
+                values[peer.label] = [calls / self.count(peer, done)]
         return values
 
 
@@ -203,11 +246,6 @@ class Instructions(Scenario):
 
     key, title, digits, goal = "instructions", "user instructions per HTTP/1.1 keep-alive request", 0, 16_000
     FEW, MANY = 1_000, 5_000
-    headers: tuple[str, ...] = ()
-
-    def load(self, bench, peer, requests):
-        url = f"http://127.0.0.1:{peer.ports.http}/"
-        return bench.generator.h2load(url, requests, connections=64, http1=True, headers=self.headers)
 
     def run(self, bench):
         if "valgrind" in bench.missing:
@@ -218,11 +256,11 @@ class Instructions(Scenario):
             peer = bench.make(kind)
             try:
                 peer.start(bench.core, prefix=measure.callgrind([], peer.directory))
-                self.load(bench, peer, self.FEW)
+                self.send(bench, peer, self.FEW)
                 measure.instructions_since_last(peer.process.pid, peer.directory)
                 counts = []
                 for requests in (self.FEW, self.MANY):
-                    done = self.count(peer, self.load(bench, peer, requests))
+                    done = self.send(bench, peer, requests)
                     counts.append((done, measure.instructions_since_last(peer.process.pid, peer.directory)))
                 (few, cost_of_few), (many, cost_of_many) = counts
                 values[peer.label] = [(cost_of_many - cost_of_few) / (many - few)]
@@ -240,7 +278,7 @@ class Instructions(Scenario):
 
 class BrowserInstructions(Instructions):
     key, title, goal = "browser-instructions", "user instructions per HTTP/1.1 request with a browser's 12 fields", 18_000
-    headers = load.BROWSER
+    traffic = load.Traffic(headers=load.BROWSER)
 
 
 class Policies(Instructions):
@@ -256,13 +294,16 @@ class Policies(Instructions):
 
 class Http2Instructions(Instructions):
     key, title, goal = "h2-instructions", "user instructions per HTTP/2 to HTTP/1.1 request", None
+    traffic = Http2.traffic
 
-    def load(self, bench, peer, requests):
-        return bench.generator.h2load(f"http://127.0.0.1:{peer.ports.http2}/", requests, connections=16, streams=8)
+
+class GrpcInstructions(ToHttp2, Instructions):
+    key, title, goal = "grpc-instructions", "user instructions per gRPC-like call", None
+    traffic, trailers = Grpc.traffic, Grpc.trailers
 
 
 class IdleConnections(Scenario):
-    key, title, unit, goal = "idle-connections", "memory per idle keep-alive connection, 4,000 of them", "KiB", 8
+    key, title, unit, goal = "idle-connections", "memory per idle keep-alive connection, 4,000 of them", "KiB", 3
     CONNECTIONS = 4_000
 
     def run(self, bench):
@@ -300,7 +341,7 @@ class StartUp(Scenario):
 
     def run(self, bench):
         values = {}
-        for _ in range(max(bench.rounds, 5)):
+        for _ in range(5):
             for kind in self.kinds(bench):
                 peer = bench.make(kind)
                 try:
@@ -320,17 +361,8 @@ class Apart(Scenario):
     REQUESTS = 100
 
     def run(self, bench):
-        values = {}
-        usual, bench.upstream = bench.upstream, load.Apart()
-        try:
-            with bench.running(self.kinds(bench)) as running:
-                for _ in range(bench.rounds):
-                    for peer in running:
-                        values.setdefault(peer.label, []).append(statistics.median(self.times(peer)))
-        finally:
-            bench.upstream.stop()
-            bench.upstream = usual
-        return values
+        with bench.served_by(load.Apart()), bench.running(self.kinds(bench)) as running:
+            return {peer.label: [statistics.median(self.times(peer))] for peer in running}
 
     def times(self, peer):
         with load.ask(peer.ports.http) as connection:
@@ -375,10 +407,13 @@ class BinarySize(Scenario):
 ALL = [
     KeepAlive,
     Http2,
+    Http2ToHttp2,
+    Grpc,
     Tls,
     Handshake,
     Churn,
     Down,
+    DownSpliced,
     Up,
     AccessLog,
     SystemCalls,
@@ -386,6 +421,7 @@ ALL = [
     BrowserInstructions,
     Policies,
     Http2Instructions,
+    GrpcInstructions,
     IdleConnections,
     IdleProcess,
     StartUp,
@@ -393,5 +429,3 @@ ALL = [
     Reloads,
     BinarySize,
 ]
-
-
