@@ -1,6 +1,7 @@
 # The proxy alone in an image: the binary, the C library it needs, certificate authorities. No shell, no packages.
 #
 #   docker build -t bellwether .
+#   docker build -t bellwether --build-arg PGO_PROFILE=target/pgo/bellwether.profdata .     # as published; see deploy/pgo/build.sh
 #   docker run --rm -p 8080:8080 -v "$PWD/conf:/etc/bellwether:ro" bellwether     # conf/bellwether.yaml listens on ":8080"
 #
 # The base images are arguments, so that a mirror or images made by hand serve too; deploy/docker/build-without-daemon.sh
@@ -9,11 +10,14 @@ ARG RUST_IMAGE=rust:1.95-bookworm
 
 FROM ${RUST_IMAGE} AS build
 ARG PROFILE=release
+# A file in the build context, for profile-guided optimisation of a release build.
+ARG PGO_PROFILE=
 WORKDIR /src
 COPY . .
-RUN cargo build --profile "${PROFILE}" --locked --bin bellwether \
+RUN if [ -n "${PGO_PROFILE}" ]; then binary=$(deploy/pgo/build.sh --profile "${PGO_PROFILE}"); \
+    else binary="target/${PROFILE}/bellwether" && cargo build --profile "${PROFILE}" --locked --bin bellwether; fi \
  && mkdir -p /image/etc/bellwether /image/etc/ssl/certs /image/tmp \
- && install -m 755 "target/${PROFILE}/bellwether" /image/bellwether \
+ && install -m 755 "$binary" /image/bellwether \
  && strip --strip-all /image/bellwether \
  # What the binary loads, at the places where it looks for it; the loader prints both.
  && ldd /image/bellwether | grep -o '/[^ ]*' | sort -u | while read -r library; do \

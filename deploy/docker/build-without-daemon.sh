@@ -2,13 +2,14 @@
 # Builds the image where there is no Docker and no registry: with Debian's buildah, without a daemon, on base images
 # made here from debootstrap and the Rust toolchain that is installed.
 #
-#   deploy/docker/build-without-daemon.sh              # the published profile
-#   PROFILE=release deploy/docker/build-without-daemon.sh
+#   deploy/docker/build-without-daemon.sh
+#   PGO_PROFILE=target/pgo/bellwether.profdata deploy/docker/build-without-daemon.sh     # as published
 #
 # Needs root (or a user namespace), buildah, debootstrap, git, cargo; a Debian mirror and the crates are fetched once.
 # Environment: PROFILE (release), TAG (bellwether), MIRROR and SUITE for debootstrap, WORK (a folder kept for next time).
 # The build itself runs without network: the crates are vendored before.
 set -euo pipefail
+PGO_PROFILE=${PGO_PROFILE:+$(realpath -e "$PGO_PROFILE")}
 cd "$(dirname "$0")/../.."
 
 PROFILE=${PROFILE:-release}
@@ -46,6 +47,7 @@ echo "--- sources: what is committed, with its crates"
 context=$(mktemp -d "$WORK/context.XXXXXX")
 trap 'rm -rf "$context"' EXIT
 git archive HEAD | tar -x -C "$context"
+[ -z "$PGO_PROFILE" ] || cp "$PGO_PROFILE" "$context/bellwether.profdata"
 mkdir -p "$context/.cargo"
 cargo vendor --quiet --locked "$context/vendor" > "$context/vendor.toml"
 # Whatever mirror the crates came from, in there they come from the folder.
@@ -60,7 +62,7 @@ TOML
 
 echo "--- image, profile $PROFILE"
 # The health check is a field of Docker's own format, which OCI's lacks.
-buildah bud --format docker --network none --pull-never \
+buildah bud --format docker --network none --pull-never --build-arg PGO_PROFILE="${PGO_PROFILE:+bellwether.profdata}" \
     --build-arg RUST_IMAGE=localhost/bellwether-rust --build-arg PROFILE="$PROFILE" --tag "$TAG" "$context"
 
 echo "--- the image's own binary"

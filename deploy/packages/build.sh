@@ -1,33 +1,41 @@
 #!/usr/bin/env bash
-# Packs an executable for this machine's architecture: a Debian package, an archive, and a checksum for each.
+# Makes the files of a release for this machine's architecture: a Debian package, an archive, the profile that the executable
+# was optimised with, and a checksum for each. deploy/pgo/build.sh builds the executable, with --profile or after a training.
+# --binary packs a finished executable instead, without a profile.
 # Needs dpkg-dev. The same executable and commit give the same bytes. MAINTAINER is the contact in the package.
 set -euo pipefail
 umask 022
 
 usage() {
-    echo "usage: $0 --binary FILE [--out FOLDER] [--revision NUMBER]" >&2
+    echo "usage: $0 [--profile FILE | --binary FILE] [--out FOLDER] [--revision NUMBER]" >&2
     exit 2
 }
 
 top=$(realpath "$(dirname "$0")/../..")
-binary='' out=$top/target/packages revision=1
+binary='' profile='' out=$top/target/packages revision=1
 while [ $# -ge 2 ]; do
     case $1 in
         --binary) binary=$(realpath -e "$2") ;;
+        --profile) profile=$(realpath -e "$2") ;;
         --out) out=$(realpath -m "$2") ;;
         --revision) revision=$2 ;;
         *) usage ;;
     esac
     shift 2
 done
-if [ $# -ne 0 ] || [ -z "$binary" ]; then usage; fi
+if [ $# -ne 0 ] || [[ -n $binary && -n $profile ]]; then usage; fi
 command -v dpkg-shlibdeps >/dev/null || { echo "dpkg-shlibdeps is missing: install dpkg-dev" >&2; exit 1; }
+if [ -z "$binary" ]; then
+    binary=$("$top/deploy/pgo/build.sh" ${profile:+--profile "$profile"})
+    profile=$binary.profdata
+fi
 version=$("$binary" --version | sed -n 's/^bellwether //p')
 [ -n "$version" ] || { echo "$binary is not an executable of Bellwether" >&2; exit 1; }
 
 cd "$top"
 maintainer=${MAINTAINER:-The Bellwether contributors <bellwether@example.org>}
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || stat -c %Y "$binary")}
+name=bellwether-$version-linux-$(uname -m)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$out"
@@ -52,8 +60,6 @@ install_files() {
 }
 
 build_archive() {
-    local name
-    name=bellwether-$version-linux-$(uname -m)
     install_files "$work/$name" site-functions
     install -m 644 -t "$work/$name/share/doc/bellwether" LICENSE-* CHANGELOG.md
     tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$name" |
@@ -101,3 +107,7 @@ CONTROL
 
 build_archive
 build_deb
+if [ -n "$profile" ]; then
+    install -m 644 "$profile" "$out/$name.profdata"
+    checksum "$name.profdata"
+fi
