@@ -14,6 +14,7 @@ use bellwether::message::forwarded::Trust;
 use bellwether::message::hygiene;
 use bellwether::wire::http1::encode::{self, ConnectionField};
 use bellwether::wire::http1::head::{self, Framing, HeadLimits, ParsedRequest, ResponseHead};
+use bellwether_headers::Headers;
 use bytes::BytesMut;
 use http::{Method, Version};
 use measure::measure;
@@ -52,16 +53,14 @@ fn main() {
         let parsed = request(bytes, &limits);
         measure(&format!("request of {who}: clone and clean"), || {
             let mut headers = black_box(&parsed).headers.clone();
-            let seen = hygiene::look(&headers);
-            hygiene::clean_request(&mut headers, Trust::Untrusted, seen);
+            hygiene::clean_request(&mut headers, Trust::Untrusted);
             headers
         });
         measure(&format!("request of {who}: clone alone"), || {
             black_box(&parsed).headers.clone()
         });
         let mut clean = parsed.headers.clone();
-        let seen = hygiene::look(&clean);
-        hygiene::clean_request(&mut clean, Trust::Untrusted, seen);
+        hygiene::clean_request(&mut clean, Trust::Untrusted);
         let mut out = BytesMut::with_capacity(4096);
         measure(&format!("request of {who}: encode"), || {
             out.clear();
@@ -71,7 +70,7 @@ fn main() {
                 &parsed.method,
                 target.as_bytes(),
                 black_box(&clean),
-                &[],
+                &Headers::new(),
                 parsed.framing,
                 ConnectionField::KeepAlive,
             );
@@ -85,13 +84,11 @@ fn main() {
     let parsed = response(ANSWER, &limits);
     measure("answer: clone and clean", || {
         let mut headers = black_box(&parsed).headers.clone();
-        let seen = hygiene::look(&headers);
-        hygiene::clean_response(&mut headers, seen);
+        hygiene::clean_response(&mut headers);
         headers
     });
     let mut clean = parsed.headers.clone();
-    let seen = hygiene::look(&clean);
-    hygiene::clean_response(&mut clean, seen);
+    hygiene::clean_response(&mut clean);
     let mut out = BytesMut::with_capacity(4096);
     measure("answer: encode", || {
         out.clear();

@@ -9,11 +9,12 @@
 use std::hint::black_box;
 use std::net::IpAddr;
 
-use bellwether::message::forwarded::{Added, Hop, Scheme, Trust, TrustedProxies};
+use bellwether::message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
 use bellwether::message::request_id::RequestId;
 use bellwether::message::{hygiene, path};
 use bellwether::route::{HostPattern, MatchSettings, PathMatch, Pattern, RequestView, RouteTable};
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use bellwether_headers::Headers;
+use http::{HeaderName, HeaderValue, Method};
 
 const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 7));
 
@@ -61,22 +62,32 @@ fn main() {
 
     let mut clean = browser();
     measure("hygiene of 10 fields, nothing to remove", || {
-        let seen = hygiene::look(black_box(&clean));
-        hygiene::clean_request(black_box(&mut clean), Trust::Untrusted, seen);
+        hygiene::clean_request(black_box(&mut clean), Trust::Untrusted);
     });
     measure("hygiene, four fields added and removed", || {
-        clean.insert("connection", HeaderValue::from_static("keep-alive, x-hop"));
-        clean.insert("x-hop", HeaderValue::from_static("1"));
-        clean.insert("keep-alive", HeaderValue::from_static("timeout=5"));
-        clean.insert("te", HeaderValue::from_static("gzip"));
-        let seen = hygiene::look(black_box(&clean));
-        hygiene::clean_request(black_box(&mut clean), Trust::Untrusted, seen);
+        clean.insert(
+            http::HeaderName::from_static("connection"),
+            HeaderValue::from_static("keep-alive, x-hop"),
+        );
+        clean.insert(
+            http::HeaderName::from_static("x-hop"),
+            HeaderValue::from_static("1"),
+        );
+        clean.insert(
+            http::HeaderName::from_static("keep-alive"),
+            HeaderValue::from_static("timeout=5"),
+        );
+        clean.insert(
+            http::HeaderName::from_static("te"),
+            HeaderValue::from_static("gzip"),
+        );
+        hygiene::clean_request(black_box(&mut clean), Trust::Untrusted);
     });
     let hop = Hop::new(CLIENT, Scheme::Https, 443, Trust::Untrusted);
     let mut forwarded = clean.clone();
-    let (mut added, host) = (Added::new(), HeaderValue::from_static("shop.example.com"));
+    let (mut added, host) = (Headers::new(), HeaderValue::from_static("shop.example.com"));
     measure("forwarding fields", || {
-        added.clear();
+        added = Headers::with_capacity(8, 320);
         hop.write(black_box(&mut forwarded), &mut added, &host, CLIENT);
     });
     let trusted = TrustedProxies::new(["10.0.0.0/8".parse().expect("a network")]);
@@ -118,7 +129,7 @@ fn by_regex(n: usize) -> MatchSettings {
     }
 }
 
-fn request<'a>(host: &'a str, path: &'a str, headers: &'a HeaderMap) -> RequestView<'a> {
+fn request<'a>(host: &'a str, path: &'a str, headers: &'a Headers) -> RequestView<'a> {
     RequestView {
         host,
         path,
@@ -129,7 +140,7 @@ fn request<'a>(host: &'a str, path: &'a str, headers: &'a HeaderMap) -> RequestV
     }
 }
 
-fn browser() -> HeaderMap {
+fn browser() -> Headers {
     [
         ("host", "shop.example.com"),
         ("user-agent", "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36"),

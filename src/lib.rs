@@ -8,6 +8,7 @@ pub use bellwether_app as app;
 pub use bellwether_cli as cli;
 pub use bellwether_cluster as cluster;
 pub use bellwether_config as config;
+pub use bellwether_headers as headers;
 pub use bellwether_message as message;
 pub use bellwether_net as net;
 pub use bellwether_proxy as proxy;

@@ -6,6 +6,7 @@ mod http1;
 mod message;
 // The sources name the codec by its crate, and each other by the root of theirs.
 extern crate self as bellwether_wire;
+use bellwether_headers::Headers;
 use message::*;
 
 use http::header::HeaderMap;
@@ -136,7 +137,9 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
     let edits = HeaderEdits::compile(set.clone(), add, remove);
     let Ok(edits) = edits else { return Ok(()) };
     let before = headers.clone();
-    edits.apply(&mut headers, &values);
+    let mut lines = Headers::from(&headers);
+    edits.apply(&mut lines, &values);
+    headers = lines.to_map();
     for (name, value) in &headers {
         assert!(is_field_value(value.as_bytes()), "{name}: {value:?}");
     }

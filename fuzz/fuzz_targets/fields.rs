@@ -5,11 +5,12 @@ mod http1;
 mod message;
 // The sources name the codec by its crate, and each other by the root of theirs.
 extern crate self as bellwether_wire;
+use bellwether_headers::Headers;
 use message::*;
 
 use bellwether_core::deadline::GrpcTimeout;
 use bellwether_core::{Deadline, Moment, deadline};
-use http::header::{HeaderMap, HeaderValue};
+use http::header::HeaderValue;
 use message::{grpc, trace};
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
@@ -41,9 +42,9 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let encoded = grpc::encode_message(&text);
     assert!(encoded.as_bytes().iter().all(|byte| (b' '..=b'~').contains(byte)));
     assert_eq!(grpc::decode_message(&encoded), text);
-    let mut headers = HeaderMap::new();
+    let mut headers = Headers::new();
     for name in ["grpc-status", "content-type", "traceparent", "tracestate"] {
-        headers.insert(name, value.clone());
+        headers.insert(http::HeaderName::from_static(name), value.clone());
     }
     assert!(grpc::GrpcCode::of(&headers).is_some_and(|code| code.number() < 17));
     let _any = grpc::is_grpc(&headers);

@@ -5,13 +5,14 @@ mod http1;
 mod message;
 // The sources name the codec by its crate, and each other by the root of theirs.
 extern crate self as bellwether_wire;
+use bellwether_headers::Headers;
 use message::*;
 
 use std::net::IpAddr;
 
 use http::header::{self, HeaderMap, HeaderValue};
 use libfuzzer_sys::arbitrary::{Result, Unstructured};
-use message::forwarded::{Added, Hop, Scheme, Trust, TrustedProxies};
+use message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
 use message::is_field_value;
 
 const NAMES: [&str; 8] = [
@@ -36,9 +37,10 @@ fn ip(u: &mut Unstructured<'_>) -> Result<IpAddr> {
 
 /// The fields of a request as the service gets them: those that came and those that we add.
 fn write(hop: &Hop, headers: &mut HeaderMap, host: &HeaderValue) {
-    let mut added = Added::new();
-    hop.write(headers, &mut added, host, hop.peer());
-    headers.extend(added);
+    let (mut lines, mut added) = (Headers::from(&*headers), Headers::new());
+    hop.write(&mut lines, &mut added, host, hop.peer());
+    lines.append_all(&added);
+    *headers = lines.to_map();
 }
 
 fn run(u: &mut Unstructured<'_>) -> Result<()> {
@@ -55,7 +57,7 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
     let sent = message::fields(u, &NAMES, 5)?;
 
     // A stranger is who it is, and nothing of what it said goes on.
-    let found = trusted.client_ip(peer, &sent);
+    let found = trusted.client_ip(peer, &Headers::from(&sent));
     if !trusted.contains(peer) {
         assert_eq!(found, peer.to_canonical());
         let mut headers = sent.clone();
@@ -98,7 +100,7 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
             for (name, value) in &headers {
                 assert!(is_field_value(value.as_bytes()), "{name}: {value:?}");
             }
-            let found = trusted.client_ip(proxy, &headers);
+            let found = trusted.client_ip(proxy, &Headers::from(&headers));
             if !trusted.contains(client) {
                 assert_eq!(found, client.to_canonical(), "{headers:?}");
             }

@@ -6,13 +6,14 @@ mod http1;
 mod message;
 // The sources name the codec by its crate, and each other by the root of theirs.
 extern crate self as bellwether_wire;
+use bellwether_headers::{Headers, ValueRef};
 use message::*;
 
 use bytes::BytesMut;
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Version};
 use http1::{encode, head};
-use message::forwarded::{Added, Hop, Scheme, Trust};
+use message::forwarded::{Hop, Scheme, Trust};
 use message::{hygiene, trace};
 
 /// Fields of one hop; `connection` and framing are ours on the way out.
@@ -27,8 +28,8 @@ const HOP: [&str; 8] = [
     "x-bellwether-test",
 ];
 
-fn all(headers: &HeaderMap, name: &HeaderName) -> Vec<HeaderValue> {
-    headers.get_all(name).iter().cloned().collect()
+fn all(headers: &Headers, name: &HeaderName) -> Vec<HeaderValue> {
+    headers.get_all(name).map(ValueRef::to_value).collect()
 }
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
@@ -45,8 +46,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         return;
     };
     let host = host.to_owned();
-    let seen = hygiene::look(&headers);
-    let asked = hygiene::upgrade_asked(&request.method, request.version, &headers, seen);
+    let asked = hygiene::upgrade_asked(&request.method, request.version, &headers);
     if let Some(protocol) = &asked {
         assert!(
             request.version == Version::HTTP_11 && request.headers.contains_key("upgrade"),
@@ -54,13 +54,13 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         );
     }
     let before = headers.clone();
-    hygiene::clean_request(&mut headers, Trust::Untrusted, seen);
+    hygiene::clean_request(&mut headers, Trust::Untrusted);
     trace::take(&mut headers);
     let hop = Hop::new([192, 0, 2, 1].into(), Scheme::Http, 80, Trust::Untrusted);
-    let mut added = Added::new();
+    let mut added = Headers::new();
     let value = HeaderValue::from_str(&host).expect("a host is a value");
     hop.write(&mut headers, &mut added, &value, hop.peer());
-    added.push(hygiene::via(request.version));
+    added.append(header::VIA, hygiene::via(request.version));
     // Whatever `connection` named, what a service or a check relies on is still there.
     for name in [
         header::AUTHORIZATION,
@@ -102,7 +102,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         .expect("and a whole one");
     assert!(out.is_empty(), "bytes are left behind the head: {out:?}");
     assert_eq!((again.method, again.framing), (request.method, request.framing));
-    assert_eq!(again.headers.get_all(header::HOST).iter().count(), 1);
+    assert_eq!(again.headers.get_all(header::HOST).count(), 1);
     for name in HOP {
         assert!(!again.headers.contains_key(name), "{name}");
     }
@@ -117,13 +117,12 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     for value in again.headers.get_all(header::TE) {
         assert_eq!(value, "trailers");
     }
-    for name in again.headers.keys().map(HeaderName::as_str) {
+    for name in again.headers.to_map().keys().map(HeaderName::as_str) {
         let dashed = name.replace('_', "-");
         assert!(dashed == name || !dashed.starts_with("x-forwarded-"), "{name}");
     }
     // Cleaned once is clean.
     let mut twice = headers.clone();
-    let seen = hygiene::look(&twice);
-    hygiene::clean_request(&mut twice, Trust::Untrusted, seen);
+    hygiene::clean_request(&mut twice, Trust::Untrusted);
     assert_eq!(twice, headers);
 });

@@ -6,6 +6,7 @@ mod http1;
 mod message;
 // The sources name the codec by its crate, and each other by the root of theirs.
 extern crate self as bellwether_wire;
+use bellwether_headers::Headers;
 use message::*;
 
 use http::Method;
@@ -13,12 +14,30 @@ use http::header::{HeaderMap, HeaderValue};
 use libfuzzer_sys::arbitrary::{Result, Unstructured};
 use message::operation::descriptors;
 use message::operation::{
-    Classification, AvailableContent, ContentRule, GrpcMethods, Head, Idempotency, JsonField, NameSet, Operation, PEEK, Rules, ClassifiedOperation,
+    AvailableContent, Classification, ClassifiedOperation, ContentRule, GrpcMethods, Head, Idempotency,
+    JsonField, NameSet, Operation, PEEK, Rules,
 };
 
-const METHODS: [Method; 5] = [Method::GET, Method::POST, Method::HEAD, Method::PUT, Method::DELETE];
-const MEDIA: [&str; 4] = ["application/json", "application/graphql", "application/grpc", "text/plain"];
-const PATHS: [&str; 5] = ["/graphql", "/db/request", "/db/query", "/shop.v1.Cart/Get", "/shop.v1.Cart/Put"];
+const METHODS: [Method; 5] = [
+    Method::GET,
+    Method::POST,
+    Method::HEAD,
+    Method::PUT,
+    Method::DELETE,
+];
+const MEDIA: [&str; 4] = [
+    "application/json",
+    "application/graphql",
+    "application/grpc",
+    "text/plain",
+];
+const PATHS: [&str; 5] = [
+    "/graphql",
+    "/db/request",
+    "/db/query",
+    "/shop.v1.Cart/Get",
+    "/shop.v1.Cart/Put",
+];
 const FIELDS: [&str; 5] = [
     "x-bellwether-op",
     "x-http-method-override",
@@ -56,6 +75,7 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
     }
     let content = u.bytes(u.len())?;
     let answer = |headers: &HeaderMap| {
+        let headers = &Headers::from(headers);
         let head = Head {
             method: &method,
             path,
@@ -66,7 +86,16 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
             Classification::Look => {
                 let answer = rules.classify(&head, AvailableContent::Whole(content));
                 assert_ne!(answer, Classification::Look);
-                assert!(content.len() <= PEEK || matches!(answer, Classification::Is(ClassifiedOperation { operation: Operation::Write, .. })));
+                assert!(
+                    content.len() <= PEEK
+                        || matches!(
+                            answer,
+                            Classification::Is(ClassifiedOperation {
+                                operation: Operation::Write,
+                                ..
+                            })
+                        )
+                );
                 answer
             }
             answer => answer,

@@ -10,7 +10,7 @@ use message::*;
 use libfuzzer_sys::arbitrary::{Result, Unstructured};
 use message::forwarded::Scheme;
 use message::path::{self, PathDifference, Spellings};
-use message::redirect::{RedirectedRequest, Redirect, RedirectSettings};
+use message::redirect::{Redirect, RedirectSettings, RedirectedRequest};
 use message::rewrite::{PathRewrite, Rewrite};
 use message::template::TemplateValues;
 
@@ -49,7 +49,11 @@ fn is_target(target: &str) {
     if let Some(query) = query {
         assert_eq!(path::check_query(query), Ok(()), "{target:?}");
     }
-    assert!(target.bytes().all(|byte| byte > b' ' && byte != 0x7f && byte != b'#'));
+    assert!(
+        target
+            .bytes()
+            .all(|byte| byte > b' ' && byte != 0x7f && byte != b'#')
+    );
 }
 
 fn run(u: &mut Unstructured<'_>) -> Result<()> {

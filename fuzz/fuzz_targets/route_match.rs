@@ -3,13 +3,14 @@
 
 use std::net::IpAddr;
 
-use http::Method;
-use http::header::{HeaderMap, HeaderName, HeaderValue};
-use libfuzzer_sys::arbitrary::{Result, Unstructured};
+use bellwether_headers::Headers;
 use bellwether_route::{
     GrpcMatch, HashKey, HostPattern, KeySource, MatchSettings, PathMatch, Pattern, RequestView, RouteTable,
     ValueMatch,
 };
+use http::Method;
+use http::header::{HeaderName, HeaderValue};
+use libfuzzer_sys::arbitrary::{Result, Unstructured};
 
 const HOSTS: [&str; 12] = [
     "example.com",
@@ -161,12 +162,12 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
     let table = RouteTable::new(routes.clone()).expect("a few patterns fit into one automaton");
     for _ in 0..4 {
         let (host, path, query) = (host(u)?, path(u)?, u.arbitrary::<Option<&str>>()?);
-        let mut headers = HeaderMap::new();
+        let mut headers = Headers::new();
         for name in ["x-h", "x-h", "content-type", "cookie"] {
             if u.arbitrary()?
                 && let Ok(value) = HeaderValue::from_bytes(text(u)?.as_bytes())
             {
-                headers.append(name, value);
+                headers.append(HeaderName::from_static(name), value);
             }
         }
         let view = RequestView {

@@ -6,7 +6,10 @@ use bellwether_core::group::token::{GroupId, MAX_BYTES, Token, seal};
 use libfuzzer_sys::fuzz_target;
 
 fn again(token: &Token, mac: [u8; 16]) -> Token {
-    let own = token.groups().first().map_or(GroupId::of(""), |entry| entry.group);
+    let own = token
+        .groups()
+        .first()
+        .map_or(GroupId::of(""), |entry| entry.group);
     let body = token.body(own);
     assert!(body.len() <= MAX_BYTES);
     let signed = Token::decode(seal(&body, mac).as_bytes()).expect("our own");

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use bellwether_core::Moment;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use http::{HeaderName, HeaderValue, Method, Uri, header};
 use serde::{Deserialize, Serialize};
 
 use super::breakers::{InTheWay, in_the_way};
@@ -21,6 +21,7 @@ use super::inspect::ActionView;
 use super::limits;
 use super::placement::{self, Placement};
 use bellwether_cluster::{Cluster, Endpoint, health};
+use bellwether_headers::Headers;
 use bellwether_message::operation::Operation;
 use bellwether_message::path;
 use bellwether_route::RequestView;
@@ -266,8 +267,8 @@ pub fn explain(
     Ok(explanation)
 }
 
-fn fields(asked: &BTreeMap<String, HeaderValues>) -> Result<HeaderMap, QuestionError> {
-    let mut headers = HeaderMap::new();
+fn fields(asked: &BTreeMap<String, HeaderValues>) -> Result<Headers, QuestionError> {
+    let mut headers = Headers::new();
     for (name, values) in asked {
         let wrong = || QuestionError::Header(name.clone());
         let field: HeaderName = name.parse().map_err(|_invalid| wrong())?;

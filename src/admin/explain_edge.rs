@@ -129,7 +129,7 @@ pub(super) fn result(rules: &EdgeRules, view: &RequestView<'_>, body: &str, usua
     let announced = view
         .headers
         .get(header::CONTENT_LENGTH)
-        .and_then(|length| length.to_str().ok()?.parse().ok());
+        .and_then(|length| length.as_str()?.parse().ok());
     if rules
         .max_body
         .flatten()

@@ -208,7 +208,6 @@ fn run(
             leases: Rc::default(),
             cut_off: Rc::default(),
             cut: std::cell::Cell::new(Moment::ZERO),
-            deadline: Default::default(),
             wall: std::cell::Cell::new((Duration::ZERO, Moment::ZERO)),
         });
         tokio::task::spawn_local(keep_awake(Rc::clone(&worker), parts.clone()));

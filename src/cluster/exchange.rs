@@ -8,21 +8,22 @@ use std::task::{Context, Poll, ready};
 
 use bellwether_core::{Moment, turn};
 use bytes::Bytes;
-use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, Version, header, response};
+use http::uri::{PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, header};
 use http_body::{Frame, SizeHint};
 
 use super::connect::{ConnectError, Speaks, log_tls_failure};
 use super::pool::{Freshness, OpenConnection, PoolTicket, PooledConnection, Pools};
 use super::settings::Protocol;
 use super::{Cluster, Endpoint};
+use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::hygiene::WEBSOCKET;
 use bellwether_message::replay::ReplayUpload;
 use bellwether_net::PeerInfo;
 use bellwether_net::tls::HandshakeError;
 use bellwether_telemetry::CloseReason;
 use bellwether_wire::http1::target::encoded;
-use bellwether_wire::{BodyError, Tunnel, http1, http2};
+use bellwether_wire::{BodyError, ResponseParts, Tunnel, http1, http2};
 
 /// Request as it is sent, in the form that both protocols share.
 #[derive(Debug)]
@@ -32,9 +33,9 @@ pub struct OutgoingRequest<'a> {
     /// Path and query, or `*`.
     pub target: &'a [u8],
     /// End-to-end fields, `host` included.
-    pub headers: &'a HeaderMap,
+    pub headers: &'a Headers,
     /// Fields added by the proxy.
-    pub added: &'a [(HeaderName, HeaderValue)],
+    pub added: &'a Headers,
     /// Protocol of an upgrade, if the request asks for one.
     pub upgrade: Option<&'a HeaderValue>,
 }
@@ -85,9 +86,9 @@ enum ExchangeKind {
 #[derive(Debug)]
 pub enum ReceivedHead {
     /// A 1xx response that is to be forwarded.
-    Interim(StatusCode, HeaderMap),
+    Interim(StatusCode, Headers),
     /// The final response.
-    Final(Box<response::Parts>),
+    Final(ResponseParts),
 }
 
 /// A connection to an endpoint that is ready for one exchange.
@@ -231,7 +232,7 @@ impl Exchange {
                 if connect && !connection.takes_extended_connect() {
                     return Err(ExchangeError::Unsupported);
                 }
-                let request = http2_request(outgoing, checkout.secure)?;
+                let request = http2_request(outgoing, checkout.secure, connection.exchanges() == 0)?;
                 let exchange = http2::client::Http2Exchange::start(&connection, request, body, connect)
                     .map_err(from_http2)?;
                 Ok(Self {
@@ -290,16 +291,13 @@ impl Exchange {
                     Ok(ReceivedHead::Interim(head.status, head.headers))
                 }
                 Ok(http1::client::Http1ResponseHead::Final(head)) => {
-                    if head.has_keep_alive
-                        && let Some(seconds) = keep_alive_timeout(&head.headers)
-                    {
+                    if let Some(seconds) = keep_alive_timeout(&head.headers) {
                         ticket.endpoint_says(seconds);
                     }
-                    let mut parts = http::Response::new(()).into_parts().0;
-                    parts.status = head.status;
-                    parts.version = head.version;
-                    parts.headers = head.headers;
-                    Ok(ReceivedHead::Final(Box::new(parts)))
+                    Ok(ReceivedHead::Final(ResponseParts {
+                        status: head.status,
+                        headers: head.headers,
+                    }))
                 }
                 Err(http1::client::Http1ExchangeError::Lost(error)) => Err(ExchangeError::Lost(error)),
                 Err(http1::client::Http1ExchangeError::Protocol(what)) => Err(ExchangeError::Protocol(what)),
@@ -312,10 +310,10 @@ impl Exchange {
                         // Not allowed in HTTP/2 (RFC 9113 §8.6), and an HTTP/1.1 client would take it for an accepted upgrade.
                         return Poll::Ready(Err(ExchangeError::Protocol("switching_protocols")));
                     }
-                    Ok(ReceivedHead::Interim(parts.status, parts.headers))
+                    Ok(ReceivedHead::Interim(parts.status, Headers::from(&parts.headers)))
                 }
                 Ok(http2::client::Http2ResponseHead::Final(response)) => {
-                    Ok(ReceivedHead::Final(Box::new(response.into_parts().0)))
+                    Ok(ReceivedHead::Final(response.into_parts().0.into()))
                 }
                 Err(error) => Err(from_http2(error)),
             }),
@@ -414,18 +412,23 @@ fn from_http2(error: http2::client::Http2ExchangeError) -> ExchangeError {
 ///
 /// `:scheme` is that of this connection, because servers refuse one that contradicts it. The client's scheme is in
 /// `x-forwarded-proto`.
-fn http2_request(outgoing: &OutgoingRequest<'_>, secure: bool) -> Result<Request<()>, ExchangeError> {
-    let mut headers = outgoing.headers.clone();
-    headers.reserve(outgoing.added.len());
-    for (name, value) in outgoing.added {
-        headers.append(name, value.clone());
+fn http2_request(
+    outgoing: &OutgoingRequest<'_>,
+    secure: bool,
+    is_first: bool,
+) -> Result<Request<()>, ExchangeError> {
+    // The first request of a connection leaves the names in the table.
+    let unindexed = if is_first { HeaderFlags::NONE } else { EVER_NEW };
+    let mut headers = HeaderMap::with_capacity(outgoing.headers.len() + outgoing.added.len());
+    for part in [outgoing.headers, outgoing.added] {
+        part.append_to(&mut headers, HeaderFlags::HOST, unindexed);
     }
-    let host = headers.remove(header::HOST);
+    let host = outgoing.headers.of_kind(HeaderFlags::HOST).next();
     let invalid = |_| ExchangeError::Protocol("invalid_target");
     // Some bytes that are passed on unchanged over HTTP/1.1 are not allowed in `:path`, so they are percent-encoded.
     let target = PathAndQuery::try_from(&*encoded(outgoing.target))
         .or(Err(ExchangeError::Protocol("invalid_target")))?;
-    let mut uri = Uri::builder().scheme(if secure { "https" } else { "http" });
+    let mut uri = Uri::builder().scheme(if secure { Scheme::HTTPS } else { Scheme::HTTP });
     if let Some(host) = &host {
         uri = uri.authority(host.as_bytes());
     }
@@ -448,12 +451,16 @@ fn http2_request(outgoing: &OutgoingRequest<'_>, secure: bool) -> Result<Request
     Ok(request)
 }
 
-/// A constant, because every response is searched for it and parsing the name first costs three times as much.
-const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+/// Headers with a new value in each request. In HPACK's table they would push out useful entries, and each would be compared with
+/// all earlier values of its name.
+const EVER_NEW: HeaderFlags = HeaderFlags::REQUEST_ID
+    .or(HeaderFlags::OURS)
+    .or(HeaderFlags::TRACE)
+    .or(HeaderFlags::GRPC);
 
 /// Parses `keep-alive: timeout=N` as HTTP/1.1 servers send it (RFC 2068 §19.7.1.1); in seconds.
-fn keep_alive_timeout(headers: &HeaderMap) -> Option<u64> {
-    let text = headers.get(&KEEP_ALIVE)?.to_str().ok()?;
+fn keep_alive_timeout(headers: &Headers) -> Option<u64> {
+    let text = headers.of_kind(HeaderFlags::KEEP_ALIVE).next()?.as_str()?;
     text.split(',')
         .find_map(|part| part.trim().strip_prefix("timeout=")?.parse().ok())
 }
@@ -517,7 +524,7 @@ mod tests {
             match std::future::poll_fn(|cx| exchange.poll_answer(cx)).await.unwrap() {
                 ReceivedHead::Interim(status, headers) => {
                     assert_eq!(
-                        (status.as_u16(), &headers["link"]),
+                        (status.as_u16(), &headers.to_map()["link"]),
                         (103, &HeaderValue::from_static("</a>"))
                     );
                 }
@@ -601,7 +608,8 @@ mod tests {
             };
             let world = World::new(&tools, settings);
             let describing = service(|inbound: Inbound| async move {
-                let (parts, mut body) = inbound.request.into_parts();
+                let parts = *inbound.request;
+                let mut body = parts.body;
                 let content = collect(&mut body).await.unwrap();
                 let said = format!("{} {} {}", parts.method, parts.uri, content.len());
                 assert!(!parts.headers.contains_key(header::HOST));
@@ -640,12 +648,12 @@ mod tests {
             world.http2(&tools, &service(|_: Inbound| async { text(200, "no") }));
             let checkout = world.checkout().await.unwrap();
             checkout.settled().await;
-            let headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static("x"))]);
+            let headers = Headers::from_iter([(header::HOST, HeaderValue::from_static("x"))]);
             let outgoing = OutgoingRequest {
                 method: &Method::GET,
                 target: b"/",
                 headers: &headers,
-                added: &[],
+                added: &Headers::new(),
                 upgrade: Some(&HeaderValue::from_static("websocket")),
             };
             let mut exchange = Exchange::start(checkout, &outgoing, ReplayUpload::empty()).unwrap();

@@ -19,6 +19,7 @@ use super::exchange::{Checkout, Exchange, ExchangeError, OutgoingRequest, Receiv
 use super::pool::{Freshness, Pools};
 use super::settings::{ClusterSettings, Protocol};
 use super::{Cluster, Endpoint, EndpointState};
+use bellwether_headers::Headers;
 use bellwether_message::replay::ReplayUpload;
 use bellwether_net::{Io, SocketAddress};
 use bellwether_telemetry::{Recorder, RecorderSettings, WorkerId};
@@ -221,17 +222,17 @@ pub(super) fn start(checkout: Checkout, body: ReplayUpload) -> Result<Exchange, 
         },
         target: b"/",
         headers: &headers.into_iter().collect(),
-        added: &[],
+        added: &Headers::new(),
         upgrade: None,
     };
     Exchange::start(checkout, &outgoing, body)
 }
 
 /// Waits for the final head.
-pub(super) async fn head(exchange: &mut Exchange) -> Result<http::response::Parts, ExchangeError> {
+pub(super) async fn head(exchange: &mut Exchange) -> Result<bellwether_wire::ResponseParts, ExchangeError> {
     loop {
         if let ReceivedHead::Final(head) = std::future::poll_fn(|cx| exchange.poll_answer(cx)).await? {
-            return Ok(*head);
+            return Ok(head);
         }
     }
 }

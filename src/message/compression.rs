@@ -3,9 +3,10 @@
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bellwether_headers::Headers;
+use bellwether_wire::ResponseParts;
 use bytes::Bytes;
-use http::header::{self, HeaderMap, HeaderValue};
-use http::response::Parts;
+use http::header::{self, HeaderValue};
 
 use super::list;
 
@@ -43,7 +44,7 @@ pub fn is_message_stream(media_type: &str) -> bool {
 
 impl CompressionRules {
     /// True if a response is compressed for clients that accept it.
-    pub fn covers(&self, head: &Parts, length: Option<u64>) -> bool {
+    pub fn covers(&self, head: &ResponseParts, length: Option<u64>) -> bool {
         let headers = &head.headers;
         if matches!(head.status.as_u16(), ..200 | 204..=206 | 304)
             || length.is_some_and(|length| length < self.min_size.max(1))
@@ -56,7 +57,7 @@ impl CompressionRules {
         }
         let written = headers
             .get(header::CONTENT_TYPE)
-            .and_then(|value| value.to_str().ok()?.split(';').next());
+            .and_then(|value| value.as_str()?.split(';').next());
         let media_type = written.unwrap_or_default().trim().to_ascii_lowercase();
         !is_message_stream(&media_type)
             && self.types.iter().any(|pattern| match pattern.split_once('*') {
@@ -77,7 +78,7 @@ pub enum ContentCoding {
 
 impl ContentCoding {
     /// Coding that a request prefers. At equal weights it is zstd, which takes less time.
-    pub fn accepted(request: &HeaderMap) -> Option<Self> {
+    pub fn accepted(request: &Headers) -> Option<Self> {
         let weight = |name| list::weight(request, header::ACCEPT_ENCODING, name);
         let gzip = weight("gzip").or_else(|| weight("*")).unwrap_or(0.0);
         let (coding, best) = match weight("zstd") {
@@ -96,7 +97,7 @@ impl ContentCoding {
     }
 
     /// Marks a response as compressed, and removes headers that describe the original bytes.
-    pub fn announce(self, response: &mut HeaderMap) {
+    pub fn announce(self, response: &mut Headers) {
         for name in [
             "content-length",
             "accept-ranges",
@@ -113,12 +114,12 @@ impl ContentCoding {
 }
 
 /// Makes a strong `ETag` weak, because it promises equal bytes (RFC 9110 §8.8.1).
-pub fn weaken_etag(response: &mut HeaderMap) {
-    if let Some(etag) = response.get_mut(header::ETAG)
+pub fn weaken_etag(response: &mut Headers) {
+    if let Some(etag) = response.get(header::ETAG)
         && !etag.as_bytes().starts_with(b"W/")
         && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", etag.as_bytes()].concat())
     {
-        *etag = weak;
+        response.insert(header::ETAG, weak);
     }
 }
 

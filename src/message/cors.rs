@@ -1,7 +1,8 @@
 //! Cross-origin resource sharing (Fetch standard, "CORS protocol"): preflights, and the headers of other responses.
 
+use bellwether_headers::Headers;
 use bytes::Bytes;
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode, Uri};
 
 use super::list;
@@ -62,7 +63,7 @@ fn matches(pattern: &str, origin: &str) -> bool {
 }
 
 /// True if a request is a preflight.
-pub fn is_preflight(method: &Method, request: &HeaderMap) -> bool {
+pub fn is_preflight(method: &Method, request: &Headers) -> bool {
     method == Method::OPTIONS
         && request.contains_key(header::ORIGIN)
         && request.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
@@ -75,23 +76,23 @@ impl CorsRules {
     }
 
     /// Value of `Access-Control-Allow-Origin` for a request; none if its origin is not allowed.
-    pub fn allowed_origin(&self, request: &HeaderMap) -> Option<HeaderValue> {
+    pub fn allowed_origin(&self, request: &Headers) -> Option<HeaderValue> {
         if self.is_public() {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = request.get(header::ORIGIN)?;
-        let text = origin.to_str().ok()?;
+        let text = origin.as_str()?;
         self.origins
             .iter()
             .any(|pattern| matches(pattern, text))
-            .then(|| origin.clone())
+            .then(|| origin.to_value())
     }
 
     /// Response to a preflight, to be completed by [`Self::write`].
     ///
     /// # Errors
     /// The part of the request that is not allowed.
-    pub fn preflight(&self, request: &HeaderMap) -> Result<Response<Bytes>, &'static str> {
+    pub fn preflight(&self, request: &Headers) -> Result<Response<Bytes>, &'static str> {
         self.allowed_origin(request)
             .ok_or("the origin is not in `cors.origins`")?;
         let method = request
@@ -99,7 +100,7 @@ impl CorsRules {
             .filter(|asked| {
                 self.methods
                     .iter()
-                    .any(|method| method == "*" || method == *asked)
+                    .any(|method| method == "*" || *asked == method)
             })
             .ok_or("the method is not in `cors.methods`")?;
         let asked: Vec<_> = list::elements(request, header::ACCESS_CONTROL_REQUEST_HEADERS).collect();
@@ -114,7 +115,7 @@ impl CorsRules {
         let mut response = Response::new(Bytes::new());
         *response.status_mut() = StatusCode::NO_CONTENT;
         let headers = response.headers_mut();
-        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, method.clone());
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, method.to_value());
         if let (false, Ok(names)) = (asked.is_empty(), asked.join(", ").try_into()) {
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
         }
@@ -127,7 +128,7 @@ impl CorsRules {
     }
 
     /// Writes the headers of a response. Those of the service are replaced, because browsers refuse duplicates.
-    pub fn write(&self, origin: Option<HeaderValue>, response: &mut HeaderMap) {
+    pub fn write(&self, origin: Option<HeaderValue>, response: &mut Headers) {
         let is_allowed = origin.is_some();
         let mut set = |name: HeaderName, value: Option<HeaderValue>| match value.filter(|_| is_allowed) {
             Some(value) => response.insert(name, value),

@@ -4,13 +4,13 @@
 //! `x-envoy-upstream-rq-timeout-ms`. The last two are accepted from trusted peers only. Any client may send `grpc-timeout`, but
 //! not below a millisecond, which would only cause useless work.
 
-use std::cell::RefCell;
 use std::time::Duration;
 
 use bellwether_core::deadline::{GrpcTimeout, parse_grpc_timeout};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use bellwether_headers::{Headers, ValueRef};
+use http::{HeaderName, HeaderValue};
 
-use super::forwarded::{Added, Trust};
+use super::forwarded::Trust;
 use super::grpc::GRPC_TIMEOUT;
 
 /// Number of milliseconds for which the sender waits for the response head.
@@ -29,7 +29,7 @@ pub struct ClientDeadline {
 }
 
 /// Removes the client's deadline from the fields and returns it; `grpc-timeout` stays, to be replaced by [`write_to`].
-pub fn take(headers: &mut HeaderMap, trust: Trust) -> ClientDeadline {
+pub fn take(headers: &mut Headers, trust: Trust) -> ClientDeadline {
     let mut asked = ClientDeadline::default();
     if let Some(value) = headers.get(&GRPC_TIMEOUT) {
         let said = parse_grpc_timeout(value.as_bytes());
@@ -47,7 +47,7 @@ pub fn take(headers: &mut HeaderMap, trust: Trust) -> ClientDeadline {
     }
     if trust == Trust::Trusted {
         for name in [&DEADLINE, &ENVOY] {
-            let said = headers.remove(name).and_then(|value| millis(&value));
+            let said = headers.take(name).and_then(|value| millis(&value));
             asked.within = match (asked.within, said) {
                 (Some(one), Some(other)) => Some(one.min(other)),
                 (one, other) => one.or(other),
@@ -57,29 +57,13 @@ pub fn take(headers: &mut HeaderMap, trust: Trust) -> ClientDeadline {
     asked
 }
 
-/// Field value of the deadline that a worker wrote last. Most requests get the same one, which then costs no allocation.
-#[derive(Debug, Default)]
-pub struct LastDeadline(RefCell<Option<(u64, HeaderValue)>>);
-
-impl LastDeadline {
-    fn value(&self, left: Duration) -> HeaderValue {
-        let millis = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-        let mut last = self.0.borrow_mut();
-        match &*last {
-            Some((same, value)) if *same == millis => value.clone(),
-            _ => last.insert((millis, HeaderValue::from(millis))).1.clone(),
-        }
-    }
-}
-
 /// Writes the remaining time for the next hop. Replaces the value of an earlier attempt.
-pub fn write_to(headers: &mut HeaderMap, added: &mut Added, left: Duration, grpc: bool, last: &LastDeadline) {
-    let value = last.value(left);
-    match added.last_mut() {
-        Some((name, told)) if *name == DEADLINE => *told = value,
-        _ => added.push((DEADLINE, value)),
+pub fn write_to(headers: &mut Headers, added: &mut Headers, left: Duration, grpc: bool) {
+    let millis = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+    if let Some(value) = ValueRef::new(itoa::Buffer::new().format(millis).as_bytes()) {
+        added.insert(DEADLINE, value);
     }
-    if grpc && let Ok(value) = HeaderValue::from_bytes(GrpcTimeout::new(left).as_bytes()) {
+    if grpc && let Some(value) = ValueRef::new(GrpcTimeout::new(left).as_bytes()) {
         headers.insert(&GRPC_TIMEOUT, value);
     }
 }
@@ -98,7 +82,7 @@ mod tests {
 
     type Fields = [(&'static str, &'static str)];
 
-    fn headers(fields: &Fields) -> HeaderMap {
+    fn headers(fields: &Fields) -> Headers {
         let fields = fields.iter();
         fields
             .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
@@ -128,7 +112,10 @@ mod tests {
         for (fields, within) in cases {
             let mut trusted = headers(fields);
             assert_eq!(take(&mut trusted, Trust::Trusted).within, within, "{fields:?}");
-            assert!(trusted.keys().all(|name| name == GRPC_TIMEOUT), "ours end here");
+            assert!(
+                trusted.to_map().keys().all(|name| name == GRPC_TIMEOUT),
+                "ours end here"
+            );
         }
     }
 
@@ -151,37 +138,19 @@ mod tests {
     #[test]
     fn each_try_is_told_what_is_left_then() {
         let mut fields = headers(&[("grpc-timeout", "1S")]);
-        let mut added = Added::new();
-        write_to(
-            &mut fields,
-            &mut added,
-            Duration::from_millis(500),
-            true,
-            &LastDeadline::default(),
-        );
-        write_to(
-            &mut fields,
-            &mut added,
-            Duration::from_micros(250_900),
-            true,
-            &LastDeadline::default(),
-        );
+        let mut added = Headers::new();
+        write_to(&mut fields, &mut added, Duration::from_millis(500), true);
+        write_to(&mut fields, &mut added, Duration::from_micros(250_900), true);
         assert_eq!(added.len(), 1);
-        assert_eq!((&added[0].0, added[0].1.as_bytes()), (&DEADLINE, &b"250"[..]));
-        let told = parse_grpc_timeout(fields["grpc-timeout"].as_bytes()).unwrap();
+        assert_eq!(added.get(DEADLINE).unwrap(), "250");
+        let told = parse_grpc_timeout(fields.to_map()["grpc-timeout"].as_bytes()).unwrap();
         assert!(told <= Duration::from_micros(250_900) && told > Duration::from_millis(250));
-        let mut fields = HeaderMap::new();
-        write_to(
-            &mut fields,
-            &mut added,
-            Duration::ZERO,
-            false,
-            &LastDeadline::default(),
-        );
+        let mut fields = Headers::new();
+        write_to(&mut fields, &mut added, Duration::ZERO, false);
         assert!(
             fields.is_empty(),
             "nobody who did not speak of it is told in gRPC's words"
         );
-        assert_eq!(added[0].1.as_bytes(), b"0");
+        assert_eq!(added.get(DEADLINE).unwrap().as_bytes(), b"0");
     }
 }

@@ -3,8 +3,9 @@
 //! A gRPC call gets a gRPC response: trailers-only, with the code of the route or the one that follows from the status, and the
 //! body as the message. A text may have templates; the bytes of a file are sent unchanged.
 
+use bellwether_headers::Headers;
 use bytes::Bytes;
-use http::header::{self, HeaderMap, HeaderValue};
+use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 
 use super::edits::{EditError, HeaderEdits};
@@ -107,7 +108,7 @@ impl DirectResponse {
     }
 
     /// Creates the response to a request with these fields.
-    pub fn response(&self, request: &HeaderMap, values: &TemplateValues<'_>) -> Response<Bytes> {
+    pub fn response(&self, request: &Headers, values: &TemplateValues<'_>) -> Response<Bytes> {
         let body = match &self.body {
             DirectBody::Fixed(bytes) => bytes.clone(),
             DirectBody::Filled(template) => Bytes::from(template.render(values)),
@@ -147,7 +148,7 @@ mod tests {
     fn an_answer_is_what_the_file_says() {
         let content = DirectContent::Text("hello {client_ip}\n");
         let answer = DirectResponse::compile(503, &content, [("X-Route", "{route}")], None).unwrap();
-        let response = answer.response(&HeaderMap::new(), &values());
+        let response = answer.response(&Headers::new(), &values());
         assert_eq!(response.status(), 503);
         assert_eq!(response.headers()["content-type"], "text/plain; charset=utf-8");
         assert_eq!(response.headers()["x-route"], "orders");
@@ -158,14 +159,14 @@ mod tests {
             [("content-type", "text/html")],
             None,
         );
-        let response = html.unwrap().response(&HeaderMap::new(), &values());
+        let response = html.unwrap().response(&Headers::new(), &values());
         assert_eq!(response.headers()["content-type"], "text/html");
         assert_eq!(response.body(), "{x}");
     }
 
     #[test]
     fn a_grpc_call_is_answered_as_one() {
-        let mut call = HeaderMap::new();
+        let mut call = Headers::new();
         call.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         let of = |status, grpc_status| {
             let content = DirectContent::Text("back soon\n");

@@ -4,7 +4,8 @@
 //! one hop, cannot be edited, because only the proxy writes them. `host` is changed with `rewrite.host`, because it also affects
 //! the upstream connection.
 
-use http::header::{HeaderMap, HeaderName, HeaderValue};
+use bellwether_headers::AnyHeaders;
+use http::header::{HeaderName, HeaderValue};
 
 use super::template::{Template, TemplateField, TemplateValues, UnknownField};
 
@@ -82,7 +83,7 @@ impl HeaderEdits {
     }
 
     /// Applies the edits.
-    pub fn apply(&self, headers: &mut HeaderMap, values: &TemplateValues<'_>) {
+    pub fn apply(&self, headers: &mut impl AnyHeaders, values: &TemplateValues<'_>) {
         for name in &self.remove {
             headers.remove(name);
         }
@@ -163,7 +164,7 @@ mod tests {
             ["x-gone", "x-debug"],
         )
         .unwrap();
-        let mut headers = HeaderMap::new();
+        let mut headers = bellwether_headers::Headers::new();
         for (name, value) in [
             ("x-gone", "old"),
             ("x-debug", "1"),
@@ -171,16 +172,19 @@ mod tests {
             ("x-fixed", "0"),
             ("x-fixed", "00"),
         ] {
-            headers.append(name, HeaderValue::from_static(value));
+            headers.append(
+                http::HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            );
         }
         edits.apply(&mut headers, &values());
-        assert_eq!(headers["x-request-id"], "01J9Z3");
-        assert_eq!(headers.get_all("x-fixed").iter().collect::<Vec<_>>(), ["1"]);
+        assert_eq!(headers.to_map()["x-request-id"], "01J9Z3");
+        assert_eq!(headers.get_all("x-fixed").collect::<Vec<_>>(), ["1"]);
         assert_eq!(
-            headers.get_all("x-added").iter().collect::<Vec<_>>(),
+            headers.get_all("x-added").collect::<Vec<_>>(),
             ["0", "ledger/10.0.0.11:8080"]
         );
-        assert_eq!(headers.get_all("x-gone").iter().collect::<Vec<_>>(), ["new"]);
+        assert_eq!(headers.get_all("x-gone").collect::<Vec<_>>(), ["new"]);
         assert!(!headers.contains_key("x-debug"));
         assert!(edits.uses(TemplateField::Endpoint) && !edits.uses(TemplateField::Host) && !edits.is_empty());
     }
@@ -212,7 +216,7 @@ mod tests {
             [],
         )
         .unwrap();
-        let mut headers = HeaderMap::new();
+        let mut headers = bellwether_headers::Headers::new();
         edits.apply(
             &mut headers,
             &TemplateValues {
@@ -221,15 +225,15 @@ mod tests {
                 ..values()
             },
         );
-        assert_eq!(headers["x-fixed"], "1");
-        assert_eq!(headers["x-where"], "ledger");
-        assert_eq!(headers["x-peer"], "CN=a");
+        assert_eq!(headers.to_map()["x-fixed"], "1");
+        assert_eq!(headers.to_map()["x-where"], "ledger");
+        assert_eq!(headers.to_map()["x-peer"], "CN=a");
     }
 
     #[test]
     fn a_value_from_outside_cannot_start_a_new_line() {
         let edits = HeaderEdits::compile([("x-peer", "{tls_peer}")], [], []).unwrap();
-        let mut headers = HeaderMap::new();
+        let mut headers = bellwether_headers::Headers::new();
         edits.apply(
             &mut headers,
             &TemplateValues {
@@ -237,6 +241,6 @@ mod tests {
                 ..values()
             },
         );
-        assert_eq!(headers["x-peer"], "CN=a??evil: 1");
+        assert_eq!(headers.to_map()["x-peer"], "CN=a??evil: 1");
     }
 }

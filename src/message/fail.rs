@@ -5,7 +5,8 @@
 //! too; it has no value and means `drain`.
 
 use bellwether_core::heartbeat::ReportedState;
-use http::{HeaderMap, HeaderName};
+use bellwether_headers::{AnyHeaders, ValueRef};
+use http::HeaderName;
 
 /// Name of the field.
 pub const FAIL: HeaderName = HeaderName::from_static("x-bellwether-fail");
@@ -13,19 +14,20 @@ pub const FAIL: HeaderName = HeaderName::from_static("x-bellwether-fail");
 const FAIL_OF_ENVOY: HeaderName = HeaderName::from_static("x-envoy-immediate-health-check-fail");
 
 /// State that the endpoint reports in its response; `None` without the field, or with an unknown value.
-pub fn said(headers: &HeaderMap) -> Option<ReportedState> {
-    match headers.get(&FAIL).map(http::HeaderValue::as_bytes) {
+pub fn said(headers: &impl AnyHeaders) -> Option<ReportedState> {
+    match headers.get(&FAIL).map(ValueRef::as_bytes) {
         Some(b"drain") => Some(ReportedState::Drain),
         Some(b"down") => Some(ReportedState::Down),
         Some(_) => None,
         None => headers
-            .contains_key(&FAIL_OF_ENVOY)
+            .get(&FAIL_OF_ENVOY)
+            .is_some()
             .then_some(ReportedState::Drain),
     }
 }
 
 /// Removes the fields, because clients must not learn about the state of endpoints.
-pub fn strip(headers: &mut HeaderMap) {
+pub fn strip(headers: &mut impl AnyHeaders) {
     headers.remove(&FAIL);
     headers.remove(&FAIL_OF_ENVOY);
 }
@@ -39,7 +41,7 @@ mod tests {
     #[test]
     fn the_words_are_known_and_nothing_else() {
         let heard = |name: HeaderName, value: &'static str| {
-            let mut headers = HeaderMap::new();
+            let mut headers = bellwether_headers::Headers::new();
             headers.insert(name, HeaderValue::from_static(value));
             let heard = said(&headers);
             strip(&mut headers);
@@ -50,6 +52,6 @@ mod tests {
         assert_eq!(heard(FAIL, "down"), Some(ReportedState::Down));
         assert_eq!(heard(FAIL, "maybe"), None);
         assert_eq!(heard(FAIL_OF_ENVOY, "true"), Some(ReportedState::Drain));
-        assert_eq!(said(&HeaderMap::new()), None);
+        assert_eq!(said(&bellwether_headers::Headers::new()), None);
     }
 }

@@ -14,15 +14,12 @@
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv6Addr};
 
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use bellwether_headers::{AsValue, HeaderFlags, Headers, ValueRef};
+use http::header::{self, HeaderName, HeaderValue};
 use ipnet::IpNet;
 use smallvec::SmallVec;
 
 use super::hygiene;
-
-/// Fields that the proxy adds to a request, after its own. Kept outside the map, because they are few and new, and no lookup
-/// needs them, except for header edits.
-pub type Added = SmallVec<[(HeaderName, HeaderValue); 7]>;
 
 /// Trust in the forwarding fields of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,11 +60,11 @@ impl Scheme {
         }
     }
 
-    const fn port_value(self) -> HeaderValue {
-        HeaderValue::from_static(match self {
-            Self::Http => "80",
-            Self::Https => "443",
-        })
+    const fn port_text(self) -> &'static [u8] {
+        match self {
+            Self::Http => b"80",
+            Self::Https => b"443",
+        }
     }
 
     /// Parses the scheme as proxies write it; some use the names of WebSocket schemes.
@@ -87,7 +84,6 @@ const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 impl TrustedProxies {
     /// Trusts these networks.
@@ -114,7 +110,7 @@ impl TrustedProxies {
     ///
     /// Reads `X-Forwarded-For` if there is one, else `Forwarded`. An entry that is not an address (`unknown`, an obfuscated name,
     /// nonsense) ends the search, because entries left of it cannot be attributed.
-    pub fn client_ip(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+    pub fn client_ip(&self, peer: IpAddr, headers: &Headers) -> IpAddr {
         let peer = peer.to_canonical();
         if self.trust(peer) == Trust::Untrusted {
             return peer;
@@ -156,8 +152,8 @@ fn is_there(element: &&[u8]) -> bool {
     !element.trim_ascii().is_empty()
 }
 
-fn lines_from_the_right(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
-    headers.get_all(name).iter().rev().map(HeaderValue::as_bytes)
+fn lines_from_the_right(headers: &Headers, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+    headers.get_all(name).rev().map(ValueRef::as_bytes)
 }
 
 /// Parses an address: `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]`, `[2001:db8::1]:80`.
@@ -279,7 +275,7 @@ fn parameter(element: &[u8], name: &str) -> Option<SmallVec<[u8; 64]>> {
     })
 }
 
-/// Forwarding fields of one client connection. Created once per connection, and cloned into each request without copying.
+/// Forwarding fields of one client connection. Created once per connection.
 #[derive(Clone, Debug)]
 pub struct Hop {
     trust: Trust,
@@ -325,7 +321,7 @@ impl Hop {
     /// Scheme that the client used: that of the connection, or the one that a trusted peer reports. The host is not taken from
     /// there: many load balancers forward the `X-Forwarded-Host` of their clients, but those that terminate TLS always write the
     /// scheme themselves.
-    pub fn client_scheme(&self, headers: &HeaderMap, client: IpAddr) -> Scheme {
+    pub fn client_scheme(&self, headers: &Headers, client: IpAddr) -> Scheme {
         if self.trust == Trust::Untrusted {
             return self.scheme;
         }
@@ -336,38 +332,27 @@ impl Hop {
 
     /// Writes the forwarding fields of a request. `host` is the authority of the request and may be empty. `client` is the result
     /// of [`TrustedProxies::client_ip`].
-    pub fn write(&self, headers: &mut HeaderMap, added: &mut Added, host: &HeaderValue, client: IpAddr) {
+    pub fn write(&self, headers: &mut Headers, added: &mut Headers, host: &HeaderValue, client: IpAddr) {
         match self.trust {
             Trust::Untrusted => self.replace(headers, added, host),
             Trust::Trusted => self.extend(headers, added, host, client),
         }
     }
 
-    fn replace(&self, headers: &mut HeaderMap, added: &mut Added, host: &HeaderValue) {
+    fn replace(&self, headers: &mut Headers, added: &mut Headers, host: &HeaderValue) {
         // Other fields of the family (-Prefix, -Server, -Ssl, ...) influence services as well.
-        if headers
-            .keys()
-            .any(|name| is_ours(name) || *name == header::FORWARDED || *name == REAL_IP)
-        {
-            let names: SmallVec<[HeaderName; 8]> =
-                headers.keys().filter(|name| is_ours(name)).cloned().collect();
-            for name in &names {
-                headers.remove(name);
-            }
-            headers.remove(header::FORWARDED);
-            headers.remove(&REAL_IP);
-        }
-        added.push((FOR, self.peer.clone()));
-        added.push((PROTO, self.proto.clone()));
-        added.push((PORT, self.asked_port(host, None)));
+        headers.remove_kinds(HeaderFlags::FORWARDED);
+        added.append(FOR, &self.peer);
+        added.append(PROTO, &self.proto);
+        added.append(PORT, self.asked_port(host.as_bytes(), None));
         if !host.is_empty() {
-            added.push((HOST, host.clone()));
+            added.append(HOST, host);
         }
     }
 
-    fn extend(&self, headers: &mut HeaderMap, added: &mut Added, host: &HeaderValue, client: IpAddr) {
-        // A peer without an address is the proxy itself, with a copy of a request that has these fields already.
-        if self.address.is_unspecified() {
+    fn extend(&self, headers: &mut Headers, added: &mut Headers, host: &HeaderValue, client: IpAddr) {
+        // A connection without address and port is the proxy itself, with a copy of a request that has these fields already.
+        if self.address.is_unspecified() && self.port == "0" {
             return;
         }
         let told = ForwardedClient::read(headers, client);
@@ -380,7 +365,7 @@ impl Hop {
         // A list may be spread over lines (RFC 9110 section 5.3), but some services read only the first.
         let mut list: SmallVec<[u8; 128]> = SmallVec::new();
         list.extend_from_slice(told.chain.as_bytes());
-        let lines = headers.get_all(&FOR).iter().map(HeaderValue::as_bytes);
+        let lines = headers.get_all(FOR).map(ValueRef::as_bytes);
         for entry in lines
             .flat_map(|line| line.split(|byte| *byte == b','))
             .filter(is_there)
@@ -391,29 +376,28 @@ impl Hop {
         list.extend_from_slice(self.peer.as_bytes());
         let list = HeaderValue::from_bytes(&list).unwrap_or_else(|_unreachable| self.peer.clone());
         headers.remove(&FOR);
-        added.push((FOR, list));
+        added.append(FOR, list);
         let host = told.host.as_ref().unwrap_or(host);
         if !headers.contains_key(&PROTO) {
             let proto = told
                 .scheme
                 .map(|scheme| HeaderValue::from_static(scheme.as_str()));
-            added.push((PROTO, proto.unwrap_or_else(|| self.proto.clone())));
+            added.append(PROTO, proto.unwrap_or_else(|| self.proto.clone()));
         }
         if !headers.contains_key(&PORT) {
-            let host = headers.get(&HOST).unwrap_or(host);
-            added.push((PORT, self.asked_port(host, told.scheme)));
+            let host = headers.get(&HOST).map_or(host.as_bytes(), ValueRef::as_bytes);
+            added.append(PORT, self.asked_port(host, told.scheme));
         }
         if !headers.contains_key(&HOST) && !host.is_empty() {
-            added.push((HOST, host.clone()));
+            added.append(HOST, host);
         }
     }
 
     /// Port that the client requested: that of the host, else the default one of the scheme. The local port differs behind a load
     /// balancer and in a container with a mapped port, and services would redirect clients to it.
-    fn asked_port(&self, host: &HeaderValue, told: Option<Scheme>) -> HeaderValue {
-        let host = host.as_bytes();
+    fn asked_port<'a>(&'a self, host: &'a [u8], told: Option<Scheme>) -> ValueRef<'a> {
         if matches!(host.strip_suffix(self.port.as_bytes()), Some([.., b':'])) {
-            return self.port.clone();
+            return self.port.as_value();
         }
         // A port has five digits at most.
         let colon = host.iter().rev().take(6).position(|byte| *byte == b':');
@@ -421,12 +405,14 @@ impl Hop {
         let written = written.filter(|port| !port.is_empty() && port.iter().all(u8::is_ascii_digit));
         let is_usual = host.is_empty() || matches!(self.port.as_bytes(), b"80" | b"443");
         let asked = match (written, told) {
-            (Some(port), _) if port != self.port.as_bytes() => HeaderValue::from_bytes(port).ok(),
-            (None, Some(scheme)) => Some(scheme.port_value()),
-            (None, None) if !is_usual => Some(self.scheme.port_value()),
-            (Some(_) | None, _) => None,
+            (Some(port), _) => Some(port),
+            (None, Some(scheme)) => Some(scheme.port_text()),
+            (None, None) if !is_usual => Some(self.scheme.port_text()),
+            (None, None) => None,
         };
-        asked.unwrap_or_else(|| self.port.clone())
+        asked
+            .and_then(ValueRef::new)
+            .unwrap_or_else(|| self.port.as_value())
     }
 
     /// Creates an element of `Forwarded`: `for="[2001:db8::1]";host="shop.example:8080";proto=https`.
@@ -464,7 +450,7 @@ impl ForwardedClient {
     ///
     /// The chain is complete, as with `X-Forwarded-For`. Scheme and host come from one element: that of the client, or the
     /// leftmost that can be attributed, because elements left of it may be forged.
-    fn read(headers: &HeaderMap, client: IpAddr) -> Self {
+    fn read(headers: &Headers, client: IpAddr) -> Self {
         let mut told = Self::default();
         // Some proxies append their scheme to a list.
         let written = headers.get(&PROTO).and_then(|list| {
@@ -503,10 +489,6 @@ impl ForwardedClient {
     }
 }
 
-fn is_ours(name: &HeaderName) -> bool {
-    name.as_str().starts_with("x-forwarded-")
-}
-
 fn push_token_or_quoted(out: &mut String, text: &str) {
     if text
         .bytes()
@@ -539,19 +521,20 @@ mod tests {
     }
 
     /// The fields as the service sees them.
-    fn write(hop: &Hop, headers: &mut HeaderMap, host: &str) {
-        let mut added = Added::new();
+    fn write(hop: &Hop, headers: &mut Headers, host: &str) {
+        let mut added = Headers::new();
         let client = trusted().client_ip(hop.peer(), headers);
         hop.write(headers, &mut added, &host.parse().unwrap(), client);
-        for (name, value) in added {
-            headers.append(name, value);
-        }
+        headers.append_all(&added);
     }
 
-    fn fields(list: &[(&'static str, &str)]) -> HeaderMap {
-        let mut headers = HeaderMap::new();
+    fn fields(list: &[(&'static str, &str)]) -> Headers {
+        let mut headers = Headers::new();
         for (name, value) in list {
-            headers.append(*name, value.parse().unwrap());
+            headers.append(
+                http::HeaderName::from_static(name),
+                value.parse::<http::HeaderValue>().unwrap(),
+            );
         }
         headers
     }
@@ -670,11 +653,14 @@ mod tests {
             ("forwarded", "for=203.0.113.9"),
         ]);
         write(&hop, &mut headers, "shop.example:8080");
-        assert_eq!(headers["x-forwarded-for"], "203.0.113.9, 10.0.0.1, fd00::5");
-        assert_eq!(headers["x-forwarded-proto"], "https");
-        assert_eq!(headers["x-forwarded-host"], "shop.example:8080");
-        assert_eq!(headers["x-forwarded-port"], "8080");
-        let elements: Vec<_> = headers.get_all("forwarded").iter().collect();
+        assert_eq!(
+            headers.to_map()["x-forwarded-for"],
+            "203.0.113.9, 10.0.0.1, fd00::5"
+        );
+        assert_eq!(headers.to_map()["x-forwarded-proto"], "https");
+        assert_eq!(headers.to_map()["x-forwarded-host"], "shop.example:8080");
+        assert_eq!(headers.to_map()["x-forwarded-port"], "8080");
+        let elements: Vec<_> = headers.get_all("forwarded").collect();
         assert_eq!(
             elements,
             [
@@ -748,7 +734,11 @@ mod tests {
             let hop = Hop::new(ip("10.0.0.1"), Scheme::Http, port, trust);
             let mut headers = fields(list);
             write(&hop, &mut headers, host);
-            assert_eq!(headers["x-forwarded-port"], told, "{port} {host} {list:?}");
+            assert_eq!(
+                headers.to_map()["x-forwarded-port"],
+                told,
+                "{port} {host} {list:?}"
+            );
         }
     }
 
@@ -759,10 +749,10 @@ mod tests {
             let lines: Vec<_> = lines.iter().map(|line| ("forwarded", *line)).collect();
             let mut headers = fields(&lines);
             write(&hop, &mut headers, "inside:8080");
-            assert_eq!(headers.get_all("forwarded").iter().count(), lines.len() + 1);
+            assert_eq!(headers.get_all("forwarded").count(), lines.len() + 1);
             ["for", "proto", "host", "port"].map(|name| {
                 let value = headers.get(format!("x-forwarded-{name}"));
-                value.map_or("", |value| value.to_str().unwrap()).to_owned()
+                value.map_or("", |value| value.as_str().unwrap()).to_owned()
             })
         };
         for (lines, expected) in [
@@ -808,7 +798,7 @@ mod tests {
             for peer in [IpAddr::from(a), IpAddr::from(b)] {
                 let hop = Hop::new(peer, Scheme::Http, 80, Trust::Trusted);
                 let mut headers = fields(&[("forwarded", "for=_start")]);
-                headers.append("forwarded", HeaderValue::from_str(&hop.element(&host)).unwrap());
+                headers.append(http::HeaderName::from_static("forwarded"), HeaderValue::from_str(&hop.element(&host)).unwrap());
                 prop_assert_eq!(all.client_ip(ip("10.0.0.1"), &headers), peer.to_canonical());
                 headers.remove("forwarded");
                 write(&hop, &mut headers, &host);

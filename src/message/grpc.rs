@@ -7,6 +7,7 @@
 
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use bellwether_headers::AnyHeaders;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
@@ -107,7 +108,7 @@ impl GrpcCode {
     }
 
     /// Reads `grpc-status`, from trailers or from the headers of a trailers-only response.
-    pub fn of(fields: &HeaderMap) -> Option<Self> {
+    pub fn of(fields: &impl AnyHeaders) -> Option<Self> {
         let value = fields.get(&GRPC_STATUS)?;
         let number = std::str::from_utf8(value.as_bytes())
             .ok()
@@ -118,8 +119,8 @@ impl GrpcCode {
 
 /// True if a request or response is gRPC: content type `application/grpc`, with or without `+proto` and parameters. Not gRPC-Web,
 /// which is plain HTTP for a proxy.
-pub fn is_grpc(headers: &HeaderMap) -> bool {
-    let Some(value) = headers.get(header::CONTENT_TYPE) else {
+pub fn is_grpc(headers: &impl AnyHeaders) -> bool {
+    let Some(value) = headers.get(&header::CONTENT_TYPE) else {
         return false;
     };
     let Some((start, rest)) = value.as_bytes().split_at_checked(16) else {

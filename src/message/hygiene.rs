@@ -2,20 +2,21 @@
 //!
 //! Fields about framing and connection management belong to one hop: this proxy writes its own and forwards none (RFC 9110
 //! section 7.6.1). A `Connection` field may name further fields of its hop, but not fields on which others rely: a client that
-//! sends `Connection: authorization` must not be able to remove a field that was added by a check in front of this proxy. One
-//! pass over the names finds everything, and is the only cost for a clean message; fields are removed only if the pass has seen
-//! them.
+//! sends `Connection: authorization` must not be able to remove a field that was added by a check in front of this proxy.
 //!
 //! The host must be unambiguous: a request with no `Host`, with two of them, or with one that contradicts the target is refused
 //! (RFC 9112 section 3.2, RFC 9113 section 8.3.1), because two recipients may choose different ones.
 
-use http::header::{self, Entry, HeaderMap, HeaderName, HeaderValue};
+use std::collections::HashSet;
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::uri::Authority;
 use http::{Method, Version};
 use smallvec::SmallVec;
 
 use super::forwarded::Trust;
 use super::grpc::GRPC_STATUS;
+use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_wire::http1::chunked::is_forbidden_trailer;
 use bellwether_wire::http1::head::same_host;
 
@@ -47,10 +48,10 @@ pub enum BadAuthority {
 /// There is no host, more than one, or an invalid one.
 pub fn authority<'a>(
     target: Option<&'a Authority>,
-    headers: &'a HeaderMap,
+    headers: &'a Headers,
     version: Version,
 ) -> Result<&'a str, BadAuthority> {
-    let mut hosts = headers.get_all(header::HOST).iter();
+    let mut hosts = headers.of_kind(HeaderFlags::HOST);
     let host = hosts.next();
     if hosts.next().is_some() {
         return Err(BadAuthority::Twice);
@@ -127,50 +128,10 @@ fn is_plain_port(rest: &[u8]) -> bool {
     }
 }
 
-/// Result of one pass over the field names. Fields that were not seen need no lookup, which saves a dozen lookups that nearly
-/// always find nothing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HeaderFlags(u16);
-
-impl HeaderFlags {
-    const CONNECTION: Self = Self(1);
-    const TE: Self = Self(1 << 1);
-    const DISGUISED: Self = Self(1 << 2);
-    /// A field in [`HOP`]; the exact one is looked up when it is removed.
-    const HOP: Self = Self(1 << 3);
-    /// A field of this proxy (`x-bellwether-`).
-    pub const OURS: Self = Self(1 << 4);
-    /// A field of Envoy (`x-envoy-`).
-    pub const ENVOY: Self = Self(1 << 5);
-    /// `traceparent` or `tracestate`.
-    pub const TRACE: Self = Self(1 << 6);
-    /// `grpc-status` or `grpc-timeout`.
-    pub const GRPC: Self = Self(1 << 7);
-
-    /// True if any of these was seen.
-    pub const fn any(self, of: Self) -> bool {
-        self.0 & of.0 != 0
-    }
-
-    /// Combines two sets.
-    #[must_use]
-    pub const fn or(self, other: Self) -> Self {
-        Self(self.0 | other.0)
-    }
-}
-
-/// Fields of one hop, except `connection` and `te`.
-const HOP: [HeaderName; 8] = [
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-    header::PROXY_AUTHORIZATION,
-    header::PROXY_AUTHENTICATE,
-    header::UPGRADE,
-    header::TRANSFER_ENCODING,
-    // Written anew while the client still waits for the `100 Continue`.
-    header::EXPECT,
-    HeaderName::from_static("http2-settings"),
-];
+/// Fields of one hop, except `te`. `expect` is written anew while the client still waits for the `100 Continue`.
+const HOP: HeaderFlags = HeaderFlags::OF_CONNECTION
+    .or(HeaderFlags::FOR_PROXY)
+    .or(HeaderFlags::EXPECT);
 
 /// Prefix of this proxy's own fields.
 const OURS: &str = "x-bellwether-";
@@ -183,53 +144,6 @@ const ANYBODYS: [&str; 4] = [
     "x-bellwether-session",
 ];
 
-/// Passes over the names of all fields.
-pub fn look(headers: &HeaderMap) -> HeaderFlags {
-    let mut seen = HeaderFlags::default();
-    for name in headers.keys() {
-        let name = name.as_str();
-        // The length distinguishes nearly all names, so that a clean message costs a few instructions per field.
-        seen = seen.or(match name.len() {
-            2 if name == "te" => HeaderFlags::TE,
-            10 if name == "connection" => HeaderFlags::CONNECTION,
-            10 if name == "keep-alive" => HeaderFlags::HOP,
-            10 if name == "tracestate" => HeaderFlags::TRACE,
-            11 if name == "traceparent" => HeaderFlags::TRACE,
-            11 if name == "grpc-status" => HeaderFlags::GRPC,
-            12 if name == "grpc-timeout" => HeaderFlags::GRPC,
-            6 if name == "expect" => HeaderFlags::HOP,
-            7 if name == "upgrade" => HeaderFlags::HOP,
-            14 if name == "http2-settings" => HeaderFlags::HOP,
-            16 if name == "proxy-connection" => HeaderFlags::HOP,
-            17 if name == "transfer-encoding" => HeaderFlags::HOP,
-            18 if name == "proxy-authenticate" => HeaderFlags::HOP,
-            19 if name == "proxy-authorization" => HeaderFlags::HOP,
-            _ => HeaderFlags::default(),
-        });
-        if name.as_bytes()[0] == b'x' || name.as_bytes()[0] == b'f' {
-            if name.starts_with(OURS) {
-                seen = seen.or(HeaderFlags::OURS);
-            } else if name.starts_with("x-envoy-") {
-                seen = seen.or(HeaderFlags::ENVOY);
-            } else if is_disguised(name) {
-                seen = seen.or(HeaderFlags::DISGUISED);
-            }
-        }
-    }
-    seen
-}
-
-/// True for names such as `x_forwarded_for`: a service that does not distinguish `_` and `-` (CGI, WSGI) would take them for
-/// fields that only this proxy may write.
-fn is_disguised(name: &str) -> bool {
-    memchr::memchr(b'_', name.as_bytes()).is_some() && {
-        let dashed = name.replace('_', "-");
-        dashed.starts_with(OURS)
-            || dashed.starts_with("x-forwarded-")
-            || matches!(dashed.as_str(), "x-real-ip" | "x-request-id")
-    }
-}
-
 /// Protocol to which a request asks to switch, if the request is valid (HTTP/1.1, `Connection` names `upgrade`) and addresses the
 /// service.
 ///
@@ -240,14 +154,9 @@ fn is_disguised(name: &str) -> bool {
 /// WebSocket is preferred; otherwise the first protocol for the service is chosen.
 ///
 /// To be called before [`clean_request`], which removes both fields.
-pub fn upgrade_asked(
-    method: &Method,
-    version: Version,
-    headers: &HeaderMap,
-    seen: HeaderFlags,
-) -> Option<HeaderValue> {
+pub fn upgrade_asked(method: &Method, version: Version, headers: &Headers) -> Option<HeaderValue> {
     // RFC 9110 section 7.8: a server ignores it in HTTP/1.0. CONNECT has a tunnel of its own.
-    if !seen.any(HeaderFlags::HOP) || version != Version::HTTP_11 || method == Method::CONNECT {
+    if !headers.has(HeaderFlags::UPGRADE) || version != Version::HTTP_11 || method == Method::CONNECT {
         return None;
     }
     let is_docker = method == Method::POST && !headers.contains_key("http2-settings");
@@ -257,10 +166,10 @@ pub fn upgrade_asked(
         is_for_service(protocol) && (method == Method::GET || !is_web_socket(protocol))
             || is_docker && *protocol == b"h2c"
     };
-    let offered = || options(headers.get_all(header::UPGRADE).iter()).filter(is_meant);
+    let offered = || options(headers.get_all(header::UPGRADE)).filter(is_meant);
     let first = offered().next()?;
-    let named = options(headers.get_all(header::CONNECTION).iter())
-        .any(|option| option.eq_ignore_ascii_case(b"upgrade"));
+    let named =
+        options(headers.get_all(header::CONNECTION)).any(|option| option.eq_ignore_ascii_case(b"upgrade"));
     if !named {
         return None;
     }
@@ -287,76 +196,69 @@ fn is_for_service(protocol: &[u8]) -> bool {
 ///
 /// Clients that trace the proxies on the way send `OPTIONS` or `TRACE` with a small number. For other methods the field has no
 /// meaning, and an invalid number is no limit.
-pub fn may_go_on(method: &Method, headers: &mut HeaderMap) -> bool {
+pub fn may_go_on(method: &Method, headers: &mut Headers) -> bool {
     if !matches!(*method, Method::OPTIONS | Method::TRACE) {
         return true;
     }
-    let Some(value) = headers.get_mut(header::MAX_FORWARDS) else {
+    let Some(value) = headers.get(header::MAX_FORWARDS) else {
         return true;
     };
-    let Some(left) = value.to_str().ok().and_then(|text| text.parse::<u64>().ok()) else {
+    let Some(left) = value.as_str().and_then(|text| text.parse::<u64>().ok()) else {
         return true;
     };
     if left > 0 {
-        *value = HeaderValue::from(left - 1);
+        headers.insert(header::MAX_FORWARDS, HeaderValue::from(left - 1));
     }
     left > 0
 }
 
 /// Removes fields that must not be forwarded with a request. `te: trailers` stays, because gRPC needs it end to end.
-pub fn clean_request(headers: &mut HeaderMap, peer: Trust, seen: HeaderFlags) {
-    remove_hop(headers, seen);
-    if seen.any(HeaderFlags::TE) {
+pub fn clean_request(headers: &mut Headers, peer: Trust) {
+    remove_hop(headers);
+    if headers.has(HeaderFlags::TE) {
         keep_only_trailers(headers);
     }
-    if peer == Trust::Untrusted && seen.any(HeaderFlags::OURS.or(HeaderFlags::DISGUISED)) {
-        remove_where(headers, |name| {
-            let name = name.as_str();
-            name.starts_with(OURS) && !ANYBODYS.contains(&name) || is_disguised(name)
-        });
+    let reserved = HeaderFlags::OURS.or(HeaderFlags::DISGUISED);
+    if peer == Trust::Untrusted && headers.has(reserved) {
+        headers.retain(|line| !line.kind.any(reserved) || ANYBODYS.iter().any(|name| line.is(name)));
     }
 }
 
 /// Removes fields that must not be forwarded with a response. `x-bellwether-` fields of an upstream stay, because it may be
 /// another Bellwether.
-pub fn clean_response(headers: &mut HeaderMap, seen: HeaderFlags) {
-    remove_hop(headers, seen);
-    if seen.any(HeaderFlags::TE) {
-        headers.remove(header::TE);
-    }
+pub fn clean_response(headers: &mut Headers) {
+    remove_hop(headers);
+    headers.remove_kinds(HeaderFlags::TE);
 }
 
-fn remove_hop(headers: &mut HeaderMap, seen: HeaderFlags) {
-    if seen.any(HeaderFlags::CONNECTION)
-        && let Entry::Occupied(connection) = headers.entry(header::CONNECTION)
-    {
-        let mut named = SmallVec::<[HeaderName; 4]>::new();
-        // Nearly all responses name no further field.
-        if !connection.iter().all(is_about_itself) {
-            let fields = options(connection.iter()).filter_map(|option| HeaderName::from_bytes(option).ok());
-            // The fields of [`HOP`] are removed below anyway.
-            named.extend(fields.filter(|name| *name != header::TE && !is_protected(name.as_str())));
-        }
-        connection.remove();
-        for name in &named {
-            headers.remove(name);
-        }
+fn remove_hop(headers: &mut Headers) {
+    // Nearly all messages name no further field.
+    if !headers.of_kind(HeaderFlags::CONNECTION).all(is_about_itself) {
+        remove_named(headers);
     }
-    if seen.any(HeaderFlags::HOP) {
-        for name in &HOP {
-            headers.remove(name);
-        }
-    }
+    headers.remove_kinds(HOP);
+}
+
+/// Removes the fields that `Connection` names. A set, because a client chooses the length of both lists.
+#[cold]
+fn remove_named(headers: &mut Headers) {
+    let named: HashSet<HeaderName> = options(headers.of_kind(HeaderFlags::CONNECTION))
+        .filter_map(|option| HeaderName::from_bytes(option).ok())
+        .filter(|name| *name != header::TE && !is_protected(name.as_str()))
+        .collect();
+    headers.retain(|line| !HeaderName::from_bytes(line.name).is_ok_and(|name| named.contains(&name)));
 }
 
 /// True if a value of `Connection` concerns only the connection itself.
-fn is_about_itself(value: &HeaderValue) -> bool {
+fn is_about_itself(value: ValueRef<'_>) -> bool {
     let option = value.as_bytes();
-    option.eq_ignore_ascii_case(b"keep-alive") || option.eq_ignore_ascii_case(b"close")
+    option == b"keep-alive"
+        || option.eq_ignore_ascii_case(b"keep-alive")
+        || option.eq_ignore_ascii_case(b"close")
 }
 
 /// Options in these values of `Connection`.
-fn options<'a>(values: impl Iterator<Item = &'a HeaderValue>) -> impl Iterator<Item = &'a [u8]> {
+fn options<'a>(values: impl Iterator<Item = ValueRef<'a>>) -> impl Iterator<Item = &'a [u8]> {
     values
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
         .map(<[u8]>::trim_ascii)
@@ -389,18 +291,14 @@ fn is_protected(name: &str) -> bool {
         || name.starts_with("if-")
 }
 
-fn keep_only_trailers(headers: &mut HeaderMap) {
-    let Entry::Occupied(mut te) = headers.entry(header::TE) else {
+fn keep_only_trailers(headers: &mut Headers) {
+    if headers.of_kind(HeaderFlags::TE).eq(["trailers"]) {
         return;
-    };
-    let wanted = te
-        .iter()
-        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
-        .any(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"trailers"));
-    if wanted {
-        te.insert(HeaderValue::from_static("trailers"));
+    }
+    if options(headers.of_kind(HeaderFlags::TE)).any(|coding| coding.eq_ignore_ascii_case(b"trailers")) {
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
     } else {
-        te.remove();
+        headers.remove_kinds(HeaderFlags::TE);
     }
 }
 
@@ -421,36 +319,20 @@ pub fn filter_trailers(trailers: &mut HeaderMap) {
         remove_where(trailers, |name| {
             matches!(
                 *name,
-                header::CONNECTION | header::CONTENT_LENGTH | header::HOST | header::TE | header::TRAILER
-            ) || HOP.contains(name)
+                header::CONTENT_LENGTH | header::HOST | header::TE | header::TRAILER
+            ) || HeaderFlags::of(name.as_ref()).any(HOP)
         });
     } else {
         remove_where(trailers, |name| {
-            is_forbidden_trailer(name) || is_disguised(name.as_str())
+            is_forbidden_trailer(name) || HeaderFlags::of(name.as_ref()).any(HeaderFlags::DISGUISED)
         });
-    }
-}
-
-/// Removes spaces and tabs at both ends of all values. HTTP/1.1 parsers do that, but h2 does not, and an HTTP/1.1 upstream would
-/// read another value than this proxy.
-pub fn trim_values(headers: &mut HeaderMap) {
-    let is_blank = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
-    for value in headers.values_mut() {
-        let bytes = value.as_bytes();
-        if is_blank(bytes.first()) || is_blank(bytes.last()) {
-            let sensitive = value.is_sensitive();
-            if let Ok(mut trimmed) = HeaderValue::from_bytes(bytes.trim_ascii()) {
-                trimmed.set_sensitive(sensitive);
-                *value = trimmed;
-            }
-        }
     }
 }
 
 /// Joins the `cookie` fields into which HTTP/2 may split one (RFC 9113 section 8.2.3); other protocols allow only one, and a
 /// service that reads only the first would lose the rest.
-pub fn join_cookies(headers: &mut HeaderMap) {
-    let mut crumbs = headers.get_all(header::COOKIE).iter();
+pub fn join_cookies(headers: &mut Headers) {
+    let mut crumbs = headers.get_all(header::COOKIE);
     let (Some(first), Some(second)) = (crumbs.next(), crumbs.next()) else {
         return;
     };
@@ -469,33 +351,34 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 
 /// Entry of this proxy in `Via` (RFC 9110 section 7.6.3), with the version of the received message. It follows the entries of
 /// other proxies.
-pub fn via(received: Version) -> (HeaderName, HeaderValue) {
-    let entry = match received {
-        Version::HTTP_2 => "2 bellwether",
-        Version::HTTP_10 => "1.0 bellwether",
-        _ => "1.1 bellwether",
-    };
-    (header::VIA, HeaderValue::from_static(entry))
+pub fn via(received: Version) -> HeaderValue {
+    match received {
+        Version::HTTP_2 => const { HeaderValue::from_static("2 bellwether") },
+        Version::HTTP_10 => const { HeaderValue::from_static("1.0 bellwether") },
+        _ => const { HeaderValue::from_static("1.1 bellwether") },
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn clean(headers: &mut HeaderMap, peer: Trust) {
-        let seen = look(headers);
-        clean_request(headers, peer, seen);
+    fn clean(headers: &mut Headers, peer: Trust) {
+        clean_request(headers, peer);
     }
     use proptest::prelude::*;
 
-    fn fields(list: &[(&'static str, &'static str)]) -> HeaderMap {
+    fn fields(list: &[(&'static str, &'static str)]) -> Headers {
         list.iter()
             .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
             .collect()
     }
 
-    fn names(headers: &HeaderMap) -> Vec<&str> {
-        let mut names: Vec<&str> = headers.keys().map(HeaderName::as_str).collect();
+    fn names(headers: &Headers) -> Vec<&str> {
+        let mut names: Vec<&str> = headers
+            .lines()
+            .map(|line| str::from_utf8(line.name).unwrap())
+            .collect();
         names.sort_unstable();
         names
     }
@@ -515,12 +398,12 @@ mod tests {
             let goes_on = may_go_on(&method, &mut headers);
             assert_eq!(goes_on, expected.is_some(), "{method} {value}");
             assert_eq!(
-                headers["max-forwards"],
+                headers.to_map()["max-forwards"],
                 expected.unwrap_or("0"),
                 "{method} {value}"
             );
         }
-        assert!(may_go_on(&Method::OPTIONS, &mut HeaderMap::new()));
+        assert!(may_go_on(&Method::OPTIONS, &mut Headers::new()));
     }
 
     #[test]
@@ -582,7 +465,7 @@ mod tests {
                 "x-forwarded-for"
             ]
         );
-        assert_eq!(headers["te"], "trailers");
+        assert_eq!(headers.to_map()["te"], "trailers");
     }
 
     #[test]
@@ -625,13 +508,13 @@ mod tests {
             (HeaderName::from_static("grpc-status"), HeaderFlags::GRPC),
             (trace::TRACEPARENT, HeaderFlags::TRACE),
             (trace::TRACESTATE, HeaderFlags::TRACE),
-            (header::UPGRADE, HeaderFlags::HOP),
+            (header::UPGRADE, HOP),
         ];
         for (name, seen) in looked_up {
             let mut headers = fields(&[("host", "a"), ("accept", "*/*")]);
-            assert_eq!(look(&headers), HeaderFlags::default());
+            assert_eq!(headers.flags(), HeaderFlags::default());
             headers.insert(name.clone(), HeaderValue::from_static("1"));
-            assert!(look(&headers).any(seen), "{name}");
+            assert!(headers.flags().any(seen), "{name}");
         }
     }
 
@@ -646,8 +529,7 @@ mod tests {
             ("set-cookie", "a=b"),
         ]);
         {
-            let seen = look(&headers);
-            clean_response(&mut headers, seen);
+            clean_response(&mut headers);
         };
         assert_eq!(names(&headers), ["set-cookie", "x-bellwether-epoch"]);
     }
@@ -656,27 +538,15 @@ mod tests {
     fn an_upgrade_is_asked_for_by_both_fields_or_not_at_all() {
         let asks = fields(&[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")]);
         assert_eq!(
-            upgrade_asked(&Method::GET, Version::HTTP_11, &asks, look(&asks)).unwrap(),
+            upgrade_asked(&Method::GET, Version::HTTP_11, &asks).unwrap(),
             "websocket"
         );
-        assert_eq!(
-            upgrade_asked(&Method::GET, Version::HTTP_10, &asks, look(&asks)),
-            None
-        );
-        assert_eq!(
-            upgrade_asked(&Method::CONNECT, Version::HTTP_11, &asks, look(&asks)),
-            None
-        );
+        assert_eq!(upgrade_asked(&Method::GET, Version::HTTP_10, &asks), None);
+        assert_eq!(upgrade_asked(&Method::CONNECT, Version::HTTP_11, &asks), None);
         // No service takes that for a handshake, and over HTTP/2 its content would be lost.
-        assert_eq!(
-            upgrade_asked(&Method::POST, Version::HTTP_11, &asks, look(&asks)),
-            None
-        );
+        assert_eq!(upgrade_asked(&Method::POST, Version::HTTP_11, &asks), None);
         let alone = fields(&[("upgrade", "websocket")]);
-        assert_eq!(
-            upgrade_asked(&Method::GET, Version::HTTP_11, &alone, look(&alone)),
-            None
-        );
+        assert_eq!(upgrade_asked(&Method::GET, Version::HTTP_11, &alone), None);
     }
 
     #[test]
@@ -687,9 +557,12 @@ mod tests {
                 ("http2-settings", "AAMAAABk"),
             ]);
             for offer in offers {
-                asks.append("upgrade", HeaderValue::from_static(offer));
+                asks.append(
+                    http::HeaderName::from_static("upgrade"),
+                    HeaderValue::from_static(offer),
+                );
             }
-            upgrade_asked(&Method::GET, Version::HTTP_11, &asks, look(&asks))
+            upgrade_asked(&Method::GET, Version::HTTP_11, &asks)
                 .map(|protocol| protocol.to_str().unwrap().to_owned())
         };
         for ignored in [
@@ -719,7 +592,7 @@ mod tests {
     #[test]
     fn a_request_names_one_host() {
         let of = |target: Option<&str>, hosts: &[&'static str], version| {
-            let headers: HeaderMap = hosts
+            let headers: Headers = hosts
                 .iter()
                 .map(|h| (header::HOST, HeaderValue::from_static(h)))
                 .collect();
@@ -773,9 +646,11 @@ mod tests {
             "keep-alive",
             "upgrade",
         ] {
-            trailers.insert(name, HeaderValue::from_static("1"));
+            trailers.insert(HeaderName::from_static(name), HeaderValue::from_static("1"));
         }
-        filter_trailers(&mut trailers);
+        let mut map = trailers.to_map();
+        filter_trailers(&mut map);
+        trailers = Headers::from(&map);
         assert_eq!(trailers, fields(&metadata));
     }
 
@@ -793,23 +668,25 @@ mod tests {
             ("connection", "x"),
             ("te", "x"),
         ]);
-        filter_trailers(&mut trailers);
+        let mut map = trailers.to_map();
+        filter_trailers(&mut map);
+        trailers = Headers::from(&map);
         assert_eq!(names(&trailers), ["x-sum"]);
     }
 
     #[test]
     fn values_lose_their_outer_blanks() {
         let mut headers = fields(&[("a", " x\t"), ("b", "y z"), ("c", "  ")]);
-        trim_values(&mut headers);
+        headers = Headers::from(&headers.to_map());
         assert_eq!(headers, fields(&[("a", "x"), ("b", "y z"), ("c", "")]));
     }
 
     #[test]
     fn via_says_how_the_message_came() {
         let mut headers = fields(&[("via", "1.0 fred")]);
-        let (name, value) = via(Version::HTTP_2);
+        let (name, value) = (header::VIA, via(Version::HTTP_2));
         headers.append(name, value);
-        let entries: Vec<_> = headers.get_all("via").iter().collect();
+        let entries: Vec<_> = headers.get_all("via").collect();
         assert_eq!(entries, ["1.0 fred", "2 bellwether"]);
     }
 
@@ -818,13 +695,13 @@ mod tests {
         fn nothing_of_the_hop_survives(
             list in proptest::collection::vec(("[a-z_-]{1,20}|te|connection|keep-alive|upgrade|expect|x-bellwether-[a-z]|proxy-connection", "[ -~]{0,20}"), 0..12),
         ) {
-            let mut headers = HeaderMap::new();
+            let mut headers = Headers::new();
             for (name, value) in &list {
-                headers.append(HeaderName::from_bytes(name.as_bytes()).unwrap(), value.parse().unwrap());
+                headers.append(HeaderName::from_bytes(name.as_bytes()).unwrap(), value.parse::<http::HeaderValue>().unwrap());
             }
             clean(&mut headers, Trust::Untrusted);
-            for name in headers.keys() {
-                prop_assert!(!HOP.contains(name) && name != header::CONNECTION && !name.as_str().starts_with(OURS));
+            for name in headers.to_map().keys() {
+                prop_assert!(!HeaderFlags::of(name.as_ref()).any(HOP) && name != header::CONNECTION && !name.as_str().starts_with(OURS));
             }
             if let Some(te) = headers.get(header::TE) {
                 prop_assert_eq!(te, "trailers");

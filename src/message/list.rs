@@ -1,10 +1,11 @@
 //! Headers whose value is a list (RFC 9110 §5.6.1), and the credentials of a request.
 
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use bellwether_headers::{AnyHeaders, Headers};
+use http::header::{self, HeaderName, HeaderValue};
 
 /// Elements in all lines of a header.
-pub fn elements(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    let lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
+pub fn elements(headers: &impl AnyHeaders, name: HeaderName) -> impl Iterator<Item = &str> {
+    let lines = headers.get_all(name).filter_map(|line| line.as_str());
     lines
         .flat_map(|line| line.split(','))
         .map(str::trim)
@@ -12,7 +13,7 @@ pub fn elements(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &
 }
 
 /// Weight that `Accept` or `Accept-Encoding` gives to exactly this value; none if it is not listed.
-pub fn weight(headers: &HeaderMap, name: HeaderName, wanted: &str) -> Option<f32> {
+pub fn weight(headers: &Headers, name: HeaderName, wanted: &str) -> Option<f32> {
     elements(headers, name).find_map(|element| {
         let mut parts = element.split(';').map(str::trim);
         parts.next().filter(|value| value.eq_ignore_ascii_case(wanted))?;
@@ -22,7 +23,7 @@ pub fn weight(headers: &HeaderMap, name: HeaderName, wanted: &str) -> Option<f32
 }
 
 /// Adds a name to `Vary`. The result is one line, because some caches read no more.
-pub fn vary(headers: &mut HeaderMap, name: &'static str) {
+pub fn vary(headers: &mut impl AnyHeaders, name: &'static str) {
     let mut names: Vec<&str> = elements(headers, header::VARY).collect();
     if names
         .iter()
@@ -32,13 +33,13 @@ pub fn vary(headers: &mut HeaderMap, name: &'static str) {
     }
     names.push(name);
     if let Ok(value) = HeaderValue::try_from(names.join(", ")) {
-        headers.insert(header::VARY, value);
+        headers.insert(&header::VARY, value);
     }
 }
 
 /// Credentials of this scheme in `Authorization`. None if there are two lines: the service could read the unchecked one.
-pub fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> {
-    let mut lines = headers.get_all(header::AUTHORIZATION).iter();
-    let (written, rest) = lines.next()?.to_str().ok()?.split_once(' ')?;
+pub fn credentials<'a>(headers: &'a Headers, scheme: &str) -> Option<&'a str> {
+    let mut lines = headers.get_all(header::AUTHORIZATION);
+    let (written, rest) = lines.next()?.as_str()?.split_once(' ')?;
     (lines.next().is_none() && written.eq_ignore_ascii_case(scheme)).then(|| rest.trim())
 }

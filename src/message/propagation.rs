@@ -2,7 +2,8 @@
 //!
 //! Invariant: headers are only written for a span that is recorded, so no service names a parent that does not exist.
 
-use http::header::{HeaderMap, HeaderName, HeaderValue};
+use bellwether_headers::Headers;
+use http::header::{HeaderName, HeaderValue};
 
 use super::trace::{self, TRACEPARENT, TraceContext};
 
@@ -42,7 +43,7 @@ pub struct TraceParent {
 
 impl TraceFormats {
     /// Reads the context of a request. An invalid `traceparent` is removed with its `tracestate`.
-    pub fn read(self, headers: &mut HeaderMap) -> TraceParent {
+    pub fn read(self, headers: &mut Headers) -> TraceParent {
         if self.w3c
             && let Some(context) = trace::take(headers)
         {
@@ -68,7 +69,7 @@ impl TraceFormats {
 
     /// The formats among these that a request has.
     #[must_use]
-    pub fn present_in(self, headers: &HeaderMap) -> Self {
+    pub fn present_in(self, headers: &Headers) -> Self {
         Self {
             w3c: self.w3c && headers.contains_key(TRACEPARENT),
             b3: self.b3 && (headers.contains_key(B3) || headers.contains_key(B3_TRACE)),
@@ -76,7 +77,7 @@ impl TraceFormats {
     }
 
     /// Names a recorded span as the parent.
-    pub fn write(self, ids: SpanIds, headers: &mut HeaderMap) {
+    pub fn write(self, ids: SpanIds, headers: &mut Headers) {
         if self.w3c {
             // The flag for a random trace ID is passed on (Trace Context Level 2); unknown flags are cleared.
             const RANDOM: u8 = 2;
@@ -117,7 +118,7 @@ impl SpanIds {
 }
 
 /// Trace ID, span ID and sampling decision of B3; missing ones are empty. The single header has precedence.
-fn b3_parts(headers: &HeaderMap) -> [&str; 3] {
+fn b3_parts(headers: &Headers) -> [&str; 3] {
     match text(headers, &B3) {
         "" => {
             let decision = match text(headers, &B3_FLAGS) {
@@ -135,7 +136,7 @@ fn b3_parts(headers: &HeaderMap) -> [&str; 3] {
 }
 
 /// Writes B3 in the form in which it came: old applications understand only one, and only trace IDs of 64 bits.
-fn write_b3(ids: SpanIds, headers: &mut HeaderMap) {
+fn write_b3(ids: SpanIds, headers: &mut Headers) {
     let [received, _, decision] = b3_parts(headers);
     let digits = if received.len() == 16 && ids.trace >> 64 == 0 {
         16
@@ -156,14 +157,11 @@ fn write_b3(ids: SpanIds, headers: &mut HeaderMap) {
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
-    headers
-        .get(name)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or("")
+fn text<'a>(headers: &'a Headers, name: &HeaderName) -> &'a str {
+    headers.get(name).and_then(|value| value.as_str()).unwrap_or("")
 }
 
-fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+fn set(headers: &mut Headers, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(name, value);
     }

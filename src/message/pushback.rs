@@ -6,23 +6,21 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use bellwether_core::retry::Pushback;
-use http::{HeaderMap, HeaderName, header};
+use bellwether_headers::AnyHeaders;
+use http::{HeaderName, header};
 
 const GRPC: HeaderName = HeaderName::from_static("grpc-retry-pushback-ms");
 
 /// Pushback in these fields, if there is any; `since_epoch` is the time of day.
-pub fn pushback(headers: &HeaderMap, since_epoch: Duration) -> Option<Pushback> {
+pub fn pushback(headers: &impl AnyHeaders, since_epoch: Duration) -> Option<Pushback> {
     if let Some(value) = headers.get(&GRPC) {
-        let millis = value
-            .to_str()
-            .ok()
-            .and_then(|text| text.trim().parse::<i64>().ok());
+        let millis = value.as_str().and_then(|text| text.trim().parse::<i64>().ok());
         return Some(match millis.map(u64::try_from) {
             Some(Ok(millis)) => Pushback::After(Duration::from_millis(millis)),
             Some(Err(_)) | None => Pushback::Never,
         });
     }
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
+    let text = headers.get(&header::RETRY_AFTER)?.as_str()?.trim();
     if let Ok(seconds) = text.parse::<u32>() {
         return Some(Pushback::After(Duration::from_secs(u64::from(seconds))));
     }
@@ -42,8 +40,11 @@ mod tests {
     use http::HeaderValue;
 
     fn of(name: &'static str, value: &'static str) -> Option<Pushback> {
-        let mut headers = HeaderMap::new();
-        headers.insert(name, HeaderValue::from_static(value));
+        let mut headers = bellwether_headers::Headers::new();
+        headers.insert(
+            http::HeaderName::from_static(name),
+            HeaderValue::from_static(value),
+        );
         // Sun, 06 Nov 1994 08:49:37 GMT
         pushback(&headers, Duration::from_secs(784_111_777))
     }
@@ -70,6 +71,9 @@ mod tests {
                 "{never}"
             );
         }
-        assert_eq!(pushback(&HeaderMap::new(), Duration::ZERO), None);
+        assert_eq!(
+            pushback(&bellwether_headers::Headers::new(), Duration::ZERO),
+            None
+        );
     }
 }

@@ -4,7 +4,8 @@
 //! is idempotent (RFC 9110 section 9.2.2), or when the client gave it a key by which the service recognises a repetition; whether
 //! a key is accepted is a setting of the route.
 
-use http::{HeaderMap, HeaderName, Method};
+use bellwether_headers::Headers;
+use http::{HeaderName, Method};
 
 /// Condition that allows to repeat a request after it may have been executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub enum Repeatable {
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Checks whether a request may be repeated. `key` is the route's field for the idempotency key.
-pub fn repeatable(method: &Method, headers: &HeaderMap, key: &HeaderName) -> Repeatable {
+pub fn repeatable(method: &Method, headers: &Headers, key: &HeaderName) -> Repeatable {
     if is_idempotent(method) {
         Repeatable::ByMethod
     } else if headers.get(key).is_some_and(|value| !value.is_empty()) {
@@ -50,8 +51,8 @@ mod tests {
 
     #[test]
     fn methods_that_promise_it_and_keys_allow_repetition() {
-        let mut headers = HeaderMap::new();
-        let of = |method: &str, headers: &HeaderMap| {
+        let mut headers = Headers::new();
+        let of = |method: &str, headers: &Headers| {
             repeatable(
                 &Method::from_bytes(method.as_bytes()).unwrap(),
                 headers,
@@ -64,9 +65,9 @@ mod tests {
         for method in ["POST", "PATCH", "CONNECT", "get", "PURGE"] {
             assert_eq!(of(method, &headers), Repeatable::Never, "{method}");
         }
-        headers.insert(IDEMPOTENCY_KEY, "".parse().unwrap());
+        headers.insert(IDEMPOTENCY_KEY, "".parse::<http::HeaderValue>().unwrap());
         assert_eq!(of("POST", &headers), Repeatable::Never);
-        headers.insert(IDEMPOTENCY_KEY, "abc".parse().unwrap());
+        headers.insert(IDEMPOTENCY_KEY, "abc".parse::<http::HeaderValue>().unwrap());
         assert_eq!(of("POST", &headers), Repeatable::ByKey);
         assert_eq!(of("GET", &headers), Repeatable::ByMethod);
         assert!(is_safe(&Method::GET) && !is_safe(&Method::DELETE));

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bellwether_core::Reason;
 use bellwether_core::group::fence::WriteOutcome;
+use bellwether_headers::Headers;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
@@ -224,13 +225,12 @@ enum JsonValue<'a> {
 }
 
 /// Format that the client expects: gRPC for a gRPC call, JSON when `Accept` names it, else text.
-pub fn format(request: &HeaderMap) -> ErrorFormat {
+pub fn format(request: &Headers) -> ErrorFormat {
     if grpc::is_grpc(request) {
         return ErrorFormat::Grpc;
     }
     let wants_json = request
         .get_all(header::ACCEPT)
-        .iter()
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
         .any(asks_for_json);
     if wants_json {
@@ -351,7 +351,12 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert("x-request-id", HeaderValue::from_static("01J9Z3"));
         let trusted = crate::forwarded::Trust::Trusted;
-        RequestId::keep_or_make(&headers, trusted, 0, &mut bellwether_core::Prng::new(0))
+        RequestId::keep_or_make(
+            &Headers::from(&headers),
+            trusted,
+            0,
+            &mut bellwether_core::Prng::new(0),
+        )
     }
 
     fn show(response: &Response<Bytes>) -> String {
@@ -440,7 +445,7 @@ mod tests {
                 .iter()
                 .map(|v| (header::ACCEPT, HeaderValue::from_static(v)))
                 .collect();
-            format(&headers)
+            format(&Headers::from(&headers))
         };
         for json in [
             "application/json",
@@ -464,7 +469,7 @@ mod tests {
         assert_eq!(of(&["text/html", "application/json"]), ErrorFormat::Json);
         let mut grpc = HeaderMap::new();
         grpc.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        assert_eq!(format(&grpc), ErrorFormat::Grpc);
+        assert_eq!(format(&Headers::from(&grpc)), ErrorFormat::Grpc);
     }
 
     #[test]

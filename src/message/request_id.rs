@@ -6,9 +6,10 @@
 //! a few known ones.
 
 use bellwether_core::Prng;
+use bellwether_headers::{AsValue, HeaderFlags, Headers, ValueRef};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
-use super::forwarded::{Added, Trust};
+use super::forwarded::Trust;
 
 /// Field with the id, in both directions.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -36,12 +37,12 @@ impl RequestId {
     /// Keeps the id of a request if its peer is trusted and the id can be logged safely; else generates a new one.
     ///
     /// `millis` is the wall clock in milliseconds since 1970.
-    pub fn keep_or_make(headers: &HeaderMap, peer: Trust, millis: u64, rng: &mut Prng) -> Self {
+    pub fn keep_or_make(headers: &Headers, peer: Trust, millis: u64, rng: &mut Prng) -> Self {
         if peer == Trust::Trusted
             && let Some(value) = headers.get(&REQUEST_ID)
             && is_sane(value.as_bytes())
         {
-            return Self(RequestIdText::Given(value.clone()));
+            return Self(RequestIdText::Given(value.to_value()));
         }
         Self::make(millis, rng)
     }
@@ -88,11 +89,15 @@ impl RequestId {
     }
 
     /// Sets the id of a request; an id that came with it is removed.
-    pub fn replace(&self, headers: &mut HeaderMap, added: &mut Added) {
-        if headers.keys().any(|name| *name == REQUEST_ID) {
-            headers.remove(REQUEST_ID);
+    pub fn replace(&self, headers: &mut Headers, added: &mut Headers) {
+        headers.remove_kinds(HeaderFlags::REQUEST_ID);
+        let value = match &self.0 {
+            RequestIdText::Made(text) => ValueRef::new(text),
+            RequestIdText::Given(value) => Some(value.as_value()),
+        };
+        if let Some(value) = value {
+            added.append(REQUEST_ID, value);
         }
-        added.push((REQUEST_ID, self.to_value()));
     }
 
     /// Writes the id into a response.
@@ -115,9 +120,9 @@ fn is_sane(id: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn with(id: &str) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        headers.insert(REQUEST_ID, id.parse().unwrap());
+    fn with(id: &str) -> Headers {
+        let mut headers = Headers::new();
+        headers.insert(REQUEST_ID, id.parse::<http::HeaderValue>().unwrap());
         headers
     }
 
@@ -138,11 +143,11 @@ mod tests {
     fn a_request_has_one_id() {
         let id = RequestId::make(0, &mut Prng::new(1));
         let mut headers = with("another");
-        headers.append(REQUEST_ID, "third".parse().unwrap());
-        let mut added = Added::new();
+        headers.append(REQUEST_ID, "third".parse::<http::HeaderValue>().unwrap());
+        let mut added = Headers::new();
         id.replace(&mut headers, &mut added);
         assert!(headers.is_empty());
-        assert_eq!(added[..], [(REQUEST_ID, id.to_value())]);
+        assert_eq!(added, Headers::from_iter([(REQUEST_ID, id.to_value())]));
     }
 
     #[test]

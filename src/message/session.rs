@@ -10,7 +10,8 @@
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, hmac, rand};
 use bellwether_core::group::token::{DOMAIN, GroupId, MAC, Token, TokenError, seal};
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use bellwether_headers::{Headers, ValueRef};
+use http::header::{self, HeaderName, HeaderValue};
 
 /// Field for clients that store their token themselves.
 pub const SESSION: HeaderName = HeaderName::from_static("x-bellwether-session");
@@ -120,11 +121,12 @@ pub fn seconds(since_epoch: std::time::Duration) -> u32 {
 
 /// Removes all tokens for a cluster from a request and returns them, because endpoints do not need them. `has_ours` tells whether
 /// the request has any field of this proxy.
-pub fn take(headers: &mut HeaderMap, has_ours: bool, cluster: &str) -> Vec<HeaderValue> {
-    let mut tokens: Vec<HeaderValue> = match has_ours.then(|| headers.entry(SESSION)) {
-        Some(header::Entry::Occupied(field)) => field.remove_entry_mult().1.collect(),
-        Some(header::Entry::Vacant(_)) | None => Vec::new(),
-    };
+pub fn take(headers: &mut Headers, has_ours: bool, cluster: &str) -> Vec<HeaderValue> {
+    let mut tokens = Vec::new();
+    if has_ours {
+        tokens.extend(headers.get_all(SESSION).map(ValueRef::to_value));
+        headers.remove(SESSION);
+    }
     let Some(cookies) = headers.get(header::COOKIE) else {
         return tokens;
     };
@@ -147,8 +149,8 @@ pub fn take(headers: &mut HeaderMap, has_ours: bool, cluster: &str) -> Vec<Heade
         .map(<[u8]>::trim_ascii)
         .collect();
     match HeaderValue::from_bytes(&others.join(&b"; "[..])) {
-        Ok(others) if !others.is_empty() => drop(headers.insert(header::COOKIE, others)),
-        _ => drop(headers.remove(header::COOKIE)),
+        Ok(others) if !others.is_empty() => headers.insert(header::COOKIE, others),
+        _ => headers.remove(header::COOKIE),
     }
     tokens
 }
@@ -163,7 +165,7 @@ pub enum Carrier {
 }
 
 /// Writes a token into a response.
-pub fn give(headers: &mut HeaderMap, cluster: &str, token: &str, carrier: Carrier, is_secure: bool) {
+pub fn give(headers: &mut Headers, cluster: &str, token: &str, carrier: Carrier, is_secure: bool) {
     match carrier {
         Carrier::Header => {
             if let Ok(value) = HeaderValue::from_str(token) {
@@ -246,12 +248,12 @@ mod tests {
 
     #[test]
     fn tokens_are_taken_out_of_requests_and_nothing_else_is() {
-        let mut headers = HeaderMap::new();
+        let mut headers = Headers::new();
         let cookies = "a=1; __bellwether_s_db=T1; __bellwether_s_dbx=U; b=2";
         headers.insert(header::COOKIE, HeaderValue::from_static(cookies));
         headers.insert(SESSION, HeaderValue::from_static("T2"));
         assert_eq!(take(&mut headers, true, "db"), ["T2", "T1"]);
-        assert_eq!(headers[header::COOKIE], "a=1; __bellwether_s_dbx=U; b=2");
+        assert_eq!(headers.to_map()[header::COOKIE], "a=1; __bellwether_s_dbx=U; b=2");
         assert!(!headers.contains_key(SESSION));
         assert_eq!(take(&mut headers, true, "dbx"), ["U"]);
         headers.insert(header::COOKIE, HeaderValue::from_static("__bellwether_s_db=T1"));
@@ -261,19 +263,19 @@ mod tests {
 
     #[test]
     fn what_is_given_can_be_taken() {
-        let mut answer = HeaderMap::new();
+        let mut answer = Headers::new();
         give(&mut answer, "db", "T1", Carrier::Cookie, true);
-        let cookie = answer[header::SET_COOKIE].to_str().unwrap();
+        let cookie = answer.get(header::SET_COOKIE).unwrap().as_str().unwrap();
         assert_eq!(
             cookie,
             "__bellwether_s_db=T1; Path=/; Max-Age=3600; HttpOnly; SameSite=Lax; Secure"
         );
-        assert_eq!(answer[header::CACHE_CONTROL], "private=\"set-cookie\"");
-        let mut headers = HeaderMap::new();
+        assert_eq!(answer.to_map()[header::CACHE_CONTROL], "private=\"set-cookie\"");
+        let mut headers = Headers::new();
         headers.insert(header::COOKIE, HeaderValue::from_static("__bellwether_s_db=T1"));
         assert_eq!(take(&mut headers, true, "db"), ["T1"]);
-        let mut answer = HeaderMap::new();
+        let mut answer = Headers::new();
         give(&mut answer, "db", "T1", Carrier::Header, true);
-        assert_eq!(answer[SESSION], "T1");
+        assert_eq!(answer.to_map()[SESSION], "T1");
     }
 }

@@ -5,7 +5,8 @@
 //! a state without a parent means nothing ("Trace Context", W3C recommendation, sections 3.2 and 4.3). The trace id
 //! appears in the access log.
 
-use http::header::{HeaderMap, HeaderName};
+use bellwether_headers::Headers;
+use http::header::HeaderName;
 
 /// Field with ids and flags.
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -64,13 +65,14 @@ impl TraceContext {
 }
 
 /// Parses the trace context of a request and removes invalid fields, so that the remaining ones can be forwarded.
-pub fn take(headers: &mut HeaderMap) -> Option<TraceContext> {
-    let mut parents = headers.get_all(&TRACEPARENT).iter();
+pub fn take(headers: &mut Headers) -> Option<TraceContext> {
+    let mut parents = headers.get_all(TRACEPARENT);
     let context = match (parents.next(), parents.next()) {
         (Some(parent), None) => TraceContext::parse(parent.as_bytes()),
         (None, _) if !headers.contains_key(&TRACESTATE) => return None,
         _ => None,
     };
+    drop(parents);
     if context.is_none() {
         headers.remove(&TRACEPARENT);
         headers.remove(&TRACESTATE);
@@ -86,9 +88,9 @@ mod tests {
 
     #[test]
     fn a_valid_parent_goes_on_unchanged() {
-        let mut headers = HeaderMap::new();
-        headers.insert(TRACEPARENT, GOOD.parse().unwrap());
-        headers.insert(TRACESTATE, "a=1".parse().unwrap());
+        let mut headers = Headers::new();
+        headers.insert(TRACEPARENT, GOOD.parse::<http::HeaderValue>().unwrap());
+        headers.insert(TRACESTATE, "a=1".parse::<http::HeaderValue>().unwrap());
         let before = headers.clone();
         let context = take(&mut headers).unwrap();
         assert_eq!(context.trace_id(), "4bf92f3577b34da6a3ce929d0e0e4736");
@@ -111,9 +113,9 @@ mod tests {
             &GOOD.replace("00f067aa0ba902b7", "0000000000000000"),
             &GOOD.replace('-', "_"),
         ] {
-            let mut headers = HeaderMap::new();
-            headers.insert(TRACEPARENT, bad.parse().unwrap());
-            headers.insert(TRACESTATE, "a=1".parse().unwrap());
+            let mut headers = Headers::new();
+            headers.insert(TRACEPARENT, bad.parse::<http::HeaderValue>().unwrap());
+            headers.insert(TRACESTATE, "a=1".parse::<http::HeaderValue>().unwrap());
             assert_eq!(take(&mut headers), None, "{bad}");
             assert!(headers.is_empty(), "{bad}");
         }
@@ -121,12 +123,12 @@ mod tests {
 
     #[test]
     fn two_parents_are_none_and_a_state_alone_is_nothing() {
-        let mut headers = HeaderMap::new();
-        headers.append(TRACEPARENT, GOOD.parse().unwrap());
-        headers.append(TRACEPARENT, GOOD.parse().unwrap());
+        let mut headers = Headers::new();
+        headers.append(TRACEPARENT, GOOD.parse::<http::HeaderValue>().unwrap());
+        headers.append(TRACEPARENT, GOOD.parse::<http::HeaderValue>().unwrap());
         assert_eq!(take(&mut headers), None);
         assert!(headers.is_empty());
-        headers.insert(TRACESTATE, "a=1".parse().unwrap());
+        headers.insert(TRACESTATE, "a=1".parse::<http::HeaderValue>().unwrap());
         assert_eq!(take(&mut headers), None);
         assert!(headers.is_empty());
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use http::HeaderMap;
+use bellwether_headers::Headers;
 
 use super::list;
 
@@ -26,7 +26,7 @@ pub struct BasicLogin {
 
 impl BasicLogin {
     /// Reads `Authorization: Basic`.
-    pub fn of(request: &HeaderMap) -> Option<Self> {
+    pub fn of(request: &Headers) -> Option<Self> {
         let decoded = BASE64_STANDARD
             .decode(list::credentials(request, "basic")?)
             .ok()?;

@@ -22,7 +22,7 @@ use std::time::Duration;
 use bellwether_core::limit::{RequestClass, wait_until};
 use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::{Deadline, Mode, Moment, Phase, Reason};
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderName, header};
 
 use super::attempt_guard::AttemptGuard;
 use super::cx::RequestCx;
@@ -30,9 +30,9 @@ use super::enter::Entered;
 use super::sticky;
 use super::worker::Worker;
 use bellwether_cluster::{Ask, Cluster, NoPick, Picked, QueueOptions, QueueRejection};
+use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;
 use bellwether_message::grpc;
-use bellwether_message::hygiene::HeaderFlags;
 use bellwether_snapshot::rate::{self, OverRateLimit};
 use bellwether_snapshot::{Fault, Route};
 use bellwether_telemetry::{ShedReason, ShedScope};
@@ -42,7 +42,7 @@ pub(super) fn admit(
     cx: &mut RequestCx,
     route: &Arc<Route>,
     entered: &Entered,
-    headers: &HeaderMap,
+    headers: &Headers,
 ) -> Result<(), Reason> {
     cx.priority = priority(cx, route, entered, headers);
     if !route.rate_limits.is_empty() {
@@ -62,7 +62,7 @@ pub(super) fn admit(
 }
 
 /// Injects the delay or the failure that the route is configured for. The delay does not count for the timeout.
-pub(super) async fn inject(cx: &mut RequestCx, fault: &Fault, headers: &HeaderMap) -> Result<(), Reason> {
+pub(super) async fn inject(cx: &mut RequestCx, fault: &Fault, headers: &Headers) -> Result<(), Reason> {
     if fault
         .only_with
         .as_ref()
@@ -96,10 +96,10 @@ pub(super) const ATTEMPT: HeaderName = HeaderName::from_static("x-bellwether-att
 
 /// Priority of a request: from a trusted peer, otherwise from the route. Retries of a proxy in front of this one count one
 /// class lower.
-fn priority(cx: &RequestCx, route: &Route, entered: &Entered, headers: &HeaderMap) -> Priority {
+fn priority(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers) -> Priority {
     match cx.view.hop.trust() {
         Trust::Trusted if entered.seen.any(HeaderFlags::OURS) => {
-            let said = headers.get(PRIORITY).map(HeaderValue::as_bytes);
+            let said = headers.get(PRIORITY).map(ValueRef::as_bytes);
             let attempt = 1 + u32::from(headers.contains_key(ATTEMPT));
             said.and_then(Priority::parse)
                 .unwrap_or(route.priority)
@@ -124,7 +124,7 @@ fn rate_limits(
     cx: &mut RequestCx,
     route: &Arc<Route>,
     entered: &Entered,
-    headers: &HeaderMap,
+    headers: &Headers,
 ) -> Result<(), Reason> {
     let source = entered.key_source(cx, route, headers);
     match rate::ask(&route.rate_limits, &source, cx.worker.id, cx.started) {
@@ -154,9 +154,9 @@ pub(super) fn request_class(entered: &Entered) -> RequestClass {
 }
 
 /// Detects from its head whether a response is a stream.
-pub(super) fn may_last(cx: &mut RequestCx, headers: &HeaderMap, attempt: &mut AttemptGuard) {
+pub(super) fn may_last(cx: &mut RequestCx, headers: &Headers, attempt: &mut AttemptGuard) {
     cx.seats.may_be_stream = grpc::is_grpc(headers);
-    let kind = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
+    let kind = headers.get(header::CONTENT_TYPE).map(ValueRef::as_bytes);
     if kind
         .is_some_and(|kind| kind.len() >= EVENTS.len() && kind[..EVENTS.len()].eq_ignore_ascii_case(EVENTS))
     {

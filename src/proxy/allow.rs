@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use bellwether_core::Reason;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use tokio::sync::Semaphore;
 
 use super::cx::RequestCx;
 use super::enter::Entered;
 use super::forward_auth;
 use super::transaction::RequestPath;
+use bellwether_headers::Headers;
 use bellwether_message::jwt::BearerToken;
 use bellwether_message::users::BasicLogin;
 use bellwether_message::{grpc, list};
@@ -60,7 +61,7 @@ impl AccessRefusal {
     }
 
     /// Response of the login service, or the reason of the proxy's own.
-    pub(super) fn respond(self, cx: &mut RequestCx, request: &HeaderMap) -> Result<Response<Bytes>, Reason> {
+    pub(super) fn respond(self, cx: &mut RequestCx, request: &Headers) -> Result<Response<Bytes>, Reason> {
         match self {
             Self::Address => Err(Reason::Denied),
             Self::Challenge(values) => {
@@ -92,7 +93,7 @@ pub(super) async fn check(
     cx: &mut RequestCx,
     rules: &[AccessRule],
     entered: &Entered,
-    headers: &mut HeaderMap,
+    headers: &mut Headers,
     path: RequestPath,
 ) -> Result<(), AccessRefusal> {
     let copied = || {
@@ -133,7 +134,7 @@ async fn try_rule(
     cx: &mut RequestCx,
     rule: &AccessRule,
     entered: &Entered,
-    headers: &HeaderMap,
+    headers: &Headers,
     path: RequestPath,
 ) -> Result<Option<String>, AccessRefusal> {
     if !rule.networks.admit(cx.client_ip) {
@@ -172,7 +173,7 @@ async fn try_rule(
     Ok(user)
 }
 
-async fn password(rule: &PasswordRule, headers: &HeaderMap) -> Result<String, AccessRefusal> {
+async fn password(rule: &PasswordRule, headers: &Headers) -> Result<String, AccessRefusal> {
     let challenge = || AccessRefusal::Challenge(vec![PasswordRule::CHALLENGE]);
     let login = BasicLogin::of(headers).ok_or_else(challenge)?;
     if let Some(is_right) = rule.file.remembered(&login) {
@@ -198,7 +199,7 @@ async fn password(rule: &PasswordRule, headers: &HeaderMap) -> Result<String, Ac
 
 async fn token(
     rule: &TokenRule,
-    headers: &HeaderMap,
+    headers: &Headers,
     since_epoch: Duration,
 ) -> Result<Option<String>, AccessRefusal> {
     // RFC 6750 §3.

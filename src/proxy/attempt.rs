@@ -10,7 +10,7 @@ use bellwether_core::blame::Ending;
 use bellwether_core::retry::{Exposure, RetryTrigger};
 use bellwether_core::turn::{TimeLimit, Upload};
 use bellwether_core::{Phase, Reason};
-use http::{StatusCode, response};
+use http::StatusCode;
 
 use super::attempt_guard::{AttemptGuard, BreakerPermit};
 use super::body::Streaming;
@@ -25,13 +25,13 @@ use bellwether_cluster::exchange::{
 };
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Cluster, Endpoint, Picked};
+use bellwether_headers::HeaderFlags;
 use bellwether_message::forwarded::Trust;
-use bellwether_message::hygiene::HeaderFlags;
 use bellwether_message::replay::ContentFailure;
 use bellwether_message::{fail, hygiene};
 use bellwether_net::wheel::Timer;
 use bellwether_telemetry::{CloseReason, UpstreamFailure};
-use bellwether_wire::Early;
+use bellwether_wire::{Early, ResponseParts};
 
 /// Interim responses that are passed on without delay. After that, one more is allowed with each second: enough for
 /// progress reports, not for a flood.
@@ -40,11 +40,9 @@ const INTERIMS: u64 = 100;
 /// An attempt with a response.
 #[derive(Debug)]
 pub(super) struct UpstreamResponse {
-    pub(super) head: Box<response::Parts>,
+    pub(super) head: ResponseParts,
     pub(super) rest: Box<Streaming>,
     pub(super) took: Timings,
-    /// Kinds of special headers that are present.
-    pub(super) seen: HeaderFlags,
 }
 
 /// An attempt without a response.
@@ -165,19 +163,17 @@ pub(super) async fn attempt(
             Ok(Ok(ReceivedHead::Interim(status, mut headers))) => {
                 interims += 1;
                 if interims <= INTERIMS + worker.tools.wheel.now().since(opened).as_secs() {
-                    let seen = hygiene::look(&headers);
-                    hygiene::clean_response(&mut headers, seen);
+                    hygiene::clean_response(&mut headers);
                     early.send(status, &headers);
                 }
             }
             Ok(Ok(ReceivedHead::Final(mut head))) => {
                 let took = took();
-                let seen = heard(cx, cluster, &mut guard, &mut head, translated.as_ref());
+                heard(cx, cluster, &mut guard, &mut head, translated.as_ref());
                 return Ok(UpstreamResponse {
                     head,
                     rest: Box::new(Streaming::new(exchange, guard)),
                     took,
-                    seen,
                 });
             }
             Ok(Err(error)) => {
@@ -277,9 +273,10 @@ fn start(
         },
     };
     let body = cx.replay.attempt();
-    let expecting;
+    let mut expecting;
     if cx.replay.awaits_continue() {
-        expecting = [outgoing.added, &[expect::EXPECT]].concat();
+        expecting = outgoing.added.clone();
+        expecting.append(expect::EXPECT.0, expect::EXPECT.1);
         outgoing.added = &expecting;
     }
     let exchange = Exchange::start(checkout, &outgoing, body)?;
@@ -319,21 +316,21 @@ async fn next_answer(
     .await
 }
 
-/// Records the response head. Returns which special headers are present.
+/// Records the response head.
 fn heard(
     cx: &RequestCx,
     cluster: &Cluster,
     guard: &mut AttemptGuard,
-    head: &mut response::Parts,
+    head: &mut ResponseParts,
     translated: Option<&Translated>,
-) -> HeaderFlags {
+) {
     let now = cx.worker.tools.wheel.recent();
-    let mut seen = hygiene::look(&head.headers);
+
     if let Some(route) = cx.route(&cx.view) {
-        guard.answered(head.status, &head.headers, seen, &route.failure_when, now);
+        guard.answered(head.status, &head.headers, &route.failure_when, now);
     }
     if cluster.settings.heeds_answers
-        && seen.any(HeaderFlags::OURS.or(HeaderFlags::ENVOY))
+        && head.headers.has(HeaderFlags::OURS.or(HeaderFlags::ENVOY))
         && fail::said(&head.headers).is_some()
     {
         guard.wishes_to_leave(now);
@@ -343,9 +340,7 @@ fn heard(
     }
     if let Some(translated) = translated {
         translated.answer(head);
-        seen = hygiene::look(&head.headers);
     }
-    seen
 }
 
 /// Result of an attempt that a time limit has ended. The limit alone determines whether a retry is possible; `ending` is

@@ -14,15 +14,15 @@ use bellwether_core::ejection::Probe;
 use bellwether_core::heartbeat::ReportedState;
 use bellwether_core::turn::Upload;
 use bellwether_core::{AttemptOutcome, Moment, Origin, outlier};
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 
 use super::cx::RequestCx;
 use super::spans::AttemptSpan;
 use super::worker::Worker;
 use bellwether_cluster::outliers::{Attempted, EventContext, kind_of};
 use bellwether_cluster::{Cluster, ClusterSeat, Picked};
+use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::grpc;
-use bellwether_message::hygiene::HeaderFlags;
 use bellwether_message::pushback::{Pushback, pushback};
 use bellwether_message::reply::REJECTED;
 use bellwether_snapshot::FailureWhen;
@@ -179,8 +179,8 @@ impl AttemptGuard {
     pub(super) fn answered(
         &mut self,
         status: StatusCode,
-        headers: &HeaderMap,
-        seen: HeaderFlags,
+        headers: &Headers,
+
         when: &FailureWhen,
         now: Moment,
     ) {
@@ -198,7 +198,7 @@ impl AttemptGuard {
         let (ending, hint) = match when.of_status(status, None) {
             AttemptOutcome::Success | AttemptOutcome::Slow => (Ending::Answered, None),
             // A Bellwether between this one and the endpoint said so for itself.
-            _ if seen.any(HeaderFlags::OURS) && headers.contains_key(REJECTED) => {
+            _ if headers.has(HeaderFlags::OURS) && headers.contains_key(REJECTED) => {
                 (Ending::RefusedFurtherOn, None)
             }
             _ => match when.of_status(status, self.hint(headers, now)) {
@@ -212,7 +212,7 @@ impl AttemptGuard {
             .state
             .last_response
             .record(when.of_status(status, None), now);
-        if seen.any(HeaderFlags::GRPC)
+        if headers.has(HeaderFlags::GRPC)
             && let Some(code) = grpc::GrpcCode::of(headers)
         {
             self.grpc(code.number(), when);
@@ -280,7 +280,7 @@ impl AttemptGuard {
         self.worker.tools.wheel.recent().since(head)
     }
 
-    fn hint(&self, headers: &HeaderMap, now: Moment) -> Option<Duration> {
+    fn hint(&self, headers: &Headers, now: Moment) -> Option<Duration> {
         match pushback(headers, self.worker.since_epoch(now))? {
             Pushback::After(wait) => Some(wait),
             Pushback::Never => None,

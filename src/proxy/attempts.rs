@@ -20,7 +20,7 @@ use bellwether_core::retry::{
 use bellwether_core::shed::Priority;
 use bellwether_core::turn::TimeLimit;
 use bellwether_core::{Moment, Phase, Reason};
-use http::{HeaderMap, Method};
+use http::Method;
 
 use super::attempt::{self, AttemptContext, AttemptTarget, FailedAttempt, UpstreamResponse};
 use super::attempt_guard::{event_cx, request_permit};
@@ -38,8 +38,7 @@ use super::worker::ConnectionView;
 use super::{admit, copy};
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, Cluster, Picked, Tried};
-use bellwether_message::forwarded::Added;
-use bellwether_message::hygiene::HeaderFlags;
+use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::pushback::pushback;
 use bellwether_message::reply::REJECTED;
 use bellwether_message::{deadline, grpc};
@@ -55,11 +54,10 @@ pub(super) async fn attempts(
     route: &Arc<Route>,
     target: &Target,
     entered: &Entered,
-    headers: &mut HeaderMap,
+    headers: &mut Headers,
     early: &Early,
 ) -> Result<Forwarded, Reason> {
-    let mut added = Added::new();
-    let mut request = Forwarding::new(view, cx, route, target, entered, headers, &mut added)?;
+    let mut request = Forwarding::new(view, cx, route, target, entered, headers)?;
     cx.wait_for_service(route);
     if request.cluster.leadership.is_some() {
         Box::pin(request.prepare_group(cx)).await?;
@@ -168,8 +166,7 @@ impl<'a> Forwarding<'a> {
         route: &'a Arc<Route>,
         target: &Target,
         entered: &'a Entered,
-        headers: &'a mut HeaderMap,
-        added: &'a mut Added,
+        headers: &'a mut Headers,
     ) -> Result<Self, Reason> {
         let id = choose_cluster(cx, route, target, entered, headers)?;
         let cluster = view.snapshot.cluster(id).ok_or(Reason::NoUpstream)?;
@@ -197,7 +194,7 @@ impl<'a> Forwarding<'a> {
             cluster,
             entered,
             writer: ResponseWriter::new(view, route, cluster, entered, headers),
-            head: RequestHead::prepare(cx, route, cluster, entered, headers, added, asked)?,
+            head: RequestHead::prepare(cx, route, cluster, entered, headers, asked)?,
             time_limit,
             hash,
             endpoint_breaker: route.breakers.at_endpoints(id),
@@ -694,7 +691,7 @@ fn choose_cluster(
     route: &Arc<Route>,
     target: &Target,
     entered: &Entered,
-    headers: &HeaderMap,
+    headers: &Headers,
 ) -> Result<ClusterId, Reason> {
     match target {
         Target::Cluster(id) | Target::Among(id, _) => Ok(*id),

@@ -10,11 +10,12 @@ use std::time::Duration;
 use bellwether_core::blame::{Ending, blame};
 use bellwether_core::breaker::{BreakerState, Permit, Traits};
 use bellwether_core::{AttemptOutcome, Moment, Origin, Reason};
-use http::{HeaderMap, Method};
+use http::Method;
 
 use super::attempt_guard::AttemptGuard;
 use super::body::Streaming;
 use super::cx::{RequestCx, VerdictAt};
+use bellwether_headers::Headers;
 use bellwether_message::grpc;
 use bellwether_message::operation::Operation;
 use bellwether_snapshot::{ActiveBreaker, FailureWhen, Guards};
@@ -83,7 +84,7 @@ impl RequestCx {
     }
 
     /// Determines whether the response head is enough for the breakers.
-    pub(super) fn judge_later(&mut self, headers: &HeaderMap, rest: &mut Streaming) {
+    pub(super) fn judge_later(&mut self, headers: &Headers, rest: &mut Streaming) {
         // All gRPC calls are POST.
         if self.method == Method::POST
             && self.record.grpc_status.is_none()

@@ -16,7 +16,7 @@ use bellwether_core::AttemptOutcome;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::shed::Priority;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http::{HeaderName, HeaderValue, Method};
 
 use super::cx::RequestCx;
 use super::request_head::UpstreamRequest;
@@ -25,6 +25,7 @@ use bellwether_cluster::exchange::{Checkout, Exchange, OutgoingRequest, Received
 use bellwether_cluster::outliers::{CopyResult, EventContext};
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, Cluster, Picked, Tried};
+use bellwether_headers::Headers;
 use bellwether_message::grpc;
 use bellwether_message::replay::ReplayUpload;
 use bellwether_snapshot::{FailureWhen, Route};
@@ -43,15 +44,15 @@ const COPY: HeaderName = HeaderName::from_static("x-bellwether-copy");
 struct Copied {
     method: Method,
     target: String,
-    headers: HeaderMap,
-    added: Vec<(HeaderName, HeaderValue)>,
+    headers: Headers,
+    added: Headers,
     content: Bytes,
 }
 
 impl Copied {
     fn of(request: &UpstreamRequest<'_>, content: Bytes, what_for: &'static str) -> Self {
-        let mut added = request.added.to_vec();
-        added.push((COPY, HeaderValue::from_static(what_for)));
+        let mut added = request.added.clone();
+        added.append(COPY, HeaderValue::from_static(what_for));
         Self {
             added,
             method: request.method.clone(),

@@ -23,6 +23,7 @@ use super::leader_lease::LeaseGuard;
 use super::trace::RequestTrace;
 use super::worker::{ConnectionView, Worker};
 use bellwether_cluster::ClusterSeat;
+use bellwether_headers::ValueRef;
 use bellwether_message::forwarded::{Scheme, Trust};
 use bellwether_message::operation::Operation;
 use bellwether_message::replay::Replay;
@@ -206,13 +207,13 @@ impl RequestCx {
         let head = &inbound.request;
         let millis = u64::try_from(worker.since_epoch(started).as_millis()).unwrap_or(0);
         let request_id = RequestId::keep_or_make(
-            head.headers(),
+            &head.headers,
             view.hop.trust(),
             millis,
             &mut worker.rng.borrow_mut(),
         );
         let client_ip = match view.hop.trust() {
-            Trust::Trusted => view.listener.trusted.client_ip(client, head.headers()),
+            Trust::Trusted => view.listener.trusted.client_ip(client, &head.headers),
             Trust::Untrusted => client,
         };
         let is_logged = view.snapshot.access_log.is_some() && view.listener.access_log;
@@ -223,9 +224,9 @@ impl RequestCx {
             client_ip,
             scheme: view.hop.scheme(),
             request_id,
-            method: head.method().clone(),
-            uri: head.uri().clone(),
-            version: head.version(),
+            method: head.method.clone(),
+            uri: head.uri.clone(),
+            version: head.version,
             is_grpc: false,
             replay: Replay::none(),
             route: None,
@@ -256,7 +257,7 @@ impl RequestCx {
             refusal: RefusalDetails::default(),
             record: RequestRecord {
                 user_agent: match is_logged {
-                    true => head.headers().get(header::USER_AGENT).cloned(),
+                    true => head.headers.get(header::USER_AGENT).map(ValueRef::to_value),
                     false => None,
                 },
                 ..RequestRecord::default()

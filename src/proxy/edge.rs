@@ -6,7 +6,7 @@ use std::pin::Pin;
 
 use bellwether_core::Reason;
 use bellwether_core::shed::OverloadLevel;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode, header};
 use http_body::Body as _;
 
 use super::body::Body;
@@ -17,6 +17,7 @@ use super::response_head::ClientResponse;
 use super::transaction::RequestPath;
 use super::worker::ConnectionView;
 use super::{allow, error_page, sticky};
+use bellwether_headers::Headers;
 use bellwether_message::compression::{BodyEncoder, CompressionRules, weaken_etag};
 use bellwether_message::{cors, list};
 use bellwether_snapshot::edge::EdgeRules;
@@ -32,7 +33,7 @@ pub(super) fn guard<'a>(
     cx: &'a mut RequestCx,
     rules: &'a EdgeRules,
     entered: &'a Entered,
-    headers: &'a mut HeaderMap,
+    headers: &'a mut Headers,
     path: RequestPath,
 ) -> Guarding<'a> {
     Box::pin(async move {

@@ -2,6 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, header};
 
+use bellwether_headers::{Headers, ValueRef};
 use bellwether_message::compression::ContentCoding;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::sticky::StickyEndpoint;
@@ -44,7 +45,7 @@ pub(super) struct ResponseEdits {
 }
 
 impl EdgeRequest {
-    pub(super) fn new(rules: &EdgeRules, headers: &HeaderMap, scheme: Scheme) -> Self {
+    pub(super) fn new(rules: &EdgeRules, headers: &Headers, scheme: Scheme) -> Self {
         Self {
             is_allowed: rules.allow.is_none(),
             wants_html: rules.error_page.is_some()
@@ -55,9 +56,8 @@ impl EdgeRequest {
             identity: HeaderMap::new(),
             cookies: headers
                 .get_all(header::COOKIE)
-                .iter()
                 .filter(|_| rules.is_sticky)
-                .cloned()
+                .map(ValueRef::to_value)
                 .collect(),
             sticky: None,
             edits: ResponseEdits {
@@ -80,7 +80,7 @@ impl EdgeRequest {
 
     /// Sets the headers from the login service.
     #[cold]
-    pub(super) fn write_identity(&self, headers: &mut HeaderMap) {
-        headers.extend(self.identity.clone());
+    pub(super) fn write_identity(&self, headers: &mut Headers) {
+        headers.insert_all(&self.identity);
     }
 }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Phase, Reason};
 use http::uri::Authority;
-use http::{HeaderMap, HeaderValue, Method, Request, Version, header};
+use http::{HeaderValue, Method, Version, header};
 use http_body::Body as _;
 
 use super::cx::RequestCx;
 use super::edge_request::EdgeRequest;
 use super::spans;
 use super::worker::ConnectionView;
+use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Scheme;
-use bellwether_message::hygiene::HeaderFlags;
 use bellwether_message::path::Spellings;
 use bellwether_message::redirect::RedirectedRequest;
 use bellwether_message::replay::Replay;
@@ -23,8 +23,8 @@ use bellwether_message::{grpc, hygiene, path, trace};
 use bellwether_route::{KeySource, RequestView};
 use bellwether_snapshot::Route;
 use bellwether_snapshot::edge::EdgeRules;
-use bellwether_wire::RequestBody;
 use bellwether_wire::http1::target::WrittenTarget;
+use bellwether_wire::{ReceivedRequest, RequestBody};
 
 /// A checked request.
 #[derive(Debug)]
@@ -128,7 +128,7 @@ impl Entered {
         &'a self,
         cx: &'a RequestCx,
         route: &'a Arc<Route>,
-        headers: &'a HeaderMap,
+        headers: &'a Headers,
     ) -> KeySource<'a> {
         KeySource {
             client_ip: cx.client_ip,
@@ -155,21 +155,16 @@ fn target_path(uri: &http::Uri) -> &str {
 pub(super) fn enter(
     view: &ConnectionView,
     cx: &mut RequestCx,
-    request: &mut Request<RequestBody>,
+    request: &mut ReceivedRequest<RequestBody>,
 ) -> Result<Entered, Reason> {
     if let Some(settings) = &view.snapshot.tracing {
         spans::begin(cx, settings, request);
     }
-    let body = std::mem::take(request.body_mut());
-    let (uri, version) = (std::mem::take(request.uri_mut()), request.version());
-    let extended = request
-        .extensions()
-        .get::<h2::ext::Protocol>()
-        .map(|protocol| protocol.as_str().to_owned());
-    let written = request.extensions_mut().remove::<WrittenTarget>();
-    let headers = request.headers_mut();
+    let body = std::mem::take(&mut request.body);
+    let (uri, version) = (std::mem::take(&mut request.uri), request.version);
+    let (extended, written) = (request.protocol.take(), request.written.take());
+    let headers = &mut request.headers;
     if version == Version::HTTP_2 {
-        hygiene::trim_values(headers);
         hygiene::join_cookies(headers);
     }
     let host = host_of(cx, &uri, headers, version)?;
@@ -181,10 +176,10 @@ pub(super) fn enter(
         return Err(Reason::MethodUnsupported);
     }
     let path = normal_path(cx, &uri)?;
-    let seen = hygiene::look(headers);
+    let seen = headers.flags();
     let upgrade = match &extended {
         Some(protocol) => Some(HeaderValue::from_str(protocol).or(Err(Reason::ClientProtocol))?),
-        None => hygiene::upgrade_asked(&cx.method, version, headers, seen),
+        None => hygiene::upgrade_asked(&cx.method, version, headers),
     };
     let request_view = RequestView {
         host: text(&host),
@@ -206,11 +201,11 @@ pub(super) fn enter(
     if seen.any(HeaderFlags::TRACE) {
         cx.record.trace = trace::take(headers);
     }
-    hygiene::clean_request(headers, view.hop.trust(), seen);
+    hygiene::clean_request(headers, view.hop.trust());
     cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
     cx.replay = content(view, cx, &host, headers, body)?;
-    if uri.authority().is_some() && !headers.contains_key(header::HOST) {
-        headers.insert(header::HOST, host.clone());
+    if uri.authority().is_some() && !seen.any(HeaderFlags::HOST) {
+        headers.append(header::HOST, &host);
     }
     Ok(Entered {
         host,
@@ -236,7 +231,7 @@ fn route_of(view: &ConnectionView, cx: &RequestCx, request: &RequestView<'_>) ->
 /// Route of a captured request that matches no configured one. The destination gets the protocol that the client spoke,
 /// except after TLS: there HTTP/2 was agreed with this proxy, and only gRPC shows that the destination speaks it.
 #[cold]
-fn to_original_destination(view: &ConnectionView, cx: &RequestCx, headers: &HeaderMap) -> Option<u32> {
+fn to_original_destination(view: &ConnectionView, cx: &RequestCx, headers: &Headers) -> Option<u32> {
     let appended = view.listener.capture.as_ref()?.unrouted.as_ref()?;
     let http1 = view.snapshot.routes.len().checked_sub(appended.len())?;
     let is_http2 = cx.version == Version::HTTP_2 && (cx.peer.tls.is_none() || grpc::is_grpc(headers));
@@ -247,7 +242,7 @@ fn to_original_destination(view: &ConnectionView, cx: &RequestCx, headers: &Head
 fn host_of(
     cx: &mut RequestCx,
     uri: &http::Uri,
-    headers: &HeaderMap,
+    headers: &Headers,
     version: Version,
 ) -> Result<HeaderValue, Reason> {
     let named = if version == Version::HTTP_2 {
@@ -262,7 +257,7 @@ fn host_of(
     match named {
         Some(named) => HeaderValue::from_str(named).or(Err(Reason::ClientProtocol)),
         None => {
-            let field = headers.get(header::HOST).cloned();
+            let field = headers.of_kind(HeaderFlags::HOST).next().map(ValueRef::to_value);
             Ok(field.unwrap_or(HeaderValue::from_static("")))
         }
     }
@@ -285,7 +280,7 @@ fn content(
     view: &ConnectionView,
     cx: &mut RequestCx,
     host: &HeaderValue,
-    headers: &HeaderMap,
+    headers: &Headers,
     body: RequestBody,
 ) -> Result<Replay, Reason> {
     let route = cx.route(view);
@@ -314,7 +309,7 @@ fn content(
 
 #[cold]
 #[inline(never)]
-fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &HeaderValue, headers: &HeaderMap) {
+fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &HeaderValue, headers: &Headers) {
     let scheme = cx.view.hop.client_scheme(headers, cx.client_ip);
     cx.edge = Some(Box::new(EdgeRequest::new(rules, headers, scheme)));
     if rules.error_page.is_some() {

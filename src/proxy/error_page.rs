@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use super::cx::RequestCx;
 use super::response_head::ClientResponse;
 use super::worker::ConnectionView;
+use bellwether_headers::Headers;
 use bellwether_message::reply::ErrorFormat;
 use bellwether_message::template::TemplateValues;
 use bellwether_snapshot::edge::ErrorPage;
@@ -28,18 +29,20 @@ pub(super) fn replace(
     else {
         return false;
     };
-    let refusal;
+    let own;
     let (status, original) = match &*outcome {
         // Responses of replicated clusters are assembled by the proxy.
         Ok(ClientResponse::Local(response)) if cx.cluster.is_some() && cx.record.reason.is_none() => {
-            (response.status(), response.headers())
+            own = Headers::from(response.headers());
+            (response.status(), &own)
         }
         // The response to a stalled client has to close the connection.
         Ok(ClientResponse::Local(_)) | Err(Reason::ClientTimeout | Reason::ClientClosed) => return false,
         Ok(ClientResponse::Forwarded(forwarded)) => (forwarded.head.status, &forwarded.head.headers),
         Err(reason) => {
-            refusal = cx.refusal(view, *reason, ErrorFormat::Text);
-            (refusal.status(), refusal.headers())
+            let refusal = cx.refusal(view, *reason, ErrorFormat::Text);
+            own = Headers::from(refusal.headers());
+            (refusal.status(), &own)
         }
     };
     let has_page = edge.is_allowed && page.statuses.iter().any(|range| range.contains(&status.as_u16()));
@@ -56,8 +59,9 @@ pub(super) fn replace(
         endpoint: "",
         tls_peer: cx.tls_peer().unwrap_or(""),
     };
-    let mut response = direct.response(&HeaderMap::new(), &values);
+    let mut response = direct.response(&Headers::new(), &values);
     complete(page, status, &mut response);
+    let original = original.to_map();
     let kept = original
         .iter()
         .filter(|(name, _)| is_kept(name) && !response.headers().contains_key(*name));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bellwether_core::{Moment, Reason};
 use bytes::Bytes;
-use http::{HeaderMap, Response, StatusCode};
+use http::{Response, StatusCode};
 
 use super::cx::RequestCx;
 use super::enter::Entered;
@@ -18,6 +18,7 @@ use super::repeat::may_be_sent_twice;
 use super::response_head::ClientResponse;
 use super::worker::ConnectionView;
 use super::{attempts, error_page};
+use bellwether_headers::Headers;
 use bellwether_message::direct_response::DirectResponse;
 use bellwether_message::grpc;
 use bellwether_snapshot::{FallbackTo, Route, Target};
@@ -33,7 +34,7 @@ pub(super) async fn fall_back(
     cx: &mut RequestCx,
     route: &Arc<Route>,
     entered: &Entered,
-    headers: &mut HeaderMap,
+    headers: &mut Headers,
     early: &Early,
     reason: Reason,
 ) -> Result<ClientResponse, Reason> {
@@ -92,7 +93,7 @@ fn start_over(cx: &mut RequestCx, reason: Reason, began: Moment) {
 }
 
 /// True if the request can be sent to the fallback.
-fn may_follow(cx: &RequestCx, route: &Route, entered: &Entered, headers: &HeaderMap) -> bool {
+fn may_follow(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers) -> bool {
     cx.attempts == 0
         || (cx.replay.is_repeatable()
             && (!cx.may_have_acted() || may_be_sent_twice(cx, route, entered, headers)))
@@ -103,7 +104,7 @@ fn direct(
     cx: &mut RequestCx,
     route: &Route,
     entered: &Entered,
-    headers: &HeaderMap,
+    headers: &Headers,
     answer: &DirectResponse,
     reason: Reason,
 ) -> Response<Bytes> {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bellwether_core::Reason;
-use http::{HeaderMap, HeaderValue};
+use http::HeaderValue;
 
 use super::admit::over_limit;
 use super::cx::RequestCx;
@@ -15,6 +15,7 @@ use super::enter::Entered;
 use bellwether_cluster::fleet::client_key;
 use bellwether_cluster::fleet::link::StoreLost;
 use bellwether_cluster::group::sessions::{SessionTerms, Store};
+use bellwether_headers::Headers;
 use bellwether_snapshot::rate::put_back;
 use bellwether_snapshot::{Route, SharedLimits};
 
@@ -24,7 +25,7 @@ pub(super) async fn ask_limits(
     route: &Arc<Route>,
     shared: &SharedLimits,
     entered: &Entered,
-    headers: &HeaderMap,
+    headers: &Headers,
 ) -> Result<(), Reason> {
     let (worker, now) = (Rc::clone(&cx.worker), cx.started);
     let mut draw = shared.draw(&entered.key_source(cx, route, headers), worker.id, now);
@@ -79,7 +80,7 @@ impl StoredSession {
         route: &Arc<Route>,
         cluster: &str,
         entered: &Entered,
-        headers: &HeaderMap,
+        headers: &Headers,
     ) -> Result<Option<Self>, Reason> {
         let (Some(store), Store::Memory(keys)) = (&terms.fleet, &terms.store) else {
             return Ok(None);

@@ -10,16 +10,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http::{HeaderName, HeaderValue, Response};
 use http_body::Body as _;
 
 use super::admit::PRIORITY;
 use super::cx::RequestCx;
 use super::enter::Entered;
 use super::transaction::{InternalRequest, RequestPath};
+use bellwether_headers::{Headers, ValueRef};
+use bellwether_message::request_id::REQUEST_ID;
 use bellwether_net::PeerInfo;
 use bellwether_snapshot::edge::LoginService;
-use bellwether_wire::{Early, Inbound, Reply, RequestBody};
+use bellwether_wire::{Early, Inbound, ReceivedRequest, Reply, RequestBody};
 
 /// Greatest size of a login service's response in bytes.
 const MAX_BODY: usize = 1 << 20;
@@ -42,23 +44,20 @@ const WITHHELD: [&str; 12] = [
 ];
 
 /// Letters of a header's name as CGI and its successors read it: `x_user` is `x-user`.
-fn letters(name: &HeaderName) -> impl Iterator<Item = u8> {
-    name.as_str()
-        .bytes()
-        .map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' })
+fn letters(name: &[u8]) -> impl Iterator<Item = u8> {
+    name.iter().map(|byte| {
+        if byte.is_ascii_alphanumeric() {
+            byte.to_ascii_lowercase()
+        } else {
+            b'-'
+        }
+    })
 }
 
 /// Removes headers in all spellings that a service may take for these names.
-pub(super) fn remove(headers: &mut HeaderMap, names: impl Iterator<Item = impl Borrow<HeaderName>>) {
+pub(super) fn remove(headers: &mut Headers, names: impl Iterator<Item = impl Borrow<HeaderName>>) {
     for name in names {
-        let found: Vec<_> = headers
-            .keys()
-            .filter(|sent| letters(sent).eq(letters(name.borrow())))
-            .cloned()
-            .collect();
-        for sent in found {
-            headers.remove(sent);
-        }
+        headers.retain(|sent| letters(sent.name).ne(letters(name.borrow().as_ref())));
     }
 }
 
@@ -66,17 +65,15 @@ fn request(
     cx: &RequestCx,
     login: &LoginService,
     entered: &Entered,
-    sent: &HeaderMap,
-) -> Option<Request<RequestBody>> {
-    let is_withheld = |name| {
+    sent: &Headers,
+) -> Option<ReceivedRequest<RequestBody>> {
+    let is_withheld = |name: &[u8]| {
         WITHHELD
             .iter()
             .any(|start| letters(name).take(start.len()).eq(start.bytes()))
     };
-    let passed = sent.iter().filter(|(name, _)| !is_withheld(*name));
-    let mut headers: HeaderMap = passed
-        .map(|(name, value)| (name.clone(), value.clone()))
-        .collect();
+    let mut headers = sent.clone();
+    headers.retain(|line| !is_withheld(line.name));
     // The path by which the route was chosen, so that `/public/../admin` does not pass a rule for `/public`.
     let uri = match entered.query() {
         Some(query) => format!("{}?{query}", entered.path()),
@@ -95,17 +92,18 @@ fn request(
         ("x-forwarded-proto", cx.edge.as_ref()?.scheme.as_str()),
         ("x-forwarded-uri", &uri),
     ] {
-        headers.insert(name, HeaderValue::from_str(value).ok()?);
+        headers.insert(HeaderName::from_static(name), ValueRef::new(value.as_bytes())?);
     }
     headers.insert(
         PRIORITY,
         HeaderValue::from_static(cx.route(&cx.view)?.priority.name()),
     );
-    cx.request_id.write(&mut headers);
-    let mut request = Request::new(RequestBody::Empty);
-    *request.uri_mut() = login.target.clone();
-    *request.headers_mut() = headers;
-    Some(request)
+    headers.insert(REQUEST_ID, cx.request_id.to_value());
+    Some(ReceivedRequest {
+        uri: login.target.clone(),
+        headers,
+        ..ReceivedRequest::default()
+    })
 }
 
 /// Asks the login service about a request, and returns its complete response.
@@ -116,7 +114,7 @@ pub(super) async fn ask(
     cx: &RequestCx,
     login: &LoginService,
     entered: &Entered,
-    headers: &HeaderMap,
+    headers: &Headers,
     path: RequestPath,
 ) -> Result<Response<Bytes>, String> {
     let request = Box::new(request(cx, login, entered, headers).ok_or("the request cannot be described")?);
@@ -135,7 +133,6 @@ pub(super) async fn ask(
         inbound: Inbound {
             request,
             early: Early::None,
-            head_bytes: 0,
         },
     });
     let Reply { head, mut body, .. } = reply.await;
@@ -151,7 +148,7 @@ pub(super) async fn ask(
         }
     }
     match head.status.as_u16() {
-        200..500 => Ok(Response::from_parts(*head, content.into())),
+        200..500 => Ok(head.with_body(content.into())),
         status => Err(format!("status {status}")),
     }
 }

@@ -14,7 +14,7 @@ use bellwether_core::group::{
     Basis, ConsistencyLevel, Leader, LeaderRouting, Member, Need, Operation, RouteTo, RoutingInput, Set,
 };
 use bellwether_core::{Moment, Phase, Reason};
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderName, HeaderValue, header};
 
 use super::cx::{RequestCx, RoutedTo};
 use super::enter::Entered;
@@ -27,7 +27,8 @@ use bellwether_cluster::Cluster;
 use bellwether_cluster::group::queue::{LeaderQueue, Pass};
 use bellwether_cluster::group::sessions::{SessionTerms, Store};
 use bellwether_cluster::group::{GroupSnapshot, Leadership, question};
-use bellwether_message::{hygiene, session};
+use bellwether_headers::{HeaderFlags, Headers};
+use bellwether_message::session;
 use bellwether_net::wheel::Wheel;
 use bellwether_route::combined_hash;
 use bellwether_snapshot::{self as snapshot, Route};
@@ -74,7 +75,7 @@ impl GroupRequest {
         cluster: &Cluster,
         entered: &Entered,
         target: &str,
-        headers: &mut HeaderMap,
+        headers: &mut Headers,
         time_limit: Option<Duration>,
     ) -> Result<Option<Self>, Reason> {
         let Some(leadership) = &cluster.leadership else {
@@ -95,14 +96,14 @@ impl GroupRequest {
             true => Some(0),
             false => headers
                 .get(header::CONTENT_LENGTH)
-                .and_then(|length| length.to_str().ok()?.parse().ok()),
+                .and_then(|length| length.as_str()?.parse().ok()),
         };
-        let has_ours = entered.seen.any(hygiene::HeaderFlags::OURS);
+        let has_ours = entered.seen.any(HeaderFlags::OURS);
         let mut tokens = session::take(headers, has_ours, &cluster.name);
         let mut policy = leadership.policy(&route.consistency);
         if has_ours {
             headers.remove(OPERATION);
-            if let Some(asked) = headers.remove(CONSISTENCY) {
+            if let Some(asked) = headers.take(CONSISTENCY) {
                 policy.level = strengthened(policy.level, &asked, route.session.is_some());
             }
         }
@@ -335,9 +336,9 @@ impl GroupRequest {
     /// Refuses a client whose session has lost what it had seen. The client begins anew with the token that it is given.
     pub(super) async fn turn_away(&mut self, cx: &mut RequestCx, cluster: &Cluster) -> Reason {
         if let Some(session) = &mut self.session {
-            let mut given = Box::default();
+            let mut given = Headers::new();
             session.give(cx, cluster, &mut given).await;
-            cx.refusal.headers = Some(given);
+            cx.refusal.headers = Some(Box::new(given.to_map()));
         }
         Reason::PositionLost
     }
@@ -376,7 +377,7 @@ fn client_hash(
     route: &Arc<Route>,
     terms: &SessionTerms,
     entered: &Entered,
-    headers: &HeaderMap,
+    headers: &Headers,
 ) -> Option<u64> {
     match &terms.store {
         Store::Memory(keys) => {

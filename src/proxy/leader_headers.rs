@@ -6,15 +6,16 @@ use std::fmt::Write as _;
 use bellwether_core::Reason;
 use bellwether_core::group::fence::WriteOutcome;
 use bellwether_core::group::{Basis, ConsistencyLevel};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderValue, StatusCode};
 
 use super::leader::{CONSISTENCY, GroupRequest};
 use super::session::RequestSession;
+use bellwether_headers::Headers;
 use bellwether_message::reply::OUTCOME;
 
 impl GroupRequest {
     /// Tells the system how fresh the response to a read must be, where it wants to be told. Returns the new target.
-    pub(super) fn freshen<'a>(&self, target: Cow<'a, str>, headers: &mut HeaderMap) -> Cow<'a, str> {
+    pub(super) fn freshen<'a>(&self, target: Cow<'a, str>, headers: &mut Headers) -> Cow<'a, str> {
         if self.is_write() {
             return target;
         }
@@ -35,7 +36,7 @@ impl GroupRequest {
     }
 
     /// Stamps a write with the epoch of the leader that it is meant for.
-    pub(super) fn stamp(&self, headers: &mut HeaderMap) -> Result<(), Reason> {
+    pub(super) fn stamp(&self, headers: &mut Headers) -> Result<(), Reason> {
         let (Some(name), Some(leader), true) = (
             &self.leadership.epoch_header,
             self.routing.leader(),
@@ -49,7 +50,7 @@ impl GroupRequest {
     }
 
     /// Labels a response: with the outcome of a write that failed, and with a consistency that is less than was promised.
-    pub(super) fn label(&self, status: StatusCode, headers: &mut HeaderMap) {
+    pub(super) fn label(&self, status: StatusCode, headers: &mut Headers) {
         if self.is_write() && status.as_u16() >= 500 && !headers.contains_key(OUTCOME) {
             headers.insert(OUTCOME, HeaderValue::from_static(WriteOutcome::Unknown.name()));
         }

@@ -70,7 +70,7 @@ use std::time::Duration;
 use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Phase, Reason};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderValue, Method, Response, StatusCode, header};
 
 pub use body::Body;
 use cx::RequestCx;
@@ -78,6 +78,7 @@ use response_head::ClientResponse;
 use worker::ConnectionView;
 pub use worker::{Crowd, Worker};
 
+use bellwether_headers::Headers;
 use bellwether_message::forwarded::Trust;
 use bellwether_message::hygiene::BadAuthority;
 use bellwether_message::template::TemplateValues;
@@ -88,7 +89,9 @@ use bellwether_snapshot::replication::{CopyOrder, CopyQueue};
 use bellwether_snapshot::{Action, Listener, Route, Target};
 use bellwether_store::OwnedTransaction;
 use bellwether_store::late_writes::LateWrites;
-use bellwether_wire::{Early, Inbound, LocalFuture, Refusal, Reply, RequestBody, Service, boxed};
+use bellwether_wire::{
+    Early, Inbound, LocalFuture, ReceivedRequest, Refusal, Reply, RequestBody, ResponseParts, Service, boxed,
+};
 
 /// Service of one downstream connection.
 #[derive(Debug)]
@@ -141,11 +144,11 @@ impl Frontend {
     async fn answer(
         view: &ConnectionView,
         cx: &mut RequestCx,
-        request: &mut Request<RequestBody>,
+        request: &mut ReceivedRequest<RequestBody>,
         early: &Early,
     ) -> Result<ClientResponse, Reason> {
         let entered = enter::enter(view, cx, request)?;
-        let headers = request.headers_mut();
+        let headers = &mut request.headers;
         cx.phase.set(Phase::Route);
         let route = cx.route(view).ok_or(Reason::NoRoute)?;
         // Outside `act`, so that a refused request gets no fallback.
@@ -178,7 +181,7 @@ impl Frontend {
         cx: &mut RequestCx,
         route: &Arc<Route>,
         entered: &enter::Entered,
-        headers: &mut HeaderMap,
+        headers: &mut Headers,
         early: &Early,
     ) -> Result<ClientResponse, Reason> {
         admit::admit(cx, route, entered, headers)?;
@@ -292,7 +295,7 @@ impl Service for Frontend {
                     let format = cx
                         .refusal
                         .format
-                        .unwrap_or_else(|| reply::format(request.headers()));
+                        .unwrap_or_else(|| reply::format(&request.headers));
                     let mut response = cx.refusal(&view, reason, format);
                     if reason == Reason::ClientTimeout {
                         // Otherwise the rest of the body would have to be waited for (RFC 9110 §15.5.9).
@@ -340,7 +343,7 @@ impl Service for Frontend {
 /// Sends a response that the proxy itself has made.
 fn local(view: &ConnectionView, mut cx: Box<RequestCx>, response: Response<Bytes>) -> Reply<Body> {
     let (head, content) = response.into_parts();
-    let mut head = Box::new(head);
+    let mut head = ResponseParts::from(head);
     cx.record.status = head.status.as_u16();
     cx.answered();
     if let Some(route) = cx.route(view) {

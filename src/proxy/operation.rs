@@ -4,9 +4,10 @@ use std::borrow::Cow;
 
 use bellwether_core::Reason;
 use bellwether_core::group::Operation;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 
 use super::cx::RequestCx;
+use bellwether_headers::Headers;
 use bellwether_message::operation::{AvailableContent, Classification, Head, PEEK};
 use bellwether_message::path;
 use bellwether_snapshot::Route;
@@ -16,7 +17,7 @@ pub(super) async fn operation(
     cx: &mut RequestCx,
     route: &Route,
     target: &str,
-    headers: &HeaderMap,
+    headers: &Headers,
 ) -> Result<Operation, Reason> {
     let method = cx.method.clone();
     let (path, query) = match target.split_once('?') {

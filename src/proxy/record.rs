@@ -249,7 +249,6 @@ pub(super) fn record_refusal(
     let inbound = Inbound {
         request: Box::default(),
         early: Early::None,
-        head_bytes: 0,
     };
     let peer = PeerInfo {
         peer: SocketAddr::new(client, 0).into(),

@@ -8,6 +8,7 @@ use http::{HeaderMap, Method, Response};
 
 use super::cx::RequestCx;
 use super::worker::ConnectionView;
+use bellwether_headers::Headers;
 use bellwether_message::operation::Operation;
 use bellwether_message::reply::{ErrorFormat, ErrorReply};
 
@@ -65,7 +66,7 @@ impl RequestCx {
     }
 
     /// Writes the headers about the client's rate limits.
-    pub(super) fn write_rate_limit(&self, headers: &mut HeaderMap) {
+    pub(super) fn write_rate_limit(&self, headers: &mut Headers) {
         if let (Some(standing), Some(route)) = (&self.rate_limit, self.route(&self.view)) {
             standing.write_to(&route.rate_limits, &route.shared_limits, headers);
         }

@@ -3,17 +3,18 @@
 //! Repeating must be harmless: because of the method, because of an idempotency key, or because the route says so. Rules
 //! that do not depend on HTTP are in [`bellwether_core::retry`].
 
-use http::{HeaderMap, Method};
+use http::Method;
 
 use super::cx::RequestCx;
 use super::enter::Entered;
+use bellwether_headers::Headers;
 use bellwether_message::operation::Operation;
 use bellwether_message::repeatable::{Repeatable, repeatable};
 use bellwether_snapshot::{FallbackTo, Retry, RetryMethods, Route};
 use bellwether_telemetry::FallbackCause;
 
 /// True if the route's retry settings cover this request.
-pub(super) fn may_repeat(retry: &Retry, method: &Method, entered: &Entered, headers: &HeaderMap) -> bool {
+pub(super) fn may_repeat(retry: &Retry, method: &Method, entered: &Entered, headers: &Headers) -> bool {
     if entered.upgrade.is_some() {
         return false;
     }
@@ -25,12 +26,7 @@ pub(super) fn may_repeat(retry: &Retry, method: &Method, entered: &Entered, head
 }
 
 /// True if the request may be sent to the fallback too, also on a route without retries.
-pub(super) fn may_be_sent_twice(
-    cx: &RequestCx,
-    route: &Route,
-    entered: &Entered,
-    headers: &HeaderMap,
-) -> bool {
+pub(super) fn may_be_sent_twice(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers) -> bool {
     // A GET that writes is not idempotent.
     let is_false = cx.method.is_safe() && cx.operation() == Operation::Write;
     match &route.retry {
@@ -41,7 +37,7 @@ pub(super) fn may_be_sent_twice(
 }
 
 /// True if the fallback replaces a response that was worth a retry, if there is none.
-pub(super) fn is_replaced(cx: &RequestCx, route: &Route, entered: &Entered, headers: &HeaderMap) -> bool {
+pub(super) fn is_replaced(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers) -> bool {
     let Some(fallback) = route.fallback.as_ref().filter(|_| !cx.is_fallback) else {
         return false;
     };

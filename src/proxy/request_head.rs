@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use bellwether_core::shed::Priority;
 use bellwether_core::{Deadline, Reason};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use http::{HeaderValue, Method, header};
 
 use super::admit;
 use super::cx::RequestCx;
 use super::enter::Entered;
 use bellwether_cluster::Cluster;
-use bellwether_message::forwarded::Added;
+use bellwether_headers::Headers;
 use bellwether_message::{deadline, hygiene, reply};
 use bellwether_snapshot::{EXPIRED, Route};
 use bellwether_telemetry::DeadlineStage;
@@ -29,9 +29,9 @@ pub(super) struct RequestHead<'a> {
     entered: &'a Entered,
     method: Method,
     target: Cow<'a, str>,
-    pub(super) headers: &'a mut HeaderMap,
-    /// Headers that the proxy adds.
-    added: &'a mut Added,
+    pub(super) headers: &'a mut Headers,
+    /// Headers that the proxy adds. Kept apart, so that no decision takes them for the client's.
+    added: Headers,
     /// Deadline that the client has set.
     asked: deadline::ClientDeadline,
 }
@@ -41,9 +41,9 @@ pub(super) struct RequestHead<'a> {
 pub(super) struct UpstreamRequest<'a> {
     pub(super) method: &'a Method,
     pub(super) target: &'a str,
-    pub(super) headers: &'a HeaderMap,
+    pub(super) headers: &'a Headers,
     /// Headers that the proxy adds, after those.
-    pub(super) added: &'a [(HeaderName, HeaderValue)],
+    pub(super) added: &'a Headers,
     pub(super) upgrade: Option<&'a HeaderValue>,
     /// The client uses extended CONNECT.
     pub(super) extended: bool,
@@ -56,8 +56,8 @@ impl<'a> RequestHead<'a> {
         route: &Arc<Route>,
         cluster: &Cluster,
         entered: &'a Entered,
-        headers: &'a mut HeaderMap,
-        added: &'a mut Added,
+        headers: &'a mut Headers,
+
         asked: deadline::ClientDeadline,
     ) -> Result<Self, Reason> {
         let target = entered
@@ -66,21 +66,22 @@ impl<'a> RequestHead<'a> {
         if route.session.is_some() {
             cx.scheme = cx.view.hop.client_scheme(headers, cx.client_ip);
         }
-        cx.view.hop.write(headers, added, &entered.host, cx.client_ip);
+        let mut added = Headers::with_capacity(8, 320);
+        cx.view
+            .hop
+            .write(headers, &mut added, &entered.host, cx.client_ip);
         if let Some(edge) = &cx.edge {
             // Once more, because names such as `x-forwarded-user` have just been removed.
             edge.write_identity(headers);
         }
-        added.push(hygiene::via(cx.version));
-        cx.request_id.replace(headers, added);
+        added.append(header::VIA, hygiene::via(cx.version));
+        cx.request_id.replace(headers, &mut added);
         if route.priority != Priority::Normal && !headers.contains_key(admit::PRIORITY) {
             let word = HeaderValue::from_static(route.priority.name());
-            added.push((admit::PRIORITY, word));
+            added.append(admit::PRIORITY, word);
         }
         if !route.request_headers.is_empty() {
-            for (name, value) in added.drain(..) {
-                headers.append(name, value);
-            }
+            headers.append_all(&std::mem::take(&mut added));
             cx.refusal.format = Some(reply::format(headers));
             let mut values = entered.values(cx, &route.name);
             values.cluster = &cluster.name;
@@ -101,12 +102,12 @@ impl<'a> RequestHead<'a> {
     }
 
     /// Returns the target and the headers.
-    pub(super) fn parts(&mut self) -> (&str, &mut HeaderMap) {
+    pub(super) fn parts(&mut self) -> (&str, &mut Headers) {
         (&self.target, self.headers)
     }
 
     /// Edits target and headers.
-    pub(super) fn edit(&mut self, edit: impl FnOnce(Cow<'a, str>, &mut HeaderMap) -> Cow<'a, str>) {
+    pub(super) fn edit(&mut self, edit: impl FnOnce(Cow<'a, str>, &mut Headers) -> Cow<'a, str>) {
         let target = std::mem::take(&mut self.target);
         self.target = edit(target, self.headers);
     }
@@ -150,8 +151,7 @@ impl<'a> RequestHead<'a> {
         };
         let due = cx.answer_due().map_or(Deadline::NEVER, Deadline::at);
         if let Some(left) = due.forwarded(now) {
-            let last = &cx.worker.deadline;
-            deadline::write_to(self.headers, self.added, left, self.asked.grpc, last);
+            deadline::write_to(self.headers, &mut self.added, left, self.asked.grpc);
         }
     }
 
@@ -161,7 +161,7 @@ impl<'a> RequestHead<'a> {
             method: &self.method,
             target: &self.target,
             headers: self.headers,
-            added: self.added,
+            added: &self.added,
             upgrade: self.entered.upgrade.as_ref(),
             extended: self.entered.extended,
         }

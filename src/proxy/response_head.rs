@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bellwether_core::group::fence::WriteOutcome;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, response};
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 use super::attempt::UpstreamResponse;
 use super::body::{Body, Streaming};
@@ -16,13 +16,14 @@ use super::enter::Entered;
 use super::worker::ConnectionView;
 use super::{admit, upgrade};
 use bellwether_cluster::Cluster;
+use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;
-use bellwether_message::hygiene::{self, HeaderFlags};
+use bellwether_message::hygiene;
 use bellwether_message::pushback::{Pushback, pushback};
 use bellwether_message::reply::{Detail, OUTCOME};
 use bellwether_message::template::TemplateValues;
 use bellwether_snapshot::Route;
-use bellwether_wire::Reply;
+use bellwether_wire::{Reply, ResponseParts};
 
 /// Header that tells a Bellwether in front of this one that retries have failed already.
 pub(super) const NO_RETRY: HeaderName = HeaderName::from_static("x-bellwether-no-retry");
@@ -39,7 +40,7 @@ pub(super) enum ClientResponse {
 
 /// The response of an endpoint in the form that the client gets.
 pub(super) struct Forwarded {
-    pub(super) head: Box<response::Parts>,
+    pub(super) head: ResponseParts,
     rest: Box<Streaming>,
     idle: Option<Duration>,
     /// Protocol of an accepted upgrade.
@@ -63,7 +64,7 @@ impl<'a> ResponseWriter<'a> {
         route: &'a Route,
         cluster: &'a Cluster,
         entered: &'a Entered,
-        headers: &HeaderMap,
+        headers: &Headers,
     ) -> Self {
         let is_asked = entered.seen.any(HeaderFlags::OURS) && headers.contains_key(DEBUG);
         Self {
@@ -82,21 +83,18 @@ impl<'a> ResponseWriter<'a> {
         has_retried: bool,
     ) -> Forwarded {
         let UpstreamResponse {
-            mut head,
-            mut rest,
-            seen,
-            ..
+            mut head, mut rest, ..
         } = answered;
         record(cx, &head, &mut rest);
         let switched = self.upgrade.filter(|_| upgrade::is_accepted(cx, &head));
         let protocol = match switched {
-            Some(_) => head.headers.get(header::UPGRADE).cloned(),
+            Some(_) => head.headers.get(header::UPGRADE).map(ValueRef::to_value),
             None => None,
         };
         if cx.seats.route.is_some() || cx.seats.cluster.is_some() || self.cluster.is_limited() {
             admit::may_last(cx, &head.headers, &mut rest.attempt);
         }
-        hygiene::clean_response(&mut head.headers, seen);
+        hygiene::clean_response(&mut head.headers);
         if let Some(protocol) = protocol {
             head.headers.insert(header::UPGRADE, protocol);
         }
@@ -115,7 +113,7 @@ impl<'a> ResponseWriter<'a> {
         }
     }
 
-    fn edit(&self, cx: &RequestCx, headers: &mut HeaderMap) {
+    fn edit(&self, cx: &RequestCx, headers: &mut Headers) {
         let endpoint = cx
             .endpoint
             .and_then(|index| self.cluster.endpoints.get(index as usize));
@@ -137,7 +135,7 @@ impl<'a> ResponseWriter<'a> {
 }
 
 /// Records the response, and reports it to the breakers.
-fn record(cx: &mut RequestCx, head: &response::Parts, rest: &mut Streaming) {
+fn record(cx: &mut RequestCx, head: &ResponseParts, rest: &mut Streaming) {
     cx.record.status = head.status.as_u16();
     cx.record.grpc_status = rest.attempt.grpc_status();
     cx.breaker.ending = rest.attempt.ending();
@@ -155,7 +153,7 @@ fn record(cx: &mut RequestCx, head: &response::Parts, rest: &mut Streaming) {
 }
 
 /// Tells clients and trusted proxies whether repeating a failed request makes sense.
-fn say_what_became_of_it(cx: &RequestCx, head: &mut response::Parts, has_retried: bool) {
+fn say_what_became_of_it(cx: &RequestCx, head: &mut ResponseParts, has_retried: bool) {
     if head.status.as_u16() >= 500 {
         // Meant for a Bellwether in front of this one; other clients do not get it.
         match cx.view.hop.trust() {
@@ -179,12 +177,7 @@ fn say_what_became_of_it(cx: &RequestCx, head: &mut response::Parts, has_retried
     }
 }
 
-fn write_debug_fields(
-    cx: &RequestCx,
-    cluster: &Cluster,
-    values: &TemplateValues<'_>,
-    headers: &mut HeaderMap,
-) {
+fn write_debug_fields(cx: &RequestCx, cluster: &Cluster, values: &TemplateValues<'_>, headers: &mut Headers) {
     let mut write = |name: &'static str, value: &str| {
         if let Ok(value) = HeaderValue::from_str(value) {
             headers.insert(HeaderName::from_static(name), value);

@@ -11,13 +11,14 @@ use std::sync::Arc;
 
 use bellwether_core::group::token::{GroupId, Past, Token, TokenEntry};
 use bellwether_core::group::{Epoch, GroupEvent, Lineage, Need, Position};
-use http::{HeaderMap, HeaderValue};
+use http::HeaderValue;
 
 use super::cx::RequestCx;
 use super::fleet::StoredSession;
 use bellwether_cluster::Cluster;
 use bellwether_cluster::group::Leadership;
 use bellwether_cluster::group::sessions::{SessionTerms, Store};
+use bellwether_headers::Headers;
 use bellwether_message::session::{self, Unbelieved};
 use bellwether_telemetry::SessionToken;
 
@@ -145,7 +146,7 @@ impl RequestSession {
     }
 
     /// Tells endpoints what the session must see, where they understand that.
-    pub(super) fn write_to(&self, headers: &mut HeaderMap) {
+    pub(super) fn write_to(&self, headers: &mut Headers) {
         let Some(name) = &self.terms.told else { return };
         match &self.need {
             Needed::Position(_, position) => {
@@ -154,7 +155,7 @@ impl RequestSession {
                 }
             }
             // Clients may not set this header themselves.
-            Needed::Nothing | Needed::Leader | Needed::Unprovable => drop(headers.remove(name)),
+            Needed::Nothing | Needed::Leader | Needed::Unprovable => headers.remove(name),
         }
     }
 
@@ -228,7 +229,7 @@ impl RequestSession {
     }
 
     /// Gives the client what it has seen, if that is more than it had; for a client that keeps nothing, the store gets it.
-    pub(super) async fn give(&mut self, cx: &RequestCx, cluster: &Cluster, headers: &mut HeaderMap) {
+    pub(super) async fn give(&mut self, cx: &RequestCx, cluster: &Cluster, headers: &mut Headers) {
         let is_kept = matches!(self.terms.store, Store::Client(_)) || self.stored.is_some();
         if !self.has_news || !is_kept {
             return;

@@ -10,24 +10,29 @@ use std::cell::Cell;
 use bellwether_core::Reason;
 use bellwether_core::blame::Ending;
 use http::uri::Authority;
-use http::{HeaderMap, Method, Request, Version, header};
+use http::{Method, Version, header};
 
 use super::cx::RequestCx;
 use super::trace::{RequestTrace, TraceClock};
 use super::worker::Worker;
 use bellwether_cluster::Cluster;
+use bellwether_headers::Headers;
 use bellwether_message::grpc::GrpcCode;
 use bellwether_message::propagation::{SpanIds, TraceFormats};
 use bellwether_message::trace::TRACESTATE;
 use bellwether_snapshot::TraceSettings;
 use bellwether_telemetry::{OtlpSpan, SpanKind};
-use bellwether_wire::RequestBody;
+use bellwether_wire::{ReceivedRequest, RequestBody};
 
 /// Decides whether a request is traced. If so, its headers name the server span from now on, which makes that the parent
 /// of mirrors and of the steps of a transaction.
 #[inline(never)]
-pub(super) fn begin(cx: &mut RequestCx, settings: &TraceSettings, request: &mut Request<RequestBody>) {
-    let headers = request.headers_mut();
+pub(super) fn begin(
+    cx: &mut RequestCx,
+    settings: &TraceSettings,
+    request: &mut ReceivedRequest<RequestBody>,
+) {
+    let headers = &mut request.headers;
     let parent = settings.formats.read(headers);
     if !parent
         .is_sampled
@@ -47,12 +52,9 @@ pub(super) fn begin(cx: &mut RequestCx, settings: &TraceSettings, request: &mut 
     };
     let parent = parent.ids.map(|parent| parent.span);
     let mut span = OtlpSpan::new(SpanKind::Server, ids.trace, ids.span, parent, clock.since_epoch);
-    let state = headers
-        .get_all(TRACESTATE)
-        .iter()
-        .filter(|_| settings.formats.w3c);
+    let state = headers.get_all(TRACESTATE).filter(|_| settings.formats.w3c);
     let state = state
-        .filter_map(|line| line.to_str().ok())
+        .filter_map(|line| line.as_str())
         .collect::<Vec<_>>()
         .join(",");
     span.trace_state(&state);
@@ -70,7 +72,7 @@ pub(super) fn begin(cx: &mut RequestCx, settings: &TraceSettings, request: &mut 
     }));
 }
 
-fn describe_request(span: &mut OtlpSpan, cx: &RequestCx, headers: &HeaderMap) {
+fn describe_request(span: &mut OtlpSpan, cx: &RequestCx, headers: &Headers) {
     let host = || Authority::try_from(headers.get(header::HOST)?.as_bytes()).ok();
     if let Some(authority) = cx.uri.authority().cloned().or_else(host) {
         span.text("server.address", authority.host().trim_matches(['[', ']']));
@@ -162,7 +164,7 @@ impl AttemptSpan {
 
     /// Copies the headers, with this span as the parent. Trace headers that the route has removed stay away.
     #[cold]
-    pub(super) fn headers(&self, shared: &HeaderMap) -> HeaderMap {
+    pub(super) fn headers(&self, shared: &Headers) -> Headers {
         let mut headers = shared.clone();
         self.formats.present_in(shared).write(self.ids, &mut headers);
         headers

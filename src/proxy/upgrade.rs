@@ -9,7 +9,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bellwether_core::{Phase, Reason};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, response};
+use http::{HeaderValue, Method, StatusCode, Version, header};
 
 use super::attempt_guard::AttemptGuard;
 use super::body::Body;
@@ -18,16 +18,17 @@ use super::leader_lease::LeaseGuard;
 use super::request_head::UpstreamRequest;
 use super::worker::Worker;
 use bellwether_cluster::exchange::{Checkout, Exchange, OutgoingRequest};
+use bellwether_headers::Headers;
 use bellwether_message::hygiene::WEBSOCKET;
 use bellwether_net::wheel::Wheel;
 use bellwether_wire::tunnel::{self, Carried, TunnelDecision, TunnelEnd, TunnelObserver};
 use bellwether_wire::websocket::{self, Frames};
-use bellwether_wire::{Reply, Tunnel};
+use bellwether_wire::{Reply, ResponseParts, Tunnel};
 
 /// An upgrade that is translated between the protocols of client and endpoint.
 #[derive(Debug)]
 pub(super) struct Translated {
-    headers: HeaderMap,
+    headers: Headers,
     way: TranslationWay,
 }
 
@@ -54,7 +55,7 @@ pub(super) fn translate(request: &UpstreamRequest<'_>, http2: bool, worker: &Wor
         (true, true) | (false, false) => None,
         (false, true) => {
             let mut headers = request.headers.clone();
-            let key = headers.remove(header::SEC_WEBSOCKET_KEY);
+            let key = headers.take(header::SEC_WEBSOCKET_KEY);
             let accept = key.and_then(|key| HeaderValue::from_str(&accept_value(key.as_bytes())).ok());
             Some(Translated {
                 headers,
@@ -91,7 +92,7 @@ impl Translated {
     }
 
     /// Translates the response back for the client.
-    pub(super) fn answer(&self, head: &mut response::Parts) {
+    pub(super) fn answer(&self, head: &mut ResponseParts) {
         match &self.way {
             TranslationWay::Up { accept } if head.status.is_success() => {
                 head.status = StatusCode::SWITCHING_PROTOCOLS;
@@ -111,7 +112,7 @@ impl Translated {
 }
 
 /// True if the endpoint has accepted the upgrade, in the client's protocol.
-pub(super) fn is_accepted(cx: &RequestCx, head: &response::Parts) -> bool {
+pub(super) fn is_accepted(cx: &RequestCx, head: &ResponseParts) -> bool {
     match cx.version {
         Version::HTTP_2 => cx.method == Method::CONNECT && head.status.is_success(),
         _ => head.status == StatusCode::SWITCHING_PROTOCOLS,
@@ -156,7 +157,7 @@ impl TunnelObserver for Writes {
 /// Response that opens the tunnel.
 pub(super) fn reply(
     protocol: &HeaderValue,
-    head: Box<response::Parts>,
+    head: ResponseParts,
     exchange: Exchange,
     mut guard: AttemptGuard,
     idle: Option<Duration>,

@@ -11,7 +11,6 @@ use bellwether_core::{Moment, Prng};
 use super::leader_lease::LeaderLeases;
 use bellwether_cluster::fleet::link::FleetLink;
 use bellwether_cluster::pool::Pools;
-use bellwether_message::deadline::LastDeadline;
 use bellwether_message::forwarded::{Hop, Scheme, Trust};
 use bellwether_message::request_id::RequestId;
 use bellwether_net::PeerInfo;
@@ -49,8 +48,6 @@ pub struct Worker {
     pub cut_off: Rc<Drain>,
     /// Last time that a large exchange was aborted for lack of memory.
     pub cut: Cell<Moment>,
-    /// Deadline that was written last.
-    pub deadline: LastDeadline,
     /// Wall clock minus monotonic clock, and when they were last compared.
     pub wall: Cell<(Duration, Moment)>,
 }

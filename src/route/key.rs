@@ -6,7 +6,8 @@
 
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderName, header};
+use bellwether_headers::Headers;
+use http::{HeaderName, header};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -63,7 +64,7 @@ pub struct KeySource<'a> {
     /// Identity in the client's certificate.
     pub tls_peer: Option<&'a str>,
     /// Fields of the request.
-    pub headers: &'a HeaderMap,
+    pub headers: &'a Headers,
 }
 
 impl HashKey {
@@ -200,10 +201,9 @@ pub fn key_parts(keys: &[HashKey], source: &KeySource<'_>, mut add: impl FnMut(&
 }
 
 /// The value of a cookie (RFC 6265 section 4.2.1), without surrounding quotes.
-fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
+fn cookie<'a>(headers: &'a Headers, name: &str) -> Option<&'a [u8]> {
     headers
         .get_all(header::COOKIE)
-        .iter()
         .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
         .find_map(|pair| {
             pair.trim_ascii()
@@ -246,7 +246,7 @@ fn decoded(raw: &[u8], read: impl FnOnce(&[u8]) -> bool) -> bool {
 mod tests {
     use super::*;
 
-    fn with<'a>(headers: &'a HeaderMap, query: Option<&'a str>) -> KeySource<'a> {
+    fn with<'a>(headers: &'a Headers, query: Option<&'a str>) -> KeySource<'a> {
         KeySource {
             client_ip: [192, 0, 2, 7].into(),
             host: "Shop.example",
@@ -282,9 +282,15 @@ mod tests {
     #[test]
     fn the_hash_of_a_key_never_changes() {
         // Values of XXH3-64; if this fails, clients change sides at the next update.
-        let mut headers = HeaderMap::new();
-        headers.append("cookie", "a=1; sid=\"abc\"".parse().unwrap());
-        headers.append("cookie", "other=2".parse().unwrap());
+        let mut headers = Headers::new();
+        headers.append(
+            http::HeaderName::from_static("cookie"),
+            "a=1; sid=\"abc\"".parse::<http::HeaderValue>().unwrap(),
+        );
+        headers.append(
+            http::HeaderName::from_static("cookie"),
+            "other=2".parse::<http::HeaderValue>().unwrap(),
+        );
         let source = with(&headers, Some("q=a%2Bb&q=second"));
         assert_eq!(HashKey::Cookie("sid".into()).hash(&source), Some(xxh3_64(b"abc")));
         assert_eq!(HashKey::Cookie("other".into()).hash(&source), Some(xxh3_64(b"2")));
@@ -296,15 +302,21 @@ mod tests {
 
     #[test]
     fn a_bucket_is_one_value_of_all_keys_and_a_customer_of_ipv6_is_one_client() {
-        let (mut one, mut other) = (HeaderMap::new(), HeaderMap::new());
-        one.append("x-tenant", "acme".parse().unwrap());
-        other.append("x-tenant", "zeta".parse().unwrap());
+        let (mut one, mut other) = (Headers::new(), Headers::new());
+        one.append(
+            http::HeaderName::from_static("x-tenant"),
+            "acme".parse::<http::HeaderValue>().unwrap(),
+        );
+        other.append(
+            http::HeaderName::from_static("x-tenant"),
+            "zeta".parse::<http::HeaderValue>().unwrap(),
+        );
         let tenant = [HashKey::Header(HeaderName::from_static("x-tenant"))];
-        let of = |headers: &HeaderMap, seed| bucket_hash(&tenant, &with(headers, None), seed);
+        let of = |headers: &Headers, seed| bucket_hash(&tenant, &with(headers, None), seed);
         assert_eq!(of(&one, 7), of(&one.clone(), 7));
         assert_ne!(of(&one, 7), of(&other, 7));
         assert_ne!(of(&one, 7), of(&one, 8), "nobody outside can compute it");
-        assert_ne!(of(&one, 7), of(&HeaderMap::new(), 7));
+        assert_ne!(of(&one, 7), of(&Headers::new(), 7));
 
         let from = |ip: &str| {
             let source = KeySource {
@@ -323,8 +335,11 @@ mod tests {
     fn parts_of_different_requests_never_look_the_same() {
         let keys = [HashKey::Cookie("a".into()), HashKey::Cookie("b".into())];
         let of = |cookie: &'static str| {
-            let mut headers = HeaderMap::new();
-            headers.insert("cookie", http::HeaderValue::from_static(cookie));
+            let mut headers = Headers::new();
+            headers.insert(
+                http::HeaderName::from_static("cookie"),
+                http::HeaderValue::from_static(cookie),
+            );
             let mut parts = Vec::new();
             key_parts(&keys, &with(&headers, None), |part| parts.extend_from_slice(part));
             parts
@@ -337,7 +352,7 @@ mod tests {
 
     #[test]
     fn the_first_key_that_is_there_decides() {
-        let headers = HeaderMap::new();
+        let headers = Headers::new();
         let source = with(&headers, None);
         let keys = [HashKey::Cookie("sid".into()), HashKey::ClientIp];
         assert_eq!(first_hash(&keys, &source), HashKey::ClientIp.hash(&source));
@@ -349,8 +364,11 @@ mod tests {
     fn who_has_nothing_to_hash_has_no_hash() {
         let keys = [HashKey::Cookie("sid".into()), HashKey::Query("user".into())];
         let of = |cookie: &'static str, query| {
-            let mut headers = HeaderMap::new();
-            headers.insert("cookie", http::HeaderValue::from_static(cookie));
+            let mut headers = Headers::new();
+            headers.insert(
+                http::HeaderName::from_static("cookie"),
+                http::HeaderValue::from_static(cookie),
+            );
             combined_hash(&keys, &with(&headers, query))
         };
         assert_eq!(of("other=1", None), None);

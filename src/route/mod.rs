@@ -22,7 +22,8 @@ mod split;
 
 use std::net::IpAddr;
 
-use http::{HeaderMap, Method};
+use bellwether_headers::Headers;
+use http::Method;
 
 pub use self::host::{HostPattern, HostPatternError};
 pub use self::key::{HashKey, HashKeyError, KeySource, bucket_hash, combined_hash, first_hash, key_parts};
@@ -43,7 +44,7 @@ pub struct RequestView<'a> {
     /// Method; case matters (RFC 9110 section 9.1).
     pub method: &'a Method,
     /// Fields of the request.
-    pub headers: &'a HeaderMap,
+    pub headers: &'a Headers,
     /// Address of the client, after trusted proxies.
     pub client_ip: IpAddr,
 }

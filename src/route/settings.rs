@@ -4,6 +4,7 @@
 //! once meets a condition when one of its values does, and `present: false` when there is none. Query names and values are
 //! compared decoded (`%20` and `+` are spaces); field values unchanged.
 
+use bellwether_headers::ValueRef;
 use http::{HeaderName, Method, header};
 use ipnet::IpNet;
 
@@ -87,7 +88,7 @@ impl GrpcMatch {
         let content_type = view
             .headers
             .get(header::CONTENT_TYPE)
-            .map(http::HeaderValue::as_bytes)
+            .map(ValueRef::as_bytes)
             .unwrap_or_default();
         let is_grpc = content_type
             .get(..16)
@@ -255,7 +256,6 @@ fn header_matches(view: &RequestView<'_>, name: &HeaderName, wanted: &ValueMatch
         wanted => view
             .headers
             .get_all(name)
-            .iter()
             .any(|value| wanted.matches(value.as_bytes())),
     }
 }

@@ -1,5 +1,6 @@
 //! The compiled table against the plain rule, on random tables and requests, and a few stories by hand.
 
+use bellwether_headers::Headers;
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -70,7 +71,7 @@ struct Asked {
     path: String,
     query: Option<String>,
     method: Method,
-    headers: HeaderMap,
+    headers: Headers,
     client_ip: IpAddr,
 }
 
@@ -134,13 +135,16 @@ fn asked() -> impl Strategy<Value = Asked> {
         select(vec!["10.1.2.3", "::ffff:10.1.2.3", "192.0.2.1"]),
     )
         .prop_map(|(host, path, query, method, values, grpc, ip)| {
-            let mut headers = HeaderMap::new();
+            let mut headers = Headers::new();
             for value in values {
-                headers.append("x-h", http::HeaderValue::from_static(value));
+                headers.append(
+                    http::HeaderName::from_static("x-h"),
+                    http::HeaderValue::from_static(value),
+                );
             }
             if grpc {
                 headers.insert(
-                    "content-type",
+                    http::HeaderName::from_static("content-type"),
                     http::HeaderValue::from_static("application/grpc+proto"),
                 );
             }
@@ -178,7 +182,7 @@ proptest! {
         let asks = MatchSettings { query: vec![("q".into(), ValueMatch::Present(true))], ..Default::default() };
         let routes = vec![star, api, asks];
         let table = RouteTable::new(routes.clone()).unwrap();
-        let headers = HeaderMap::new();
+        let headers = Headers::new();
         let view = RequestView {
             host: &host, path: &path, query: Some(&query), method: &Method::GET, headers: &headers,
             client_ip: [127, 0, 0, 1].into(),
@@ -187,7 +191,7 @@ proptest! {
     }
 }
 
-fn get<'a>(host: &'a str, path: &'a str, headers: &'a HeaderMap) -> RequestView<'a> {
+fn get<'a>(host: &'a str, path: &'a str, headers: &'a Headers) -> RequestView<'a> {
     RequestView {
         host,
         path,
@@ -211,7 +215,7 @@ fn the_first_route_wins_even_when_a_later_one_is_more_precise() {
         },
     ])
     .unwrap();
-    assert_eq!(table.find(&get("h", "/exact", &HeaderMap::new())), Some(0));
+    assert_eq!(table.find(&get("h", "/exact", &Headers::new())), Some(0));
     assert_eq!(table.len(), 2);
     assert!(!table.is_empty());
 }
@@ -220,7 +224,7 @@ fn the_first_route_wins_even_when_a_later_one_is_more_precise() {
 fn an_empty_table_matches_nothing() {
     let table = RouteTable::new(Vec::new()).unwrap();
     assert!(table.is_empty());
-    assert_eq!(table.find(&get("h", "/", &HeaderMap::new())), None);
+    assert_eq!(table.find(&get("h", "/", &Headers::new())), None);
 }
 
 #[test]
@@ -243,7 +247,7 @@ fn the_nearest_routes_come_with_what_they_lack() {
         },
     ];
     let table = RouteTable::new(routes.clone()).unwrap();
-    let headers = HeaderMap::new();
+    let headers = Headers::new();
     let view = get("shop.example", "/orders", &headers);
     assert_eq!(table.find(&view), None);
     let near = table.nearest(&view, 3);
@@ -274,7 +278,7 @@ fn thousands_of_expressions_are_one_automaton() {
         })
         .collect();
     let table = RouteTable::new(routes).unwrap();
-    let headers = HeaderMap::new();
+    let headers = Headers::new();
     assert_eq!(table.find(&get("h", "/r499/12", &headers)), Some(499));
     assert_eq!(table.find(&get("h", "/r499/x", &headers)), None);
 }

@@ -115,7 +115,6 @@ impl World {
             leases: Rc::default(),
             cut_off: Rc::default(),
             cut: Cell::new(Moment::ZERO),
-            deadline: Default::default(),
             wall: Cell::new((Duration::ZERO, Moment::ZERO)),
         });
         let listener = (worker.reader.current(), Arc::clone(&snapshot.listeners[0]));
@@ -285,7 +284,7 @@ fn of_http2() -> http2::server::Http2Settings {
 /// Answers with the length of the content once it has all of it.
 fn storing() -> Rc<impl Service> {
     service(|inbound: Inbound| async move {
-        match collect(&mut inbound.request.into_body()).await {
+        match collect(&mut { inbound.request.body }).await {
             Ok(content) => text(200, content.len().to_string()),
             Err(error) => text(400, error.to_string()),
         }
@@ -308,9 +307,7 @@ fn chatting(tools: &Toolbox, heard: &Rc<Cell<usize>>) -> Rc<impl Service> {
         let (tools, heard) = (tools.clone(), Rc::clone(&heard));
         async move {
             tokio::task::spawn_local(async move {
-                let content = collect(&mut inbound.request.into_body())
-                    .await
-                    .expect("all of it");
+                let content = collect(&mut { inbound.request.body }).await.expect("all of it");
                 heard.set(heard.get() + content.len());
             });
             let mut trailers = HeaderMap::new();
@@ -438,9 +435,7 @@ fn the_time_for_the_answer_begins_with_the_last_byte_of_the_upload() {
         world.answer(
             Speaks::Http1,
             &service(|inbound: Inbound| async move {
-                collect(&mut inbound.request.into_body())
-                    .await
-                    .expect("all of it");
+                collect(&mut { inbound.request.body }).await.expect("all of it");
                 std::future::pending().await
             }),
         );

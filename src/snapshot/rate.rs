@@ -10,9 +10,10 @@ use std::time::Duration;
 use bellwether_core::buckets::Buckets;
 use bellwether_core::rate::{Rate, Remaining, RetryAfter};
 use bellwether_core::{Mode, Moment};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
 
 use super::shared_rate::SharedLimits;
+use bellwether_headers::Headers;
 use bellwether_route::{HashKey, KeySource, bucket_hash};
 use bellwether_telemetry::{RateMetrics, WorkerId};
 
@@ -198,12 +199,7 @@ impl RateLimit {
 impl RateLimitStatus {
     /// Adds the response headers with the remaining quota, after any such headers of the service. `shared` are the limits that
     /// the route has besides its own.
-    pub fn write_to(
-        &self,
-        limits: &[RateLimit],
-        shared: &Option<Box<SharedLimits>>,
-        headers: &mut HeaderMap,
-    ) {
+    pub fn write_to(&self, limits: &[RateLimit], shared: &Option<Box<SharedLimits>>, headers: &mut Headers) {
         let others = || shared.as_ref()?.limits.get(self.limit - limits.len());
         let Some(limit) = limits.get(self.limit).or_else(others) else {
             return;
@@ -249,8 +245,11 @@ pub(super) mod tests {
     }
 
     fn ask_as(limits: &[RateLimit], user: &'static str) -> Result<Option<RateLimitStatus>, OverRateLimit> {
-        let mut headers = HeaderMap::new();
-        headers.insert("x-user", HeaderValue::from_static(user));
+        let mut headers = Headers::new();
+        headers.insert(
+            http::HeaderName::from_static("x-user"),
+            HeaderValue::from_static(user),
+        );
         let source = KeySource {
             client_ip: [192, 0, 2, 1].into(),
             host: "a",
@@ -293,13 +292,13 @@ pub(super) mod tests {
             limit(&recorder, "route", 9, Mode::Enforce),
             limit(&recorder, "header:x-user", 3, Mode::Enforce),
         ];
-        let mut headers = HeaderMap::new();
+        let mut headers = Headers::new();
         ask_as(&limits, "a")
             .unwrap()
             .unwrap()
             .write_to(&limits, &None, &mut headers);
-        assert_eq!(headers["ratelimit-policy"], "\"header:x-user\";q=3;w=60");
-        assert_eq!(headers["ratelimit"], "\"header:x-user\";r=2;t=20");
+        assert_eq!(headers.to_map()["ratelimit-policy"], "\"header:x-user\";q=3;w=60");
+        assert_eq!(headers.to_map()["ratelimit"], "\"header:x-user\";r=2;t=20");
     }
 
     #[test]

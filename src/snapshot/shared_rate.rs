@@ -134,7 +134,7 @@ impl RateLimitStatus {
 #[cfg(test)]
 mod tests {
     use bellwether_core::Mode;
-    use http::HeaderMap;
+    use bellwether_headers::Headers;
 
     use super::super::rate::tests::limit;
     use super::*;
@@ -172,7 +172,7 @@ mod tests {
 
     const NOW: Moment = Moment::from_nanos(1_000_000_000);
 
-    fn client(headers: &HeaderMap) -> KeySource<'_> {
+    fn client(headers: &Headers) -> KeySource<'_> {
         KeySource {
             client_ip: [192, 0, 2, 1].into(),
             host: "a",
@@ -186,7 +186,7 @@ mod tests {
 
     /// A request, and what the store says of each bucket that it is asked for.
     fn ask(limits: &SharedLimits, used: Option<&[u64]>) -> (usize, Result<u32, u64>) {
-        let headers = HeaderMap::new();
+        let headers = Headers::new();
         let mut draw = limits.draw(&client(&headers), W0, NOW);
         let asked = limits.question(&draw).len();
         if let Some(used) = used.filter(|_| asked > 0) {
@@ -227,7 +227,7 @@ mod tests {
         for _ in 0..5 {
             assert!(ask(&limits, Some(&[0, 2 * each(2)])).1.is_err());
         }
-        let headers = HeaderMap::new();
+        let headers = Headers::new();
         let route = &limits.limits[0];
         let left = route.take(route.key(&client(&headers)), W0, NOW);
         assert_eq!(left.map(|left| left.requests), Ok(8));

@@ -8,6 +8,7 @@
 
 pub mod http1;
 pub mod http2;
+mod parts;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod tunnel;
@@ -24,10 +25,12 @@ use std::time::Duration;
 
 use bellwether_core::shed::{Overload, OverloadLevel};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, response};
+use http::{HeaderValue, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 
+use bellwether_headers::Headers;
 use bellwether_net::wheel::{Timer, Wheel};
+pub use parts::{ReceivedRequest, ResponseParts};
 pub use tunnel::Tunnel;
 
 /// Reason why a body is incomplete.
@@ -68,12 +71,10 @@ impl From<h2::Error> for BodyError {
 /// Request as it arrived, with the parts of its connection that the response may need.
 #[derive(Debug)]
 pub struct Inbound {
-    /// Head and body. The URI of HTTP/2 requests carries scheme and authority.
-    pub request: Box<Request<RequestBody>>,
+    /// Head and body.
+    pub request: Box<ReceivedRequest<RequestBody>>,
     /// Sender for interim responses.
     pub early: Early,
-    /// Length of the head on the wire in bytes; 0 where the protocol hides it.
-    pub head_bytes: u64,
 }
 
 /// Body of a request.
@@ -186,7 +187,7 @@ pub enum Early {
 
 impl Early {
     /// Forwards one interim response. Errors are ignored here, because the connection reports them.
-    pub fn send(&self, status: StatusCode, headers: &HeaderMap) {
+    pub fn send(&self, status: StatusCode, headers: &Headers) {
         match self {
             Self::None => {}
             Self::Http1(interim) => interim.send(status, headers),
@@ -198,7 +199,7 @@ impl Early {
 /// Final response.
 pub struct Reply<B> {
     /// Status and fields; framing and connection management are written by the connection.
-    pub head: Box<response::Parts>,
+    pub head: ResponseParts,
     /// The content.
     pub body: B,
     /// For an accepted upgrade: the function that runs on the raw stream after the head is sent.
@@ -226,7 +227,7 @@ impl<B> From<Response<B>> for Reply<B> {
     fn from(response: Response<B>) -> Self {
         let (head, body) = response.into_parts();
         Self {
-            head: Box::new(head),
+            head: head.into(),
             body,
             tunnel: None,
             idle: None,

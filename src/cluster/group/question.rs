@@ -22,6 +22,7 @@ use http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
 use serde_json::Value;
 
 use super::user::Login;
+use bellwether_headers::AnyHeaders;
 use bellwether_message::grpc::GrpcCode;
 use bellwether_message::protobuf;
 use bellwether_net::tls::ClientTls;
@@ -511,10 +512,10 @@ impl FactLocation {
     }
 
     /// Value at this place in a message, as text.
-    pub fn read(&self, headers: &HeaderMap, body: Option<&Value>) -> Option<String> {
+    pub fn read(&self, headers: &impl AnyHeaders, body: Option<&Value>) -> Option<String> {
         match self {
             Self::Json(pointer) => in_json(body?.pointer(pointer)?),
-            Self::Header(name) => headers.get(name)?.to_str().ok().map(str::to_owned),
+            Self::Header(name) => headers.get(name)?.as_str().map(str::to_owned),
         }
     }
 

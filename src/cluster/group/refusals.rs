@@ -15,6 +15,7 @@ use http::{HeaderMap, HeaderName, StatusCode, header};
 use serde_json::{Map, Value};
 
 use crate::endpoint::Endpoint;
+use bellwether_headers::Headers;
 use bellwether_message::grpc::{self, GRPC_MESSAGE, GrpcCode};
 use bellwether_net::SocketAddress;
 
@@ -76,7 +77,7 @@ pub struct PartialResponse<'a> {
     /// Status of the response.
     pub status: StatusCode,
     /// Header fields.
-    pub headers: &'a HeaderMap,
+    pub headers: &'a Headers,
     /// Content, if it is short and was requested.
     pub content: &'a [u8],
     /// Trailers, if there was no content before them.
@@ -123,7 +124,7 @@ impl MemberNames for Endpoint {
 
 impl Refusals {
     /// Part of a response that is needed beyond the head.
-    pub fn needs(&self, status: StatusCode, headers: &HeaderMap) -> Needs {
+    pub fn needs(&self, status: StatusCode, headers: &Headers) -> Needs {
         if grpc::is_grpc(headers) {
             return match self.looks_at_calls() && GrpcCode::of(headers).is_none() {
                 true => Needs::Trailers,
@@ -134,7 +135,7 @@ impl Refusals {
             return Needs::Nothing;
         }
         let length = headers.get(header::CONTENT_LENGTH);
-        let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
+        let length = length.and_then(|length| length.as_str()?.parse().ok());
         match length {
             Some(length @ 1..=MOST_CONTENT) => Needs::Content(length),
             _ => Needs::Nothing,
@@ -142,7 +143,7 @@ impl Refusals {
     }
 
     /// True if a response with this head can be a refusal; most cannot, and need no further check.
-    pub fn may_be(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+    pub fn may_be(&self, status: StatusCode, headers: &Headers) -> bool {
         let mut ranges = [&self.statuses, &self.redirects, &self.behind]
             .into_iter()
             .flatten();
@@ -155,7 +156,7 @@ impl Refusals {
     }
 
     /// True if the content of the response asks for another instance.
-    fn is_replay(&self, headers: &HeaderMap) -> bool {
+    fn is_replay(&self, headers: &Headers) -> bool {
         let kind = headers.get(header::CONTENT_TYPE).filter(|_| self.replays);
         kind.is_some_and(|kind| {
             let kind = kind.as_bytes().split(|byte| *byte == b';').next();
@@ -172,7 +173,7 @@ impl Refusals {
     ) -> Option<MemberRefusal> {
         let status = answer.status.as_u16();
         let is_one_of = |ranges: &[RangeInclusive<u16>]| ranges.iter().any(|range| range.contains(&status));
-        let field = |name: &HeaderName| answer.headers.get(name)?.to_str().ok();
+        let field = |name: &HeaderName| answer.headers.get(name)?.as_str();
         if is_one_of(&self.redirects)
             && let Some(location) = field(&header::LOCATION)
         {
@@ -224,7 +225,8 @@ impl Refusals {
     }
 
     fn is_grpc_refusal(&self, answer: PartialResponse<'_>) -> bool {
-        let mut parts = [Some(answer.headers), answer.trailers].into_iter().flatten();
+        let trailers = answer.trailers.map(Headers::from);
+        let mut parts = [Some(answer.headers), trailers.as_ref()].into_iter().flatten();
         let Some((code, fields)) = parts.find_map(|fields| Some((GrpcCode::of(fields)?, fields))) else {
             return false;
         };
@@ -237,7 +239,9 @@ impl Refusals {
         if self.grpc_texts.is_empty() {
             return true;
         }
-        let message = fields.get(&GRPC_MESSAGE).map(grpc::decode_message);
+        let message = fields
+            .get(&GRPC_MESSAGE)
+            .map(|message| grpc::decode_message(&message.to_value()));
         let details = fields
             .get(&GRPC_DETAILS)
             .and_then(|value| grpc::from_base64(value.as_bytes()));
@@ -250,8 +254,8 @@ impl Refusals {
 }
 
 /// Epoch that an upstream has seen, if it refuses a write with an older one.
-pub fn seen_epoch(headers: &HeaderMap) -> Option<Epoch> {
-    headers.get(&STALE_EPOCH)?.to_str().ok()?.parse().ok()
+pub fn seen_epoch(headers: &Headers) -> Option<Epoch> {
+    headers.get(&STALE_EPOCH)?.as_str()?.parse().ok()
 }
 
 fn contains(content: &[u8], text: &str) -> bool {
@@ -398,7 +402,7 @@ mod tests {
         }
     }
 
-    fn fields(fields: &[(&'static str, &str)]) -> HeaderMap {
+    fn fields(fields: &[(&'static str, &str)]) -> Headers {
         let fields = fields.iter().map(|(name, value)| {
             (
                 HeaderName::from_static(name),
@@ -605,7 +609,7 @@ mod tests {
             status: StatusCode::OK,
             headers: &headers,
             content: b"",
-            trailers: Some(&trailers),
+            trailers: Some(&trailers.to_map()),
         };
         let refusal = refusals.read(answer, 0, &members());
         assert_eq!(refusal, Some(MemberRefusal::NotLeader(None)));

@@ -7,6 +7,7 @@
 //! The replicas of the same systems forward reads to their leader, and fail while there is none. A read that accepts old data
 //! gets a parameter that prevents this ([`LocalRead`]), unless the client has set one for freshness itself.
 
+use bellwether_headers::Headers;
 use http::HeaderMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
@@ -90,7 +91,7 @@ impl StrongRead {
     }
 
     /// Adds the fields to `headers`, and returns the target with the parameters.
-    pub fn ask(&self, target: &str, headers: &mut HeaderMap) -> String {
+    pub fn ask(&self, target: &str, headers: &mut Headers) -> String {
         for (name, value) in &self.headers {
             headers.insert(name, value.clone());
         }
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     fn asked(query: &[(&str, &str)], target: &str) -> String {
-        StrongRead::new(query.iter().copied(), HeaderMap::new()).ask(target, &mut HeaderMap::new())
+        StrongRead::new(query.iter().copied(), HeaderMap::new()).ask(target, &mut Headers::new())
     }
 
     #[test]
@@ -154,7 +155,7 @@ mod tests {
             ("/v1/kv/a?raw&max_stale=5s&st%61le", "/v1/kv/a?raw&consistent"),
             ("/v1/kv/a?dc=stale", "/v1/kv/a?dc=stale&consistent"),
         ] {
-            assert_eq!(asked.ask(target, &mut HeaderMap::new()), expected);
+            assert_eq!(asked.ask(target, &mut Headers::new()), expected);
         }
     }
 
@@ -180,10 +181,11 @@ mod tests {
     #[test]
     fn fields_are_replaced() {
         let field = |value| HeaderMap::from_iter([(http::header::PRAGMA, HeaderValue::from_static(value))]);
-        let mut headers = field("old");
+        let headers = field("old");
         let asked = StrongRead::new([], field("new"));
+        let mut headers = Headers::from(&headers);
         assert_eq!(asked.ask("/", &mut headers), "/");
-        assert_eq!(headers, field("new"));
+        assert_eq!(headers.to_map(), field("new"));
         assert!(!asked.is_empty() && StrongRead::default().is_empty());
     }
 }

@@ -20,8 +20,9 @@ mod sql;
 
 use std::collections::{HashMap, HashSet};
 
-use http::header::{self, HeaderMap, HeaderName};
-use http::{HeaderValue, Method};
+use bellwether_headers::{Headers, ValueRef};
+use http::Method;
+use http::header::{self, HeaderName};
 
 use super::grpc;
 
@@ -130,7 +131,7 @@ pub struct Head<'a> {
     /// Query, without the question mark.
     pub query: Option<&'a str>,
     /// Fields of the request.
-    pub headers: &'a HeaderMap,
+    pub headers: &'a Headers,
 }
 
 /// Available part of the content.
@@ -240,7 +241,7 @@ fn is_safe(method: &str) -> bool {
 }
 
 /// Classification declared by the client. Several fields that disagree count as a write; invalid values are ignored.
-fn said_by_client(headers: &HeaderMap) -> Option<Operation> {
+fn said_by_client(headers: &Headers) -> Option<Operation> {
     let mut said = None;
     for value in headers.get_all(&CLIENT_SAYS) {
         let value = value.as_bytes().trim_ascii();
@@ -269,7 +270,7 @@ fn names_other_method(head: &Head<'_>) -> bool {
 /// Whole content of a request in a readable form; otherwise the classification that follows from its absence.
 fn shown<'a>(head: &Head<'_>, content: AvailableContent<'a>) -> Result<&'a [u8], Classification> {
     let too_long = is(Operation::Write, ClassifiedBy::ContentTooLong);
-    let mut codings = head.headers.get_all(header::CONTENT_ENCODING).iter();
+    let mut codings = head.headers.get_all(header::CONTENT_ENCODING);
     if codings.any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity")) {
         return Err(unclear());
     }
@@ -284,7 +285,7 @@ fn shown<'a>(head: &Head<'_>, content: AvailableContent<'a>) -> Result<&'a [u8],
     }
 }
 
-fn number(value: &HeaderValue) -> Option<usize> {
+fn number(value: ValueRef<'_>) -> Option<usize> {
     std::str::from_utf8(value.as_bytes()).ok()?.parse().ok()
 }
 
@@ -297,8 +298,8 @@ enum Media {
 }
 
 /// Media type of a request; `Other` also for several types, and for character sets other than UTF-8.
-fn media(headers: &HeaderMap) -> Media {
-    let mut types = headers.get_all(header::CONTENT_TYPE).iter();
+fn media(headers: &Headers) -> Media {
+    let mut types = headers.get_all(header::CONTENT_TYPE);
     let (Some(value), None) = (types.next(), types.next()) else {
         return Media::Other;
     };

@@ -1,5 +1,6 @@
 //! Classification of every kind of request, including the unclear ones, which must count as writes.
 
+use bellwether_headers::Headers;
 use proptest::prelude::*;
 
 use super::Operation::{Read, Write};
@@ -11,7 +12,7 @@ struct Request {
     method: Method,
     path: String,
     query: Option<String>,
-    headers: HeaderMap,
+    headers: Headers,
     content: Option<Vec<u8>>,
 }
 
@@ -25,14 +26,17 @@ fn request(line: &str) -> Request {
         method: method.parse().unwrap(),
         path: path.to_owned(),
         query,
-        headers: HeaderMap::new(),
+        headers: Headers::new(),
         content: None,
     }
 }
 
 impl Request {
     fn with(mut self, name: &'static str, value: &str) -> Self {
-        self.headers.append(name, value.parse().unwrap());
+        self.headers.append(
+            http::HeaderName::from_static(name),
+            value.parse::<http::HeaderValue>().unwrap(),
+        );
         self
     }
 

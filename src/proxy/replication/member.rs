@@ -9,18 +9,19 @@ use std::sync::Arc;
 use bellwether_core::Reason;
 use bellwether_core::shed::Priority;
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, header};
+use http::{Response, StatusCode, header};
 use http_body::Body as _;
 
 use super::prepared::PreparedRequest;
 use crate::transaction::{InternalRequest, NoConnections, RequestPath};
 use crate::worker::Worker;
+use bellwether_headers::Headers;
 use bellwether_message::edits::HeaderEdits;
 use bellwether_net::PeerInfo;
 use bellwether_snapshot::replication::{ReplicatedCluster, endpoints_of};
 use bellwether_snapshot::{Action, ClusterId, Route, Snapshot, Target};
 use bellwether_wire::http1::target;
-use bellwether_wire::{Early, Inbound, Reply, RequestBody};
+use bellwether_wire::{Early, Inbound, ReceivedRequest, Reply, RequestBody};
 
 /// Maximum size of a copied write, and of a response.
 pub(super) const MAX_BODY: usize = 32 << 20;
@@ -89,7 +90,7 @@ impl MemberSender {
         }
         head.headers.remove(header::CONTENT_LENGTH);
         head.headers.remove(header::TRAILER);
-        Ok(Response::from_parts(*head, content.into()))
+        Ok(head.with_body(content.into()))
     }
 
     /// None if the member has no address.
@@ -99,15 +100,17 @@ impl MemberSender {
         let endpoints = endpoints_of(cluster, member);
         let authority = &cluster.endpoints[endpoints.iter().next()?.index()].authority;
         let (uri, written) = target::read(prepared.target.as_bytes())?;
-        let mut request = Request::new(RequestBody::Full(prepared.body));
-        *request.method_mut() = prepared.method;
-        *request.uri_mut() = uri.try_into().ok()?;
-        *request.headers_mut() = prepared.headers;
-        request
-            .headers_mut()
-            .entry(header::HOST)
-            .or_insert_with(|| authority.clone());
-        request.extensions_mut().insert(written);
+        let mut request = ReceivedRequest {
+            method: prepared.method,
+            uri: uri.try_into().ok()?,
+            written: Some(written),
+            headers: Headers::from(&prepared.headers),
+            body: RequestBody::Full(prepared.body),
+            ..ReceivedRequest::default()
+        };
+        if !request.headers.contains_key(header::HOST) {
+            request.headers.append(header::HOST, authority);
+        }
         let route = Route {
             action: Action::Forward(Target::Among(ClusterId(0), endpoints)),
             request_headers: HeaderEdits::default(),
@@ -129,7 +132,6 @@ impl MemberSender {
             inbound: Inbound {
                 request: Box::new(request),
                 early: Early::None,
-                head_bytes: 0,
             },
         })
     }

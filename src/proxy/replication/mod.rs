@@ -23,7 +23,6 @@ use std::sync::Arc;
 
 use bellwether_core::Reason;
 use bellwether_core::group::Operation;
-use http::HeaderMap;
 
 pub(crate) use self::delivery::deliver;
 use self::member::MemberSender;
@@ -34,6 +33,7 @@ use crate::enter::Entered;
 use crate::operation::operation;
 use crate::response_head::ClientResponse;
 use crate::transaction::RequestPath;
+use bellwether_headers::Headers;
 use bellwether_snapshot::Route;
 use bellwether_snapshot::replication::{ReplicatedRoute, ReplicationMode};
 use bellwether_wire::Early;
@@ -46,7 +46,7 @@ pub(crate) fn serve<'a>(
     route: &'a Arc<Route>,
     replicated: &'a Arc<ReplicatedRoute>,
     entered: &'a Entered,
-    headers: &'a mut HeaderMap,
+    headers: &'a mut Headers,
     early: &'a Early,
     path: RequestPath,
 ) -> Pin<Box<dyn Future<Output = Result<ClientResponse, Reason>> + 'a>> {

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use crate::cx::RequestCx;
 use crate::enter::Entered;
 use crate::request_head::time_limit;
+use bellwether_headers::Headers;
 use bellwether_message::deadline;
-use bellwether_message::forwarded::Added;
 use bellwether_snapshot::Route;
 
 /// Time limit on a route with `timeout: off`. Without one, a lost response would block the queue of an endpoint for ever.
@@ -36,7 +36,7 @@ impl PreparedRequest {
         cx: &mut RequestCx,
         route: &Arc<Route>,
         entered: &Entered,
-        headers: &HeaderMap,
+        headers: &Headers,
         max_body: usize,
     ) -> Result<(Self, Instant), Reason> {
         if cx.is_grpc || entered.upgrade.is_some() {
@@ -53,7 +53,7 @@ impl PreparedRequest {
                 .map_or(Reason::BodyTooLarge, |failure| failure.reason())
         })?;
         cx.phase.set(Phase::Headers);
-        let mut added = Added::new();
+        let mut added = Headers::new();
         cx.view
             .hop
             .write(&mut headers, &mut added, &entered.host, cx.client_ip);
@@ -61,7 +61,8 @@ impl PreparedRequest {
             edge.write_identity(&mut headers);
         }
         cx.request_id.replace(&mut headers, &mut added);
-        headers.extend(added);
+        let mut headers = headers.to_map();
+        headers.extend(added.to_map());
         let mut values = entered.values(cx, &route.name);
         values.cluster = cx
             .cluster

@@ -29,7 +29,6 @@ use bellwether_core::limit::{RequestClass, wait_until};
 use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::{Deadline, Moment, Phase, Reason, TerminatedBy};
 use bytes::Bytes;
-use http::HeaderMap;
 
 use super::leader_lease::{LeaseGuard, while_leading};
 use super::worker::Worker;
@@ -37,6 +36,7 @@ use attempt::Attempt;
 
 use bellwether_cluster::pool::Held;
 use bellwether_cluster::{Ask, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection, Tried};
+use bellwether_headers::Headers;
 use bellwether_message::template::TemplateValues;
 use bellwether_net::{Io, PeerInfo};
 use bellwether_route::{HashKey, KeySource, combined_hash};
@@ -279,7 +279,7 @@ impl ConnectionCx {
             query: None,
             route: "",
             tls_peer: self.tls_peer(),
-            headers: &HeaderMap::new(),
+            headers: &Headers::new(),
         };
         combined_hash(keys, &source).or_else(|| combined_hash(OF_CLIENT, &source))
     }

@@ -95,7 +95,7 @@ impl Group {
             leases: Rc::default(),
             cut_off: Rc::default(),
             cut: Cell::new(Moment::ZERO),
-            deadline: Default::default(),
+
             wall: Cell::new((Duration::ZERO, Moment::ZERO)),
         };
         Self {

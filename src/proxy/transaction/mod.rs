@@ -31,6 +31,7 @@ pub(crate) use self::step::{InternalRequest, NoConnections, RequestPath};
 use crate::cx::RequestCx;
 use crate::enter::Entered;
 use crate::worker::Worker;
+use bellwether_headers::Headers;
 use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_route::key_parts;
 use bellwether_snapshot::Route;
@@ -58,7 +59,7 @@ pub(crate) fn serve<'a>(
     route: &'a Arc<Route>,
     transaction: &'a Arc<TransactionRoute>,
     entered: &'a Entered,
-    headers: &'a HeaderMap,
+    headers: &'a Headers,
     path: RequestPath,
 ) -> Pin<Box<impl Future<Output = Result<Response<Bytes>, Reason>>>> {
     Box::pin(async move {
@@ -121,7 +122,7 @@ pub(crate) fn resume(worker: &Rc<Worker>, owned: OwnedTransaction, path: Request
 struct TransactionRequest<'a> {
     store: &'a ConfiguredStore,
     transaction: &'a Arc<TransactionRoute>,
-    headers: &'a HeaderMap,
+    headers: &'a Headers,
     body: Bytes,
     stored_key: String,
     fingerprint: String,
@@ -168,8 +169,8 @@ impl TransactionRequest<'_> {
         let (store, plan) = (&self.store.store, &self.transaction.plan);
         let mut values = BTreeMap::new();
         compose::extract(plan, REQUEST, &self.body, &mut values).map_err(|why| bad_input(cx, &why))?;
-        let passed = self
-            .headers
+        let headers = self.headers.to_map();
+        let passed = headers
             .iter()
             .filter(|(name, _)| self.transaction.pass.contains(name));
         let passed: HeaderMap = passed
@@ -178,7 +179,7 @@ impl TransactionRequest<'_> {
         let sends_body = plan
             .requests()
             .any(|request| matches!(request.body, BodyPlan::Request));
-        let kept = |names: [&str; 2]| compose::store(self.headers, |name| names.contains(&name));
+        let kept = |names: [&str; 2]| compose::store(&headers, |name| names.contains(&name));
         let now = cx.worker.tools.wheel.now();
         let mut coordinator =
             Coordinator::begin(plan.rules(), now.plus(Duration::from_millis(plan.deadline_ms)));
@@ -274,13 +275,13 @@ impl TransactionRequest<'_> {
 }
 
 /// Key of the client, or a new one with which it can ask again.
-fn idempotency_key(cx: &mut RequestCx, headers: &HeaderMap) -> Result<HeaderValue, Reason> {
-    let mut given = headers.get_all(IDEMPOTENCY_KEY).iter();
+fn idempotency_key(cx: &mut RequestCx, headers: &Headers) -> Result<HeaderValue, Reason> {
+    let mut given = headers.get_all(IDEMPOTENCY_KEY);
     match (given.next(), given.next()) {
         (None, _) => keys::random_hex(32)
             .and_then(|key| key.try_into().ok())
             .ok_or(Reason::TransactionsUnavailable),
-        (Some(key), None) if (1..=MAX_KEY).contains(&key.len()) => Ok(key.clone()),
+        (Some(key), None) if (1..=MAX_KEY).contains(&key.as_bytes().len()) => Ok(key.to_value()),
         (Some(_), _) => Err(bad_input(cx, "send one Idempotency-Key of 1 to 255 bytes")),
     }
 }

@@ -147,9 +147,8 @@ impl StepSender {
             },
             crowd: Arc::new(NoConnections),
             inbound: Inbound {
-                request: Box::new(request.map(RequestBody::Full)),
+                request: Box::new(request.map(RequestBody::Full).into()),
                 early: Early::None,
-                head_bytes: 0,
             },
         })
     }
@@ -209,8 +208,8 @@ async fn read(reply: Reply<Body>, verb: Verb) -> StepEnd {
         result: StepResult::of_status(verb, status),
         reply: StepReply::Response {
             status,
-            headers: compose::store(&head.headers, is_kept),
-            cookies: compose::store(&head.headers, |name| name == "set-cookie"),
+            headers: compose::store(&head.headers.to_map(), is_kept),
+            cookies: compose::store(&head.headers.to_map(), |name| name == "set-cookie"),
             body: (content.len() <= MAX_BODY && !is_truncated).then(|| content.as_slice().into()),
         },
         is_truncated,

@@ -2,7 +2,7 @@
 //!
 //! The tests run with every check and before every reload, so a file that fails its own tests is refused.
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use http::{HeaderName, HeaderValue, Method, Uri};
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::{Action, Listener, Route, Snapshot};
@@ -10,6 +10,7 @@ use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::listener::ReadOrWrite;
 use bellwether_config::process::{Expect, Test};
 use bellwether_config::{Document, Sp};
+use bellwether_headers::Headers;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::operation::{AvailableContent, Classification, Head, Operation, PEEK};
 use bellwether_message::path::{self, Spellings};
@@ -38,7 +39,7 @@ struct Asks<'a> {
     path: String,
     sent: &'a str,
     query: Option<&'a str>,
-    headers: HeaderMap,
+    headers: Headers,
     body: &'a str,
 }
 
@@ -95,7 +96,7 @@ fn asks<'a>(test: &'a Test, method: Method, uri: &'a Uri) -> Result<Asks<'a>, St
         _ => return Err("the address starts with `http://` or `https://`".to_owned()),
     };
     let authority = uri.authority().map_or("", |authority| authority.as_str());
-    let mut headers = HeaderMap::new();
+    let mut headers = Headers::new();
     for (name, value) in super::policy::pairs(test.headers.as_ref()) {
         let field = HeaderName::from_bytes(name.value.as_bytes());
         let value = HeaderValue::from_str(&value.value);

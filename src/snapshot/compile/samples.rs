@@ -4,11 +4,12 @@
 
 use std::net::Ipv4Addr;
 
-use http::{HeaderMap, Method};
+use http::Method;
 
 use crate::Snapshot;
 use bellwether_config::Document;
 use bellwether_config::route::RouteMatch;
+use bellwether_headers::Headers;
 use bellwether_route::RequestView;
 
 /// One line for each route.
@@ -48,7 +49,7 @@ fn sample(name: &str, matched: &RouteMatch, snapshot: &Snapshot) -> Option<Strin
                 path,
                 query: None,
                 method: &method.parse::<Method>().ok()?,
-                headers: &HeaderMap::new(),
+                headers: &Headers::new(),
                 client_ip: Ipv4Addr::LOCALHOST.into(),
             };
             listener.find(snapshot, &view).map(|route| &*route.name)

@@ -8,11 +8,12 @@
 //! Invariants: every accepted body is framed in the same way by stricter parsers; the boundaries of reads change neither the
 //! bytes nor the error; a chunk line or trailer byte is searched once.
 
+use bellwether_headers::{Headers, MessageKind, is_text, trim};
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, header};
 
 use super::head::HeadError;
-use super::scan::{self, LineEnds, MessageKind};
+use super::scan::{self, LineEnds};
 
 /// Limits on what is read without getting any data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -226,7 +227,7 @@ impl ChunkedDecoder {
         let (size, rest) = line.split_at(digits);
         let extension = match self.role {
             MessageKind::Request => rest,
-            MessageKind::Response => scan::trim(rest),
+            MessageKind::Response => trim(rest),
         };
         if size.is_empty() {
             return Err(ChunkError::BadSize);
@@ -237,7 +238,7 @@ impl ChunkedDecoder {
         match extension.first() {
             None => {}
             Some(b';') => {
-                if !scan::is_text(extension) {
+                if !is_text(extension) {
                     let cr = extension.contains(&b'\r');
                     return Err(if cr {
                         ChunkError::BareCr
@@ -300,22 +301,20 @@ impl ChunkedDecoder {
                 ends.push(u32::try_from(end).map_err(|_huge| ChunkError::Trailer(HeadError::HeadTooLarge))?);
             }
         }
+        if ends.len() > self.limits.trailers {
+            return Err(ChunkError::Trailer(HeadError::TooManyHeaders));
+        }
+        let all =
+            Headers::parse(&section, 0, &ends, self.role, |_, _| Ok(true)).map_err(ChunkError::Trailer)?;
         let mut map = HeaderMap::new();
-        let dropped = &mut self.dropped;
-        scan::fields(
-            &section,
-            0,
-            &ends,
-            self.limits.trailers,
-            self.role,
-            &mut map,
-            |name, _value| {
-                let allowed = !is_forbidden_trailer(name);
-                *dropped += usize::from(!allowed);
-                Ok(allowed)
-            },
-        )
-        .map_err(ChunkError::Trailer)?;
+        for (name, value) in all
+            .to_map()
+            .iter()
+            .filter(|(name, _)| !is_forbidden_trailer(name))
+        {
+            map.append(name, value.clone());
+        }
+        self.dropped += all.len() - map.len();
         Ok(Some((!map.is_empty()).then_some(map)))
     }
 }

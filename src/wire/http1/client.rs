@@ -13,12 +13,13 @@ use std::task::{Context, Poll, ready};
 
 use bellwether_core::turn::Upload;
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 
 use super::head::{self, Framing, ResponseHead};
 use super::{BodyDecoder, HEAD_READ, Output, encode, poll_fill};
 use crate::{BodyError, Tunnel};
+use bellwether_headers::Headers;
 use bellwether_net::{IdleState, Io};
 
 /// Connection without a running exchange.
@@ -60,9 +61,9 @@ pub struct Http1Request<'a> {
     /// Origin-form target (path and query), or `*`.
     pub target: &'a [u8],
     /// Fields; those about framing and connection management are ignored.
-    pub headers: &'a HeaderMap,
+    pub headers: &'a Headers,
     /// Further fields, written after `headers`.
-    pub added: &'a [(HeaderName, HeaderValue)],
+    pub added: &'a Headers,
     /// Protocol to switch to, for an upgrade.
     pub upgrade: Option<&'a HeaderValue>,
 }

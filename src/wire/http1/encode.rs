@@ -1,12 +1,13 @@
 //! Writer for heads and chunks.
 //!
-//! Fields about framing and connection are always this proxy's own: a message is rebuilt, not copied, so such a field from one
-//! side never affects the other. Values come from `HeaderMap`, whose type allows no CR, LF or NUL; apart from them only the
-//! target comes from a peer, and it is validated.
+//! Framing and connection management are always this proxy's own, so such a field from one side never affects the other; a
+//! `content-length` keeps its place only if it is exactly the one that would be written. Other lines are copied from `Headers`,
+//! whose type allows no CR, LF or NUL inside them; apart from them only the target comes from a peer, and it is validated.
 //!
 //! Invariants: every written head parses with [`super::head`]; each has at most one of `content-length` and `transfer-encoding`,
 //! and at most one `connection`.
 
+use bellwether_headers::{HeaderFlags, Headers};
 use bytes::{BufMut, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, header};
 
@@ -27,14 +28,13 @@ pub enum ConnectionField<'a> {
 /// Writes a request head, HTTP/1.1.
 ///
 /// `target` is written as given; it must be a target that [`super::head::parse_request`] accepts, and `headers` must contain
-/// `host`. A `te` field in `headers` gets its connection option (RFC 9110 §10.1.4). `added` are further end-to-end fields that
-/// need no map.
+/// `host`. A `te` field in `headers` gets its connection option (RFC 9110 §10.1.4). `added` are the fields of this proxy.
 pub fn request_head(
     out: &mut BytesMut,
     method: &Method,
     target: &[u8],
-    headers: &HeaderMap,
-    added: &[(HeaderName, HeaderValue)],
+    headers: &Headers,
+    added: &Headers,
     framing: Framing,
     connection: ConnectionField<'_>,
 ) {
@@ -46,21 +46,16 @@ pub fn request_head(
         target.iter().all(|byte| *byte > b' ' && *byte != 0x7f),
         "a target holds neither spaces nor control bytes"
     );
-    let room = added.iter().fold(size_hint(headers), |sum, (name, value)| {
-        sum + field_len(name, value)
-    });
-    out.reserve(room + method.as_str().len() + target.len());
-    out.put_slice(method.as_str().as_bytes());
-    out.put_u8(b' ');
-    out.put_slice(target);
-    out.put_slice(b" HTTP/1.1\r\n");
-    let seen = put_fields(out, headers);
-    for (name, value) in added {
-        put_field(out, name, value);
-    }
-    put_framing(out, framing);
-    put_connection(out, connection, Version::HTTP_11, seen);
-    out.put_slice(b"\r\n");
+    out.reserve(OWN_LINES + headers.size_hint() + added.size_hint() + target.len());
+    out.extend_from_slice(method.as_str().as_bytes());
+    out.extend_from_slice(b" ");
+    out.extend_from_slice(target);
+    out.extend_from_slice(b" HTTP/1.1\r\n");
+    let unannounced = put_fields(out, headers, framing);
+    added.write_to(out, OWN);
+    put_framing(out, unannounced);
+    put_connection(out, connection, Version::HTTP_11, headers.has(HeaderFlags::TE));
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Writes a final response head, or a 101.
@@ -73,7 +68,7 @@ pub fn response_head(
     out: &mut BytesMut,
     version: Version,
     status: StatusCode,
-    headers: &HeaderMap,
+    headers: &Headers,
     framing: Framing,
     connection: ConnectionField<'_>,
     date: Option<&[u8]>,
@@ -82,35 +77,35 @@ pub fn response_head(
         version != Version::HTTP_10 || framing != Framing::Chunked,
         "HTTP/1.0 knows no chunks: end with the connection"
     );
-    out.reserve(size_hint(headers));
+    out.reserve(OWN_LINES + headers.size_hint());
     put_status(out, version, status);
-    let seen = put_fields(out, headers);
-    if let (Some(date), false) = (date, seen & SEEN_DATE != 0) {
+    let unannounced = put_fields(out, headers, framing);
+    if let (Some(date), false) = (date, headers.has(HeaderFlags::DATE)) {
         debug_assert!(HeaderValue::from_bytes(date).is_ok(), "a date is text");
-        out.put_slice(b"date: ");
-        out.put_slice(date);
-        out.put_slice(b"\r\n");
+        out.extend_from_slice(b"date: ");
+        out.extend_from_slice(date);
+        out.extend_from_slice(b"\r\n");
     }
-    put_framing(out, framing);
+    put_framing(out, unannounced);
     let connection = if framing == Framing::UntilClose {
         ConnectionField::Close
     } else {
         connection
     };
-    put_connection(out, connection, version, 0);
-    out.put_slice(b"\r\n");
+    put_connection(out, connection, version, false);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Writes an informational response other than 101, always HTTP/1.1.
-pub fn informational(out: &mut BytesMut, status: StatusCode, headers: &HeaderMap) {
+pub fn informational(out: &mut BytesMut, status: StatusCode, headers: &Headers) {
     debug_assert!(
         status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS,
         "not informational"
     );
-    out.reserve(size_hint(headers));
+    out.reserve(OWN_LINES + headers.size_hint());
     put_status(out, Version::HTTP_11, status);
-    put_fields(out, headers);
-    out.put_slice(b"\r\n");
+    headers.write_to(out, OWN);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Writes the part before the `length` bytes of a chunk; [`chunk_suffix`] belongs after them.
@@ -123,7 +118,7 @@ pub fn chunk_prefix(out: &mut BytesMut, length: usize) {
     for digit in (0..digits).rev() {
         out.put_u8(b"0123456789abcdef"[(length >> (digit * 4)) & 15]);
     }
-    out.put_slice(b"\r\n");
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Writes the part after the bytes of a chunk.
@@ -135,7 +130,6 @@ pub fn chunk_suffix(out: &mut BytesMut) {
 pub fn last_chunk(out: &mut BytesMut, trailers: Option<&HeaderMap>) {
     out.extend_from_slice(b"0\r\n");
     if let Some(trailers) = trailers {
-        out.reserve(size_hint(trailers));
         for (name, value) in trailers {
             if !is_forbidden_trailer(name) {
                 put_field(out, name, value);
@@ -145,27 +139,25 @@ pub fn last_chunk(out: &mut BytesMut, trailers: Option<&HeaderMap>) {
     out.extend_from_slice(b"\r\n");
 }
 
-const SEEN_DATE: u8 = 1;
-const SEEN_TE: u8 = 2;
+/// Fields that only the connection writes.
+const OWN: HeaderFlags = HeaderFlags::OF_CONNECTION.or(HeaderFlags::CONTENT_LENGTH);
+/// Room for the start line, `date`, and the fields of [`OWN`].
+const OWN_LINES: usize = 192;
 
-/// Writes all fields except those about framing and connection; returns which of `te` and `date` there were.
-fn put_fields(out: &mut BytesMut, headers: &HeaderMap) -> u8 {
-    let mut seen = 0;
-    for (name, value) in headers {
-        // The length comes first, because it already excludes most fields.
-        match name.as_str().len() {
-            2 if *name == header::TE => seen |= SEEN_TE,
-            4 if *name == header::DATE => seen |= SEEN_DATE,
-            7 if *name == header::UPGRADE => continue,
-            10 if *name == header::CONNECTION || name.as_str() == "keep-alive" => continue,
-            14 if *name == header::CONTENT_LENGTH => continue,
-            16 if name.as_str() == "proxy-connection" => continue,
-            17 if *name == header::TRANSFER_ENCODING => continue,
-            _ => {}
-        }
-        put_field(out, name, value);
+/// Writes the end-to-end fields. Returns the framing that they leave to be announced.
+fn put_fields(out: &mut BytesMut, headers: &Headers, framing: Framing) -> Framing {
+    let mut lengths = headers.of_kind(HeaderFlags::CONTENT_LENGTH);
+    if let Framing::Length(length) = framing
+        && lengths
+            .next()
+            .is_some_and(|given| given == itoa::Buffer::new().format(length))
+        && lengths.next().is_none()
+    {
+        headers.write_to(out, HeaderFlags::OF_CONNECTION);
+        return Framing::None;
     }
-    seen
+    headers.write_to(out, OWN);
+    framing
 }
 
 #[inline]
@@ -177,34 +169,36 @@ fn put_field(out: &mut BytesMut, name: &HeaderName, value: &HeaderValue) {
 }
 
 fn put_status(out: &mut BytesMut, version: Version, status: StatusCode) {
-    out.put_slice(if version == Version::HTTP_10 {
+    if (version, status) == (Version::HTTP_11, StatusCode::OK) {
+        return out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
+    }
+    out.extend_from_slice(if version == Version::HTTP_10 {
         b"HTTP/1.0 "
     } else {
         b"HTTP/1.1 "
     });
-    out.put_slice(status.as_str().as_bytes());
-    out.put_u8(b' ');
-    out.put_slice(status.canonical_reason().unwrap_or("").as_bytes());
-    out.put_slice(b"\r\n");
+    out.extend_from_slice(status.as_str().as_bytes());
+    out.extend_from_slice(b" ");
+    out.extend_from_slice(status.canonical_reason().unwrap_or("").as_bytes());
+    out.extend_from_slice(b"\r\n");
 }
 
 fn put_framing(out: &mut BytesMut, framing: Framing) {
     match framing {
         Framing::None | Framing::UntilClose => {}
         Framing::Length(length) => {
-            out.put_slice(b"content-length: ");
-            out.put_slice(itoa::Buffer::new().format(length).as_bytes());
-            out.put_slice(b"\r\n");
+            out.extend_from_slice(b"content-length: ");
+            out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
+            out.extend_from_slice(b"\r\n");
         }
-        Framing::Chunked => out.put_slice(b"transfer-encoding: chunked\r\n"),
+        Framing::Chunked => out.extend_from_slice(b"transfer-encoding: chunked\r\n"),
     }
 }
 
-fn put_connection(out: &mut BytesMut, connection: ConnectionField<'_>, version: Version, seen: u8) {
-    let te = seen & SEEN_TE != 0;
-    out.put_slice(match (connection, te) {
+fn put_connection(out: &mut BytesMut, connection: ConnectionField<'_>, version: Version, te: bool) {
+    out.extend_from_slice(match (connection, te) {
         (ConnectionField::KeepAlive, false) if version == Version::HTTP_10 => b"connection: keep-alive\r\n",
-        (ConnectionField::KeepAlive, false) => b"",
+        (ConnectionField::KeepAlive, false) => return,
         (ConnectionField::KeepAlive, true) => b"connection: te\r\n",
         (ConnectionField::Close, false) => b"connection: close\r\n",
         (ConnectionField::Close, true) => b"connection: close, te\r\n",
@@ -216,25 +210,11 @@ fn put_connection(out: &mut BytesMut, connection: ConnectionField<'_>, version: 
     }
 }
 
-/// Estimate of the length of a head with these fields, rather too high than too low.
-fn size_hint(headers: &HeaderMap) -> usize {
-    const START_FRAMING_DATE_CONNECTION: usize = 192;
-    headers
-        .iter()
-        .fold(START_FRAMING_DATE_CONNECTION, |sum, (name, value)| {
-            sum + field_len(name, value)
-        })
-}
-
-fn field_len(name: &HeaderName, value: &HeaderValue) -> usize {
-    name.as_str().len() + value.len() + b": \r\n".len()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn map(fields: &[(&'static str, &'static str)]) -> HeaderMap {
+    fn map(fields: &[(&'static str, &'static str)]) -> Headers {
         fields
             .iter()
             .map(|&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
@@ -260,7 +240,17 @@ mod tests {
     #[test]
     fn framing_and_connection_are_ours_alone() {
         let request = |framing, connection| {
-            written(|out| request_head(out, &Method::POST, b"/a", &map(&LIES), &[], framing, connection))
+            written(|out| {
+                request_head(
+                    out,
+                    &Method::POST,
+                    b"/a",
+                    &map(&LIES),
+                    &Headers::new(),
+                    framing,
+                    connection,
+                )
+            })
         };
         assert_eq!(
             request(Framing::None, ConnectionField::KeepAlive),
@@ -288,7 +278,7 @@ mod tests {
                 &Method::GET,
                 b"/",
                 &headers,
-                &[(header::VIA, HeaderValue::from_static("1.1 us"))],
+                &map(&[("via", "1.1 us")]),
                 Framing::None,
                 ConnectionField::Close,
             );
@@ -351,7 +341,7 @@ mod tests {
         let text = written(|out| informational(out, StatusCode::EARLY_HINTS, &map(&[("link", "</a>")])));
         assert_eq!(text, "HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n");
         assert_eq!(
-            written(|out| informational(out, StatusCode::CONTINUE, &HeaderMap::new())),
+            written(|out| informational(out, StatusCode::CONTINUE, &Headers::new())),
             "HTTP/1.1 100 Continue\r\n\r\n"
         );
     }
@@ -370,7 +360,7 @@ mod tests {
         assert_eq!(written(|out| last_chunk(out, None)), "0\r\n\r\n");
         let trailers = map(&[("grpc-status", "0"), ("content-length", "5"), ("host", "a")]);
         assert_eq!(
-            written(|out| last_chunk(out, Some(&trailers))),
+            written(|out| last_chunk(out, Some(&trailers.to_map()))),
             "0\r\ngrpc-status: 0\r\n\r\n"
         );
     }

@@ -7,13 +7,14 @@
 //! in LF alone (§2.2), and the same `content-length` twice (RFC 9110 §8.6).
 //!
 //! Invariants: a returned head has exactly one framing; the boundaries of reads change neither the result nor the error; no byte
-//! of an incomplete head is searched twice; field values share the bytes read.
+//! of an incomplete head is searched twice.
 
-use bytes::{Bytes, BytesMut};
+use bellwether_headers::{AnyHeaders, HeaderFlags, Headers, LineError, MessageKind, is_text, is_token, trim};
+use bytes::{Buf, Bytes, BytesMut};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, Method, StatusCode, Uri, Version, header};
+use http::{Method, StatusCode, Uri, Version, header};
 
-use super::scan::{self, LineEnds, MessageKind};
+use super::scan::{self, LineEnds};
 use super::target::{self, WrittenTarget};
 
 /// Limits on the bytes held before a head is complete.
@@ -69,8 +70,8 @@ pub struct ParsedRequest {
     pub written: Option<WrittenTarget>,
     /// HTTP/1.0, or HTTP/1.1 for all later versions.
     pub version: Version,
-    /// Fields in the order of arrival, grouped by name.
-    pub headers: HeaderMap,
+    /// Fields in the order of arrival.
+    pub headers: Headers,
     /// Framing of the body; never [`Framing::UntilClose`].
     pub framing: Framing,
     /// True if the client may send another request on this connection.
@@ -88,14 +89,12 @@ pub struct ResponseHead {
     pub status: StatusCode,
     /// HTTP/1.0, or HTTP/1.1 for all later versions.
     pub version: Version,
-    /// Fields in the order of arrival, grouped by name.
-    pub headers: HeaderMap,
+    /// Fields in the order of arrival.
+    pub headers: Headers,
     /// Framing of the body; [`Framing::None`] for 1xx, 204, 304, responses to `HEAD` and 2xx responses to `CONNECT`.
     pub framing: Framing,
     /// True if the connection may carry another request once the body has been read.
     pub keep_alive: bool,
-    /// True if a `keep-alive` field gives details about that.
-    pub has_keep_alive: bool,
 }
 
 /// Reason why a head was refused. Its connection cannot be used any further.
@@ -170,6 +169,18 @@ pub enum HeadError {
     /// RFC 9112 §3.2.2 would let the target win; recipients that use `host` would not.
     #[error("host differs from the authority of the request target")]
     HostMismatch,
+}
+
+impl From<LineError> for HeadError {
+    fn from(error: LineError) -> Self {
+        match error {
+            LineError::BareCr => Self::BareCr,
+            LineError::ObsFold => Self::ObsFold,
+            LineError::SpaceBeforeColon => Self::SpaceBeforeColon,
+            LineError::BadName => Self::BadName,
+            LineError::BadValue => Self::BadValue,
+        }
+    }
 }
 
 impl HeadError {
@@ -268,7 +279,7 @@ pub fn parse_request(
         [..] => 0,
     };
     // A TLS handshake on a plain port is refused at once, and not only after the time limit.
-    if buf.get(start).is_some_and(|&first| !scan::is_token(first)) {
+    if buf.get(start).is_some_and(|&first| !is_token(first)) {
         return Err(HeadError::BadMethod);
     }
     let read = |line: &[u8]| request_line(line, limits).map_err(|error| scan::blame(line, error));
@@ -282,11 +293,11 @@ pub fn parse_request(
     let (uri, as_written) = target(&line.method, &written).map_err(|error| scan::blame(&written, error))?;
     let (fields, facts) = read_fields(&head, &ends, limits, line.version, MessageKind::Request)?;
 
-    let host = fields.get(header::HOST);
-    if host.is_none() && line.version == Version::HTTP_11 {
+    if !facts.seen(FIELD_HOST) && line.version == Version::HTTP_11 {
         return Err(HeadError::MissingHost);
     }
-    if let (Some(authority), Some(host)) = (uri.authority(), host)
+    if let Some(authority) = uri.authority()
+        && let Some(host) = fields.get(header::HOST)
         && !same_host(authority.as_str().as_bytes(), host.as_bytes())
     {
         return Err(HeadError::HostMismatch);
@@ -302,7 +313,7 @@ pub fn parse_request(
         // RFC 9110 §10.1.1: meaningless in 1.0 and without a body.
         expect_continue: modern && facts.seen(EXPECT_CONTINUE) && !framing.is_empty(),
         // RFC 9110 §7.8: to be ignored in 1.0.
-        upgrade: modern && facts.seen(OPTION_UPGRADE) && facts.seen(FIELD_UPGRADE),
+        upgrade: modern && facts.seen(OPTION_UPGRADE) && fields.has(HeaderFlags::UPGRADE),
         headers: fields,
         framing,
     }))
@@ -334,8 +345,8 @@ pub fn parse_response(
         return Ok(None);
     };
 
-    let head = buf.split_to(length).freeze();
-    let (fields, facts) = read_fields(&head, &ends, limits, version, MessageKind::Response)?;
+    let (fields, facts) = read_fields(buf, &ends, limits, version, MessageKind::Response)?;
+    buf.advance(length);
 
     let mut keep_alive = facts.keep_alive(version);
     // RFC 9112 §6.3, in its order.
@@ -364,7 +375,6 @@ pub fn parse_response(
         headers: fields,
         framing,
         keep_alive,
-        has_keep_alive: facts.seen(FIELD_KEEP_ALIVE),
     }))
 }
 
@@ -401,9 +411,9 @@ pub fn same_host(a: &[u8], b: &[u8]) -> bool {
 
 /// Length announced in `headers`, if there is one: for responses to `HEAD` and for 304, whose framing is [`Framing::None`] and
 /// whose `content-length` is that of the omitted body.
-pub fn declared_length(headers: &HeaderMap) -> Option<u64> {
+pub fn declared_length(headers: &impl AnyHeaders) -> Option<u64> {
     headers
-        .get(header::CONTENT_LENGTH)
+        .get(&header::CONTENT_LENGTH)
         .and_then(|value| scan::length(value.as_bytes()))
 }
 
@@ -480,7 +490,7 @@ struct RequestLine {
 fn request_line(line: &[u8], limits: &HeadLimits) -> Result<RequestLine, HeadError> {
     let space = line
         .iter()
-        .position(|&byte| !scan::is_token(byte))
+        .position(|&byte| !is_token(byte))
         .unwrap_or(line.len());
     if line.get(space).is_some_and(|&byte| byte != b' ') {
         return Err(HeadError::BadMethod);
@@ -614,7 +624,7 @@ fn status_line(line: &[u8]) -> Result<(Version, StatusCode), HeadError> {
     let status = StatusCode::from_bytes(digits).map_err(|_invalid| HeadError::BadStatus)?;
     match &line[12..] {
         [] => {}
-        [b' ', reason @ ..] if scan::is_text(reason) => {}
+        [b' ', reason @ ..] if is_text(reason) => {}
         _ => return Err(HeadError::BadStatus),
     }
     Ok((version, status))
@@ -630,10 +640,8 @@ struct FramingFacts {
 const OPTION_CLOSE: u8 = 1;
 const OPTION_KEEP_ALIVE: u8 = 2;
 const OPTION_UPGRADE: u8 = 4;
-const FIELD_UPGRADE: u8 = 8;
-const FIELD_HOST: u8 = 16;
-const EXPECT_CONTINUE: u8 = 32;
-const FIELD_KEEP_ALIVE: u8 = 64;
+const FIELD_HOST: u8 = 8;
+const EXPECT_CONTINUE: u8 = 16;
 
 impl FramingFacts {
     const fn seen(&self, bit: u8) -> bool {
@@ -645,17 +653,17 @@ impl FramingFacts {
         !self.seen(OPTION_CLOSE) && (version == Version::HTTP_11 || self.seen(OPTION_KEEP_ALIVE))
     }
 
-    /// Processes one field; returns whether it is kept. The length comes first, because it already excludes most fields.
+    /// Processes one field; returns whether it is kept.
     #[inline]
     fn note(
         &mut self,
-        name: &HeaderName,
+        kind: HeaderFlags,
         value: &[u8],
         version: Version,
         role: MessageKind,
     ) -> Result<bool, HeadError> {
-        match name.as_str().len() {
-            4 if role == MessageKind::Request && *name == header::HOST => {
+        match kind {
+            HeaderFlags::HOST if role == MessageKind::Request => {
                 if self.seen(FIELD_HOST) {
                     return Err(HeadError::DuplicateHost);
                 }
@@ -664,13 +672,11 @@ impl FramingFacts {
                     return Err(HeadError::BadHost);
                 }
             }
-            6 if *name == header::EXPECT && value.eq_ignore_ascii_case(b"100-continue") => {
+            HeaderFlags::EXPECT if value.eq_ignore_ascii_case(b"100-continue") => {
                 self.seen |= EXPECT_CONTINUE;
             }
-            7 if *name == header::UPGRADE => self.seen |= FIELD_UPGRADE,
-            10 if *name == header::CONNECTION => self.seen |= options(value),
-            10 if name.as_str() == "keep-alive" => self.seen |= FIELD_KEEP_ALIVE,
-            14 if *name == header::CONTENT_LENGTH => match self.framing {
+            HeaderFlags::CONNECTION => self.seen |= options(value),
+            HeaderFlags::CONTENT_LENGTH => match self.framing {
                 Some(Framing::Length(known))
                     if role == MessageKind::Response && scan::length(value) == Some(known) =>
                 {
@@ -683,7 +689,7 @@ impl FramingFacts {
                     self.framing = Some(Framing::Length(length));
                 }
             },
-            17 if *name == header::TRANSFER_ENCODING => {
+            HeaderFlags::TRANSFER_ENCODING => {
                 if version == Version::HTTP_10 {
                     return Err(HeadError::TransferEncodingIn10);
                 }
@@ -702,9 +708,12 @@ impl FramingFacts {
 
 /// Flags for the connection options that are used here (RFC 9110 §7.6.1).
 fn options(value: &[u8]) -> u8 {
+    if value == b"keep-alive" {
+        return OPTION_KEEP_ALIVE;
+    }
     value
         .split(|&byte| byte == b',')
-        .map(scan::trim)
+        .map(trim)
         .fold(0, |seen, option| {
             seen | match option.len() {
                 5 if option.eq_ignore_ascii_case(b"close") => OPTION_CLOSE,
@@ -717,29 +726,23 @@ fn options(value: &[u8]) -> u8 {
 
 /// Parses the fields after the first line.
 fn read_fields(
-    head: &Bytes,
+    head: &[u8],
     ends: &[u32],
     limits: &HeadLimits,
     version: Version,
     role: MessageKind,
-) -> Result<(HeaderMap, FramingFacts), HeadError> {
+) -> Result<(Headers, FramingFacts), HeadError> {
     let (start, ends) = ends
         .split_first()
         .map_or((0, ends), |(&first, rest)| (first as usize + 1, rest));
-    // Without the capacity, growing the map would cost as much as the rest; the limit is there because `http` panics above its
-    // maximum.
-    let mut map = HeaderMap::with_capacity(ends.len().min(1024));
+    if ends.len() > limits.headers {
+        return Err(HeadError::TooManyHeaders);
+    }
     let mut facts = FramingFacts::default();
-    scan::fields(
-        head,
-        start,
-        ends,
-        limits.headers,
-        role,
-        &mut map,
-        |name, value| facts.note(name, value, version, role),
-    )?;
-    Ok((map, facts))
+    let fields = Headers::parse(head, start, ends, role, |kind, value| {
+        facts.note(kind, value, version, role)
+    })?;
+    Ok((fields, facts))
 }
 
 #[cfg(test)]
@@ -791,18 +794,18 @@ mod tests {
         assert_eq!(head.framing, Framing::Length(3));
         assert!(head.keep_alive && !head.expect_continue && !head.upgrade);
         assert_eq!(head.headers.len(), 3);
-        assert_eq!(head.headers["x-a"], "b");
+        assert_eq!(head.headers.to_map()["x-a"], "b");
         assert_eq!(&buf[..], b"abc");
     }
 
     #[test]
-    fn values_share_the_bytes_that_were_read() {
-        let mut buf = BytesMut::from("GET / HTTP/1.1\r\nHost: somewhere\r\n\r\n");
+    fn the_target_shares_the_bytes_that_were_read() {
+        let mut buf = BytesMut::from("GET /a HTTP/1.1\r\nHost: somewhere\r\n\r\n");
         let range = buf.as_ptr_range();
         let head = parse_request(&mut buf, &HeadLimits::default(), &mut 0)
             .unwrap()
             .unwrap();
-        assert!(range.contains(&head.headers[header::HOST].as_bytes().as_ptr()));
+        assert!(range.contains(&head.uri.path().as_ptr()));
     }
 
     #[test]
@@ -967,7 +970,7 @@ mod tests {
             match byte {
                 b'\t' | b' '..=b'~' | 0x80..=0xff => {
                     assert_eq!(
-                        result.unwrap().headers["x"].as_bytes(),
+                        result.unwrap().headers.to_map()["x"].as_bytes(),
                         [b'b', byte, b'c'],
                         "{byte:#x}"
                     );
@@ -997,7 +1000,7 @@ mod tests {
                     );
                 }
                 // `X:y: b` is a field named `x`.
-                b':' => assert_eq!(result.unwrap().headers["x"], "y: b"),
+                b':' => assert_eq!(result.unwrap().headers.to_map()["x"], "y: b"),
                 b'\n' => refused(result, HeadError::BareLf),
                 b'\r' => refused(result, HeadError::BareCr),
                 _ => refused(result, HeadError::BadName),
@@ -1606,7 +1609,7 @@ mod tests {
     fn what_old_and_odd_servers_say_is_understood() {
         let head = response("HTTP/1.1 200 OK\r\nX-Legacy : 1\r\nContent-Length \t: 2\r\n\r\n").unwrap();
         assert_eq!(
-            (&head.headers["x-legacy"], head.framing),
+            (&head.headers.to_map()["x-legacy"], head.framing),
             (&"1".parse().unwrap(), Framing::Length(2))
         );
         assert_eq!(
@@ -1623,7 +1626,7 @@ mod tests {
             let head = parse_response(&mut buf, &HeadLimits::default(), &mut scanned, &Method::GET);
             let head = head.unwrap().unwrap();
             assert_eq!(
-                (&head.headers["x"], head.headers.len()),
+                (&head.headers.to_map()["x"], head.headers.len()),
                 (&"a".parse().unwrap(), 2)
             );
             assert_eq!(

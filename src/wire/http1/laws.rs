@@ -11,6 +11,7 @@
     reason = "the fuzz package takes this file in by path and calls it from outside"
 )]
 
+use bellwether_headers::Headers;
 use bytes::BytesMut;
 use http::{HeaderMap, Method, Version, header};
 
@@ -46,11 +47,11 @@ pub fn request(input: &[u8], cuts: &[usize]) {
 
     let read = &input[..input.len() - rest.len()];
     let second = Second::request(read, &head);
-    second.agrees(&head.headers);
+    second.agrees(&head.headers.to_map());
     if head.version == Version::HTTP_11 {
-        assert_eq!(head.headers.get_all(header::HOST).iter().count(), 1);
+        assert_eq!(head.headers.get_all(header::HOST).count(), 1);
     }
-    framing_is_unambiguous(&head.headers, head.framing);
+    framing_is_unambiguous(&head.headers.to_map(), head.framing);
 
     // Forwarded: origin-form where there is a path, with the proxy's own framing and connection.
     let target = match head.uri.path_and_query() {
@@ -78,7 +79,7 @@ pub fn request(input: &[u8], cuts: &[usize]) {
         &head.method,
         target.as_bytes(),
         &headers,
-        &[],
+        &Headers::new(),
         head.framing,
         connection,
     );
@@ -93,7 +94,7 @@ pub fn request(input: &[u8], cuts: &[usize]) {
     assert_eq!(again.keep_alive, head.keep_alive);
     assert_eq!(again.uri.path_and_query(), head.uri.path_and_query());
     assert_eq!(end_to_end(&again.headers), end_to_end(&headers));
-    Second::request(&wire, &again).agrees(&again.headers);
+    Second::request(&wire, &again).agrees(&again.headers.to_map());
 }
 
 /// All laws for response heads.
@@ -108,9 +109,9 @@ pub fn response(input: &[u8], cuts: &[usize], method: &Method) {
     let (Ok(Some(head)), rest) = whole else { return };
 
     let read = &input[..input.len() - rest.len()];
-    Second::response(read, &head).agrees(&head.headers);
+    Second::response(read, &head).agrees(&head.headers.to_map());
     assert!((100..1000).contains(&head.status.as_u16()));
-    framing_is_unambiguous(&head.headers, head.framing);
+    framing_is_unambiguous(&head.headers.to_map(), head.framing);
 
     let mut out = BytesMut::new();
     if head.status.is_informational() {
@@ -155,7 +156,7 @@ pub fn response(input: &[u8], cuts: &[usize], method: &Method) {
         right.remove(header::DATE);
     }
     assert_eq!(left, right);
-    Second::response(&wire, &again).agrees(&again.headers);
+    Second::response(&wire, &again).agrees(&again.headers.to_map());
 }
 
 /// Result of decoding a chunked body: its data, its end if it ended, and the bytes left over.
@@ -326,8 +327,8 @@ fn same<T: PartialEq + std::fmt::Debug>(
     assert_eq!(whole, cut, "cut at {cuts:?}");
 }
 
-/// Fields that are forwarded unchanged.
-fn end_to_end(headers: &HeaderMap) -> HeaderMap {
+/// Fields that are forwarded unchanged, in their order and spelling.
+fn end_to_end(headers: &Headers) -> Headers {
     let mut left = headers.clone();
     for name in [
         header::CONNECTION,

@@ -1,8 +1,7 @@
 //! HTTP/1.1 (RFC 9112): a strict parser, and an exact writer.
 //!
 //! [`head`], [`chunked`] and [`encode`] are pure functions on bytes; [`server`] and [`client`] drive them over a stream. Fields
-//! about framing and connection management are never copied from one side to the other: heads are parsed into values and written
-//! anew.
+//! about framing and connection management are decided anew for each side; other fields are checked and copied.
 
 pub mod chunked;
 pub mod client;

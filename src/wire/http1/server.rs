@@ -19,16 +19,17 @@ use std::time::Duration;
 
 use bellwether_core::{Moment, Prng};
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, Method, Request, StatusCode, Version, header, response};
+use http::{Method, StatusCode, Version, header};
 use http_body::{Body, Frame, SizeHint};
 use tokio::io::AsyncWrite;
 
 use super::head::{self, Framing, ParsedRequest};
 use super::{BodyDecoder, HEAD_READ, Output, encode, poll_fill};
 use crate::{
-    BodyError, Content, Drain, DrainMember, Early, Inbound, Refusal, Reply, RequestBody as AnyBody, Service,
-    Stall, Toolbox, Tunnel,
+    BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply,
+    RequestBody as AnyBody, ResponseParts, Service, Stall, Toolbox, Tunnel,
 };
+use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_net::Io;
 use bellwether_net::wheel::Timer;
 
@@ -155,13 +156,12 @@ impl Input {
         if self.buffer.is_empty() {
             return None;
         }
-        let before = self.buffer.len();
+
         let head_only = head::is_to_head(&self.buffer);
         match head::parse_request(&mut self.buffer, limits, &mut self.scanned) {
             Ok(Some(head)) => {
                 self.scanned = 0;
-                let bytes = (before - self.buffer.len()) as u64;
-                Some(NextRequest::Request(Box::new(head), bytes))
+                Some(NextRequest::Request(Box::new(head)))
             }
             Ok(None) => None,
             Err(error) => Some(NextRequest::Bad(Refusal::Head(error), head_only)),
@@ -185,7 +185,7 @@ enum Wait {
 }
 
 enum NextRequest {
-    Request(Box<ParsedRequest>, u64),
+    Request(Box<ParsedRequest>),
     Close,
     /// Refused bytes; the flag is true if the method is known to be HEAD.
     Bad(Refusal, bool),
@@ -196,8 +196,8 @@ enum NextRequest {
 impl Http1ServerConnection {
     async fn run<S: Service>(mut self, service: Rc<S>) -> Http1End {
         loop {
-            let (head, head_bytes) = match self.next().await {
-                NextRequest::Request(head, bytes) => (head, bytes),
+            let head = match self.next().await {
+                NextRequest::Request(head) => head,
                 NextRequest::Close => return Http1End::Cleanly,
                 NextRequest::Failed(error) => return gone(error),
                 NextRequest::Gone => return Http1End::ClientGone,
@@ -206,7 +206,7 @@ impl Http1ServerConnection {
                 }
             };
             self.requests += 1;
-            let exchange = self.exchange(*head, head_bytes);
+            let exchange = self.exchange(*head);
             let may_continue = exchange.keep_alive;
             let mut call = service.call(exchange.inbound);
             let reply = match self.await_reply(call.as_mut()).await {
@@ -318,7 +318,7 @@ impl Http1ServerConnection {
     }
 
     /// Converts a head into the request for the service.
-    fn exchange(&self, head: ParsedRequest, head_bytes: u64) -> ServedExchange {
+    fn exchange(&self, head: ParsedRequest) -> ServedExchange {
         let shared = &self.shared;
         let mut input = shared.input.borrow_mut();
         input.decoder = BodyDecoder::new(head.framing);
@@ -342,14 +342,15 @@ impl Http1ServerConnection {
         };
         let method = head.method.clone();
         let version = head.version;
-        let mut request = Box::new(Request::new(body));
-        *request.method_mut() = head.method;
-        *request.uri_mut() = head.uri;
-        *request.version_mut() = version;
-        *request.headers_mut() = head.headers;
-        if let Some(written) = head.written {
-            request.extensions_mut().insert(written);
-        }
+        let request = Box::new(ReceivedRequest {
+            method: head.method,
+            uri: head.uri,
+            written: head.written,
+            version,
+            protocol: None,
+            headers: head.headers,
+            body,
+        });
         let early = if version == Version::HTTP_11 {
             Early::Http1(Http1Interim {
                 shared: Rc::clone(shared),
@@ -359,11 +360,7 @@ impl Http1ServerConnection {
         };
         let keep_alive = head.keep_alive && self.settings.max_requests.is_none_or(|max| self.requests < max);
         ServedExchange {
-            inbound: Inbound {
-                request,
-                early,
-                head_bytes,
-            },
+            inbound: Inbound { request, early },
             method,
             version,
             keep_alive,
@@ -391,7 +388,7 @@ impl Http1ServerConnection {
     }
 
     /// True if the connection may carry another request after this response.
-    fn may_stay(&self, head: &response::Parts, now: Moment) -> bool {
+    fn may_stay(&self, head: &ResponseParts, now: Moment) -> bool {
         let aged = self.old_at.is_some_and(|old| now >= old);
         !aged && !self.drain.is_leaving() && !says_close(&head.headers) && self.may_swallow(head.status)
     }
@@ -427,8 +424,11 @@ impl Http1ServerConnection {
         let keep_alive = may_continue && self.may_stay(&head, now);
         let (framing, bodiless) = answer_framing(method, version, head.status, &head.headers, &*body);
         let keep_alive = keep_alive && framing != Framing::UntilClose;
-        let protocol = upgraded.then(|| head.headers.get(header::UPGRADE)).flatten();
-        let connection = match protocol {
+        let protocol = upgraded
+            .then(|| head.headers.get(header::UPGRADE))
+            .flatten()
+            .map(ValueRef::to_value);
+        let connection = match &protocol {
             Some(protocol) => encode::ConnectionField::Upgrade(protocol),
             _ if keep_alive => encode::ConnectionField::KeepAlive,
             _ => encode::ConnectionField::Close,
@@ -558,7 +558,7 @@ impl Http1ServerConnection {
                 &mut output.flat,
                 Version::HTTP_11,
                 head.status,
-                &head.headers,
+                &Headers::from(&head.headers),
                 Framing::Length(content.len() as u64),
                 encode::ConnectionField::Close,
                 Some(self.tools.date.get(now).as_bytes()),
@@ -712,9 +712,10 @@ fn gone(error: io::Error) -> Http1End {
     }
 }
 
-fn says_close(headers: &HeaderMap) -> bool {
+fn says_close(headers: &Headers) -> bool {
     headers
-        .get(header::CONNECTION)
+        .of_kind(HeaderFlags::CONNECTION)
+        .next()
         .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"close"))
 }
 
@@ -723,7 +724,7 @@ fn answer_framing<B: Body>(
     method: &Method,
     version: Version,
     status: StatusCode,
-    headers: &HeaderMap,
+    headers: &Headers,
     body: &B,
 ) -> (Framing, bool) {
     if status.is_informational() || status == StatusCode::NO_CONTENT {
@@ -776,7 +777,7 @@ impl Http1Shared {
         }
     }
 
-    fn interim(&self, status: StatusCode, headers: &HeaderMap) {
+    fn interim(&self, status: StatusCode, headers: &Headers) {
         if self.answering.get() || !self.interim.get() {
             return;
         }
@@ -800,7 +801,7 @@ impl Http1RequestBody {
             encode::informational(
                 &mut shared.output.borrow_mut().flat,
                 StatusCode::CONTINUE,
-                &HeaderMap::new(),
+                &Headers::new(),
             );
             if let Poll::Ready(Err(error)) = shared.poll_flush(cx) {
                 return Poll::Ready(Some(Err(BodyError::Io(error))));
@@ -854,7 +855,7 @@ pub struct Http1Interim {
 }
 
 impl Http1Interim {
-    pub fn send(&self, status: StatusCode, headers: &HeaderMap) {
+    pub fn send(&self, status: StatusCode, headers: &Headers) {
         self.shared.interim(status, headers);
     }
 }

@@ -9,7 +9,7 @@
 
 use std::borrow::Cow;
 
-/// Path and query of a request as they arrived, where its `Uri` spells them differently: an extension of the request.
+/// Path and query of a request as they arrived, where its `Uri` spells them differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WrittenTarget(Box<str>);
 

@@ -18,6 +18,7 @@ use super::head::{HeadError, HeadLimits};
 use super::server::{self, Http1End, Http1Settings};
 use crate::testing::{Raw, Script, Step, collect, reply, run, secs, service, sleep, text};
 use crate::{BodyError, Drain, Inbound, Refusal, RequestBody, Service, Toolbox};
+use bellwether_headers::Headers;
 use bellwether_net::{Io, memory};
 
 fn settings() -> Http1Settings {
@@ -63,7 +64,8 @@ fn serve<S: Service>(tools: &Toolbox, service: &Rc<S>) -> Served {
 /// Answers with the path and the content of the request.
 fn echo() -> Rc<impl Service> {
     service(|inbound: Inbound| async move {
-        let (parts, mut body) = inbound.request.into_parts();
+        let parts = *inbound.request;
+        let mut body = parts.body;
         match collect(&mut body).await {
             Ok(content) => text(200, [parts.uri.path().as_bytes(), b":", &content].concat()),
             Err(error) => text(400, error.to_string()),
@@ -260,7 +262,7 @@ fn a_client_that_waits_for_100_gets_it_when_its_content_is_wanted() {
 fn answers_without_content_have_none_and_say_what_get_would_have_said() {
     run(|tools| async move {
         let answers = service(|inbound: Inbound| async move {
-            match inbound.request.uri().path() {
+            match inbound.request.uri.path() {
                 "/204" => text(204, "x"),
                 "/304" => {
                     let mut reply = text(304, "");
@@ -300,7 +302,7 @@ fn http_1_0_is_answered_in_its_own_way() {
         let answers = service(move |inbound: Inbound| {
             let script = script.clone();
             async move {
-                if inbound.request.uri().path() == "/stream" {
+                if inbound.request.uri.path() == "/stream" {
                     return reply(200, Script::new(&script, [Step::Data("abc".into())]).boxed());
                 }
                 text(200, "hello")
@@ -330,8 +332,7 @@ fn http_1_0_is_answered_in_its_own_way() {
 #[test]
 fn an_answer_may_begin_while_the_request_is_still_coming() {
     run(|tools| async move {
-        let mirror =
-            service(|inbound: Inbound| async move { reply(200, Box::pin(inbound.request.into_body())) });
+        let mirror = service(|inbound: Inbound| async move { reply(200, Box::pin(inbound.request.body)) });
         let mut served = serve(&tools, &mirror);
         let answer = served
             .raw
@@ -446,7 +447,7 @@ fn content_waits_for_a_slow_service() {
     run(|tools| async move {
         // The client has sent all it can; the service takes its time between two reads.
         let lazy = service(|inbound: Inbound| async move {
-            let mut body = inbound.request.into_body();
+            let mut body = inbound.request.body;
             let mut count = 0;
             loop {
                 sleep(secs(20)).await;
@@ -500,12 +501,14 @@ fn interim_answers_reach_the_client_in_order_and_are_bounded() {
         let early = service(|inbound: Inbound| async move {
             let mut headers = HeaderMap::new();
             headers.insert(header::LINK, HeaderValue::from_static("</a>"));
-            inbound.early.send(StatusCode::EARLY_HINTS, &headers);
+            inbound
+                .early
+                .send(StatusCode::EARLY_HINTS, &Headers::from(&headers));
             sleep(secs(1)).await;
             let late = inbound.early.clone();
             tokio::task::spawn_local(async move {
                 sleep(secs(1)).await;
-                late.send(StatusCode::EARLY_HINTS, &HeaderMap::new());
+                late.send(StatusCode::EARLY_HINTS, &Headers::new());
             });
             text(200, "x")
         });
@@ -523,7 +526,9 @@ fn interim_answers_reach_the_client_in_order_and_are_bounded() {
             let mut headers = HeaderMap::new();
             headers.insert(header::LINK, HeaderValue::from_str(&"x".repeat(10_000)).unwrap());
             for _ in 0..1000 {
-                inbound.early.send(StatusCode::EARLY_HINTS, &headers);
+                inbound
+                    .early
+                    .send(StatusCode::EARLY_HINTS, &Headers::from(&headers));
             }
             text(200, "x")
         });
@@ -541,7 +546,7 @@ fn an_answer_that_breaks_off_cannot_be_mistaken_for_a_whole_one() {
             let script = script.clone();
             async move {
                 let steps = |last| [Step::Data("abc".into()), last];
-                match inbound.request.uri().path() {
+                match inbound.request.uri.path() {
                     "/chunks" => reply(
                         200,
                         Script::new(&script, steps(Step::Fail(BodyError::Truncated))).boxed(),
@@ -738,18 +743,19 @@ fn an_idle_connection_is_small() {
 
 // The client side.
 
-fn outgoing<'a>(method: &'a Method, headers: &'a HeaderMap) -> Http1Request<'a> {
+fn outgoing<'a>(method: &'a Method, headers: &'a Headers) -> Http1Request<'a> {
+    static NONE: Headers = Headers::new();
     Http1Request {
         method,
         target: b"/",
         headers,
-        added: &[],
+        added: &NONE,
         upgrade: None,
     }
 }
 
-fn host() -> HeaderMap {
-    HeaderMap::from_iter([(header::HOST, HeaderValue::from_static("x"))])
+fn host() -> Headers {
+    Headers::from_iter([(header::HOST, HeaderValue::from_static("x"))])
 }
 
 async fn last<B>(exchange: &mut Http1Exchange<B>) -> Result<super::head::ResponseHead, Http1ExchangeError>
@@ -1108,7 +1114,7 @@ proptest! {
                 let (steps, length, first): (Vec<Step>, Option<u64>, bool) = planned.borrow_mut().pop().unwrap();
                 let script = script.clone();
                 async move {
-                    let mut body = inbound.request.into_body();
+                    let mut body = inbound.request.body;
                     let seen = Rc::new(RefCell::new(Bytes::new()));
                     let mut answer = Script::new(&script, steps);
                     if let Some(length) = length {

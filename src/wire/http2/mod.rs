@@ -17,6 +17,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bellwether_headers::Headers;
 use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, StatusCode};
@@ -109,7 +110,7 @@ impl RecvBody {
             return Poll::Pending;
         }
         if let Some(interim) = self.owed.take() {
-            interim.send(StatusCode::CONTINUE, &HeaderMap::new());
+            interim.send(StatusCode::CONTINUE, &Headers::new());
         }
         Poll::Pending
     }

@@ -18,7 +18,7 @@ use bellwether_core::{Moment, Prng};
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
 use super::batch::{Batch, Batched};
 use super::meter::{FRAMES_PER_REQUEST, Meter, Metered};
@@ -27,6 +27,7 @@ use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, Reply, RequestBody, Service, Stall, Toolbox,
     Tunnel, boxed,
 };
+use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_net::Io;
 use bellwether_net::wheel::Timer;
 
@@ -424,7 +425,7 @@ impl<S: Service> ServedStream<S> {
             let refusal = crate::Refusal::Head(crate::http1::head::HeadError::TooManyHeaders);
             let (head, content) = self.service.refuse(refusal).into_parts();
             let reply = Reply {
-                head: Box::new(head),
+                head: head.into(),
                 body: RequestBody::Full(content),
                 tunnel: None,
                 idle: None,
@@ -452,11 +453,10 @@ impl<S: Service> ServedStream<S> {
         };
         let head_only = parts.method == Method::HEAD;
         let inbound = Inbound {
-            request: Box::new(Request::from_parts(parts, body)),
+            request: Box::new(Request::from_parts(parts, body).into()),
             early: Early::Http2(Http2Interim {
                 respond: Rc::clone(&respond),
             }),
-            head_bytes: 0,
         };
         let mut call = self.service.call(inbound);
         let reply = poll_fn(|cx| {
@@ -489,15 +489,8 @@ impl<S: Service> ServedStream<S> {
             tunnel,
             idle,
         } = reply;
-        const NOT_IN_HTTP2: [HeaderName; 3] =
-            [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE];
-        // Hardly any response has these fields, and one pass over its names costs less than three lookups.
-        if head.headers.keys().any(|name| NOT_IN_HTTP2.contains(name)) {
-            for name in NOT_IN_HTTP2 {
-                head.headers.remove(name);
-            }
-        }
-        if !head.headers.contains_key(header::DATE) {
+        head.headers.remove_kinds(HeaderFlags::OF_CONNECTION);
+        if !head.headers.has(HeaderFlags::DATE) {
             let date = self.shared.tools.date.get(self.shared.tools.wheel.recent());
             head.headers.insert(header::DATE, date);
         }
@@ -513,12 +506,13 @@ impl<S: Service> ServedStream<S> {
             && let Some(length) = body.size_hint().exact()
             // An empty body does not tell the length that GET would have had.
             && !(head_only && length == 0)
-            && !head.headers.contains_key(header::CONTENT_LENGTH)
+            && !head.headers.has(HeaderFlags::CONTENT_LENGTH)
         {
             head.headers
                 .insert(header::CONTENT_LENGTH, HeaderValue::from(length));
         }
-        let response = Response::from_parts(*head, ());
+        let response = head.with_body(());
+        drop(head);
         let sent = respond.borrow_mut().send_response(response, bodiless);
         let Ok(stream) = sent else { return };
         if bodiless {
@@ -573,10 +567,10 @@ pub struct Http2Interim {
 }
 
 impl Http2Interim {
-    pub fn send(&self, status: StatusCode, headers: &HeaderMap) {
+    pub fn send(&self, status: StatusCode, headers: &Headers) {
         let mut response = Response::new(());
         *response.status_mut() = status;
-        response.headers_mut().clone_from(headers);
+        *response.headers_mut() = headers.to_map();
         // Errors are ignored: it is too late for the response, or the stream has ended.
         drop(self.respond.borrow_mut().send_informational(response));
     }

@@ -103,7 +103,7 @@ fn empty() -> AnyBody {
 }
 
 fn echo() -> Rc<impl Service> {
-    service(|inbound: Inbound| async move { reply(200, Box::pin(inbound.request.into_body())) })
+    service(|inbound: Inbound| async move { reply(200, Box::pin(inbound.request.body)) })
 }
 
 #[test]
@@ -133,14 +133,14 @@ fn answers_without_content_have_none() {
     run(|tools| async move {
         let answers = service(|inbound: Inbound| async move {
             let mut reply = text(
-                if inbound.request.method() == Method::PUT {
+                if inbound.request.method == Method::PUT {
                     204
                 } else {
                     200
                 },
                 "hello",
             );
-            if inbound.request.method() == Method::PUT {
+            if inbound.request.method == Method::PUT {
                 reply
                     .head
                     .headers
@@ -266,7 +266,7 @@ fn a_reset_cancels_the_request_also_while_its_content_is_awaited() {
             let (guard, script) = (OnDrop(Rc::clone(&seen)), script.clone());
             async move {
                 let _guard = guard;
-                if inbound.request.uri().path() == "/never" {
+                if inbound.request.uri.path() == "/never" {
                     pending::<()>().await;
                 }
                 let guard = OnDrop(Rc::clone(&_guard.0));
@@ -338,7 +338,7 @@ fn content_waits_for_a_slow_service() {
     run(|tools| async move {
         // The client has sent all it can; the service takes its time between two reads.
         let lazy = service(|inbound: Inbound| async move {
-            let mut body = inbound.request.into_body();
+            let mut body = inbound.request.body;
             let mut count = 0;
             loop {
                 sleep(secs(20)).await;
@@ -517,7 +517,7 @@ fn an_upload_that_is_reset_is_never_whole() {
             let reading = service(move |inbound: Inbound| {
                 let seen = Rc::clone(&seen);
                 async move {
-                    let whole = collect(&mut inbound.request.into_body()).await.is_ok();
+                    let whole = collect(&mut { inbound.request.body }).await.is_ok();
                     seen.set(Some(whole));
                     text(200, "")
                 }
@@ -750,7 +750,7 @@ fn streams_beyond_the_peers_limit_are_not_started() {
 fn a_connection_on_which_nothing_is_heard_is_used_no_more() {
     run(|tools| async move {
         let odd = service(|inbound: Inbound| async move {
-            if inbound.request.method() == Method::PUT {
+            if inbound.request.method == Method::PUT {
                 pending::<()>().await;
             }
             text(200, "x")

@@ -10,6 +10,7 @@ use http::{HeaderName, StatusCode};
 
 use super::super::question::{MemberAnswer, QuestionContext, Unreadable};
 use super::*;
+use bellwether_headers::Headers;
 use bellwether_message::grpc::GrpcCode;
 use bellwether_message::protobuf::testing::{number, part};
 
@@ -346,7 +347,7 @@ fn rqlite_says_it_in_its_store() {
 
 #[test]
 fn a_read_says_how_fresh_it_must_be_in_words_that_every_version_knows() {
-    let strong = |preset: Preset, target: &str| preset.strong_read().ask(target, &mut HeaderMap::new());
+    let strong = |preset: Preset, target: &str| preset.strong_read().ask(target, &mut Headers::new());
     // `http/query_params.go` before 8.32 takes `linearizable` for `weak`.
     for path in ["/db/query", "/db/request"] {
         let asked = strong(Preset::Rqlite, &format!("{path}?level=linearizable"));

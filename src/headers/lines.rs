@@ -1,0 +1,297 @@
+//! The list of lines: lookups, edits and writing.
+
+use std::borrow::Borrow;
+use std::fmt;
+
+use bytes::BytesMut;
+use http::{HeaderName, HeaderValue};
+
+use crate::flags::HeaderFlags;
+use crate::value::{AsValue, ValueRef};
+
+/// Headers of one message, in their order. Names are compared without regard to case.
+#[derive(Clone, Default)]
+pub struct Headers {
+    /// Lines, including removed ones.
+    pub(crate) text: Vec<u8>,
+    pub(crate) places: Vec<LinePlace>,
+    /// Kinds of the listed lines.
+    pub(crate) flags: HeaderFlags,
+}
+
+/// Offsets of one line.
+#[derive(Clone, Copy)]
+pub(crate) struct LinePlace {
+    pub(crate) start: usize,
+    pub(crate) colon: usize,
+    /// Offset after the LF.
+    pub(crate) end: usize,
+    pub(crate) kind: HeaderFlags,
+    pub(crate) is_sensitive: bool,
+}
+
+impl LinePlace {
+    #[inline]
+    pub(crate) fn line<'a>(&self, text: &'a [u8]) -> HeaderLine<'a> {
+        HeaderLine {
+            name: &text[self.start..self.colon],
+            value: self.value(text),
+            kind: self.kind,
+        }
+    }
+
+    #[inline]
+    fn value<'a>(&self, text: &'a [u8]) -> ValueRef<'a> {
+        ValueRef {
+            bytes: &text[self.colon + 2..self.end - 2],
+            is_sensitive: self.is_sensitive,
+        }
+    }
+
+    #[inline]
+    fn is(&self, text: &[u8], name: &str) -> bool {
+        self.colon - self.start == name.len()
+            && text[self.start..self.colon].eq_ignore_ascii_case(name.as_bytes())
+    }
+}
+
+/// One header.
+#[derive(Clone, Copy, Debug)]
+pub struct HeaderLine<'a> {
+    /// Name, in the case in which it arrived.
+    pub name: &'a [u8],
+    /// Value.
+    pub value: ValueRef<'a>,
+    /// Kind of the name.
+    pub kind: HeaderFlags,
+}
+
+impl HeaderLine<'_> {
+    /// True if the header has this name.
+    pub fn is(&self, name: impl AsRef<str>) -> bool {
+        self.name.eq_ignore_ascii_case(name.as_ref().as_bytes())
+    }
+}
+
+impl Headers {
+    /// No headers; allocates nothing.
+    pub const fn new() -> Self {
+        Self {
+            text: Vec::new(),
+            places: Vec::new(),
+            flags: HeaderFlags::NONE,
+        }
+    }
+
+    /// No headers, with room for some.
+    #[inline]
+    pub fn with_capacity(lines: usize, bytes: usize) -> Self {
+        Self {
+            text: Vec::with_capacity(bytes),
+            places: Vec::with_capacity(lines),
+            flags: HeaderFlags::NONE,
+        }
+    }
+
+    /// Number of lines.
+    pub fn len(&self) -> usize {
+        self.places.len()
+    }
+
+    /// True if there are no headers.
+    pub fn is_empty(&self) -> bool {
+        self.places.is_empty()
+    }
+
+    /// Kinds of special headers that are present.
+    pub fn flags(&self) -> HeaderFlags {
+        self.flags
+    }
+
+    /// True if a header of one of these kinds is present.
+    pub fn has(&self, kinds: HeaderFlags) -> bool {
+        self.flags.any(kinds)
+    }
+
+    /// All headers.
+    pub fn lines(&self) -> impl Iterator<Item = HeaderLine<'_>> {
+        self.places.iter().map(|place| place.line(&self.text))
+    }
+
+    /// Values of the headers of these kinds.
+    #[inline]
+    pub fn of_kind(&self, kinds: HeaderFlags) -> impl Iterator<Item = ValueRef<'_>> {
+        let places = if self.has(kinds) { &self.places[..] } else { &[] };
+        places
+            .iter()
+            .filter(move |place| place.kind.any(kinds))
+            .map(|place| place.value(&self.text))
+    }
+
+    /// Values of all headers with this name.
+    pub fn get_all(&self, name: impl AsRef<str>) -> impl DoubleEndedIterator<Item = ValueRef<'_>> {
+        let named = self
+            .places
+            .iter()
+            .filter(move |place| place.is(&self.text, name.as_ref()));
+        named.map(|place| place.value(&self.text))
+    }
+
+    /// Value of the first header with this name.
+    #[inline]
+    pub fn get(&self, name: impl AsRef<str>) -> Option<ValueRef<'_>> {
+        Some(self.places[self.position(name.as_ref())?].value(&self.text))
+    }
+
+    /// True if a header has this name.
+    #[inline]
+    pub fn contains_key(&self, name: impl AsRef<str>) -> bool {
+        self.position(name.as_ref()).is_some()
+    }
+
+    fn position(&self, name: &str) -> Option<usize> {
+        self.places.iter().position(|place| place.is(&self.text, name))
+    }
+
+    /// Adds a header after all others.
+    #[inline]
+    #[expect(clippy::needless_pass_by_value, reason = "takes references as well")]
+    pub fn append(&mut self, name: impl Borrow<HeaderName>, value: impl AsValue) {
+        self.push(name.borrow().as_ref(), value.as_value());
+    }
+
+    /// Adds other headers after these.
+    pub fn append_all(&mut self, other: &Self) {
+        for line in other.lines() {
+            self.push(line.name, line.value);
+        }
+    }
+
+    /// Appends a line with a valid name.
+    pub(crate) fn push(&mut self, name: &[u8], value: ValueRef<'_>) {
+        let start = self.text.len();
+        self.text.extend_from_slice(name);
+        let place = self.finish_line(start, HeaderFlags::of(name), value);
+        self.list(place);
+    }
+
+    /// Completes the line whose name is at the end of the text.
+    #[inline]
+    fn finish_line(&mut self, start: usize, kind: HeaderFlags, value: ValueRef<'_>) -> LinePlace {
+        let colon = self.text.len();
+        self.text.extend_from_slice(b": ");
+        self.text.extend_from_slice(value.bytes);
+        self.text.extend_from_slice(b"\r\n");
+        LinePlace {
+            start,
+            colon,
+            end: self.text.len(),
+            kind,
+            is_sensitive: value.is_sensitive,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn list(&mut self, place: LinePlace) {
+        self.flags = self.flags.or(place.kind);
+        self.places.push(place);
+    }
+
+    /// Sets the only value of a name. A header that is present keeps its position and spelling.
+    #[inline]
+    #[expect(clippy::needless_pass_by_value, reason = "takes references as well")]
+    pub fn insert(&mut self, name: impl Borrow<HeaderName>, value: impl AsValue) {
+        self.set(name.borrow().as_str(), value.as_value());
+    }
+
+    fn set(&mut self, name: &str, value: ValueRef<'_>) {
+        let Some(first) = self.position(name) else {
+            return self.push(name.as_bytes(), value);
+        };
+        let (old, start) = (self.places[first], self.text.len());
+        self.text.extend_from_within(old.start..old.colon);
+        self.places[first] = self.finish_line(start, old.kind, value);
+        self.keep(|place, text| place.start == start || !place.is(text, name));
+    }
+
+    /// Removes all headers with this name.
+    pub fn remove(&mut self, name: impl AsRef<str>) {
+        let name = name.as_ref();
+        self.keep(|place, text| !place.is(text, name));
+    }
+
+    /// Removes all headers with this name, and returns the first value.
+    pub fn take(&mut self, name: impl AsRef<str>) -> Option<HeaderValue> {
+        let value = self.get(&name)?.to_value();
+        self.remove(name);
+        Some(value)
+    }
+
+    /// Removes all headers of these kinds.
+    #[inline]
+    pub fn remove_kinds(&mut self, kinds: HeaderFlags) {
+        if self.has(kinds) {
+            self.keep(|place, _| !place.kind.any(kinds));
+        }
+    }
+
+    /// Keeps the headers for which `is_kept` is true.
+    pub fn retain(&mut self, mut is_kept: impl FnMut(HeaderLine<'_>) -> bool) {
+        self.keep(|place, text| is_kept(place.line(text)));
+    }
+
+    fn keep(&mut self, mut is_kept: impl FnMut(&LinePlace, &[u8]) -> bool) {
+        self.places.retain(|place| is_kept(place, &self.text));
+        self.flags = self
+            .places
+            .iter()
+            .fold(HeaderFlags::NONE, |flags, place| flags.or(place.kind));
+    }
+
+    /// Greatest number of bytes that [`Headers::write_to`] writes.
+    pub fn size_hint(&self) -> usize {
+        self.text.len()
+    }
+
+    /// Writes the lines for HTTP/1.1, except those of some kinds.
+    pub fn write_to(&self, out: &mut BytesMut, except: HeaderFlags) {
+        let mut run = 0..0;
+        for place in self.places.iter().filter(|place| !place.kind.any(except)) {
+            if place.start != run.end {
+                out.extend_from_slice(&self.text[run.clone()]);
+                run.start = place.start;
+            }
+            run.end = place.end;
+        }
+        out.extend_from_slice(&self.text[run]);
+    }
+}
+
+/// Equal headers have the same order and spelling.
+impl PartialEq for Headers {
+    fn eq(&self, other: &Self) -> bool {
+        let pair = |HeaderLine { name, value, .. }| (name, value);
+        self.lines().map(pair).eq(other.lines().map(pair))
+    }
+}
+
+impl Eq for Headers {}
+
+impl fmt::Debug for Headers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pairs = self
+            .lines()
+            .map(|line| (String::from_utf8_lossy(line.name), line.value));
+        f.debug_map().entries(pairs).finish()
+    }
+}
+
+impl<N: Borrow<HeaderName>, V: AsValue> FromIterator<(N, V)> for Headers {
+    fn from_iter<I: IntoIterator<Item = (N, V)>>(pairs: I) -> Self {
+        let mut headers = Self::new();
+        for (name, value) in pairs {
+            headers.append(name, value);
+        }
+        headers
+    }
+}

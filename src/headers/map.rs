@@ -1,0 +1,157 @@
+//! Conversion from and to `http::HeaderMap`, which HTTP/2, trailers and messages of the proxy itself use.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use crate::flags::HeaderFlags;
+use crate::lines::Headers;
+use crate::value::{AsValue, ValueRef, trim};
+
+/// Usual length of a line, with room to spare.
+const LINE_BYTES: usize = 64;
+
+impl From<&HeaderMap> for Headers {
+    /// Blanks around values are removed. HTTP/1.1 parsers do that, but h2 does not, and an HTTP/1.1 upstream would read another
+    /// value than this proxy.
+    fn from(map: &HeaderMap) -> Self {
+        // One more for `host` or `date`.
+        let mut headers = Self::with_capacity(map.len() + 1, (map.len() + 1) * LINE_BYTES);
+        for (name, value) in map {
+            let bytes = trim(value.as_bytes());
+            headers.push(
+                name.as_ref(),
+                ValueRef {
+                    bytes,
+                    ..value.as_value()
+                },
+            );
+        }
+        headers
+    }
+}
+
+impl Headers {
+    /// Converts to a map, which has its names in lower case and groups equal ones.
+    pub fn to_map(&self) -> HeaderMap {
+        let mut map = HeaderMap::with_capacity(self.len());
+        self.append_to(&mut map, HeaderFlags::NONE, HeaderFlags::NONE);
+        map
+    }
+
+    /// Adds the headers to a map, `except` those of some kinds. Values of `unindexed` kinds stay out of HPACK's table.
+    pub fn append_to(&self, map: &mut HeaderMap, except: HeaderFlags, unindexed: HeaderFlags) {
+        // One copy, which all values share.
+        let text = Bytes::copy_from_slice(&self.text);
+        for place in self.places.iter().filter(|place| !place.kind.any(except)) {
+            let value = HeaderValue::from_maybe_shared(text.slice(place.colon + 2..place.end - 2));
+            // Listed lines are valid, so none is left out.
+            if let (Some(name), Ok(mut value)) = (name(&text[place.start..place.colon]), value) {
+                value.set_sensitive(place.is_sensitive || place.kind.any(unindexed));
+                map.append(name, value);
+            }
+        }
+    }
+
+    /// Sets the headers of a map, in place of those with the same names.
+    pub fn insert_all(&mut self, map: &HeaderMap) {
+        for name in map.keys() {
+            self.remove(name);
+        }
+        for (name, value) in map {
+            self.append(name, value);
+        }
+    }
+}
+
+/// Converts a name. `http` looks up each byte, and allocates for names that it does not know, so frequent ones are compared first.
+#[inline]
+fn name(bytes: &[u8]) -> Option<HeaderName> {
+    macro_rules! frequent {
+        ($($lower:literal $(| $other:literal)?),*) => {
+            $(if bytes == $lower.as_bytes() $(|| bytes == $other.as_bytes())? {
+                return Some(const { HeaderName::from_static($lower) });
+            })*
+        };
+    }
+    frequent!(
+        "date" | "Date",
+        "server" | "Server",
+        "user-agent" | "User-Agent",
+        "content-type" | "Content-Type",
+        "content-length" | "Content-Length",
+        "via",
+        "x-request-id",
+        "x-forwarded-for",
+        "x-forwarded-host",
+        "x-forwarded-port",
+        "x-forwarded-proto",
+        "x-bellwether-deadline-ms",
+        "grpc-timeout",
+        "grpc-accept-encoding",
+        "traceparent"
+    );
+    HeaderName::from_bytes(bytes).ok()
+}
+
+/// Either [`Headers`] or a map, for code that serves forwarded heads as well as trailers or messages of the proxy itself.
+pub trait AnyHeaders {
+    /// Values of all headers with this name.
+    fn get_all(&self, name: HeaderName) -> impl Iterator<Item = ValueRef<'_>>;
+
+    /// Value of the first header with this name.
+    fn get(&self, name: &HeaderName) -> Option<ValueRef<'_>>;
+
+    /// Sets the only value of a name.
+    fn insert(&mut self, name: &HeaderName, value: HeaderValue);
+
+    /// Adds a header.
+    fn append(&mut self, name: &HeaderName, value: HeaderValue);
+
+    /// Removes all headers with this name.
+    fn remove(&mut self, name: &HeaderName);
+}
+
+impl AnyHeaders for Headers {
+    fn get_all(&self, name: HeaderName) -> impl Iterator<Item = ValueRef<'_>> {
+        self.get_all(name)
+    }
+
+    #[inline]
+    fn get(&self, name: &HeaderName) -> Option<ValueRef<'_>> {
+        self.get(name)
+    }
+
+    fn insert(&mut self, name: &HeaderName, value: HeaderValue) {
+        self.insert(name, value);
+    }
+
+    fn append(&mut self, name: &HeaderName, value: HeaderValue) {
+        self.append(name, value);
+    }
+
+    fn remove(&mut self, name: &HeaderName) {
+        self.remove(name);
+    }
+}
+
+impl AnyHeaders for HeaderMap {
+    fn get_all(&self, name: HeaderName) -> impl Iterator<Item = ValueRef<'_>> {
+        self.get_all(name).into_iter().map(HeaderValue::as_value)
+    }
+
+    fn get(&self, name: &HeaderName) -> Option<ValueRef<'_>> {
+        self.get(name).map(HeaderValue::as_value)
+    }
+
+    fn insert(&mut self, name: &HeaderName, value: HeaderValue) {
+        self.insert(name, value);
+    }
+
+    fn append(&mut self, name: &HeaderName, value: HeaderValue) {
+        self.append(name, value);
+    }
+
+    fn remove(&mut self, name: &HeaderName) {
+        self.remove(name);
+    }
+}
