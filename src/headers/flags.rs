@@ -1,6 +1,6 @@
 //! Kinds of headers that the proxy treats specially. A name is classified once, so later questions are tests of a bit.
 
-/// Set of kinds of headers.
+/// Set of kinds of headers. A name has at most one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeaderFlags(u32);
 
@@ -61,6 +61,10 @@ impl HeaderFlags {
     #[must_use]
     pub const fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+
+    pub(crate) const fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
     }
 
     /// Kind of a valid name, in any case. Inlined, so that a constant name costs nothing.
@@ -131,15 +135,20 @@ const LOWER: u8 = 0x20;
 /// True if a name begins with these lower-case letters, digits and dashes, in any case. Compares eight bytes at a time.
 #[inline(always)]
 fn begins<const N: usize>(name: &[u8], start: &[u8; N]) -> bool {
-    let word = |bytes: &[u8; N], at: usize| {
-        let mut word = [0; 8];
-        word[..N.min(8)].copy_from_slice(&bytes[at..at + N.min(8)]);
-        u64::from_ne_bytes(word) | u64::from_ne_bytes([LOWER; 8])
-    };
     const { assert!(N <= 24, "three words cover the name") };
     let last = N.saturating_sub(8);
-    name.first_chunk::<N>().is_some_and(|name| {
-        let is_same = |at| word(name, at) == word(start, at);
-        is_same(0) && is_same(last.min(8)) && is_same(last)
-    })
+    let Some(name) = name.first_chunk::<N>() else {
+        return false;
+    };
+    word(name, 0) == word(start, 0)
+        && word(name, last.min(8)) == word(start, last.min(8))
+        && word(name, last) == word(start, last)
+}
+
+/// Up to eight bytes from `at` on, in lower case.
+#[inline(always)]
+fn word<const N: usize>(bytes: &[u8; N], at: usize) -> u64 {
+    let mut word = [0; 8];
+    word[..N.min(8)].copy_from_slice(&bytes[at..at + N.min(8)]);
+    u64::from_ne_bytes(word) | u64::from_ne_bytes([LOWER; 8])
 }

@@ -153,9 +153,8 @@ impl Headers {
         self.places.iter().position(|place| place.is(&self.text, name))
     }
 
-    /// Adds a header after all others.
-    #[inline]
-    #[expect(clippy::needless_pass_by_value, reason = "takes references as well")]
+    /// Adds a header after all others. Inlined, because most names are constants, which then cost next to nothing.
+    #[inline(always)]
     pub fn append(&mut self, name: impl Borrow<HeaderName>, value: impl AsValue) {
         self.push(name.borrow().as_ref(), value.as_value());
     }
@@ -168,6 +167,7 @@ impl Headers {
     }
 
     /// Appends a line with a valid name.
+    #[inline(always)]
     pub(crate) fn push(&mut self, name: &[u8], value: ValueRef<'_>) {
         let start = self.text.len();
         self.text.extend_from_slice(name);
@@ -176,7 +176,7 @@ impl Headers {
     }
 
     /// Completes the line whose name is at the end of the text.
-    #[inline]
+    #[inline(always)]
     fn finish_line(&mut self, start: usize, kind: HeaderFlags, value: ValueRef<'_>) -> LinePlace {
         let colon = self.text.len();
         self.text.extend_from_slice(b": ");
@@ -199,7 +199,6 @@ impl Headers {
 
     /// Sets the only value of a name. A header that is present keeps its position and spelling.
     #[inline]
-    #[expect(clippy::needless_pass_by_value, reason = "takes references as well")]
     pub fn insert(&mut self, name: impl Borrow<HeaderName>, value: impl AsValue) {
         self.set(name.borrow().as_str(), value.as_value());
     }
@@ -230,8 +229,17 @@ impl Headers {
     /// Removes all headers of these kinds.
     #[inline]
     pub fn remove_kinds(&mut self, kinds: HeaderFlags) {
-        if self.has(kinds) {
-            self.keep(|place, _| !place.kind.any(kinds));
+        if !self.has(kinds) {
+            return;
+        }
+        self.flags = self.flags.without(kinds);
+        let is_removed = |place: &LinePlace| place.kind.any(kinds);
+        match self.places.iter().position(is_removed) {
+            // Usually it is one line, and the others move at once.
+            Some(first) if !self.places[first + 1..].iter().any(is_removed) => {
+                self.places.remove(first);
+            }
+            _ => self.places.retain(|place| !is_removed(place)),
         }
     }
 

@@ -11,6 +11,7 @@ mod flags;
 mod lines;
 mod map;
 mod parse;
+mod search;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -19,4 +20,4 @@ pub use flags::HeaderFlags;
 pub use lines::{HeaderLine, Headers};
 pub use map::AnyHeaders;
 pub use parse::{LineError, MessageKind, is_token};
-pub use value::{AsValue, ValueRef, is_text, trim};
+pub use value::{AsValue, TextValue, ValueRef, is_text, trim};

@@ -3,6 +3,7 @@
 
 use crate::flags::HeaderFlags;
 use crate::lines::{Headers, LinePlace};
+use crate::search;
 use crate::value::{ValueRef, is_text, trim};
 
 /// Kind of a message. Ambiguous requests are refused; in responses RFC 9112 demands that some blanks are removed instead.
@@ -25,12 +26,19 @@ pub enum LineError {
     SpaceBeforeColon,
     /// The name is not a token, or there is no colon.
     BadName,
-    /// The value has a control byte.
+    /// The value has a control byte, or does not end in CRLF.
     BadValue,
+    /// There are more lines than allowed.
+    TooMany,
 }
 
 /// Longest name that HTTP/2's library can hold.
 const LONGEST_NAME: usize = 65_535;
+
+/// Greatest number of lines, whatever the caller allows: a map for HTTP/2 holds not many more.
+const MOST_LINES: usize = 16_384;
+/// Number of lines that few heads exceed.
+const USUAL_LINES: usize = 24;
 
 /// Bytes of a token (RFC 9110 §5.6.2).
 static TOKEN: [bool; 256] = {
@@ -50,93 +58,118 @@ pub fn is_token(byte: u8) -> bool {
 }
 
 impl Headers {
-    /// Parses the lines of `section` from `start` on. `ends` has the index of each line's LF, which follows a CR. `check` gets
-    /// the kind and value of each special header, and returns whether it is kept.
+    /// Parses up to `most` lines of `bytes`, from `start` to the empty line, and returns the index after that. `check` gets the kind
+    /// and value of each special header, and returns whether it is kept.
     ///
     /// # Errors
-    /// The first error in a line or from `check`.
+    /// The first error in a line or from `check`; a missing empty line is one too.
     #[inline]
     pub fn parse<E: From<LineError>>(
-        section: &[u8],
+        bytes: &[u8],
         start: usize,
-        ends: &[u32],
+        most: usize,
         role: MessageKind,
         mut check: impl FnMut(HeaderFlags, &[u8]) -> Result<bool, E>,
-    ) -> Result<Self, E> {
-        let text = &section[start..ends.last().map_or(start, |&end| end as usize + 1)];
-        let mut headers = Self::with_capacity(ends.len(), text.len());
-        headers.text.extend_from_slice(text);
-        // Nearly always the line ends are the only control bytes, and then no value needs a check of its own.
-        let is_plain = count_controls(text) == 2 * ends.len();
-        let mut from = 0;
-        for &end in ends {
-            let end = end as usize + 1 - start;
-            let line = text[from..end].strip_suffix(b"\r\n").ok_or(LineError::BadValue)?;
-            let (name, rest) = line.split_at(token_length(line));
-            if name.is_empty() || name.len() > LONGEST_NAME {
-                return Err(refuse(line).into());
+    ) -> Result<(Self, usize), E> {
+        let mut headers = Self::with_capacity(USUAL_LINES, 0);
+        // Regular lines from `run` on are copied together.
+        let (mut from, mut run) = (start, start);
+        for _ in 0..most.min(MOST_LINES) + 1 {
+            if bytes[from..].starts_with(b"\r\n") {
+                headers.copy_lines(&bytes[run..from]);
+                return Ok((headers, from + 2));
             }
-            let (bytes, is_regular) = match rest {
-                [b':', b' ', value @ ..] if trim(value).len() == value.len() => (value, true),
-                _ => (irregular_value(rest, role).ok_or_else(|| refuse(line))?, false),
+            let control = search::control(bytes, from);
+            let end = if bytes[control..].starts_with(b"\r\n") {
+                control
+            } else {
+                line_end(bytes, from)?
             };
+            let line = &bytes[from..end];
+            let (name, value, is_regular) = split(line, search::end_of_letters(bytes, from) - from, role)?;
             let kind = HeaderFlags::of(name);
-            let is_kept = kind == HeaderFlags::NONE || check(kind, bytes)?;
-            if !is_plain && !is_text(bytes) {
+            let is_kept = kind == HeaderFlags::NONE || check(kind, value)?;
+            if end != control && !is_text(value) {
                 return Err(blame(line, LineError::BadValue).into());
             }
-            let (colon, is_sensitive) = (from + name.len(), false);
             if is_kept && is_regular {
+                let start = headers.text.len() + (from - run);
                 headers.list(LinePlace {
-                    start: from,
-                    colon,
-                    end,
+                    start,
+                    colon: start + name.len(),
+                    end: start + line.len() + 2,
                     kind,
-                    is_sensitive,
+                    is_sensitive: false,
                 });
             } else if is_kept {
-                headers.push(name, ValueRef { bytes, is_sensitive });
+                headers.copy_lines(&bytes[run..from]);
+                headers.push(
+                    name,
+                    ValueRef {
+                        bytes: value,
+                        is_sensitive: false,
+                    },
+                );
+                run = end + 2;
             }
-            from = end;
+            from = end + 2;
         }
-        Ok(headers)
+        Err(LineError::TooMany.into())
     }
-}
 
-/// Length of the token at the beginning. Blocks of eight spare a bounds check for each byte.
-#[inline]
-fn token_length(bytes: &[u8]) -> usize {
-    let first_other = |bytes: &[u8]| bytes.iter().position(|&byte| !is_token(byte));
-    let (blocks, rest) = bytes.as_chunks::<8>();
-    for (number, block) in blocks.iter().enumerate() {
-        if let Some(at) = first_other(block) {
-            return number * 8 + at;
+    #[inline]
+    fn copy_lines(&mut self, lines: &[u8]) {
+        // Allocating is cheaper than growing.
+        if self.text.is_empty() {
+            self.text = lines.to_vec();
+        } else {
+            self.text.extend_from_slice(lines);
         }
     }
-    blocks.len() * 8 + first_other(rest).unwrap_or(rest.len())
 }
 
-/// Number of control bytes. Each block is counted in one byte, which lets the compiler use full vectors.
-fn count_controls(bytes: &[u8]) -> usize {
-    let count = |block: &[u8]| {
-        block
-            .iter()
-            .map(|byte| u8::from(byte.is_ascii_control()))
-            .sum::<u8>()
-    };
-    bytes.chunks(224).map(|block| usize::from(count(block))).sum()
-}
-
-/// Value in the `rest` after a name. RFC 9112 §5.1 demands that blanks before the colon are refused in requests and removed from
-/// responses.
+/// Index of the CR that ends a line with a tab or another control byte.
 #[cold]
-fn irregular_value(rest: &[u8], role: MessageKind) -> Option<&[u8]> {
-    let rest = if role == MessageKind::Response {
+fn line_end(bytes: &[u8], from: usize) -> Result<usize, LineError> {
+    let line = bytes[from..].split_inclusive(|&byte| byte == b'\n').next();
+    let line = line.and_then(|line| line.strip_suffix(b"\r\n"));
+    line.map(|line| from + line.len()).ok_or(LineError::BadValue)
+}
+
+/// Splits a line into name and value; its first `letters` bytes are letters and dashes. The flag is true if the only blank around
+/// the value is one space before it.
+#[inline(always)]
+fn split(line: &[u8], letters: usize, role: MessageKind) -> Result<(&[u8], &[u8], bool), LineError> {
+    match line.split_at(letters) {
+        (name, [b':', b' ', value @ ..])
+            if (1..=LONGEST_NAME).contains(&letters)
+                && value.first() > Some(&b' ')
+                && value.last() > Some(&b' ') =>
+        {
+            Ok((name, value, true))
+        }
+        _ => split_unusual(line, role),
+    }
+}
+
+/// Splits any line, as [`split`] does the usual ones.
+#[inline(never)]
+fn split_unusual(line: &[u8], role: MessageKind) -> Result<(&[u8], &[u8], bool), LineError> {
+    let (name, rest) = line.split_at(line.iter().take_while(|&&byte| is_token(byte)).count());
+    // RFC 9112 §5.1 demands that blanks before the colon are refused in requests and removed from responses.
+    let from_colon = if role == MessageKind::Response {
         trim(rest)
     } else {
         rest
     };
-    rest.strip_prefix(b":").map(trim)
+    match from_colon.strip_prefix(b":").map(trim) {
+        Some(value) if (1..=LONGEST_NAME).contains(&name.len()) => Ok((
+            name,
+            value,
+            rest.starts_with(b": ") && rest.len() == value.len() + 2,
+        )),
+        _ => Err(refuse(line)),
+    }
 }
 
 /// Error for a line whose name is invalid, or which has no colon.

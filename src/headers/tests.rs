@@ -8,12 +8,14 @@ use proptest::test_runner::RngSeed;
 use super::*;
 
 fn parsed(text: &[u8]) -> Result<Headers, LineError> {
-    let ends: Vec<u32> = (0..)
-        .zip(text)
-        .filter(|(_, byte)| **byte == b'\n')
-        .map(|(at, _)| at)
-        .collect();
-    Headers::parse(text, 0, &ends, MessageKind::Response, |_, _| Ok(true))
+    Headers::parse(
+        &[text, b"\r\n"].concat(),
+        0,
+        100,
+        MessageKind::Response,
+        |_, _| Ok(true),
+    )
+    .map(|(headers, _)| headers)
 }
 
 fn written(headers: &Headers) -> BytesMut {

@@ -1,8 +1,10 @@
-//! Borrowed value of a header.
+//! Checked values of headers.
 
 use std::fmt;
 
 use http::HeaderValue;
+
+use crate::search;
 
 /// Value of a header. Like [`HeaderValue`] it has no control byte but the tab, so it cannot end its line.
 #[derive(Clone, Copy)]
@@ -42,6 +44,12 @@ impl<'a> ValueRef<'a> {
         self.is_sensitive
     }
 
+    /// Copies the value as text; none unless it is UTF-8.
+    #[inline]
+    pub fn to_text(self) -> Option<TextValue> {
+        Some(TextValue(str::from_utf8(self.bytes).ok()?.into()))
+    }
+
     /// Copies the value.
     pub fn to_value(self) -> HeaderValue {
         // Both types allow the same bytes, so the empty value is never used.
@@ -70,6 +78,18 @@ impl<T: AsRef<[u8]>> PartialEq<T> for ValueRef<'_> {
     }
 }
 
+/// Value that is read as text and written as a header, without another check.
+#[derive(Debug, Default)]
+pub struct TextValue(Box<str>);
+
+impl std::ops::Deref for TextValue {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
+    }
+}
+
 /// A checked value, owned or borrowed.
 pub trait AsValue {
     /// Borrows the value.
@@ -92,7 +112,16 @@ impl AsValue for HeaderValue {
     }
 }
 
-impl AsValue for &HeaderValue {
+impl AsValue for TextValue {
+    fn as_value(&self) -> ValueRef<'_> {
+        ValueRef {
+            bytes: self.as_bytes(),
+            is_sensitive: false,
+        }
+    }
+}
+
+impl<T: AsValue> AsValue for &T {
     #[inline]
     fn as_value(&self) -> ValueRef<'_> {
         (*self).as_value()
@@ -102,10 +131,12 @@ impl AsValue for &HeaderValue {
 /// True for visible characters, spaces, tabs and obs-text (RFC 9110 §5.5).
 #[inline]
 pub fn is_text(bytes: &[u8]) -> bool {
-    // Without an early exit the loop is vectorised.
-    bytes.iter().fold(true, |is_text, &byte| {
-        is_text & (!byte.is_ascii_control() | (byte == b'\t'))
-    })
+    let rest = if bytes.len() < search::BLOCK {
+        bytes
+    } else {
+        &bytes[search::control(bytes, 0)..]
+    };
+    rest.iter().all(|&byte| !byte.is_ascii_control() || byte == b'\t')
 }
 
 /// Removes spaces and tabs at both ends (OWS, RFC 9110 §5.6.3).

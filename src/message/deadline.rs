@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bellwether_core::deadline::{GrpcTimeout, parse_grpc_timeout};
-use bellwether_headers::{Headers, ValueRef};
+use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use http::{HeaderName, HeaderValue};
 
 use super::forwarded::Trust;
@@ -61,7 +61,10 @@ pub fn take(headers: &mut Headers, trust: Trust) -> ClientDeadline {
 pub fn write_to(headers: &mut Headers, added: &mut Headers, left: Duration, grpc: bool) {
     let millis = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     if let Some(value) = ValueRef::new(itoa::Buffer::new().format(millis).as_bytes()) {
-        added.insert(DEADLINE, value);
+        if added.has(HeaderFlags::OURS) {
+            added.remove(DEADLINE);
+        }
+        added.append(DEADLINE, value);
     }
     if grpc && let Some(value) = ValueRef::new(GrpcTimeout::new(left).as_bytes()) {
         headers.insert(&GRPC_TIMEOUT, value);

@@ -332,14 +332,15 @@ impl Hop {
 
     /// Writes the forwarding fields of a request. `host` is the authority of the request and may be empty. `client` is the result
     /// of [`TrustedProxies::client_ip`].
-    pub fn write(&self, headers: &mut Headers, added: &mut Headers, host: &HeaderValue, client: IpAddr) {
+    pub fn write(&self, headers: &mut Headers, added: &mut Headers, host: &impl AsValue, client: IpAddr) {
+        let host = host.as_value();
         match self.trust {
             Trust::Untrusted => self.replace(headers, added, host),
             Trust::Trusted => self.extend(headers, added, host, client),
         }
     }
 
-    fn replace(&self, headers: &mut Headers, added: &mut Headers, host: &HeaderValue) {
+    fn replace(&self, headers: &mut Headers, added: &mut Headers, host: ValueRef<'_>) {
         // Other fields of the family (-Prefix, -Server, -Ssl, ...) influence services as well.
         headers.remove_kinds(HeaderFlags::FORWARDED);
         added.append(FOR, &self.peer);
@@ -350,14 +351,14 @@ impl Hop {
         }
     }
 
-    fn extend(&self, headers: &mut Headers, added: &mut Headers, host: &HeaderValue, client: IpAddr) {
+    fn extend(&self, headers: &mut Headers, added: &mut Headers, host: ValueRef<'_>, client: IpAddr) {
         // A connection without address and port is the proxy itself, with a copy of a request that has these fields already.
         if self.address.is_unspecified() && self.port == "0" {
             return;
         }
         let told = ForwardedClient::read(headers, client);
         if headers.contains_key(header::FORWARDED) {
-            let element = HeaderValue::from_str(&self.element(host.to_str().unwrap_or("")));
+            let element = HeaderValue::from_str(&self.element(host.as_str().unwrap_or("")));
             if let Ok(element) = element {
                 headers.append(header::FORWARDED, element);
             }
@@ -377,7 +378,7 @@ impl Hop {
         let list = HeaderValue::from_bytes(&list).unwrap_or_else(|_unreachable| self.peer.clone());
         headers.remove(&FOR);
         added.append(FOR, list);
-        let host = told.host.as_ref().unwrap_or(host);
+        let host = told.host.as_ref().map_or(host, AsValue::as_value);
         if !headers.contains_key(&PROTO) {
             let proto = told
                 .scheme
@@ -524,7 +525,7 @@ mod tests {
     fn write(hop: &Hop, headers: &mut Headers, host: &str) {
         let mut added = Headers::new();
         let client = trusted().client_ip(hop.peer(), headers);
-        hop.write(headers, &mut added, &host.parse().unwrap(), client);
+        hop.write(headers, &mut added, &host.parse::<HeaderValue>().unwrap(), client);
         headers.append_all(&added);
     }
 

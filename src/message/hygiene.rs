@@ -512,7 +512,7 @@ mod tests {
         ];
         for (name, seen) in looked_up {
             let mut headers = fields(&[("host", "a"), ("accept", "*/*")]);
-            assert_eq!(headers.flags(), HeaderFlags::default());
+            assert_eq!(headers.flags(), HeaderFlags::HOST);
             headers.insert(name.clone(), HeaderValue::from_static("1"));
             assert!(headers.flags().any(seen), "{name}");
         }

@@ -13,7 +13,7 @@ use super::cx::RequestCx;
 use super::edge_request::EdgeRequest;
 use super::spans;
 use super::worker::ConnectionView;
-use bellwether_headers::{HeaderFlags, Headers, ValueRef};
+use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::path::Spellings;
 use bellwether_message::redirect::RedirectedRequest;
@@ -30,7 +30,7 @@ use bellwether_wire::{ReceivedRequest, RequestBody};
 #[derive(Debug)]
 pub(super) struct Entered {
     /// Authority as received; empty if there is none.
-    pub(super) host: HeaderValue,
+    pub(super) host: TextValue,
     /// Normalised path, if it differs from the received one.
     path: Option<String>,
     uri: http::Uri,
@@ -48,7 +48,7 @@ pub(super) struct Entered {
 
 impl Entered {
     pub(super) fn host(&self) -> &str {
-        text(&self.host)
+        &self.host
     }
 
     pub(super) fn path(&self) -> &str {
@@ -142,10 +142,6 @@ impl Entered {
     }
 }
 
-fn text(value: &HeaderValue) -> &str {
-    value.to_str().unwrap_or_default()
-}
-
 fn target_path(uri: &http::Uri) -> &str {
     let path = uri.path();
     if path.is_empty() { "/" } else { path }
@@ -169,7 +165,7 @@ pub(super) fn enter(
     }
     let host = host_of(cx, &uri, headers, version)?;
     if !view.snapshot.access_fields.is_empty() {
-        cx.record.host = Some(text(&host).into());
+        cx.record.host = Some((*host).into());
     }
     if cx.method == Method::CONNECT && extended.is_none() {
         // A gateway serves origins; it is no proxy to arbitrary hosts.
@@ -182,7 +178,7 @@ pub(super) fn enter(
         None => hygiene::upgrade_asked(&cx.method, version, headers),
     };
     let request_view = RequestView {
-        host: text(&host),
+        host: &host,
         path: path.as_deref().unwrap_or_else(|| target_path(&uri)),
         query: uri.query(),
         // RFC 8441 §5: the bootstrapped request is a GET.
@@ -244,7 +240,7 @@ fn host_of(
     uri: &http::Uri,
     headers: &Headers,
     version: Version,
-) -> Result<HeaderValue, Reason> {
+) -> Result<TextValue, Reason> {
     let named = if version == Version::HTTP_2 {
         match hygiene::authority(uri.authority(), headers, version) {
             Ok(host) => Some(host),
@@ -254,13 +250,11 @@ fn host_of(
         // The parser has refused requests without a host, with two, or with an invalid one; only HTTP/1.0 may have none.
         uri.authority().map(Authority::as_str)
     };
-    match named {
-        Some(named) => HeaderValue::from_str(named).or(Err(Reason::ClientProtocol)),
-        None => {
-            let field = headers.of_kind(HeaderFlags::HOST).next().map(ValueRef::to_value);
-            Ok(field.unwrap_or(HeaderValue::from_static("")))
-        }
-    }
+    let host = match named {
+        Some(named) => Some(ValueRef::new(named.as_bytes()).ok_or(Reason::ClientProtocol)?),
+        None => headers.of_kind(HeaderFlags::HOST).next(),
+    };
+    Ok(host.and_then(ValueRef::to_text).unwrap_or_default())
 }
 
 /// Normalised path, if it differs from the received one.
@@ -279,7 +273,7 @@ fn normal_path(cx: &mut RequestCx, uri: &http::Uri) -> Result<Option<String>, Re
 fn content(
     view: &ConnectionView,
     cx: &mut RequestCx,
-    host: &HeaderValue,
+    host: &str,
     headers: &Headers,
     body: RequestBody,
 ) -> Result<Replay, Reason> {
@@ -309,11 +303,11 @@ fn content(
 
 #[cold]
 #[inline(never)]
-fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &HeaderValue, headers: &Headers) {
+fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &str, headers: &Headers) {
     let scheme = cx.view.hop.client_scheme(headers, cx.client_ip);
     cx.edge = Some(Box::new(EdgeRequest::new(rules, headers, scheme)));
     if rules.error_page.is_some() {
-        cx.record.host = Some(text(host).into());
+        cx.record.host = Some(host.into());
     }
 }
 

@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, header};
 
 use super::head::HeadError;
-use super::scan::{self, LineEnds};
+use super::scan;
 
 /// Limits on what is read without getting any data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -292,20 +292,9 @@ impl ChunkedDecoder {
             }
         };
         self.scanned = 0;
-        let section = buf.split_to(length).freeze();
-        let mut ends = LineEnds::new();
-        at = 0;
-        while let Some(end) = scan::line_end(&section, at).map_err(ChunkError::Trailer)? {
-            at = end + 1;
-            if at < length && ends.len() <= self.limits.trailers {
-                ends.push(u32::try_from(end).map_err(|_huge| ChunkError::Trailer(HeadError::HeadTooLarge))?);
-            }
-        }
-        if ends.len() > self.limits.trailers {
-            return Err(ChunkError::Trailer(HeadError::TooManyHeaders));
-        }
-        let all =
-            Headers::parse(&section, 0, &ends, self.role, |_, _| Ok(true)).map_err(ChunkError::Trailer)?;
+        let (section, most) = (buf.split_to(length), self.limits.trailers);
+        let (all, _) = Headers::parse(&section, 0, most, self.role, |_, _| Ok(true))
+            .map_err(|error| ChunkError::Trailer(scan::blame_count(&section, most, error)))?;
         let mut map = HeaderMap::new();
         for (name, value) in all
             .to_map()

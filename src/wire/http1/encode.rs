@@ -13,6 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, head
 
 use super::chunked::is_forbidden_trailer;
 use super::head::Framing;
+use super::scan;
 
 /// State of the connection after the message, as written in the head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +151,7 @@ fn put_fields(out: &mut BytesMut, headers: &Headers, framing: Framing) -> Framin
     if let Framing::Length(length) = framing
         && lengths
             .next()
-            .is_some_and(|given| given == itoa::Buffer::new().format(length))
+            .is_some_and(|given| is_exactly(given.as_bytes(), length))
         && lengths.next().is_none()
     {
         headers.write_to(out, HeaderFlags::OF_CONNECTION);
@@ -158,6 +159,11 @@ fn put_fields(out: &mut BytesMut, headers: &Headers, framing: Framing) -> Framin
     }
     headers.write_to(out, OWN);
     framing
+}
+
+/// True for the number without leading zeros, which some parsers read as octal.
+fn is_exactly(digits: &[u8], length: u64) -> bool {
+    scan::length(digits) == Some(length) && !matches!(digits, [b'0', _, ..])
 }
 
 #[inline]
@@ -249,7 +255,7 @@ mod tests {
                     &Headers::new(),
                     framing,
                     connection,
-                )
+                );
             })
         };
         assert_eq!(

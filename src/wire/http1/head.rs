@@ -6,15 +6,15 @@
 //! every client accepts them: a missing space after a status code without a reason, blanks before a colon (§5.1), lines that end
 //! in LF alone (§2.2), and the same `content-length` twice (RFC 9110 §8.6).
 //!
-//! Invariants: a returned head has exactly one framing; the boundaries of reads change neither the result nor the error; no byte
-//! of an incomplete head is searched twice.
+//! Invariants: a returned head has exactly one framing; the boundaries of reads change neither the result nor the error; the work
+//! is linear in the length of a head, however slowly it arrives.
 
 use bellwether_headers::{AnyHeaders, HeaderFlags, Headers, LineError, MessageKind, is_text, is_token, trim};
 use bytes::{Buf, Bytes, BytesMut};
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode, Uri, Version, header};
 
-use super::scan::{self, LineEnds};
+use super::scan;
 use super::target::{self, WrittenTarget};
 
 /// Limits on the bytes held before a head is complete.
@@ -179,6 +179,7 @@ impl From<LineError> for HeadError {
             LineError::SpaceBeforeColon => Self::SpaceBeforeColon,
             LineError::BadName => Self::BadName,
             LineError::BadValue => Self::BadValue,
+            LineError::TooMany => Self::TooManyHeaders,
         }
     }
 }
@@ -282,18 +283,20 @@ pub fn parse_request(
     if buf.get(start).is_some_and(|&first| !is_token(first)) {
         return Err(HeadError::BadMethod);
     }
-    let read = |line: &[u8]| request_line(line, limits).map_err(|error| scan::blame(line, error));
-    let Some((line, ends, length)) = search(buf, start, limits, scanned, read, HeadError::TargetTooLong)?
+    let read = |line: &[u8]| request_line(line, limits);
+    let Some((version, line, section)) = read_head(buf, start, limits, scanned, MessageKind::Request, read)?
     else {
         return Ok(None);
     };
 
-    let head = buf.split_to(length).freeze();
-    let written = head.slice(start + line.target.0..start + line.target.1);
-    let (uri, as_written) = target(&line.method, &written).map_err(|error| scan::blame(&written, error))?;
-    let (fields, facts) = read_fields(&head, &ends, limits, line.version, MessageKind::Request)?;
+    let target_end = start + line.target.1;
+    let mut written = buf.split_to(target_end).freeze();
+    written.advance(start + line.target.0);
+    let (uri, as_written) = target(&line.method, written)?;
+    let (fields, facts, length) = section?;
+    buf.advance(length - target_end);
 
-    if !facts.seen(FIELD_HOST) && line.version == Version::HTTP_11 {
+    if !facts.seen(FIELD_HOST) && version == Version::HTTP_11 {
         return Err(HeadError::MissingHost);
     }
     if let Some(authority) = uri.authority()
@@ -303,13 +306,13 @@ pub fn parse_request(
         return Err(HeadError::HostMismatch);
     }
     let framing = facts.framing.unwrap_or(Framing::None);
-    let modern = line.version == Version::HTTP_11;
+    let modern = version == Version::HTTP_11;
     Ok(Some(ParsedRequest {
         method: line.method,
         uri,
         written: as_written,
-        version: line.version,
-        keep_alive: facts.keep_alive(line.version),
+        version,
+        keep_alive: facts.keep_alive(version),
         // RFC 9110 §10.1.1: meaningless in 1.0 and without a body.
         expect_continue: modern && facts.seen(EXPECT_CONTINUE) && !framing.is_empty(),
         // RFC 9110 §7.8: to be ignored in 1.0.
@@ -335,17 +338,15 @@ pub fn parse_response(
         Some(b'H') => {}
         Some(_) => return Err(HeadError::BadVersion),
     }
-    let read = |line: &[u8]| status_line(line).map_err(|error| scan::blame(line, error));
-    let mut found = search(buf, 0, limits, scanned, read, HeadError::HeadTooLarge);
-    if matches!(found, Err(HeadError::BareLf)) {
-        *buf = with_crlf(buf);
-        found = search(buf, 0, limits, scanned, read, HeadError::HeadTooLarge);
-    }
-    let Some(((version, status), ends, length)) = found? else {
-        return Ok(None);
+    let mut is_mended = false;
+    let (version, status, (fields, facts, length)) = loop {
+        match read_head(buf, 0, limits, scanned, MessageKind::Response, status_line) {
+            Ok(Some((version, status, section))) => break (version, status, section?),
+            Ok(None) => return Ok(None),
+            Err(HeadError::BareLf) if !std::mem::replace(&mut is_mended, true) => *buf = with_crlf(buf),
+            Err(error) => return Err(error),
+        }
     };
-
-    let (fields, facts) = read_fields(buf, &ends, limits, version, MessageKind::Response)?;
     buf.advance(length);
 
     let mut keep_alive = facts.keep_alive(version);
@@ -420,74 +421,85 @@ pub fn declared_length(headers: &impl AnyHeaders) -> Option<u64> {
 /// Bit of `scanned` that marks that the first line has been found and accepted.
 const FIRST_LINE: usize = 1 << (usize::BITS - 1);
 
-/// Searches the empty line that ends a head. The first line is parsed as soon as it is complete, so that an error in it is
-/// reported at once, even to a peer that speaks HTTP/0.9 and will not send another byte.
+/// Fields, their meaning for framing, and the length of the whole head. An error here ranks below one in the target.
+type FieldSection = Result<(Headers, FramingFacts, usize), HeadError>;
+
+/// Parses a head whose first line is parsed by `read`; `None` when more bytes are needed. Nearly all heads arrive whole and valid,
+/// so parsing is tried first, and the end is searched only if that fails.
 #[inline(always)]
-fn search<T>(
+fn read_head<T>(
     buf: &[u8],
     start: usize,
     limits: &HeadLimits,
     scanned: &mut usize,
-    read: impl Fn(&[u8]) -> Result<T, HeadError>,
-    too_long: HeadError,
-) -> Result<Option<(T, LineEnds, usize)>, HeadError> {
+    role: MessageKind,
+    read: impl Fn(&[u8]) -> Result<(Version, T), HeadError>,
+) -> Result<Option<(Version, T, FieldSection)>, HeadError> {
+    let read = |line: &[u8]| read(line).map_err(|error| scan::blame(line, error));
+    let is_resumed = *scanned != 0;
+    let mut search = || search(buf, start, limits, scanned, role, &|line| read(line).map(drop));
+    if is_resumed && search()?.is_none() {
+        return Ok(None);
+    }
     let window = &buf[..buf.len().min(limits.head_bytes)];
-    let resumed = *scanned & !FIRST_LINE > start;
-    let mut at = (*scanned & !FIRST_LINE).max(start);
-    let mut begun = *scanned & FIRST_LINE != 0;
-    let mut first = None;
-    // One more than allowed is enough to see that there are too many.
-    let most = limits.headers.saturating_add(2);
-    let mut ends = LineEnds::new();
-    let length = loop {
-        let Some(end) = scan::line_end(window, at)? else {
-            if buf.len() >= limits.head_bytes {
-                return Err(if begun { HeadError::HeadTooLarge } else { too_long });
-            }
-            *scanned = window.len() | if begun { FIRST_LINE } else { 0 };
+    let Some(end) = scan::line_end(window, start)? else {
+        return search().map(|_| None);
+    };
+    let (version, first) = read(&window[start..end - 1])?;
+    let mut section = read_fields(window, end + 1, limits, version, role);
+    if let Err(error) = &mut section {
+        let Some(length) = search()? else {
             return Ok(None);
         };
+        *error = scan::blame_count(&window[end + 1..length], limits.headers, *error);
+    }
+    Ok(Some((version, first, section)))
+}
+
+/// Searches the empty line that ends a head, and returns the length. The first line is checked as soon as it is complete, so that
+/// an error in it is reported at once, even to a peer that speaks HTTP/0.9 and will not send another byte.
+#[cold]
+fn search(
+    buf: &[u8],
+    start: usize,
+    limits: &HeadLimits,
+    scanned: &mut usize,
+    role: MessageKind,
+    check: &dyn Fn(&[u8]) -> Result<(), HeadError>,
+) -> Result<Option<usize>, HeadError> {
+    let window = &buf[..buf.len().min(limits.head_bytes)];
+    let mut at = (*scanned & !FIRST_LINE).max(start);
+    let mut begun = *scanned & FIRST_LINE != 0;
+    while let Some(end) = scan::line_end(window, at)? {
         at = end + 1;
         if !begun {
-            first = Some(read(&window[start..end - 1])?);
+            check(&window[start..end - 1])?;
             begun = true;
         } else if scan::is_blank(window, start, end) {
-            break at;
-        }
-        if ends.len() < most {
-            ends.push(u32::try_from(end).map_err(|_huge| HeadError::HeadTooLarge)?);
-        }
-    };
-    *scanned = 0;
-    let head = &window[..length];
-    if resumed {
-        // Line ends found by earlier calls were not kept, so the whole head is searched again, once per head.
-        ends.clear();
-        at = start;
-        while let Some(end) = scan::line_end(head, at)? {
-            at = end + 1;
-            if at < length && ends.len() < most {
-                ends.push(u32::try_from(end).map_err(|_huge| HeadError::HeadTooLarge)?);
-            }
+            *scanned = 0;
+            return Ok(Some(at));
         }
     }
-    let first = match (first, ends.first()) {
-        (Some(first), _) => first,
-        (None, Some(&end)) => read(&head[start..end as usize - 1])?,
-        (None, None) => return Err(HeadError::BadVersion),
-    };
-    Ok(Some((first, ends, length)))
+    if buf.len() >= limits.head_bytes {
+        let is_target = !begun && role == MessageKind::Request;
+        return Err(if is_target {
+            HeadError::TargetTooLong
+        } else {
+            HeadError::HeadTooLarge
+        });
+    }
+    *scanned = window.len() | if begun { FIRST_LINE } else { 0 };
+    Ok(None)
 }
 
 /// Parts of a request line; the target as offsets into the line.
 struct RequestLine {
     method: Method,
     target: (usize, usize),
-    version: Version,
 }
 
 /// RFC 9112 §3: `method SP request-target SP HTTP-version`, single spaces, nothing around them.
-fn request_line(line: &[u8], limits: &HeadLimits) -> Result<RequestLine, HeadError> {
+fn request_line(line: &[u8], limits: &HeadLimits) -> Result<(Version, RequestLine), HeadError> {
     let space = line
         .iter()
         .position(|&byte| !is_token(byte))
@@ -511,11 +523,13 @@ fn request_line(line: &[u8], limits: &HeadLimits) -> Result<RequestLine, HeadErr
     if end - begin > limits.target_bytes.min(65_534) {
         return Err(HeadError::TargetTooLong);
     }
-    Ok(RequestLine {
-        method,
-        target: (begin, end),
+    Ok((
         version,
-    })
+        RequestLine {
+            method,
+            target: (begin, end),
+        },
+    ))
 }
 
 /// Parses the HTTP version. A newer minor version counts as 1.1 (RFC 9110 §2.5).
@@ -527,8 +541,19 @@ fn version(text: &[u8]) -> Result<Version, HeadError> {
     }
 }
 
+/// Parses the target. Nearly all are a plain path.
+#[inline(always)]
+fn target(method: &Method, target: Bytes) -> Result<(Uri, Option<WrittenTarget>), HeadError> {
+    if target.starts_with(b"/") && *method != Method::CONNECT && scan::is_path_and_query(&target) {
+        let path = PathAndQuery::from_maybe_shared(target).or(Err(HeadError::BadTarget))?;
+        return Ok((Uri::from(path), None));
+    }
+    any_target(method, &target).map_err(|error| scan::blame(&target, error))
+}
+
 /// RFC 9112 §3.2: the four forms, each for the methods that it is meant for.
-fn target(method: &Method, target: &Bytes) -> Result<(Uri, Option<WrittenTarget>), HeadError> {
+#[cold]
+fn any_target(method: &Method, target: &Bytes) -> Result<(Uri, Option<WrittenTarget>), HeadError> {
     if *method == Method::CONNECT {
         // Authority-form, whose port is not optional (RFC 9110 §9.3.6).
         let has_port = target.last().is_some_and(u8::is_ascii_digit) && {
@@ -653,8 +678,8 @@ impl FramingFacts {
         !self.seen(OPTION_CLOSE) && (version == Version::HTTP_11 || self.seen(OPTION_KEEP_ALIVE))
     }
 
-    /// Processes one field; returns whether it is kept.
-    #[inline]
+    /// Processes one special field; returns whether it is kept.
+    #[inline(never)]
     fn note(
         &mut self,
         kind: HeaderFlags,
@@ -724,25 +749,19 @@ fn options(value: &[u8]) -> u8 {
         })
 }
 
-/// Parses the fields after the first line.
+/// Parses the fields, which begin at `start`.
 fn read_fields(
     head: &[u8],
-    ends: &[u32],
+    start: usize,
     limits: &HeadLimits,
     version: Version,
     role: MessageKind,
-) -> Result<(Headers, FramingFacts), HeadError> {
-    let (start, ends) = ends
-        .split_first()
-        .map_or((0, ends), |(&first, rest)| (first as usize + 1, rest));
-    if ends.len() > limits.headers {
-        return Err(HeadError::TooManyHeaders);
-    }
+) -> FieldSection {
     let mut facts = FramingFacts::default();
-    let fields = Headers::parse(head, start, ends, role, |kind, value| {
+    let (fields, length) = Headers::parse(head, start, limits.headers, role, |kind, value| {
         facts.note(kind, value, version, role)
     })?;
-    Ok((fields, facts))
+    Ok((fields, facts, length))
 }
 
 #[cfg(test)]

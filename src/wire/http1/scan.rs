@@ -1,19 +1,14 @@
 //! Lines and byte classes: the common parts of heads and trailer sections.
 //!
-//! A section (RFC 9112 §2.1) is a sequence of CRLF-terminated lines up to an empty one. The search for its end and the parsing of
-//! its fields are separate steps on purpose: the search remembers where it stopped, so that bytes that arrive one at a time are
-//! searched once each, and the fields are parsed once.
+//! A section (RFC 9112 §2.1) is a sequence of CRLF-terminated lines up to an empty one. The search for its end remembers where
+//! it stopped, so that bytes that arrive one at a time are searched once each.
 //!
 //! Invariants: a line ends in CRLF and nothing else; no byte is searched twice while a section is incomplete; the result of the
 //! search does not depend on the boundaries of reads.
 
 use memchr::memchr;
-use smallvec::SmallVec;
 
 use super::head::HeadError;
-
-/// Line ends: for each line the index of its LF. The first 32 need no allocation.
-pub(super) type LineEnds = SmallVec<[u32; 32]>;
 
 const PATH: u8 = 1;
 const QUERY: u8 = 2;
@@ -132,6 +127,16 @@ pub(super) fn line_end(buf: &[u8], from: usize) -> Result<Option<usize>, HeadErr
 #[inline]
 pub(super) fn is_blank(buf: &[u8], start: usize, end: usize) -> bool {
     end == start + 1 || (end >= start + 2 && buf[end - 2] == b'\n')
+}
+
+/// Reports that a complete section has more than `most` lines before the empty one, if it has, instead of `error`.
+#[cold]
+pub(super) fn blame_count(section: &[u8], most: usize, error: HeadError) -> HeadError {
+    if memchr::memchr_iter(b'\n', section).skip(1).count() > most {
+        HeadError::TooManyHeaders
+    } else {
+        error
+    }
 }
 
 /// Reports a CR inside the line, if there is one, instead of `error`.
