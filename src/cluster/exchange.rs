@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bellwether_core::{Moment, turn};
+use bellwether_net::splice::Spliced;
 use bytes::Bytes;
 use http::uri::{PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, header};
@@ -23,7 +24,7 @@ use bellwether_net::PeerInfo;
 use bellwether_net::tls::HandshakeError;
 use bellwether_telemetry::CloseReason;
 use bellwether_wire::http1::target::encoded;
-use bellwether_wire::{BodyError, ResponseParts, Tunnel, http1, http2};
+use bellwether_wire::{BodyError, ResponseParts, Tunnel, boxed, http1, http2};
 
 /// Request as it is sent, in the form that both protocols share.
 #[derive(Debug)]
@@ -64,12 +65,12 @@ pub enum ExchangeError {
 }
 
 /// A request that is being sent, and its response.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Exchange {
     kind: ExchangeKind,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum ExchangeKind {
     Http1 {
         exchange: Box<http1::client::Http1Exchange<ReplayUpload>>,
@@ -79,6 +80,7 @@ enum ExchangeKind {
         exchange: Box<http2::client::Http2Exchange<ReplayUpload>>,
         counted: Rc<RefCell<OpenConnection>>,
     },
+    #[default]
     Done,
 }
 
@@ -100,6 +102,18 @@ pub struct Checkout {
 }
 
 impl Checkout {
+    /// Finds an open connection, as nearly all requests do.
+    #[inline]
+    pub fn idle(pools: &Pools, cluster: &Cluster, index: usize, client: Option<&PeerInfo>) -> Option<Self> {
+        let lease = pools
+            .of(cluster, &cluster.endpoints[index], client, Speaks::Preferred)
+            .reuse()?;
+        Some(Self {
+            lease,
+            secure: cluster.tls.is_some(),
+        })
+    }
+
     /// Finds or opens a connection.
     ///
     /// # Errors
@@ -222,7 +236,7 @@ impl Exchange {
                     added: outgoing.added,
                     upgrade: outgoing.upgrade,
                 };
-                let exchange = Box::new(http1::client::Http1Exchange::start(connection, &line, body));
+                let exchange = boxed(|| http1::client::Http1Exchange::start(connection, &line, body));
                 Ok(Self {
                     kind: ExchangeKind::Http1 { exchange, ticket },
                 })
@@ -334,6 +348,18 @@ impl Exchange {
         Poll::Ready(frame)
     }
 
+    /// Takes content without copying it, where the connection allows that. At its end the connection goes back to its pool.
+    pub fn splice(&mut self) -> Option<Spliced> {
+        let ExchangeKind::Http1 { exchange, .. } = &mut self.kind else {
+            return None;
+        };
+        let spliced = exchange.splice()?;
+        if exchange.is_end_stream() {
+            self.finish();
+        }
+        Some(spliced)
+    }
+
     /// Ends an exchange whose response has no (more) content.
     pub fn finish(&mut self) {
         match std::mem::replace(&mut self.kind, ExchangeKind::Done) {
@@ -412,6 +438,7 @@ fn from_http2(error: http2::client::Http2ExchangeError) -> ExchangeError {
 ///
 /// `:scheme` is that of this connection, because servers refuse one that contradicts it. The client's scheme is in
 /// `x-forwarded-proto`.
+#[inline(never)]
 fn http2_request(
     outgoing: &OutgoingRequest<'_>,
     secure: bool,

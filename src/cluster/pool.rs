@@ -313,8 +313,7 @@ impl Pool {
         if let (Freshness::Any, Some(lease)) = (freshness, self.reuse()) {
             return Ok(lease);
         }
-        // Boxed, because nearly all requests find a connection and should not carry the space for opening one.
-        Box::pin(self.connect(cluster, index, freshness, client)).await
+        self.connect(cluster, index, freshness, client).await
     }
 
     /// Waits for a new connection, or for one that becomes free meanwhile.
@@ -385,7 +384,8 @@ impl Pool {
         }
     }
 
-    fn reuse(self: &Rc<Self>) -> Option<PooledConnection> {
+    /// Returns an open connection that can take an exchange now.
+    pub(super) fn reuse(self: &Rc<Self>) -> Option<PooledConnection> {
         let limit = self.max_requests.get().unwrap_or(u32::MAX);
         {
             let mut shared = self.shared.borrow_mut();

@@ -14,7 +14,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::coop::unconstrained;
 
@@ -71,6 +71,18 @@ impl Io {
         } else {
             Self(IoKind::Prefixed(Box::new(Prefixed { bytes, io: self })))
         }
+    }
+
+    /// True for TCP without TLS.
+    pub const fn is_plain_tcp(&self) -> bool {
+        self.as_tcp().is_some()
+    }
+
+    /// False if the runtime has seen no event since a read last had to wait. Costs no system call.
+    #[inline]
+    pub fn may_be_readable(&self) -> bool {
+        self.as_tcp()
+            .is_none_or(|stream| stream.try_io(Interest::READABLE, || Ok(())).is_ok())
     }
 
     /// The socket of a plain TCP connection.

@@ -14,6 +14,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener as StdUnixListener, UnixStream as StdUnixStream};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -89,11 +90,20 @@ impl Default for ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// Sets the options on a connected socket.
+    fn are_set(&self, stream: &TcpStream) -> bool {
+        let socket = SockRef::from(stream);
+        let idle = socket
+            .keepalive()
+            .and_then(|is_on| is_on.then(|| socket.tcp_keepalive_time()).transpose());
+        socket.tcp_nodelay().ok() == Some(self.nodelay)
+            && idle.ok() == Some(self.keepalive.map(|keepalive| keepalive.idle))
+    }
+
+    /// Sets the options on a socket. Connections inherit those of a listening one.
     ///
     /// # Errors
     /// The error of the kernel; it can be any after a reset by the peer, and the connection is dead then anyway.
-    pub fn apply(&self, stream: &TcpStream) -> io::Result<()> {
+    pub fn apply(&self, stream: &impl AsFd) -> io::Result<()> {
         let socket = SockRef::from(stream);
         if self.nodelay {
             socket.set_tcp_nodelay(true)?;
@@ -276,6 +286,8 @@ pub struct WorkerListener {
     socket: ListenSocket,
     local: SocketAddress,
     options: ConnectOptions,
+    /// True once connections arrive with the options set. Those that were queued before the listener had them come first.
+    inherits: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -292,13 +304,18 @@ impl WorkerListener {
     pub fn new(bound: BoundSocket, options: ConnectOptions) -> io::Result<Self> {
         let local = bound.local_addr()?;
         let socket = match bound {
-            BoundSocket::Tcp(listener) => ListenSocket::Tcp(TcpListener::from_std(listener)?),
+            BoundSocket::Tcp(listener) => {
+                // If this fails, each connection gets them itself.
+                drop(options.apply(&listener));
+                ListenSocket::Tcp(TcpListener::from_std(listener)?)
+            }
             BoundSocket::Unix(listener) => ListenSocket::Unix(UnixListener::from_std(listener)?),
         };
         Ok(Self {
             socket,
             local,
             options,
+            inherits: AtomicBool::new(false),
         })
     }
 
@@ -325,8 +342,12 @@ impl WorkerListener {
         let (io, peer, local) = match &self.socket {
             ListenSocket::Tcp(listener) => {
                 let (stream, peer) = listener.accept().await?;
-                // Fails if the peer has already reset the connection; the first read reports that.
-                drop(self.options.apply(&stream));
+                if !self.inherits.load(Ordering::Relaxed) {
+                    self.inherits
+                        .store(self.options.are_set(&stream), Ordering::Relaxed);
+                    // Fails if the peer has already reset the connection; the first read reports that.
+                    drop(self.options.apply(&stream));
+                }
                 // On a wildcard listener only the connection has the address that the client used.
                 let local = match &self.local {
                     SocketAddress::Ip(address) if address.ip().is_unspecified() => stream
@@ -586,6 +607,28 @@ mod tests {
                 Vec::<u64>::new()
             );
         }
+    }
+
+    #[tokio::test]
+    async fn connections_have_their_options_whenever_they_were_queued() {
+        let bound = bind_workers(&local(0), 1, &ListenOptions::default())
+            .unwrap()
+            .remove(0);
+        let (target, options) = (bound.local_addr().unwrap(), ConnectOptions::default());
+        let two = async || {
+            [
+                connect(&target, &options).await.unwrap(),
+                connect(&target, &options).await.unwrap(),
+            ]
+        };
+        let _before = two().await;
+        let listener = WorkerListener::new(bound, options).unwrap();
+        let _after = two().await;
+        for _ in 0..4 {
+            let (io, _) = listener.accept().await.unwrap();
+            assert!(options.are_set(io.as_tcp().unwrap()));
+        }
+        assert!(listener.inherits.into_inner());
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use bellwether_core::blame::Ending;
 use bellwether_core::retry::{Exposure, RetryTrigger};
@@ -17,7 +17,7 @@ use super::body::Streaming;
 use super::cx::{RequestCx, Timings};
 use super::expect;
 use super::request_head::UpstreamRequest;
-use super::spans::AttemptSpan;
+
 use super::upgrade::{self, Translated};
 use bellwether_cluster::connect::ConnectError;
 use bellwether_cluster::exchange::{
@@ -31,7 +31,7 @@ use bellwether_message::replay::ContentFailure;
 use bellwether_message::{fail, hygiene};
 use bellwether_net::wheel::Timer;
 use bellwether_telemetry::{CloseReason, UpstreamFailure};
-use bellwether_wire::{Early, ResponseParts};
+use bellwether_wire::{Early, ResponseParts, boxed};
 
 /// Interim responses that are passed on without delay. After that, one more is allowed with each second: enough for
 /// progress reports, not for a flood.
@@ -78,6 +78,12 @@ impl FailedAttempt {
         Self::new(Ending::EndedByProxy, Reason::LeaderChanged, Exposure::Maybe)
     }
 
+    /// Ends the attempt with this result.
+    fn reported(self, guard: AttemptGuard) -> Self {
+        guard.ended(self.ending);
+        self
+    }
+
     fn after(self, took: Timings) -> Self {
         Self { took, ..self }
     }
@@ -119,20 +125,30 @@ pub(super) async fn attempt(
         request,
         early,
     } = *call;
-    let worker = Rc::clone(&cx.worker);
+    let worker = &*cx.worker;
     let index = target.picked.index;
     let endpoint = &cluster.endpoints[index];
     cx.phase.set(Phase::Connect);
     let started = worker.tools.wheel.recent();
     let freshness = target.freshness;
-    let mut guard = AttemptGuard::begin(cx, cluster, target.picked, target.permit, started);
-    guard.has_failed_before = target.has_failed_before;
-    guard.measured = cluster.settings.adaptive.is_some() && is_measured(cx, request);
-    let checkout = match check_out(cx, call, index, freshness, &guard).await {
-        Ok(checkout) => checkout,
-        Err(failed) => {
-            guard.ended(failed.ending);
-            return Err(failed);
+    // Built where it stays until the response ends.
+    let mut rest = boxed(|| {
+        Streaming::new(AttemptGuard::begin(
+            cx,
+            cluster,
+            target.picked,
+            target.permit,
+            started,
+        ))
+    });
+    rest.attempt.has_failed_before = target.has_failed_before;
+    rest.attempt.measured = cluster.settings.adaptive.is_some() && is_measured(cx, request);
+    let checkout = if let Some(idle) = idle_connection(cx, call, index, freshness) {
+        idle
+    } else {
+        match Box::pin(check_out(cx, call, index, freshness, &rest.attempt)).await {
+            Ok(checkout) => checkout,
+            Err(failed) => return Err(failed.reported(rest.attempt)),
         }
     };
     let opened = worker.tools.wheel.recent();
@@ -141,20 +157,16 @@ pub(super) async fn attempt(
         upstream: worker.tools.wheel.now().since(started),
     };
     cx.phase.set(Phase::Send);
-    let (mut exchange, translated) = match start(cx, request, checkout, guard.span.as_deref()) {
-        Ok(started) => started,
-        Err(error) => {
-            let failed = not_started(endpoint, &error);
-            guard.ended(failed.ending);
-            return Err(failed);
-        }
+    let translated = match start(cx, request, checkout, &mut rest) {
+        Ok(translated) => translated,
+        Err(error) => return Err(not_started(endpoint, &error).reported(rest.attempt)),
     };
     let mut asking = expect::ask(cx, endpoint);
-    guard.is_sent = cx.replay.is_complete();
+    rest.attempt.is_sent = cx.replay.is_complete();
     let mut interims = 0;
     loop {
         cx.phase.set(Phase::Headers);
-        match next_answer(cx, endpoint, &mut exchange, &mut guard, &mut asking).await {
+        match poll_fn(|task| poll_answer(task, cx, endpoint, &mut rest, &mut asking)).await {
             // Only between proxy and endpoint; the client gets its own 100 when its body is read.
             Ok(Ok(ReceivedHead::Interim(StatusCode::CONTINUE, _))) => {
                 asking = None;
@@ -169,19 +181,15 @@ pub(super) async fn attempt(
             }
             Ok(Ok(ReceivedHead::Final(mut head))) => {
                 let took = took();
-                heard(cx, cluster, &mut guard, &mut head, translated.as_ref());
-                return Ok(UpstreamResponse {
-                    head,
-                    rest: Box::new(Streaming::new(exchange, guard)),
-                    took,
-                });
+                heard(cx, cluster, &mut rest.attempt, &mut head, translated.as_deref());
+                return Ok(UpstreamResponse { head, rest, took });
             }
             Ok(Err(error)) => {
-                let failed = no_answer(cx, cluster, endpoint, &error, exchange, guard);
+                let failed = no_answer(cx, cluster, endpoint, &error, rest.exchange, rest.attempt);
                 return Err(failed.after(took()));
             }
             Err(limit) => {
-                let failed = timed_out(cx, endpoint, limit, exchange, guard);
+                let failed = timed_out(cx, endpoint, limit, rest.exchange, rest.attempt);
                 return Err(failed.after(took()));
             }
         }
@@ -194,7 +202,22 @@ fn is_measured(cx: &RequestCx, request: &UpstreamRequest<'_>) -> bool {
     request.upgrade.is_none() && cx.route(&cx.view).is_some_and(|route| route.timeout.is_some())
 }
 
-/// Gets a connection to the endpoint, unless a time limit is reached.
+/// An open connection, if the request may use any.
+#[inline]
+fn idle_connection(
+    cx: &RequestCx,
+    call: &AttemptContext<'_>,
+    index: usize,
+    freshness: Freshness,
+) -> Option<Checkout> {
+    if freshness == Freshness::Fresh || call.request.upgrade.is_some() {
+        return None;
+    }
+    let client = call.cluster.settings.proxy_protocol.map(|_| &*cx.peer);
+    Checkout::idle(&cx.worker.pools, call.cluster, index, client)
+}
+
+/// Waits for a connection to the endpoint, unless a time limit is reached.
 async fn check_out(
     cx: &RequestCx,
     call: &AttemptContext<'_>,
@@ -247,8 +270,8 @@ fn start(
     cx: &RequestCx,
     request: &UpstreamRequest<'_>,
     checkout: Checkout,
-    span: Option<&AttemptSpan>,
-) -> Result<(Exchange, Option<Translated>), ExchangeError> {
+    rest: &mut Streaming,
+) -> Result<Option<Box<Translated>>, ExchangeError> {
     let mut request = match upgrade::may_ignore(request, &checkout) {
         true => UpstreamRequest {
             upgrade: None,
@@ -257,11 +280,11 @@ fn start(
         false => *request,
     };
     let traced;
-    if let Some(span) = span {
+    if let Some(span) = &rest.attempt.span {
         traced = span.headers(request.headers);
         request.headers = &traced;
     }
-    let translated = upgrade::translate(&request, checkout.is_http2(), &cx.worker);
+    let translated = upgrade::translate(&request, checkout.is_http2(), &cx.worker).map(Box::new);
     let mut outgoing = match &translated {
         Some(translated) => translated.outgoing(&request),
         None => OutgoingRequest {
@@ -279,41 +302,38 @@ fn start(
         expecting.append(expect::EXPECT.0, expect::EXPECT.1);
         outgoing.added = &expecting;
     }
-    let exchange = Exchange::start(checkout, &outgoing, body)?;
-    Ok((exchange, translated))
+    rest.exchange = Exchange::start(checkout, &outgoing, body)?;
+    Ok(translated)
 }
 
 /// Sends the request body and waits for the next response head, unless a time limit is reached.
-async fn next_answer(
+fn poll_answer(
+    task: &mut Context<'_>,
     cx: &RequestCx,
     endpoint: &Endpoint,
-    exchange: &mut Exchange,
-    guard: &mut AttemptGuard,
+    rest: &mut Streaming,
     asking: &mut Option<Timer>,
-) -> Result<Result<ReceivedHead, ExchangeError>, TimeLimit> {
-    poll_fn(|task| {
-        if asking
-            .as_ref()
-            .is_some_and(|asking| asking.poll_expired(task).is_ready())
-        {
-            *asking = None;
-            expect::settle(cx, endpoint, false);
+) -> Poll<Result<Result<ReceivedHead, ExchangeError>, TimeLimit>> {
+    if asking
+        .as_ref()
+        .is_some_and(|asking| asking.poll_expired(task).is_ready())
+    {
+        *asking = None;
+        expect::settle(cx, endpoint, false);
+    }
+    if let Poll::Ready(answer) = rest.exchange.poll_answer(task) {
+        return Poll::Ready(Ok(answer));
+    }
+    if !cx.replay.is_empty() {
+        let (mut upload, taken) = rest.exchange.upload();
+        if asking.is_some() {
+            // The client may not send before the endpoint has reacted.
+            upload = Upload::HeldUp;
         }
-        if let Poll::Ready(answer) = exchange.poll_answer(task) {
-            return Poll::Ready(Ok(answer));
-        }
-        if !cx.replay.is_empty() {
-            let (mut upload, taken) = exchange.upload();
-            if asking.is_some() {
-                // The client may not send before the endpoint has reacted.
-                upload = Upload::HeldUp;
-            }
-            cx.observe(upload, taken);
-            guard.sent(upload);
-        }
-        cx.poll_limit(task).map(Err)
-    })
-    .await
+        cx.observe(upload, taken);
+        rest.attempt.sent(upload);
+    }
+    cx.poll_limit(task).map(Err)
 }
 
 /// Records the response head.

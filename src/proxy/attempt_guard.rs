@@ -114,6 +114,7 @@ pub(super) struct AttemptGuard {
 }
 
 impl AttemptGuard {
+    #[inline(always)]
     pub(super) fn begin(
         cx: &RequestCx,
         cluster: &Arc<Cluster>,

@@ -80,8 +80,20 @@ pub(super) async fn attempts(
         let Some(target) = request.target(cx, picked) else {
             continue;
         };
-        request.begin(cx, target.picked.index)?;
-        let (index, result) = request.send(cx, target, early).await;
+        let mut index = target.picked.index;
+        request.begin(cx, index)?;
+        let result = if request.lease.is_none() && route.hedge.is_none() {
+            let call = AttemptContext {
+                cluster: request.cluster,
+                request: &request.head.upstream(),
+                early,
+            };
+            attempt::attempt(cx, &call, target).await
+        } else {
+            let (answered, result) = Box::pin(request.send(cx, target, early)).await;
+            index = answered;
+            result
+        };
         cx.end_attempt();
         let next = match result {
             Ok(response) if request.needs_more(&response) => {
@@ -95,7 +107,7 @@ pub(super) async fn attempts(
         };
         match next {
             NextStep::Retry(pause) => {
-                if let Err(limit) = wait(cx, pause).await {
+                if let Err(limit) = Box::pin(wait(cx, pause)).await {
                     return request.end_without_endpoint(cx, limit.reason());
                 }
             }
@@ -159,7 +171,7 @@ struct Forwarding<'a> {
 
 impl<'a> Forwarding<'a> {
     /// Chooses the cluster, and writes the request head for it. Inlined, so that the value is built in place.
-    #[inline]
+    #[inline(always)]
     fn new(
         view: &'a ConnectionView,
         cx: &mut RequestCx,
@@ -393,7 +405,7 @@ impl<'a> Forwarding<'a> {
         Ok(())
     }
 
-    /// Sends the request, with copies if the route hedges. Returns the endpoint that the result belongs to.
+    /// Sends the request with copies, or only as long as its endpoint leads. Returns the endpoint that the result belongs to.
     async fn send(
         &mut self,
         cx: &mut RequestCx,
@@ -420,11 +432,8 @@ impl<'a> Forwarding<'a> {
             self.count_copies(cx, &hedged);
             return (hedged.index, hedged.result);
         }
-        let Some(lease) = &self.lease else {
-            return (index, attempt::attempt(cx, &call, target).await);
-        };
         let trying = attempt::attempt(cx, &call, target);
-        let result = Box::pin(while_leading(Some(lease), &cx.worker.tools.wheel, trying)).await;
+        let result = while_leading(self.lease.as_ref(), &cx.worker.tools.wheel, trying).await;
         (
             index,
             result.unwrap_or_else(|| Err(FailedAttempt::leader_changed())),

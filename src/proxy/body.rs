@@ -9,6 +9,7 @@ use std::time::Duration;
 use bellwether_core::retry::RetryVeto;
 use bellwether_core::turn::TimeLimit;
 use bellwether_core::{Moment, Phase, Reason};
+use bellwether_net::splice::Spliced;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Version};
 use http_body::{Frame, SizeHint};
@@ -74,10 +75,11 @@ fn wait_limit(cx: &RequestCx) -> Timer {
 }
 
 impl Streaming {
-    /// Wraps an exchange after its response head.
-    pub(super) fn new(exchange: Exchange, attempt: AttemptGuard) -> Self {
+    /// Wraps an attempt whose exchange is yet to be started.
+    #[inline(always)]
+    pub(super) fn new(attempt: AttemptGuard) -> Self {
         Self {
-            exchange,
+            exchange: Exchange::default(),
             attempt,
             idle: None,
             ends: None,
@@ -173,6 +175,9 @@ impl Streaming {
 
     fn size_hint(&self) -> SizeHint {
         let mut hint = self.exchange.size_hint();
+        if self.ahead.is_empty() {
+            return hint;
+        }
         let read = self.ahead.iter().flatten().flatten();
         let read: u64 = read
             .filter_map(|frame| frame.data_ref())
@@ -185,8 +190,8 @@ impl Streaming {
         hint
     }
 
-    /// Records a frame that goes to the client.
-    fn pass_on(&mut self, request: &mut RequestCx, frame: Frame<Bytes>) -> Frame<Bytes> {
+    /// Records that more of the response has come.
+    fn progressed(&mut self, request: &mut RequestCx) {
         if std::mem::take(&mut self.waiting) {
             rearm(self.ends, request);
         }
@@ -194,30 +199,25 @@ impl Streaming {
             request.reclassify_as_stream();
             self.attempt.lasts();
         }
-        let frame = match frame.into_data() {
-            Ok(data) => {
-                request.record.bytes_out += data.len() as u64;
-                Frame::data(data)
-            }
-            Err(frame) => match frame.into_trailers() {
-                Ok(mut trailers) => {
-                    hygiene::filter_trailers(&mut trailers);
-                    if let Some(code) = grpc::GrpcCode::of(&trailers) {
-                        request.record.grpc_status = Some(code.number());
-                        // Recorded once: trailers that were read ahead are known already.
-                        if self.attempt.grpc_status().is_none()
-                            && let Some(route) = request.route(&request.view)
-                        {
-                            self.attempt.grpc(code.number(), &route.failure_when);
-                        }
-                    }
-                    Frame::trailers(trailers)
-                }
-                Err(frame) => frame,
-            },
-        };
         request.judge_frame(&mut self.attempt);
-        frame
+    }
+
+    /// Records a frame that goes to the client.
+    fn pass_on(&mut self, request: &mut RequestCx, frame: &mut Frame<Bytes>) {
+        request.record.bytes_out += frame.data_ref().map_or(0, |data| data.len() as u64);
+        if let Some(trailers) = frame.trailers_mut() {
+            hygiene::filter_trailers(trailers);
+            if let Some(code) = grpc::GrpcCode::of(trailers) {
+                request.record.grpc_status = Some(code.number());
+                // Recorded once: trailers that were read ahead are known already.
+                if self.attempt.grpc_status().is_none()
+                    && let Some(route) = request.route(&request.view)
+                {
+                    self.attempt.grpc(code.number(), &route.failure_when);
+                }
+            }
+        }
+        self.progressed(request);
     }
 
     /// Ready with the limit that is reached: the idle timeout or the longest duration of an exchange.
@@ -327,9 +327,8 @@ impl Body {
         if let Some(mut cx) = self.cx.take() {
             cx.complete();
         }
-        if let BodyKind::Upstream(streaming) = std::mem::replace(&mut self.kind, BodyKind::Done) {
-            streaming.attempt.succeed();
-        }
+        // Dropping the attempt gives it the verdict of its response head.
+        self.kind = BodyKind::Done;
     }
 
     /// Ends the response early. gRPC clients are told by trailers, all others by an error of the connection or stream.
@@ -384,8 +383,8 @@ impl Body {
                 .report_to_ejection(request.worker.tools.wheel.recent());
         }
         match streaming.poll_next(task) {
-            Poll::Ready(Some(Ok(frame))) => {
-                let frame = streaming.pass_on(request, frame);
+            Poll::Ready(Some(Ok(mut frame))) => {
+                streaming.pass_on(request, &mut frame);
                 if frame.is_trailers() || streaming.is_end_stream() {
                     self.complete();
                 }
@@ -465,6 +464,31 @@ impl http_body::Body for Body {
 }
 
 impl Content for Body {
+    fn splice(&mut self) -> Option<Spliced> {
+        let (BodyKind::Upstream(streaming), Some(request)) = (&mut self.kind, &mut self.cx) else {
+            return None;
+        };
+        // Verdicts and cut-offs are left to `poll_upstream`.
+        let tools = &request.worker.tools;
+        let is_over = streaming
+            .ends
+            .is_some_and(|(ends, _)| tools.wheel.recent() >= ends);
+        if is_over
+            || tools.level().resets_streams()
+            || streaming.verdict.is_some()
+            || !streaming.ahead.is_empty()
+        {
+            return None;
+        }
+        let spliced = streaming.exchange.splice()?;
+        request.record.bytes_out += spliced.len() as u64;
+        streaming.progressed(request);
+        if streaming.is_end_stream() {
+            self.complete();
+        }
+        Some(spliced)
+    }
+
     fn unread(&mut self) {
         if let BodyKind::Compressed(compressed) = &mut self.kind {
             compressed.inner.unread();

@@ -67,8 +67,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_core::Reason;
 use bellwether_core::shed::OverloadLevel;
-use bellwether_core::{Phase, Reason};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 
@@ -141,6 +141,7 @@ impl Frontend {
         Rc::clone(&view)
     }
 
+    /// The lean path: most routes need three steps, and their requests carry no room for the others.
     async fn answer(
         view: &ConnectionView,
         cx: &mut RequestCx,
@@ -149,11 +150,35 @@ impl Frontend {
     ) -> Result<ClientResponse, Reason> {
         let entered = enter::enter(view, cx, request)?;
         let headers = &mut request.headers;
-        cx.phase.set(Phase::Route);
+
         let route = cx.route(view).ok_or(Reason::NoRoute)?;
+        let Some(target) = route.plain_target() else {
+            return Box::into_pin(boxed(|| {
+                Self::answer_in_full(view, cx, route, &entered, headers, early)
+            }))
+            .await;
+        };
+        if !hygiene::may_go_on(&cx.method, headers) {
+            return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
+        }
+        admit::admit(cx, route, &entered, headers)?;
+        attempts::attempts(view, cx, route, target, &entered, headers, early)
+            .await
+            .map(ClientResponse::Forwarded)
+    }
+
+    /// The general path: the same steps, and all that a route may add to them.
+    async fn answer_in_full(
+        view: &ConnectionView,
+        cx: &mut RequestCx,
+        route: &Arc<Route>,
+        entered: &enter::Entered,
+        headers: &mut Headers,
+        early: &Early,
+    ) -> Result<ClientResponse, Reason> {
         // Outside `act`, so that a refused request gets no fallback.
         if let Some(rules) = &route.edge
-            && let Some(ended) = edge::guard(cx, rules, &entered, headers, send_internal).await
+            && let Some(ended) = edge::guard(cx, rules, entered, headers, send_internal).await
         {
             return ended;
         }
@@ -162,13 +187,13 @@ impl Frontend {
         }
         // The headers are edited before they are sent; the fallback gets the original ones.
         let kept = route.falls_back_to_cluster().then(|| headers.clone());
-        match Self::act(view, cx, route, &entered, headers, early).await {
+        match Self::act(view, cx, route, entered, headers, early).await {
             Err(reason) if route.fallback.is_some() => {
                 if let Some(kept) = kept {
                     *headers = kept;
                 }
                 Box::pin(fallback::fall_back(
-                    view, cx, route, &entered, headers, early, reason,
+                    view, cx, route, entered, headers, early, reason,
                 ))
                 .await
             }

@@ -22,7 +22,7 @@ use bellwether_proxy::{Frontend, Worker, tcp};
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::World;
 use bellwether_telemetry::{Side, TlsResult};
-use bellwether_wire::{Drain, http1, http2};
+use bellwether_wire::{Drain, LocalFuture, boxed, http1, http2};
 
 /// First bytes of HTTP/2 with prior knowledge (RFC 9113 §3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -34,8 +34,6 @@ pub struct Accepted {
     pub io: Io,
     /// Addresses and certificate of the client.
     pub peer: PeerInfo,
-    /// Place under the listener's limits.
-    pub place: ConnectionPlace,
 }
 
 /// Serves a connection until it ends. `accepted` is boxed, because a future keeps room for its arguments as long as it lives.
@@ -44,19 +42,47 @@ pub async fn serve(
     source: World,
     listener: Arc<Listener>,
     accepted: Box<Accepted>,
-    drain: Rc<Drain>,
+    mut place: ConnectionPlace,
+    drain: &Rc<Drain>,
 ) {
-    let metrics = Arc::clone(&listener.metrics);
-    metrics.connection_opened(worker.id);
+    listener.metrics.connection_opened(worker.id);
     let open = CountedConnection {
         worker: Rc::clone(&worker),
         listener: Arc::clone(&listener),
     };
-    let shared = Arc::clone(&accepted.place.shared);
-    if let Err(refusal) = run(worker, source, listener, accepted, drain).await {
-        refusal.record(&open.listener, &shared, &open.worker);
+    let record = |refusal: ConnectionRefusal, place: &ConnectionPlace| {
+        refusal.record(&open.listener, &place.shared, &open.worker);
+    };
+    // Boxed, so that the memory of the handshakes is free again while the connection is idle.
+    let rest = match Box::into_pin(boxed(|| {
+        begin(worker, source, listener, accepted, &mut place, drain)
+    }))
+    .await
+    {
+        Ok(rest) => rest,
+        Err(refusal) => return record(refusal, &place),
+    };
+    match rest {
+        Rest::Nothing => {}
+        Rest::Bytes(copying) => copying.await,
+        Rest::Http1(serving) => {
+            let ended = serving.await;
+            tracing::trace!(?ended, "connection");
+        }
+        Rest::Http2(serving) => {
+            if let Err(refusal) = serving.await {
+                record(refusal, &place);
+            }
+        }
     }
-    drop(open);
+}
+
+/// Work of a connection after its handshakes.
+enum Rest {
+    Nothing,
+    Bytes(LocalFuture<()>),
+    Http1(LocalFuture<http1::server::Http1End>),
+    Http2(LocalFuture<Result<(), ConnectionRefusal>>),
 }
 
 /// Counts the connection as open until it is dropped, which also happens after a panic.
@@ -74,22 +100,23 @@ impl Drop for CountedConnection {
     }
 }
 
-async fn run(
+/// Does the handshakes, and chooses the protocol.
+async fn begin(
     worker: Rc<Worker>,
     source: World,
     listener: Arc<Listener>,
     accepted: Box<Accepted>,
-    drain: Rc<Drain>,
-) -> Result<(), ConnectionRefusal> {
-    let accepted = *accepted;
-    let (mut io, mut peer, mut place) = (accepted.io, accepted.peer, accepted.place);
+    place: &mut ConnectionPlace,
+    drain: &Rc<Drain>,
+) -> Result<Rest, ConnectionRefusal> {
+    let Accepted { mut io, mut peer } = *accepted;
     if let Some(settings) = &listener.capture
         && let Some((world, settings)) = capture::classify(settings, &source, &mut io, &mut peer)?
     {
-        drop(source);
-        take_place(&listener, &mut io, &peer, &mut place)?;
-        Box::pin(tcp::serve(worker, world, listener, settings, io, peer)).await;
-        return Ok(());
+        take_place(&listener, &mut io, &peer, place)?;
+        return Ok(Rest::Bytes(Box::pin(tcp::serve(
+            worker, world, listener, settings, io, peer,
+        ))));
     }
     let wheel = worker.tools.wheel.clone();
     let timer = wheel.timer();
@@ -97,17 +124,17 @@ async fn run(
     if let Some(presence) = expected_proxy_header(&listener, &peer) {
         io = Box::pin(read_proxy_header(io, presence, &timer, &mut peer)).await?;
     }
-    take_place(&listener, &mut io, &peer, &mut place)?;
+    take_place(&listener, &mut io, &peer, place)?;
     let mut chosen = None;
     if let Some(tls) = &listener.tls {
         (io, chosen) = Box::pin(secure(io, tls, &timer, &worker, &mut peer)).await?;
     }
     if let Some(settings) = &listener.tcp {
-        drop(timer);
         let settings = Arc::clone(settings);
-        // Boxed, so that HTTP connections do not become larger for it.
-        Box::pin(tcp::serve(worker, source, listener, settings, io, peer)).await;
-        return Ok(());
+
+        return Ok(Rest::Bytes(Box::pin(tcp::serve(
+            worker, source, listener, settings, io, peer,
+        ))));
     }
     let http2 = match (&listener.http1, &listener.http2, chosen) {
         (_, Some(_), Some(Alpn::Http2)) | (None, Some(_), _) => true,
@@ -115,8 +142,8 @@ async fn run(
         (Some(http1), Some(_), None) => {
             // The client may be idle before its first byte, so the keep-alive timeout applies.
             timer.set(wheel.now().plus(http1.keep_alive));
-            let Some(Ok((sniffed, first))) = within(&timer, Box::pin(sniff(io))).await else {
-                return Ok(());
+            let Some(Ok((sniffed, first))) = within(&timer, sniff(io)).await else {
+                return Ok(Rest::Nothing);
             };
             io = sniffed;
             if first == First::ProxyHeader {
@@ -127,30 +154,26 @@ async fn run(
             first == First::Http2
         }
     };
-    drop(timer);
+
     let tools = worker.tools.clone();
     let mut rng: Prng = worker.rng.borrow_mut().split();
     let settings = (listener.http1.clone(), listener.http2.clone());
     let client = peer.client();
     let service = Rc::new(Frontend::new(worker, source, listener, peer, place.crowd()));
-    // A future is as large as its largest branch. Only HTTP/1.1, whose connections are many and idle, stays in the task itself;
-    // with HTTP/2 inline, every connection took 5.6 KiB.
-    match (http2, settings) {
+    Ok(match (http2, settings) {
         (true, (_, Some(settings))) => {
-            let ended = Box::pin(http2::server::serve(
-                io, service, settings, tools, &drain, &mut rng,
-            ))
-            .await;
-            tracing::trace!(?ended, "connection");
-            refusal_of(&ended, client)?;
+            let drain = Rc::clone(drain);
+            Rest::Http2(Box::pin(async move {
+                let ended = http2::server::serve(io, service, settings, tools, &drain, &mut rng).await;
+                tracing::trace!(?ended, "connection");
+                refusal_of(&ended, client)
+            }))
         }
-        (false, (Some(settings), _)) => {
-            let ended = http1::server::serve(io, service, settings, tools, &drain, &mut rng).await;
-            tracing::trace!(?ended, "connection");
-        }
-        (true, (_, None)) | (false, (None, _)) => {}
-    }
-    Ok(())
+        (false, (Some(settings), _)) => Rest::Http1(Box::pin(http1::server::serve(
+            io, service, settings, tools, drain, &mut rng,
+        ))),
+        (true, (_, None)) | (false, (None, _)) => Rest::Nothing,
+    })
 }
 
 /// Takes a place under the limit per client address. Trusted proxies are exempt, because they have connections for many
@@ -289,15 +312,13 @@ mod tests {
     use super::*;
 
     /// Size of the future that `_serve` returns, without calling it.
-    fn size<F: Future>(
-        _serve: impl FnOnce(Rc<Worker>, World, Arc<Listener>, Box<Accepted>, Rc<Drain>) -> F,
-    ) -> usize {
+    fn size<A, B, C, D, E, G, F: Future>(_serve: impl FnOnce(A, B, C, D, E, G) -> F) -> usize {
         size_of::<F>()
     }
 
     #[test]
     fn the_task_of_a_connection_is_small() {
-        let bytes = size(serve);
-        assert!(bytes <= 3 * 1024, "{bytes} bytes");
+        let bytes = size(serve) + size(http1::server::serve::<Frontend>);
+        assert!(bytes <= 1536, "{bytes} bytes");
     }
 }

@@ -177,11 +177,12 @@ impl Accepting {
             return;
         };
         let accepting = Rc::clone(self);
+        let accepted = Box::new(Accepted { io, peer });
         tokio::task::spawn_local(async move {
             let worker = Rc::clone(&accepting.worker);
             let _counted = Counted::enter(&accepting);
-            let accepted = Box::new(Accepted { io, peer, place });
-            connection::serve(worker, source, listener, accepted, Rc::clone(&accepting.drain)).await;
+
+            connection::serve(worker, source, listener, accepted, place, &accepting.drain).await;
         });
     }
 }

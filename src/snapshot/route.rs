@@ -337,6 +337,19 @@ impl PlaceOwner for RouteState {
 }
 
 impl Route {
+    /// Target of a route that only forwards: one without edge settings, shared limits, faults, a fallback or copies to all endpoints.
+    #[inline]
+    pub fn plain_target(&self) -> Option<&Target> {
+        let has_more = self.edge.is_some()
+            || self.shared_limits.is_some()
+            || self.fault.is_some()
+            || self.fallback.is_some();
+        match &self.action {
+            Action::Forward(target) if !has_more && !matches!(target, Target::Replicated(_)) => Some(target),
+            _ => None,
+        }
+    }
+
     /// Takes a place under the limit of the route. The outer none means that the limit is full, the inner one that there
     /// is no limit.
     pub fn seat(&self, request_class: RequestClass, priority: Priority) -> Option<Option<RouteSeat>> {

@@ -24,6 +24,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bellwether_core::shed::{Overload, OverloadLevel};
+use bellwether_net::splice::Spliced;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -153,6 +154,11 @@ impl Body for RequestBody {
 pub trait Content: Body<Data = Bytes, Error = BodyError> + Unpin {
     /// Called when the client is cut off because it has read nothing for [`Reply::idle`].
     fn unread(&mut self) {}
+
+    /// Takes the next bytes without copying them, if that is possible right now. Otherwise the caller polls for a frame.
+    fn splice(&mut self) -> Option<Spliced> {
+        None
+    }
 }
 
 impl Content for RequestBody {}
@@ -279,6 +285,7 @@ pub struct Toolbox {
     pub date: Rc<DateCache>,
     /// Overload state of the process.
     pub overload: Arc<Overload>,
+    spare: Rc<http1::spare::SpareBuffers>,
 }
 
 impl Toolbox {
@@ -287,6 +294,7 @@ impl Toolbox {
         Self {
             wheel,
             date: Rc::default(),
+            spare: Rc::default(),
             overload,
         }
     }

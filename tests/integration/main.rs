@@ -32,6 +32,7 @@ mod edge;
 mod ejection;
 mod elections;
 mod etcd;
+mod fast_paths;
 mod fleet;
 mod floods;
 mod grpc;

@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bellwether_core::turn::Upload;
+use bellwether_net::splice::Spliced;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Method, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -118,6 +119,7 @@ pub enum Http1ResponseHead {
 
 impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
     /// Prepares the request; nothing is sent before the first poll.
+    #[inline(always)]
     pub fn start(mut connection: Box<Http1Connection>, outgoing: &Http1Request<'_>, body: B) -> Self {
         let ended = body.is_end_stream();
         let framing = match body.size_hint().exact() {
@@ -254,9 +256,7 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
 
     /// Polls the content of the final response, and continues the upload.
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if (self.upload.is_some() || !self.connection.output.is_empty())
-            && let Err(error) = self.drive_upload(cx)
-        {
+        if let Err(error) = self.drive_upload(cx) {
             // Both sides have to learn of the error: the endpoint lacks a part of the request, and the client would wait for the
             // rest of the response.
             self.upload = None;
@@ -270,6 +270,22 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
             io.acknowledge();
         }
         polled
+    }
+
+    /// Takes content of a known length straight from the socket, once nothing is buffered or left to send.
+    pub fn splice(&mut self) -> Option<Spliced> {
+        let Http1Connection {
+            io, input, output, ..
+        } = &*self.connection;
+        let BodyDecoder::Length(left) = self.decoder else {
+            return None;
+        };
+        if !input.is_empty() || !output.is_empty() || self.upload.is_some() {
+            return None;
+        }
+        let spliced = Spliced::read(io, left)?;
+        self.decoder = BodyDecoder::new(Framing::Length(left - spliced.len() as u64));
+        Some(spliced)
     }
 
     /// True if the response has been read to its end.
@@ -309,7 +325,7 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
 
     /// Sends as much of the request as is possible without waiting.
     fn drive_upload(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
-        if self.broken.is_some() {
+        if self.broken.is_some() || (self.upload.is_none() && self.connection.output.is_empty()) {
             return Ok(());
         }
         let Http1Connection { io, output, .. } = &mut *self.connection;

@@ -11,6 +11,7 @@ pub mod head;
 mod laws;
 mod scan;
 pub mod server;
+pub(crate) mod spare;
 pub mod target;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use tokio::io::AsyncWrite;
 
 use super::BodyError;
 use bellwether_net::Io;
+use bellwether_net::splice::Spliced;
 use head::Framing;
 
 /// Greatest read from the socket while a head is awaited.
@@ -194,6 +196,8 @@ pub(super) struct Output {
     pub(super) flat: BytesMut,
     chunk: Bytes,
     tail: &'static [u8],
+    /// Content in a pipe, instead of a chunk.
+    pub(super) spliced: Spliced,
     /// True if the stream may still hold back bytes that it took (TLS).
     unflushed: bool,
     /// Number of bytes accepted by the socket so far.
@@ -202,7 +206,11 @@ pub(super) struct Output {
 
 impl Output {
     pub(super) fn is_empty(&self) -> bool {
-        self.flat.is_empty() && self.chunk.is_empty() && self.tail.is_empty() && !self.unflushed
+        self.flat.is_empty()
+            && self.chunk.is_empty()
+            && self.tail.is_empty()
+            && self.spliced.is_empty()
+            && !self.unflushed
     }
 
     /// Frees buffers larger than `keep`, for an idle connection.
@@ -214,7 +222,10 @@ impl Output {
 
     /// True if another frame may be appended before anything is written.
     pub(super) fn has_room(&self) -> bool {
-        self.chunk.is_empty() && self.tail.is_empty() && self.flat.len() < COPY_BELOW
+        self.chunk.is_empty()
+            && self.tail.is_empty()
+            && self.spliced.is_empty()
+            && self.flat.len() < COPY_BELOW
     }
 
     /// Appends the data of one frame; call only while [`Output::has_room`].
@@ -254,7 +265,12 @@ impl Output {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.written += count as u64;
-            self.unflushed = true;
+            self.unflushed = !io.is_plain_tcp();
+            if count == self.flat.len() {
+                // Unlike advancing, this keeps the whole buffer for the next message.
+                self.flat.clear();
+                continue;
+            }
             let flat = count.min(self.flat.len());
             self.flat.advance(flat);
             let chunk = (count - flat).min(self.chunk.len());
@@ -263,6 +279,9 @@ impl Output {
                 self.chunk = Bytes::new();
             }
             self.tail = self.tail.get(count - flat - chunk..).unwrap_or_default();
+        }
+        while !self.spliced.is_empty() {
+            self.written += ready!(self.spliced.poll_write(cx, io))? as u64;
         }
         if self.unflushed {
             ready!(Pin::new(io).poll_flush(cx))?;

@@ -2,8 +2,8 @@
 //!
 //! The connection is one task and owns everything: it reads a head, calls the service, writes the response, and starts again. The
 //! request body is read through the same stream when it is polled, in the same task, so there is no channel and no second task
-//! between a client and an upstream. Between requests the task holds little more than a socket: an idle connection frees its
-//! buffers.
+//! between a client and an upstream. Between requests the task holds little more than a socket: buffers are borrowed from the
+//! worker while they have bytes.
 //!
 //! A client that closes its side while it waits for a response is considered gone. A client that still uploads is read only as
 //! fast as the body is polled.
@@ -11,7 +11,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -19,19 +19,20 @@ use std::time::Duration;
 
 use bellwether_core::{Moment, Prng};
 use bytes::{Bytes, BytesMut};
-use http::{Method, StatusCode, Version, header};
+use http::{StatusCode, Version, header};
 use http_body::{Body, Frame, SizeHint};
 use tokio::io::AsyncWrite;
 
 use super::head::{self, Framing, ParsedRequest};
+use super::spare::SpareBuffers;
 use super::{BodyDecoder, HEAD_READ, Output, encode, poll_fill};
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply,
-    RequestBody as AnyBody, ResponseParts, Service, Stall, Toolbox, Tunnel,
+    RequestBody as AnyBody, ResponseParts, Service, Stall, Toolbox, Tunnel, boxed,
 };
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
-use bellwether_net::Io;
 use bellwether_net::wheel::Timer;
+use bellwether_net::{IdleState, Io};
 
 /// Limits and timeouts of a listener's HTTP/1.1 connections.
 #[derive(Debug, Clone)]
@@ -48,8 +49,10 @@ pub struct Http1Settings {
     pub max_requests: Option<u32>,
 }
 
-/// Time for which an idle connection keeps its buffers.
-const SHRINK_AFTER: Duration = Duration::from_millis(500);
+/// Length from which a response is spliced; below it the further system calls cost more than copying.
+const SPLICE_FROM: u64 = 128 * 1024;
+/// Time after a response for which the next request is expected, whatever the age of the connection and the overload level.
+const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// Greatest number of unread request bytes that are discarded, to keep a connection or to let the client read the last response.
 const DRAIN_BYTES: usize = 256 * 1024;
 const LINGER: Duration = Duration::from_secs(2);
@@ -74,15 +77,15 @@ pub enum Http1End {
     AnswerFailed(BodyError),
 }
 
-/// Serves one connection until it ends.
-pub async fn serve<S: Service>(
+/// Serves one connection until it ends. Not an `async fn`, whose future would keep room for the arguments.
+pub fn serve<S: Service>(
     io: Io,
     service: Rc<S>,
     settings: Arc<Http1Settings>,
     tools: Toolbox,
     drain: &Rc<Drain>,
     rng: &mut Prng,
-) -> Http1End {
+) -> impl Future<Output = Http1End> + use<S> {
     let now = tools.wheel.clock().now();
     let connection = Http1ServerConnection {
         shared: Rc::new(Http1Shared {
@@ -99,7 +102,9 @@ pub async fn serve<S: Service>(
             continue_withheld: Cell::new(false),
             answering: Cell::new(false),
             interim: Cell::new(false),
+            watched: Cell::new(false),
             timer: tools.wheel.timer(),
+            spare: Rc::clone(&tools.spare),
         }),
         old_at: settings
             .max_age
@@ -109,7 +114,7 @@ pub async fn serve<S: Service>(
         settings,
         tools,
     };
-    connection.run(service).await
+    connection.run(service)
 }
 
 struct Http1ServerConnection {
@@ -135,7 +140,10 @@ struct Http1Shared {
     answering: Cell<bool>,
     /// True if the client supports interim responses.
     interim: Cell<bool>,
+    /// True if the last read for a head has left the waker with the socket, where it stays until the socket is readable.
+    watched: Cell<bool>,
     timer: Timer,
+    spare: Rc<SpareBuffers>,
 }
 
 #[derive(Debug)]
@@ -149,34 +157,14 @@ struct Input {
     failed: bool,
 }
 
-impl Input {
-    /// Takes a complete head out of the buffer, or says why it is refused; none if more bytes are needed.
-    #[inline]
-    fn head(&mut self, limits: &head::HeadLimits) -> Option<NextRequest> {
-        if self.buffer.is_empty() {
-            return None;
-        }
-
-        let head_only = head::is_to_head(&self.buffer);
-        match head::parse_request(&mut self.buffer, limits, &mut self.scanned) {
-            Ok(Some(head)) => {
-                self.scanned = 0;
-                Some(NextRequest::Request(Box::new(head)))
-            }
-            Ok(None) => None,
-            Err(error) => Some(NextRequest::Bad(Refusal::Head(error), head_only)),
-        }
-    }
-}
-
 /// State of a connection that waits for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wait {
     /// The wait has not begun.
     Nothing,
-    /// Waiting for the first byte, with buffers allocated.
+    /// Waiting for the first byte, shortly after a response.
     Awake,
-    /// Waiting for the first byte, without buffers.
+    /// Waiting for the first byte, until the keep-alive timeout.
     Asleep,
     /// Waiting for the first byte of a last request, while draining.
     Draining,
@@ -185,7 +173,7 @@ enum Wait {
 }
 
 enum NextRequest {
-    Request(Box<ParsedRequest>),
+    Request(Inbound, ServedExchange),
     Close,
     /// Refused bytes; the flag is true if the method is known to be HEAD.
     Bad(Refusal, bool),
@@ -196,29 +184,30 @@ enum NextRequest {
 impl Http1ServerConnection {
     async fn run<S: Service>(mut self, service: Rc<S>) -> Http1End {
         loop {
-            let head = match self.next().await {
-                NextRequest::Request(head) => head,
+            let (mut call, exchange) = match self.next().await {
+                NextRequest::Request(inbound, exchange) => (service.call(inbound), exchange),
                 NextRequest::Close => return Http1End::Cleanly,
                 NextRequest::Failed(error) => return gone(error),
                 NextRequest::Gone => return Http1End::ClientGone,
                 NextRequest::Bad(refusal, head_only) => {
-                    return self.refuse(&*service, refusal, head_only).await;
+                    return Box::pin(self.refuse(&*service, refusal, head_only)).await;
                 }
             };
             self.requests += 1;
-            let exchange = self.exchange(*head);
-            let may_continue = exchange.keep_alive;
-            let mut call = service.call(exchange.inbound);
-            let reply = match self.await_reply(call.as_mut()).await {
+            let mut reply = match poll_fn(|cx| self.poll_reply(cx, call.as_mut())).await {
                 Ok(reply) => reply,
                 Err(ended) => return ended,
             };
             drop(call);
-            match self
-                .answer(&exchange.method, exchange.version, may_continue, reply)
-                .await
-            {
+            let after = self.answer(&exchange, &mut reply).await;
+            drop(reply);
+            self.shared
+                .spare
+                .output
+                .take_back(&mut self.shared.output.borrow_mut().flat);
+            match after {
                 Ok(After::Continue) if self.swallow().await => {}
+                Ok(After::Close) if exchange.is_last && self.shared.is_quiet() => return Http1End::Cleanly,
                 Ok(After::Continue | After::Close) => {
                     self.linger().await;
                     return Http1End::Cleanly;
@@ -237,7 +226,7 @@ impl Http1ServerConnection {
     /// Waits for the next head.
     ///
     /// If the head is already there, or arrives in one read, no timer is set and no clock is read.
-    async fn next(&mut self) -> NextRequest {
+    async fn next(&self) -> NextRequest {
         let shared = &*self.shared;
         let wheel = &self.tools.wheel;
         let mut wait = Wait::Nothing;
@@ -246,7 +235,7 @@ impl Http1ServerConnection {
             let mut input = shared.input.borrow_mut();
             let input = &mut *input;
             loop {
-                if let Some(next) = input.head(&self.settings.limits) {
+                if let Some(next) = self.head(input) {
                     return Poll::Ready(next);
                 }
                 let begun = head::has_begun(&input.buffer);
@@ -254,7 +243,7 @@ impl Http1ServerConnection {
                 let Some(io) = io.as_mut() else {
                     return Poll::Ready(NextRequest::Close);
                 };
-                match poll_fill(cx, io, &mut input.buffer, HEAD_READ) {
+                match shared.poll_head(cx, io, &mut input.buffer) {
                     Poll::Ready(Ok(0)) if begun => return Poll::Ready(NextRequest::Gone),
                     Poll::Ready(Ok(0)) => return Poll::Ready(NextRequest::Close),
                     Poll::Ready(Ok(_)) => {
@@ -272,8 +261,8 @@ impl Http1ServerConnection {
                     shared.timer.set(wheel.now().plus(self.settings.headers));
                 } else if wait == Wait::Nothing {
                     wait = Wait::Awake;
-                    // The cached time is good enough: one that is too old only frees the buffers earlier.
-                    let nap = SHRINK_AFTER.min(self.settings.keep_alive);
+                    // The cached time is good enough: one that is too old only starts the keep-alive timeout earlier.
+                    let nap = IDLE_AFTER.min(self.settings.keep_alive);
                     shared.timer.set(wheel.recent().plus(nap));
                 }
                 // A request that has begun is still served while draining.
@@ -289,10 +278,10 @@ impl Http1ServerConnection {
                         }
                         Wait::Awake => {
                             wait = Wait::Asleep;
-                            shared.output.borrow_mut().shrink(0);
+
                             let now = wheel.now();
                             let keep_alive = self.tools.level().idle_timeout(self.settings.keep_alive);
-                            let until = now.plus(keep_alive.saturating_sub(SHRINK_AFTER));
+                            let until = now.plus(keep_alive.saturating_sub(IDLE_AFTER));
                             // A connection past its age is closed by the next response; if no request comes, it is closed here.
                             let until = self.old_at.map_or(until, |old| old.max(now).min(until));
                             shared.timer.set(until);
@@ -302,9 +291,6 @@ impl Http1ServerConnection {
                             return Poll::Ready(NextRequest::Close);
                         }
                     }
-                }
-                if wait == Wait::Asleep && input.buffer.is_empty() {
-                    input.buffer = BytesMut::new();
                 }
                 return Poll::Pending;
             }
@@ -317,15 +303,29 @@ impl Http1ServerConnection {
         next
     }
 
+    /// Takes a complete head out of the buffer, or says why it is refused; none if more bytes are needed.
+    #[inline]
+    fn head(&self, input: &mut Input) -> Option<NextRequest> {
+        if input.buffer.is_empty() {
+            return None;
+        }
+        let head_only = head::is_to_head(&input.buffer);
+        match head::parse_request(&mut input.buffer, &self.settings.limits, &mut input.scanned) {
+            Ok(head) => Some(self.exchange(input, head?, head_only)),
+            Err(error) => Some(NextRequest::Bad(Refusal::Head(error), head_only)),
+        }
+    }
+
     /// Converts a head into the request for the service.
-    fn exchange(&self, head: ParsedRequest) -> ServedExchange {
+    #[inline]
+    fn exchange(&self, input: &mut Input, head: ParsedRequest, head_only: bool) -> NextRequest {
         let shared = &self.shared;
-        let mut input = shared.input.borrow_mut();
         input.decoder = BodyDecoder::new(head.framing);
         input.acknowledged = false;
         input.failed = false;
+        // Reads of the body use up the waker too.
+        shared.watched.set(false);
         let has_body = !input.decoder.is_done();
-        drop(input);
         shared.timer.clear();
         shared.answering.set(false);
         shared.interim.set(head.version == Version::HTTP_11);
@@ -340,9 +340,9 @@ impl Http1ServerConnection {
         } else {
             AnyBody::Empty
         };
-        let method = head.method.clone();
+
         let version = head.version;
-        let request = Box::new(ReceivedRequest {
+        let request = boxed(|| ReceivedRequest {
             method: head.method,
             uri: head.uri,
             written: head.written,
@@ -358,62 +358,51 @@ impl Http1ServerConnection {
         } else {
             Early::None
         };
-        let keep_alive = head.keep_alive && self.settings.max_requests.is_none_or(|max| self.requests < max);
-        ServedExchange {
-            inbound: Inbound { request, early },
-            method,
+        let exchange = ServedExchange {
+            head_only,
             version,
-            keep_alive,
-        }
+            keep_alive: head.keep_alive,
+            is_last: !head.keep_alive && !has_body,
+        };
+        NextRequest::Request(Inbound { request, early }, exchange)
     }
 
     /// Runs the service, writes interim responses, and notices a client that leaves.
-    async fn await_reply<B>(
+    fn poll_reply<B>(
         &self,
-        mut call: Pin<&mut dyn Future<Output = Reply<B>>>,
-    ) -> Result<Reply<B>, Http1End> {
-        poll_fn(|cx| {
-            if let Poll::Ready(reply) = call.as_mut().poll(cx) {
-                return Poll::Ready(Ok(reply));
-            }
-            if let Poll::Ready(Err(error)) = self.shared.poll_flush(cx) {
-                return Poll::Ready(Err(gone(error)));
-            }
-            match self.shared.poll_client_gone(cx) {
-                Poll::Ready(ended) => Poll::Ready(Err(ended)),
-                Poll::Pending => Poll::Pending,
-            }
-        })
-        .await
+        cx: &mut Context<'_>,
+        call: Pin<&mut dyn Future<Output = Reply<B>>>,
+    ) -> Poll<Result<Reply<B>, Http1End>> {
+        if let Poll::Ready(reply) = call.poll(cx) {
+            return Poll::Ready(Ok(reply));
+        }
+        if let Poll::Ready(Err(error)) = self.shared.poll_flush(cx) {
+            return Poll::Ready(Err(gone(error)));
+        }
+        self.shared.poll_client_gone(cx).map(Err)
     }
 
     /// True if the connection may carry another request after this response.
     fn may_stay(&self, head: &ResponseParts, now: Moment) -> bool {
-        let aged = self.old_at.is_some_and(|old| now >= old);
+        let aged = self.old_at.is_some_and(|old| now >= old)
+            || self.settings.max_requests.is_some_and(|max| self.requests >= max);
         !aged && !self.drain.is_leaving() && !says_close(&head.headers) && self.may_swallow(head.status)
     }
 
     /// Writes one response.
-    async fn answer<B>(
+    async fn answer<B: Content>(
         &self,
-        method: &Method,
-        version: Version,
-        may_continue: bool,
-        reply: Reply<B>,
-    ) -> Result<After, Http1End>
-    where
-        B: Content,
-    {
+        exchange: &ServedExchange,
+        reply: &mut Reply<B>,
+    ) -> Result<After, Http1End> {
         let Reply {
             head,
             body,
             tunnel,
             idle,
         } = reply;
-        let mut body = pin!(body);
         let shared = &*self.shared;
-        shared.answering.set(true);
-        let now = self.tools.wheel.recent();
+
         let upgraded = tunnel.is_some() && head.status == StatusCode::SWITCHING_PROTOCOLS;
         if upgraded && !shared.input.borrow().decoder.is_done() {
             // The rest of the content would be taken for the other protocol (RFC 9110 §7.8).
@@ -421,32 +410,13 @@ impl Http1ServerConnection {
                 "upgraded inside a request",
             )));
         }
-        let keep_alive = may_continue && self.may_stay(&head, now);
-        let (framing, bodiless) = answer_framing(method, version, head.status, &head.headers, &*body);
-        let keep_alive = keep_alive && framing != Framing::UntilClose;
-        let protocol = upgraded
-            .then(|| head.headers.get(header::UPGRADE))
-            .flatten()
-            .map(ValueRef::to_value);
-        let connection = match &protocol {
-            Some(protocol) => encode::ConnectionField::Upgrade(protocol),
-            _ if keep_alive => encode::ConnectionField::KeepAlive,
-            _ => encode::ConnectionField::Close,
-        };
-        encode::response_head(
-            &mut shared.output.borrow_mut().flat,
-            version,
-            head.status,
-            &head.headers,
-            framing,
-            connection,
-            Some(self.tools.date.get(now).as_bytes()),
-        );
-        let mut sending = Sending::new(framing, bodiless, upgraded);
+        let (framing, bodiless) = answer_framing(exchange, head.status, &head.headers, body);
+        let keep_alive = self.write_head(exchange, head, framing, upgraded);
+        let mut sending = Sending::new(shared, framing, bodiless, upgraded);
         let mut stall = Stall::default();
         poll_fn(|cx| {
             loop {
-                let waits = match sending.fill(cx, shared, body.as_mut()) {
+                let waits = match sending.fill(cx, shared, body) {
                     Ok(waits) => waits,
                     Err(error) => return Poll::Ready(Err(Http1End::AnswerFailed(error))),
                 };
@@ -461,7 +431,7 @@ impl Http1ServerConnection {
                     }
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(gone(error))),
                     Poll::Pending => {
-                        let Some(idle) = idle else { return Poll::Pending };
+                        let Some(idle) = *idle else { return Poll::Pending };
                         let written = shared.output.borrow().written;
                         ready!(stall.poll(cx, &self.tools.wheel, idle, written));
                         body.unread();
@@ -472,10 +442,45 @@ impl Http1ServerConnection {
         })
         .await
         .inspect_err(|ended| self.cut(ended, framing))?;
-        if let (true, Some(start)) = (upgraded, tunnel) {
+        if let (true, Some(start)) = (upgraded, tunnel.take()) {
             return Ok(After::Tunnel(start));
         }
         Ok(if keep_alive { After::Continue } else { After::Close })
+    }
+
+    /// Puts the head of a response into the output buffer. Returns whether the connection stays open.
+    fn write_head(
+        &self,
+        exchange: &ServedExchange,
+        head: &ResponseParts,
+        framing: Framing,
+        upgraded: bool,
+    ) -> bool {
+        let now = self.tools.wheel.recent();
+        let keep_alive = exchange.keep_alive && framing != Framing::UntilClose && self.may_stay(head, now);
+        let protocol = upgraded
+            .then(|| head.headers.get(header::UPGRADE))
+            .flatten()
+            .map(ValueRef::to_value);
+        let connection = match &protocol {
+            Some(protocol) => encode::ConnectionField::Upgrade(protocol),
+            _ if keep_alive => encode::ConnectionField::KeepAlive,
+            _ => encode::ConnectionField::Close,
+        };
+        let date = (!head.headers.has(HeaderFlags::DATE)).then(|| self.tools.date.get(now));
+        let out = &mut self.shared.output.borrow_mut().flat;
+        self.shared.spare.output.lend(out);
+        self.shared.answering.set(true);
+        encode::response_head(
+            out,
+            exchange.version,
+            head.status,
+            &head.headers,
+            framing,
+            connection,
+            date.as_ref().map(AsRef::as_ref),
+        );
+        keep_alive
     }
 
     /// Ends an incomplete response: sends what there is of it, and lets the client see that the rest is missing.
@@ -629,19 +634,32 @@ struct Sending {
     chunked: bool,
     /// Number of bytes that the announced length leaves; none where no length was announced.
     left: Option<u64>,
+    may_splice: bool,
     ended: bool,
 }
 
 impl Sending {
-    fn new(framing: Framing, bodiless: bool, upgraded: bool) -> Self {
+    fn new(shared: &Http1Shared, framing: Framing, bodiless: bool, upgraded: bool) -> Self {
         Self {
             chunked: framing == Framing::Chunked,
             left: match framing {
                 Framing::Length(length) if !bodiless => Some(length),
                 _ => None,
             },
+            may_splice: matches!(framing, Framing::Length(SPLICE_FROM..))
+                && shared.io.borrow().as_ref().is_some_and(Io::is_plain_tcp),
             ended: bodiless || upgraded,
         }
+    }
+
+    /// Counts bytes against the announced length, beyond which they would be read as the next response.
+    fn count(&mut self, bytes: usize) -> Result<(), BodyError> {
+        if let Some(left) = &mut self.left {
+            *left = left
+                .checked_sub(bytes as u64)
+                .ok_or(BodyError::Malformed("longer than its content-length"))?;
+        }
+        Ok(())
     }
 
     /// Moves content into the output buffer while there is room. Returns true if the content has no more for now.
@@ -649,10 +667,17 @@ impl Sending {
         &mut self,
         cx: &mut Context<'_>,
         shared: &Http1Shared,
-        mut body: Pin<&mut B>,
+        body: &mut B,
     ) -> Result<bool, BodyError> {
         while !self.ended && shared.output.borrow().has_room() {
-            let frame = match body.as_mut().poll_frame(cx) {
+            if self.may_splice
+                && let Some(spliced) = body.splice()
+            {
+                self.count(spliced.len())?;
+                shared.output.borrow_mut().spliced = spliced;
+                break;
+            }
+            let frame = match Pin::new(&mut *body).poll_frame(cx) {
                 Poll::Ready(Some(frame)) => frame?,
                 Poll::Ready(None) => {
                     self.ended = true;
@@ -669,12 +694,7 @@ impl Sending {
             let mut output = shared.output.borrow_mut();
             match frame.into_data() {
                 Ok(data) => {
-                    if let Some(left) = self.left.as_mut() {
-                        // Bytes beyond the announced length would be read as the next response.
-                        *left = left
-                            .checked_sub(data.len() as u64)
-                            .ok_or(BodyError::Malformed("longer than its content-length"))?;
-                    }
+                    self.count(data.len())?;
                     output.push_data(data, self.chunked);
                 }
                 Err(frame) => {
@@ -689,11 +709,13 @@ impl Sending {
     }
 }
 
+/// Facts about a request that its response needs.
 struct ServedExchange {
-    inbound: Inbound,
-    method: Method,
+    head_only: bool,
     version: Version,
     keep_alive: bool,
+    /// True if the client has said that it sends no more. Not after a body, behind which old clients send a line end.
+    is_last: bool,
 }
 
 enum After {
@@ -721,8 +743,7 @@ fn says_close(headers: &Headers) -> bool {
 
 /// Framing of a response; the flag is true if it has no content by definition (RFC 9112 §6.3).
 fn answer_framing<B: Body>(
-    method: &Method,
-    version: Version,
+    exchange: &ServedExchange,
     status: StatusCode,
     headers: &Headers,
     body: &B,
@@ -730,7 +751,7 @@ fn answer_framing<B: Body>(
     if status.is_informational() || status == StatusCode::NO_CONTENT {
         return (Framing::None, true);
     }
-    if method == Method::HEAD || status == StatusCode::NOT_MODIFIED {
+    if exchange.head_only || status == StatusCode::NOT_MODIFIED {
         // The length that GET would have announced; no content is sent. An empty body does not count, because it is that of a
         // response to HEAD.
         let announced =
@@ -739,12 +760,37 @@ fn answer_framing<B: Body>(
     }
     match body.size_hint().exact() {
         Some(length) => (Framing::Length(length), false),
-        None if version == Version::HTTP_11 => (Framing::Chunked, false),
+        None if exchange.version == Version::HTTP_11 => (Framing::Chunked, false),
         None => (Framing::UntilClose, false),
     }
 }
 
 impl Http1Shared {
+    /// Reads more of the next head.
+    #[inline]
+    fn poll_head(&self, cx: &mut Context<'_>, io: &mut Io, buffer: &mut BytesMut) -> Poll<io::Result<usize>> {
+        if self.watched.get() && !io.may_be_readable() {
+            return Poll::Pending;
+        }
+        self.spare.input.lend(buffer);
+        let polled = poll_fill(cx, io, buffer, HEAD_READ);
+        self.spare.input.take_back(buffer);
+        // A read that only yields to other tasks leaves no waker.
+        self.watched
+            .set(polled.is_pending() && tokio::task::coop::has_budget_remaining());
+        polled
+    }
+
+    /// True if the connection can be closed at once: unread bytes would cause a reset, and TLS has a last message to send.
+    fn is_quiet(&self) -> bool {
+        self.input.borrow().buffer.is_empty()
+            && self
+                .io
+                .borrow_mut()
+                .as_mut()
+                .is_some_and(|io| io.is_plain_tcp() && io.idle_state() != IdleState::Readable)
+    }
+
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut output = self.output.borrow_mut();
         if output.is_empty() {
@@ -768,7 +814,7 @@ impl Http1Shared {
             return Poll::Pending;
         };
         loop {
-            match ready!(poll_fill(cx, io, &mut input.buffer, HEAD_READ)) {
+            match ready!(self.poll_head(cx, io, &mut input.buffer)) {
                 Ok(0) => return Poll::Ready(Http1End::ClientGone),
                 Ok(_) if input.buffer.len() >= HEAD_READ => return Poll::Pending,
                 Ok(_) => {}
