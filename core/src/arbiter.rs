@@ -115,7 +115,8 @@ pub struct Arbiter {
     share: AtomicU32,
     /// Time at which the endpoint joined or last became available, in nanoseconds.
     entered: AtomicU64,
-    grounds: Mutex<[Ground; SOURCES.len()]>,
+    /// Grounds by source. Most sources never give an opinion.
+    grounds: Mutex<[Option<Box<Ground>>; SOURCES.len()]>,
 }
 
 impl Arbiter {
@@ -127,7 +128,7 @@ impl Arbiter {
             word: AtomicU32::new(0),
             share: AtomicU32::new(1.0f32.to_bits()),
             entered: AtomicU64::new(joined.as_nanos()),
-            grounds: Mutex::new(std::array::from_fn(|_| Ground::default())),
+            grounds: Mutex::new(Default::default()),
         }
     }
 
@@ -195,7 +196,7 @@ impl Arbiter {
     ) -> AvailabilityChange {
         let mut grounds = self.lock();
         let (opinion, reason, evidence) = think();
-        let ground = &mut grounds[source.index()];
+        let ground = grounds[source.index()].get_or_insert_default();
         if ground.opinion != opinion || ground.reason != reason {
             ground.since = now;
         }
@@ -224,10 +225,14 @@ impl Arbiter {
     /// All opinions, in the order of [`OpinionSource::all`].
     #[must_use]
     pub fn grounds(&self) -> Vec<(OpinionSource, Ground)> {
-        SOURCES.into_iter().zip(self.lock().iter().cloned()).collect()
+        let grounds = self
+            .lock()
+            .each_ref()
+            .map(|ground| ground.as_deref().cloned().unwrap_or_default());
+        SOURCES.into_iter().zip(grounds).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, [Ground; SOURCES.len()]> {
+    fn lock(&self) -> MutexGuard<'_, [Option<Box<Ground>>; SOURCES.len()]> {
         self.grounds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

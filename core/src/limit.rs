@@ -27,8 +27,6 @@ use crate::{
 
 /// Number of places in use, shared by all threads.
 #[derive(Debug)]
-// Written twice per request by every worker; see `balance::Load` for the alignment.
-#[repr(align(128))]
 pub struct Limit {
     in_flight: AtomicU32,
 }
@@ -92,6 +90,8 @@ pub enum RequestClass {
 
 /// Places under one limit, counted apart by how long they are held. The limit applies to each of the two counts.
 #[derive(Debug, Default)]
+// Written twice per request by every worker; see `balance::Load` for the alignment.
+#[repr(align(128))]
 pub struct Places {
     brief: Limit,
     lasting: Limit,

@@ -8,6 +8,7 @@
 //! Invariant: a sample and its moment are one word, so no reader sees the time of one with the length of
 //! another; samples older than the window, or from before [`Recent::clear`], do not count.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::moment::Moment;
@@ -23,8 +24,8 @@ const EMPTY: u64 = 0;
 #[derive(Debug)]
 pub struct Recent {
     next: AtomicU32,
-    /// Ticks of the moment above, microseconds of the sample below.
-    samples: [AtomicU64; SIZE],
+    /// Ticks of the moment above, microseconds of the sample below. Allocated with the first sample.
+    samples: OnceLock<Box<[AtomicU64; SIZE]>>,
 }
 
 /// Sorted copy of the samples that count.
@@ -40,7 +41,12 @@ impl Recent {
     pub fn new() -> Self {
         Self {
             next: AtomicU32::new(0),
-            samples: std::array::from_fn(|_| AtomicU64::new(EMPTY)),
+            // Loom does not see that a `OnceLock` orders the creation of the atomics before their use.
+            samples: if cfg!(loom) {
+                OnceLock::from(no_samples())
+            } else {
+                OnceLock::new()
+            },
         }
     }
 
@@ -50,7 +56,9 @@ impl Recent {
         // one sample.
         let place = self.next.fetch_add(1, Ordering::Relaxed) as usize % SIZE;
         let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
-        self.samples[place].store(u64::from(tick(now)) << 32 | u64::from(micros), Ordering::Relaxed);
+
+        self.samples.get_or_init(no_samples)[place]
+            .store(u64::from(tick(now)) << 32 | u64::from(micros), Ordering::Relaxed);
     }
 
     /// Samples in the window before `now`.
@@ -62,7 +70,7 @@ impl Recent {
             micros: [0; SIZE],
             len: 0,
         };
-        for sample in &self.samples {
+        for sample in self.samples() {
             let word = sample.load(Ordering::Relaxed);
             // A sample from a clock that was read after `now` is new, not old.
             let age = now.wrapping_sub((word >> 32) as u32) as i32;
@@ -77,10 +85,18 @@ impl Recent {
 
     /// Removes all samples.
     pub fn clear(&self) {
-        for sample in &self.samples {
+        for sample in self.samples() {
             sample.store(EMPTY, Ordering::Relaxed);
         }
     }
+
+    fn samples(&self) -> &[AtomicU64] {
+        self.samples.get().map_or(&[], |samples| &samples[..])
+    }
+}
+
+fn no_samples() -> Box<[AtomicU64; SIZE]> {
+    Box::new(std::array::from_fn(|_| AtomicU64::new(EMPTY)))
 }
 
 impl Default for Recent {

@@ -32,6 +32,7 @@ impl<T> VersionedState<T> {
             return Arc::clone(object);
         }
         let new = Arc::new(make(kept.last()));
+        kept.reserve_exact(1);
         kept.push(Arc::clone(&new));
         new
     }

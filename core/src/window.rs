@@ -10,6 +10,7 @@
 //!
 //! The length is fixed when a window is made. Changing it takes a new window.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::moment::Moment;
@@ -23,11 +24,12 @@ const BUCKETS: usize = 10;
 pub struct Window {
     /// Nanoseconds of one bucket, at least 1.
     width: u64,
-    buckets: [WindowPeriod; BUCKETS],
+    /// Allocated with the first call.
+    buckets: OnceLock<Box<[WindowPeriod; BUCKETS]>>,
 }
 
 /// Words of period number (upper half) and count (lower half).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct WindowPeriod {
     total: AtomicU64,
     failed: AtomicU64,
@@ -72,11 +74,12 @@ impl Window {
         let nanos = u64::try_from(length.as_nanos()).unwrap_or(u64::MAX);
         Self {
             width: (nanos / BUCKETS as u64).max(1),
-            buckets: std::array::from_fn(|_| WindowPeriod {
-                total: AtomicU64::new(0),
-                failed: AtomicU64::new(0),
-                slow: AtomicU64::new(0),
-            }),
+            // Loom does not see that a `OnceLock` orders the creation of the atomics before their use.
+            buckets: if cfg!(loom) {
+                OnceLock::from(Box::default())
+            } else {
+                OnceLock::new()
+            },
         }
     }
 
@@ -95,7 +98,7 @@ impl Window {
     /// Counts one call that ended at `now`.
     pub fn record(&self, sample: CallResult, now: Moment) {
         let period = self.period(now);
-        let bucket = &self.buckets[period as usize % BUCKETS];
+        let bucket = &self.buckets.get_or_init(Box::default)[period as usize % BUCKETS];
         add(&bucket.total, period);
         match sample {
             CallResult::Good => {}
@@ -120,7 +123,7 @@ impl Window {
         let periods = nanos.div_ceil(self.width).clamp(2, BUCKETS as u64);
         let period = self.period(now);
         let mut counts = WindowCounts::default();
-        for bucket in &self.buckets {
+        for bucket in self.buckets() {
             let read = |word| read(word, period, periods as i32);
             // Failures first: then no reader sees more of them than calls.
             counts.failed = counts.failed.saturating_add(read(&bucket.failed));
@@ -136,7 +139,7 @@ impl Window {
         let present = self.period(now);
         let periods = (0..BUCKETS as u32).filter_map(|age| {
             let period = present.wrapping_sub(age);
-            let bucket = &self.buckets[period as usize % BUCKETS];
+            let bucket = &self.buckets.get()?[period as usize % BUCKETS];
             let of_period = |word: &AtomicU64| {
                 // Ordering: Relaxed, as in `add`.
                 let seen = word.load(Ordering::Relaxed);
@@ -164,7 +167,7 @@ impl Window {
             let period = present - age;
             let failed = failed.min(total);
             let counts = [total, failed, slow.min(total - failed)];
-            let bucket = &window.buckets[period as usize % BUCKETS];
+            let bucket = &window.buckets.get_or_init(Box::default)[period as usize % BUCKETS];
             for (word, count) in [&bucket.total, &bucket.failed, &bucket.slow]
                 .into_iter()
                 .zip(counts)
@@ -176,9 +179,13 @@ impl Window {
         window
     }
 
+    fn buckets(&self) -> &[WindowPeriod] {
+        self.buckets.get().map_or(&[], |buckets| &buckets[..])
+    }
+
     /// Forgets all calls.
     pub fn clear(&self) {
-        for bucket in &self.buckets {
+        for bucket in self.buckets() {
             for word in [&bucket.total, &bucket.failed, &bucket.slow] {
                 // Ordering: Relaxed; a call recorded meanwhile may count before or after.
                 word.store(0, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! Objects that the handlers of the admin listener share.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
@@ -11,6 +11,8 @@ use super::overrides::Overrides;
 use super::readiness::Readiness;
 use super::security::Security;
 use super::status::board::StatusBoard;
+use bellwether_config::read::ConfigRecording;
+use bellwether_config::{Document, show};
 use bellwether_net::clock::Clock;
 use bellwether_snapshot::cell::Cell;
 use bellwether_telemetry::{BuildInfo, Events, LogControl, Recorder, Vitals};
@@ -82,12 +84,38 @@ impl Default for AdminState {
 }
 
 /// The configuration in force with all defaults and masked secrets, as text from `config::show`.
+///
+/// The texts are many times as long as the file and seldom wanted, so each is made at its first use.
 #[derive(Debug, Default)]
 pub struct ConfigText {
     /// Name of the main file, as given by the operator.
-    pub file: String,
+    pub(crate) file: String,
+    pub(crate) recording: Option<Arc<ConfigRecording>>,
     /// Text without comments.
-    pub plain: String,
+    pub(crate) plain: OnceLock<Option<String>>,
     /// Text with the origin of each value.
-    pub with_origins: String,
+    pub(crate) with_origins: OnceLock<Option<String>>,
+}
+
+impl ConfigText {
+    /// Keeps what is needed to show this configuration later.
+    pub fn of(document: &Document) -> Self {
+        let main = document.diagnostics.sources.iter().next();
+        Self {
+            file: main.map_or_else(String::new, |source| source.name.clone()),
+            recording: Some(Arc::clone(&document.recording)),
+            ..Self::default()
+        }
+    }
+
+    /// One of the texts. **Blocks** while it is made.
+    pub(crate) fn text(&self, with_origins: bool) -> Option<String> {
+        let text = if with_origins {
+            &self.with_origins
+        } else {
+            &self.plain
+        };
+        text.get_or_init(|| show::yaml(&self.recording.as_ref()?.replay()?, None, with_origins).ok())
+            .clone()
+    }
 }

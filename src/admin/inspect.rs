@@ -339,21 +339,12 @@ fn wants(settings: &MatchSettings) -> Vec<String> {
 }
 
 impl<'a> RouteView<'a> {
-    fn new(index: usize, route: &'a Route, snapshot: &'a Snapshot) -> Self {
-        let mut listeners = Vec::new();
-        let mut conditions = Vec::new();
-        for listener in &snapshot.listeners {
-            let at = listener.routes.iter().position(|route| *route as usize == index);
-            if let Some(at) = at {
-                listeners.push(&*listener.name);
-                conditions = listener.table.settings(at).map(wants).unwrap_or_default();
-            }
-        }
+    fn new(route: &'a Route, snapshot: &'a Snapshot) -> Self {
         Self {
             name: &route.name,
             origin: &route.origin,
-            listeners,
-            wants: conditions,
+            listeners: Vec::new(),
+            wants: Vec::new(),
             action: ActionView::new(&route.action, snapshot),
             timeout_seconds: route.timeout.map(|timeout| timeout.as_secs_f64()),
             retries: route.retry.as_ref().map_or(0, |retry| retry.policy.num_retries),
@@ -370,12 +361,22 @@ impl<'a> RouteView<'a> {
 
 pub(super) async fn routes(State(context): State<Arc<AdminContext>>) -> Response {
     let snapshot = context.cell.load();
+    let mut routes: Vec<_> = snapshot
+        .routes
+        .iter()
+        .map(|route| RouteView::new(route, &snapshot))
+        .collect();
+    for listener in &snapshot.listeners {
+        for (at, index) in listener.routes.iter().enumerate() {
+            if let Some(route) = routes.get_mut(*index as usize) {
+                route.listeners.push(&listener.name);
+                route.wants = listener.table.settings(at).map(wants).unwrap_or_default();
+            }
+        }
+    }
     problem::ok(&Routes {
         generation: snapshot.generation,
-        routes: (0..)
-            .zip(snapshot.routes.iter())
-            .map(|(index, route)| RouteView::new(index, route, &snapshot))
-            .collect(),
+        routes,
     })
 }
 
@@ -475,7 +476,7 @@ pub(super) async fn clusters(State(context): State<Arc<AdminContext>>) -> Respon
 
 /// Cluster with this name, or the error response if there is none.
 pub(super) fn find<'a>(snapshot: &'a Snapshot, name: &str) -> Result<&'a Arc<Cluster>, Problem> {
-    let found = snapshot.clusters.iter().find(|cluster| &*cluster.name == name);
+    let found = snapshot.cluster_named(name);
     found.ok_or_else(|| {
         let names: Vec<&str> = snapshot.clusters.iter().take(20).map(|c| &*c.name).collect();
         Problem::new(404, format!("there is no cluster `{}`", name.escape_default()))
@@ -712,10 +713,9 @@ pub(super) async fn config(
     let with_origins = query
         .origin
         .is_some_and(|origin| !matches!(&*origin, "0" | "false"));
-    let text = if with_origins {
-        &config.with_origins
-    } else {
-        &config.plain
+    let shown = Arc::clone(&config);
+    let Ok(Some(text)) = tokio::task::spawn_blocking(move || shown.text(with_origins)).await else {
+        return Problem::new(500, "the configuration could not be rendered").into_response();
     };
     let accept = headers.get(header::ACCEPT).map(HeaderValue::as_bytes);
     if accept.is_some_and(|accept| accept.starts_with(b"application/yaml")) {
@@ -723,13 +723,13 @@ pub(super) async fn config(
             (header::CONTENT_TYPE, "application/yaml"),
             (header::CACHE_CONTROL, "no-store"),
         ];
-        return (headers, text.clone()).into_response();
+        return (headers, text).into_response();
     }
     problem::ok(&ConfigView {
         generation: snapshot.generation,
         hash: &snapshot.hash,
         file: &config.file,
-        effective: text,
+        effective: &text,
     })
 }
 

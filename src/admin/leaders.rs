@@ -405,7 +405,7 @@ pub(super) fn with<T>(
     act: impl FnOnce(&Cluster, &Arc<Leadership>) -> Result<T, Problem>,
 ) -> Result<T, Problem> {
     let snapshot = context.cell.load();
-    let cluster = snapshot.clusters.iter().find(|cluster| *cluster.name == *name);
+    let cluster = snapshot.cluster_named(name);
     let Some(cluster) = cluster else {
         let message = format!("there is no cluster `{}`", name.escape_default());
         return Err(Problem::new(404, message).help("GET /api/v1/leaders lists those with a leader"));

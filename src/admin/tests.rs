@@ -108,8 +108,9 @@ async fn served_as(config: &str, security: Security) -> Served {
         security: ArcSwap::from_pointee(security),
         config: ArcSwap::from_pointee(ConfigText {
             file: "bellwether.yaml".to_owned(),
-            plain: "version: 1\n".to_owned(),
-            with_origins: "version: 1  # default\n".to_owned(),
+            recording: None,
+            plain: Some("version: 1\n".to_owned()).into(),
+            with_origins: Some("version: 1  # default\n".to_owned()).into(),
         }),
         metrics_path: "/metrics".to_owned(),
         started: SystemTime::now(),

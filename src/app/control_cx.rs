@@ -55,7 +55,7 @@ impl ControlContext {
         speak: impl FnOnce(&Cluster, EventContext<'_>) -> T,
     ) -> Option<T> {
         let snapshot = self.cell.load();
-        let cluster = snapshot.clusters.iter().find(|known| &*known.name == cluster)?;
+        let cluster = snapshot.cluster_named(cluster)?;
         let event_cx = EventContext {
             worker: WorkerId::CONTROL,
             events: &self.events,

@@ -226,7 +226,7 @@ impl Supervisor {
                 () = tokio::time::sleep_until(until) => return None,
                 () = due(&mut self.watchdog) => told(systemd::watchdog()),
                 // Requests still arrive, and endpoints are often replaced at the same time as the proxy.
-                Some(event) = self.inbox.discovery.recv() => self.discovered(&event),
+                Some(event) = self.inbox.discovery.recv() => self.discovered(event),
                 Some(signal) = self.inbox.signals.recv() => {
                     // This can be the first signal, if the drain has another reason.
                     if let Signal::Stop(number) = signal

@@ -14,11 +14,13 @@ mod handover_state;
 mod heartbeats;
 mod identity;
 mod leaders;
+mod members;
 mod namespaces;
 mod pressure;
 mod registries;
 mod reload;
 pub mod report;
+pub mod scratch;
 pub mod sockets;
 mod status;
 pub mod supervisor;
@@ -338,7 +340,7 @@ fn context(
         readiness: Arc::new(Readiness::default()),
         control,
         security: ArcSwap::from_pointee(plan.admin.as_ref().map_or_else(Security::default, Security::of)),
-        config: ArcSwap::from_pointee(report::config_text(document)),
+        config: ArcSwap::from_pointee(admin::ConfigText::of(document)),
         metrics_path: metrics_path.unwrap_or_else(|| "/metrics".to_owned()),
         started: SystemTime::now(),
         build: BuildInfo::default(),
@@ -564,7 +566,7 @@ fn channels(
     commands: mpsc::Receiver<admin::OperatorCommand>,
     signals: mpsc::Receiver<Signal>,
 ) -> (Outbox, Inbox) {
-    let (discovery, discovered) = mpsc::channel(64);
+    let (discovery, discovered) = mpsc::channel(members::BATCH);
     let (config_files, config_changed) = mpsc::channel(4);
     let (certificate_files, certificates_changed) = mpsc::channel(4);
     let (replaced, replacements) = mpsc::channel(1);

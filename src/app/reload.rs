@@ -21,8 +21,8 @@ use super::sockets::{Fresh, Sockets};
 use super::supervisor::{HeartbeatWatch, Supervisor, told};
 use super::watch::{FileWatch, WatchOptions};
 use super::worker::WorkerOrder;
-use super::{report, systemd};
-use bellwether_admin::{Readiness, ReloadOutcome, ReloadReport, Security};
+use super::{report, scratch, systemd};
+use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
 use bellwether_cluster::discovery::{self, Task};
 use bellwether_cluster::probe;
 use bellwether_config::Document;
@@ -55,6 +55,7 @@ impl Supervisor {
     pub(super) fn reload(&mut self, trigger: ReloadTrigger, dry_run: bool) -> ReloadReport {
         let current = self.cell.load();
         let report = tokio::task::block_in_place(|| self.try_reload(&current, trigger, dry_run));
+        tokio::spawn(scratch::release());
         if report.outcome == ReloadOutcome::Applied && !report.text.is_empty() {
             tracing::warn!("the configuration has warnings\n{}", report.text);
         }
@@ -83,18 +84,15 @@ impl Supervisor {
                 diagnostics,
             )
         };
-        let document = match (self.load)() {
+        let document = match scratch::on_own_heap(&mut self.load) {
             Ok(document) => document,
             Err(diagnostics) => return refused(&diagnostics),
         };
         let mut diagnostics = document.diagnostics.clone();
         compile::check_restart_only(&self.plan, &document, &mut diagnostics);
-        let compiled = compile::compile(
-            &document,
-            &self.registry,
-            current.generation + 1,
-            &mut diagnostics,
-        );
+        let (registry, generation) = (&self.registry, current.generation + 1);
+        let compiled =
+            scratch::on_own_heap(|| compile::compile(&document, registry, generation, &mut diagnostics));
         if let Some(compiled) = &compiled {
             compile::check_same_store(current, &compiled.snapshot, &document, &mut diagnostics);
             copies::check_same_folders(current, &compiled.snapshot, &document, &mut diagnostics);
@@ -124,8 +122,8 @@ impl Supervisor {
         let Some(fresh) = self.bind(&compiled.snapshot.listeners, &document, &mut diagnostics) else {
             return refused(&diagnostics);
         };
-        let generation = compiled.snapshot.generation;
-        self.admin.config.store(Arc::new(report::config_text(&document)));
+
+        self.admin.config.store(Arc::new(ConfigText::of(&document)));
         self.apply(compiled, fresh);
         queues.start(&self.workers);
         self.publish_facts(trigger, &changes);
@@ -201,7 +199,7 @@ impl Supervisor {
         }
         self.reconcile_identity();
         self.reconcile_discovery();
-        self.reconcile_probes(&snapshot);
+        self.reconcile_probes(&snapshot, &|_| true);
         self.reconcile_heartbeats(&snapshot);
         self.reconcile_leaders(&snapshot);
         self.reconcile_watches();
@@ -218,13 +216,12 @@ impl Supervisor {
 
     fn reconcile_discovery(&mut self) {
         let wanted = self.plan.discovery.clone();
+        let by_cluster: HashMap<_, _> = wanted.iter().map(|task| (&task.cluster, task)).collect();
         self.tasks
             .namespaces
             .reconcile(&wanted, &self.registry, &self.outbox.discovery, &mut self.rng);
         self.tasks.discovery.retain(|cluster, (running, cancel)| {
-            let keep = wanted
-                .iter()
-                .any(|task| task.cluster == *cluster && task == running);
+            let keep = by_cluster.get(cluster).is_some_and(|task| *task == running);
             if !keep {
                 cancel.cancel();
             }
@@ -232,7 +229,7 @@ impl Supervisor {
         });
         self.tasks
             .undiscovered
-            .retain(|cluster, _| wanted.iter().any(|task| task.cluster == *cluster));
+            .retain(|cluster, _| by_cluster.contains_key(cluster));
         for task in wanted {
             if self.tasks.discovery.contains_key(&task.cluster) {
                 continue;
@@ -266,13 +263,11 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn reconcile_probes(&mut self, snapshot: &Snapshot) {
+    /// Starts and stops the health checks of the clusters whose names are selected.
+    pub(super) fn reconcile_probes(&mut self, snapshot: &Snapshot, is_selected: &dyn Fn(&str) -> bool) {
         let mut wanted = HashMap::new();
-        for plan in &self.plan.probes {
-            let cluster = snapshot
-                .clusters
-                .iter()
-                .find(|cluster| cluster.name == plan.cluster);
+        for plan in self.plan.probes.iter().filter(|plan| is_selected(&plan.cluster)) {
+            let cluster = snapshot.cluster_named(&plan.cluster);
             for (cluster, endpoint) in cluster
                 .iter()
                 .flat_map(|cluster| cluster.endpoints.iter().map(move |endpoint| (cluster, endpoint)))
@@ -285,15 +280,20 @@ impl Supervisor {
             }
         }
         self.tasks.probes.retain(|key, (running, asked, cancel)| {
-            let keep = wanted
-                .get(key)
-                .is_some_and(|(plan, target, _)| plan == running && target == asked);
+            let keep = !is_selected(&key.0)
+                || wanted
+                    .get(key)
+                    .is_some_and(|(plan, target, _)| plan == running && target == asked);
             if !keep {
                 cancel.cancel();
             }
             keep
         });
-        for cluster in &snapshot.clusters {
+        for cluster in snapshot
+            .clusters
+            .iter()
+            .filter(|cluster| is_selected(&cluster.name))
+        {
             for (index, endpoint) in cluster.endpoints.iter().enumerate() {
                 if !wanted.contains_key(&(Arc::clone(&cluster.name), endpoint.address.clone())) {
                     checks::end(cluster, index, self.event_cx());
@@ -304,7 +304,7 @@ impl Supervisor {
             .into_iter()
             .filter(|(key, _)| !self.tasks.probes.contains_key(key))
             .collect();
-        keys.sort_by_key(|(key, _)| (Arc::clone(&key.0), key.1.to_string()));
+        keys.sort_by_cached_key(|(key, _)| (Arc::clone(&key.0), key.1.to_string()));
         for (key, (plan, target, state)) in keys {
             let cancel = CancellationToken::new();
             let checker = Checker {
@@ -323,6 +323,12 @@ impl Supervisor {
 
     fn reconcile_heartbeats(&mut self, snapshot: &Snapshot) {
         let mut running = std::mem::take(&mut self.tasks.heartbeats);
+        let plans: HashMap<_, _> = self
+            .plan
+            .probes
+            .iter()
+            .map(|plan| (&plan.cluster, plan))
+            .collect();
         for cluster in &snapshot.clusters {
             let before = running.remove(&cluster.name);
             let Some(settings) = cluster.settings.heartbeat else {
@@ -332,8 +338,7 @@ impl Supervisor {
                 }
                 continue;
             };
-            let mut plans = self.plan.probes.iter();
-            let question = plans.find(|plan| plan.cluster == cluster.name).cloned();
+            let question = plans.get(&cluster.name).copied().cloned();
             let watching = match before {
                 Some(before) if before.settings == settings && before.question == question => before,
                 before => {
@@ -490,7 +495,7 @@ impl Supervisor {
 /// Applies the settings of metrics that a reload can change.
 pub(super) fn configure(recorder: &Recorder, plan: &Plan) {
     if let Some(metrics) = &plan.metrics {
-        recorder.reconfigure(metrics.labels.clone(), metrics.max_endpoints);
+        recorder.reconfigure(metrics.labels.clone(), metrics.max_endpoints, metrics.zeros);
     }
 }
 

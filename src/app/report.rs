@@ -1,15 +1,14 @@
-//! Texts about the state of the process: results of reloads, the start banner, the configuration for the API.
+//! Texts about the state of the process: results of reloads and the start banner.
 
 use std::time::Duration;
 
 use bellwether_core::retry::PerTry;
 
 use super::sockets::Sockets;
-use bellwether_admin::{ConfigText, ReloadOutcome, ReloadReport};
+use bellwether_admin::{ReloadOutcome, ReloadReport};
 use bellwether_cluster::{Cluster, probe};
 use bellwether_config::diagnostic::Diagnostics;
 use bellwether_config::render::{self, Look};
-use bellwether_config::{Document, show};
 use bellwether_snapshot::compile::Plan;
 use bellwether_snapshot::{Action, Breakers, Listener, Retry, RetryMethods, Route, Snapshot, Target, Tcp};
 use bellwether_telemetry::{AccessLog, AccessOutput, Sink};
@@ -27,21 +26,6 @@ pub(super) fn report(
         changes,
         diagnostics: render::json(diagnostics),
         text: render::text(diagnostics, Look::default()),
-    }
-}
-
-/// The configuration in force as text, for the API.
-pub(super) fn config_text(document: &Document) -> ConfigText {
-    let file = document
-        .diagnostics
-        .sources
-        .iter()
-        .next()
-        .map_or_else(String::new, |source| source.name.clone());
-    ConfigText {
-        file,
-        plain: show::yaml(document, None, false).unwrap_or_default(),
-        with_origins: show::yaml(document, None, true).unwrap_or_default(),
     }
 }
 

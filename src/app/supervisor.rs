@@ -32,10 +32,10 @@ use super::traces::SpanExportTask;
 use super::transactions::StoreKeeper;
 use super::upgrade::{NotReplaced, Successor};
 use super::upkeep::upkeep;
-use super::worker::{Handle, WorkerOrder};
+use super::worker::Handle;
 use bellwether_admin::{AdminContext, Awaited, OperatorCommand};
 use bellwether_cluster::Cluster;
-use bellwether_cluster::discovery::{self, DiscoveryEvent, QueryResult};
+use bellwether_cluster::discovery::{self, DiscoveryEvent};
 use bellwether_cluster::health::{self, SourceOpinion};
 use bellwether_cluster::heartbeat;
 use bellwether_cluster::outliers::EventContext;
@@ -45,14 +45,13 @@ use bellwether_config::diagnostic::Diagnostics;
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::WorkloadIdentity;
-use bellwether_snapshot::blueprint::with_members;
 use bellwether_snapshot::cell::Cell;
 use bellwether_snapshot::compile::{Certificates, DiscoveryTask, Plan, ProbePlan};
 use bellwether_snapshot::registry::StateStore;
 use bellwether_snapshot::{Direction, Snapshot};
 use bellwether_telemetry::{
-    AccessLog, ConfigInForce, DiscoveryResult, DrainState, EndpointLabel, EventDetails, EventKind, Events,
-    IsShown, Label, ReloadResult, ReloadTrigger, Vitals, WorkerId,
+    AccessLog, ConfigInForce, DrainState, EndpointLabel, EventDetails, EventKind, Events, IsShown, Label,
+    ReloadResult, ReloadTrigger, Vitals, WorkerId,
 };
 
 /// Function that reads the configuration.
@@ -180,6 +179,7 @@ impl Supervisor {
     }
 
     async fn supervise(&mut self) -> ProcessEnd {
+        tokio::spawn(super::scratch::release());
         let issued = self.start_acme();
         let mut sweep = tokio::time::interval_at(Instant::now() + SWEEP, SWEEP);
         let mut second = tokio::time::interval(Duration::from_secs(1));
@@ -205,7 +205,7 @@ impl Supervisor {
                         return ended;
                     }
                 }
-                Some(event) = self.inbox.discovery.recv() => self.discovered(&event),
+                Some(event) = self.inbox.discovery.recv() => self.discovered(event),
                 Some(_) = self.inbox.config_files.recv() => {
                     if self.plan.runtime.watch {
                         self.reload_and_log(ReloadTrigger::File);
@@ -247,10 +247,7 @@ impl Supervisor {
 
     /// Starts to serve the first snapshot, whose sockets are already open.
     pub(super) fn begin(&mut self, fresh: Vec<Fresh>) {
-        for cluster in &self.cell.load().clusters {
-            cluster.list(self.event_cx());
-            self.prepare(cluster);
-        }
+        self.prepare(&self.cell.load().clusters);
         self.listen(fresh);
         self.reconcile();
         self.publish_facts(ReloadTrigger::Start, &[]);
@@ -293,14 +290,10 @@ impl Supervisor {
 
     fn set_endpoint(&self, cluster: &str, address: &str, drained: bool, reason: String) -> bool {
         let snapshot = self.cell.load();
-        let found = snapshot
-            .clusters
-            .iter()
-            .filter(|known| &*known.name == cluster)
-            .find_map(|known| {
-                let index = known.endpoints.iter().position(|e| &*e.label == address)?;
-                Some((known, index))
-            });
+        let found = snapshot.cluster_named(cluster).and_then(|known| {
+            let index = known.endpoints.iter().position(|e| &*e.label == address)?;
+            Some((known, index))
+        });
         let Some((known, index)) = found else {
             return false;
         };
@@ -317,68 +310,6 @@ impl Supervisor {
         known.say(index, said, self.event_cx());
         self.count_endpoints(known);
         true
-    }
-
-    // ---- discovery and health checks ----
-
-    pub(super) fn discovered(&mut self, event: &DiscoveryEvent) {
-        let recorder = self.registry.recorder();
-        let metrics = recorder.cluster(&event.cluster);
-        let result = match event.asked {
-            QueryResult::Changed => DiscoveryResult::Changed,
-            QueryResult::Unchanged | QueryResult::Held => DiscoveryResult::Unchanged,
-            QueryResult::Empty => DiscoveryResult::Empty,
-            QueryResult::Failed => DiscoveryResult::Failed,
-        };
-        metrics.discovery_updated(WorkerId::CONTROL, result, seconds_since_epoch());
-        metrics.set_discovery_stale(event.stale);
-        self.report_discovery(event);
-        if let Some(detail) = &event.detail {
-            let (cluster, source) = (&*event.cluster, event.source.as_str());
-            match event.asked {
-                QueryResult::Failed | QueryResult::Empty if event.stale => {
-                    tracing::warn!(cluster, source, %detail, "discovery found nobody; the last endpoints stay");
-                }
-                QueryResult::Failed | QueryResult::Empty => {
-                    tracing::warn!(cluster, source, %detail, "discovery found nobody");
-                }
-                QueryResult::Changed | QueryResult::Unchanged => {
-                    tracing::warn!(cluster, source, %detail, "discovery left out invalid entries");
-                }
-                QueryResult::Held => {}
-            }
-        }
-        if let Some(members) = &event.members {
-            let snapshot = self.cell.load();
-            let now = self.clock.now();
-            if let Some(next) = with_members(&snapshot, &event.cluster, members, &self.registry, now) {
-                let (before, after) = (count(&snapshot, &event.cluster), count(&next, &event.cluster));
-                let endpoints = |count| format!("{count} endpoint{}", if count == 1 { "" } else { "s" });
-                self.publish(Arc::new(next));
-                self.event(
-                    EventKind::Discovery,
-                    event.cluster.to_string(),
-                    endpoints(before),
-                    endpoints(after),
-                    event.source.as_str(),
-                );
-                let snapshot = self.cell.load();
-                self.reconcile_probes(&snapshot);
-                for worker in &self.workers {
-                    worker.send(WorkerOrder::Sweep);
-                }
-                if let Some(cluster) = snapshot
-                    .clusters
-                    .iter()
-                    .find(|cluster| cluster.name == event.cluster)
-                {
-                    self.count_endpoints(cluster);
-                }
-            }
-        }
-        if event.asked.is_success() || event.members.is_some() {
-            self.tasks.undiscovered.remove(&event.cluster);
-        }
     }
 
     // ---- telemetry ----
@@ -446,43 +377,40 @@ impl Supervisor {
         }
     }
 
-    /// Prepares a cluster before it serves: the initial state of new members, and the choice of exported series.
-    fn prepare(&self, cluster: &Cluster) {
-        let is_checked = self.plan.probes.iter().any(|plan| plan.cluster == cluster.name);
-        let is_told = self
-            .plan
-            .discovery
-            .iter()
-            .any(|task| task.cluster == cluster.name);
-        let shown = |shown: bool| if shown { IsShown::Yes } else { IsShown::No };
-        cluster.metrics.show(shown(is_told), shown(is_checked));
-        if is_checked {
-            checks::prepare(cluster, self.event_cx());
-        }
-        if let Some(leadership) = &cluster.leadership {
-            let ids: Vec<u64> = cluster
-                .endpoints
-                .iter()
-                .map(|endpoint| endpoint.state.id)
-                .collect();
-            let effects = leadership
-                .group
-                .set_members(&leadership.settings, &ids, self.clock.now());
-            leadership.group.queue_effects(effects);
+    /// Prepares clusters before they serve: the initial state of new members, and the choice of exported series.
+    fn prepare(&self, clusters: &[Arc<Cluster>]) {
+        let checked: HashSet<&str> = self.plan.probes.iter().map(|plan| &*plan.cluster).collect();
+        let told: HashSet<&str> = self.plan.discovery.iter().map(|task| &*task.cluster).collect();
+        for cluster in clusters {
+            cluster.list(self.event_cx());
+            let (is_checked, is_told) = (checked.contains(&*cluster.name), told.contains(&*cluster.name));
+            let shown = |shown: bool| if shown { IsShown::Yes } else { IsShown::No };
+            cluster.metrics.show(shown(is_told), shown(is_checked));
+            if is_checked {
+                checks::prepare(cluster, self.event_cx());
+            }
+            if let Some(leadership) = &cluster.leadership {
+                let ids: Vec<u64> = cluster
+                    .endpoints
+                    .iter()
+                    .map(|endpoint| endpoint.state.id)
+                    .collect();
+                let effects = leadership
+                    .group
+                    .set_members(&leadership.settings, &ids, self.clock.now());
+                leadership.group.queue_effects(effects);
+            }
         }
     }
 
     /// Publishes a snapshot.
     pub(super) fn publish(&self, next: Arc<Snapshot>) {
         let before = self.cell.load();
-        for cluster in &next.clusters {
-            cluster.list(self.event_cx());
-            self.prepare(cluster);
-        }
-        let members = next.clusters.iter().flat_map(|cluster| &cluster.endpoints);
+        let (new, replaced) = (not_shared(&next, &before), not_shared(&before, &next));
+        self.prepare(&new);
+        let members = new.iter().flat_map(|cluster| &cluster.endpoints);
         let listed: HashSet<u64> = members.map(|endpoint| endpoint.state.id).collect();
-        let leadership: Vec<_> = next
-            .clusters
+        let leadership: Vec<_> = new
             .iter()
             .filter_map(|cluster| cluster.leadership.clone())
             .collect();
@@ -490,7 +418,7 @@ impl Supervisor {
         for leadership in leadership {
             leadership.group.wake();
         }
-        for cluster in &before.clusters {
+        for cluster in &replaced {
             cluster.unlist(&listed, self.event_cx());
         }
     }
@@ -586,13 +514,18 @@ pub(super) fn told(sent: std::io::Result<()>) {
     }
 }
 
-fn count(snapshot: &Snapshot, cluster: &str) -> usize {
-    let known = snapshot.clusters.iter().find(|known| &*known.name == cluster);
-    known.map_or(0, |cluster| cluster.endpoints.len())
-}
-
-fn seconds_since_epoch() -> u64 {
+pub(super) fn seconds_since_epoch() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_secs())
+}
+
+/// Clusters that `snapshot` does not share with `other`.
+fn not_shared(snapshot: &Snapshot, other: &Snapshot) -> Vec<Arc<Cluster>> {
+    let mut others = other.clusters.iter();
+    let clusters = snapshot.clusters.iter();
+    clusters
+        .filter(|cluster| others.next().is_none_or(|other| !Arc::ptr_eq(cluster, other)))
+        .cloned()
+        .collect()
 }

@@ -40,12 +40,17 @@ pub fn run(args: &RunArgs) -> ExitCode {
         Ok(given) => given,
         Err(code) => return code,
     };
-    let (document, name) = match check::load(args.config.as_deref()) {
+    let named = args.config.clone();
+    let (loaded, heap) = app::scratch::on_held_heap(move || check::load(named.as_deref()));
+    let (document, name) = match loaded {
         Ok(loaded) => loaded,
         Err(failure) => return refuse(given.inherited, &failure),
     };
     let source = source(args.config.as_deref(), &name, &document);
-    let greet = |_: &RunningProxy, _: &mpsc::Sender<Signal>| String::new();
+    let greet = |_: &RunningProxy, _: &mpsc::Sender<Signal>| {
+        drop(heap);
+        String::new()
+    };
     serve(document, name, source, args.seed, began, greet, given)
 }
 
@@ -145,7 +150,7 @@ pub(super) fn serve(
             refuse(refused.inherited, &failure)
         })?;
         check::complain(&bellwether_config::render::text(
-            &running.diagnostics,
+            &std::mem::take(&mut running.diagnostics),
             check::look(false),
         ));
         check::complain(&running.banner);

@@ -1,8 +1,8 @@
 //! Endpoint: one address of a cluster, with its settings from the configuration or from discovery, and its state.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bellwether_core::Moment;
@@ -93,7 +93,7 @@ pub struct EndpointState {
     /// Kind and time of the latest failed attempt.
     pub last_failure: LastFailure,
     /// Places under the limit per endpoint; used only where there is one.
-    pub(super) places: Places,
+    pub(super) places: LazyLock<Box<Places>>,
     /// State of the ejection; the arbiter has a copy.
     pub ejection: Arc<Ejection>,
     /// Latest times to the first byte, recorded where latency is compared.
@@ -198,7 +198,7 @@ impl EndpointState {
             arbiter: Arbiter::new(joined),
             last_response: LastResponse::new(),
             last_failure: LastFailure::default(),
-            places: Places::default(),
+            places: LazyLock::default(),
             ejection: Arc::default(),
             recent: Recent::new(),
             checks: Mutex::default(),

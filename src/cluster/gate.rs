@@ -10,7 +10,7 @@
 //! ([`LineLength`]).
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use bellwether_core::Moment;
 use bellwether_core::line::{Line, LineLength, Spot};
@@ -26,7 +26,7 @@ use bellwether_net::wheel::Wheel;
 pub struct RequestQueue {
     /// Number of waiters, so that a release without waiters does not take the lock.
     waiting: LineLength,
-    line: Mutex<Line<Arc<QueuedRequest>>>,
+    line: LazyLock<Box<Mutex<Line<Arc<QueuedRequest>>>>>,
     /// Clock, set by the first waiter for the releases that wake others.
     clock: OnceLock<Clock>,
 }

@@ -37,7 +37,7 @@ pub mod workload_api;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bellwether_core::adaptive::{Adaptive, LimitSample, Readings};
+use bellwether_core::adaptive::{LimitSample, Readings};
 use bellwether_core::arbiter::Availability;
 use bellwether_core::balance::{Balancer, Load};
 use bellwether_core::breaker::AdmissionForecast;
@@ -152,13 +152,13 @@ impl Cluster {
     /// Measurements behind the adaptive limit.
     pub fn adaptive_readings(&self) -> Option<Readings> {
         let AdaptiveLimit { range, .. } = self.settings.adaptive?;
-        Some(self.state.adaptive.get_or_init(Adaptive::new).readings(range))
+        Some(self.state.adaptive.get_or_init(Box::default).readings(range))
     }
 
     /// Feeds the adaptive limit with the result of an attempt.
     pub fn adapt(&self, sample: LimitSample, now: Moment) {
         if let Some(AdaptiveLimit { range, .. }) = self.settings.adaptive {
-            let adaptive = self.state.adaptive.get_or_init(Adaptive::new);
+            let adaptive = self.state.adaptive.get_or_init(Box::default);
             adaptive.record(sample, self.requests(), range, now);
         }
     }

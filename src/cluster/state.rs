@@ -1,7 +1,7 @@
 //! State of a cluster that is kept over reloads.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use bellwether_core::Moment;
 use bellwether_core::adaptive::Adaptive;
@@ -18,9 +18,9 @@ use super::group::Group;
 /// State of a cluster that is kept over reloads.
 #[derive(Debug, Default)]
 pub struct ClusterState {
-    pub(super) places: Places,
+    pub(super) places: LazyLock<Box<Places>>,
     pub(super) gate: RequestQueue,
-    pub(super) adaptive: OnceLock<Adaptive>,
+    pub(super) adaptive: OnceLock<Box<Adaptive>>,
     pub(super) outlier_detector: OutlierDetector,
     /// Panic state, entered when too few endpoints are available.
     pub(super) panic: Panic,

@@ -1,5 +1,6 @@
 //! Clusters and their endpoints, as written.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::edge::Sticky;
@@ -59,23 +60,23 @@ object! {
         /// exactly one of endpoints, discovery
         endpoints: Option<Sp<List<Endpoint>>> = none;
         /// source of the endpoints
-        discovery: Option<Sp<Discovery>> = none;
+        discovery: Option<Sp<Arc<Discovery>>> = none;
         /// choice of the endpoint for a request
         load_balancing: Sp<LoadBalancing> = "peak_ewma";
         /// keeps each client at one endpoint, with a cookie
-        sticky: Sp<Option<Sticky>> = "off";
+        sticky: Sp<Option<Arc<Sticky>>> = "off";
         /// auto: ALPN with tls, else http1; gRPC needs http2
         protocol: Sp<UpstreamProtocol> = "auto";
         /// `true` = verify with system roots, name = host
-        tls: Sp<Option<ClusterTls>> = "off";
+        tls: Sp<Option<Arc<ClusterTls>>> = "off";
         /// sent to endpoints; on the proxy's own connections, as for checks, it says LOCAL (v1: UNKNOWN)
         proxy_protocol: Sp<ProxyProtocolOut> = "off";
         /// a string is the path
-        health_check: Sp<Option<HealthCheck>> = "off";
+        health_check: Sp<Option<Arc<HealthCheck>>> = "off";
         /// detects endpoints that have gone silent
-        heartbeat: Option<Sp<Option<Heartbeat>>> = none as "off; on with `leader`";
+        heartbeat: Option<Sp<Option<Arc<Heartbeat>>>> = none as "off; on with `leader`";
         /// ejects endpoints that do worse than the others
-        outlier_detection: Sp<Option<OutlierDetection>> = "{}" as "on";
+        outlier_detection: Sp<Option<Arc<OutlierDetection>>> = "{}" as "on";
         /// behaviour when too few endpoints are available
         panic: Sp<Option<Panic>> = "{}" as "on, 0%";
         /// gradual start of new and recovered endpoints
@@ -83,17 +84,17 @@ object! {
         /// time to establish a connection
         connect_timeout: Sp<Duration> = "1s" in (1, u32::MAX);
         /// connections to endpoints
-        connection_pool: Sp<ConnectionPool> = "{}";
+        connection_pool: Sp<Arc<ConnectionPool>> = "{}";
         /// limits of concurrent requests
-        limits: Sp<ClusterLimits> = "{}";
+        limits: Sp<Arc<ClusterLimits>> = "{}";
         /// a concurrency limit that follows response times
         adaptive_concurrency: Sp<Option<AdaptiveConcurrency>> = "off";
         /// limit of retries
-        retry_budget: Sp<Option<RetryBudget>> = "{}" as "on";
+        retry_budget: Sp<Option<Arc<RetryBudget>>> = "{}" as "on";
         /// leader detection; a word is a preset
-        leader: Sp<Option<Leader>> = "off";
+        leader: Sp<Option<Arc<Leader>>> = "off";
         /// sends every write to all endpoints; `true` keeps late writes in memory
-        replicate: Sp<Option<Replicate>> = "off";
+        replicate: Sp<Option<Arc<Replicate>>> = "off";
     }
 }
 

@@ -253,10 +253,12 @@ impl SourceFiles {
     /// Origin of a value: `file:line`, `default` or `profile`.
     #[must_use]
     pub fn origin(&self, span: Span) -> String {
-        match (self.of(span), self.position(span)) {
-            (Some(source), Some(at)) => format!("{}:{}", source.name, at.line),
-            _ => format!("{span:?}"),
-        }
+        let Some(source) = self.of(span) else {
+            return format!("{span:?}");
+        };
+        // Columns are not counted, because a generated file can be one long line.
+        let line = source.line_starts.partition_point(|start| *start <= span.start());
+        format!("{}:{line}", source.name)
     }
 
     /// Directory for relative paths that are written at `span`.
@@ -459,6 +461,8 @@ pub struct Diagnostics {
     /// Number of problems whose advice was not tried, because that would take too long.
     pub untried: usize,
     list: Vec<Diagnostic>,
+    /// Indices of the errors in `list`. Checks look for errors once per route, and each route can have a hint.
+    errors: Vec<usize>,
 }
 
 impl Diagnostics {
@@ -469,6 +473,7 @@ impl Diagnostics {
             sources,
             untried: 0,
             list: Vec::new(),
+            errors: Vec::new(),
         }
     }
 
@@ -478,6 +483,9 @@ impl Diagnostics {
         // together.
         if diagnostic.primary.is_some() && self.list.iter().rev().take(64).any(|seen| *seen == diagnostic) {
             return;
+        }
+        if diagnostic.is_error() {
+            self.errors.push(self.list.len());
         }
         self.list.push(diagnostic);
     }
@@ -502,13 +510,16 @@ impl Diagnostics {
     /// Number of problems with this severity.
     #[must_use]
     pub fn count(&self, severity: Severity) -> usize {
+        if severity == Severity::Error {
+            return self.errors.len();
+        }
         self.list.iter().filter(|d| d.severity == severity).count()
     }
 
     /// True if the configuration must be refused.
     #[must_use]
     pub fn has_errors(&self) -> bool {
-        self.list.iter().any(Diagnostic::is_error)
+        !self.errors.is_empty()
     }
 
     /// True if all errors come from the machine and not from the text: files that are missing or cannot be read,
@@ -522,6 +533,10 @@ impl Diagnostics {
     /// True if there is an error within this span.
     #[must_use]
     pub fn has_errors_within(&self, span: Span) -> bool {
-        span.is_written() && self.list.iter().any(|d| d.is_error() && span.contains(d.span()))
+        span.is_written()
+            && self
+                .errors
+                .iter()
+                .any(|index| span.contains(self.list[*index].span()))
     }
 }

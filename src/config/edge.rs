@@ -11,7 +11,7 @@ use super::yaml::{Node, NodeKind};
 /// Entries of `allow`; empty for `off`.
 ///
 /// Other keys take `false` for `off`. Here that would open a route that was meant to be closed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AllowList<T>(pub Many<T>);
 
 impl AllowList<AllowEntry> {
@@ -52,7 +52,7 @@ impl<T: Lower> Lower for AllowList<T> {
 }
 
 /// A status, or a word of the list `W`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StatusOr<W> {
     /// One status or a range.
     Status(StatusRange),

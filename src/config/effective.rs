@@ -36,8 +36,8 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
             .policy_name
             .as_ref()
             .and_then(|name| config.policies.get(name));
-        let below = named.map_or_else(|| base.clone(), |policy| policy.value.merged_over(&base));
-        let mut policy = route.policy.merged_over(&below);
+        let below = named.map(|policy| policy.value.merged_over(&base));
+        let mut policy = route.policy.merged_over(below.as_ref().unwrap_or(&base));
         if route.transaction.is_some() {
             // An inherited fallback would hide the result of the transaction, or execute its request again.
             policy.fallback.value = None;
@@ -46,7 +46,12 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
             policy.max_duration.value = None;
         }
         if let Some(breaker) = &mut policy.circuit_breaker.value {
-            complete(breaker);
+            let mut completed = CircuitBreaker::clone(breaker);
+            complete(&mut completed);
+            // An unchanged block stays shared.
+            if completed != **breaker {
+                *breaker = completed.into();
+            }
         }
         policy
     });
@@ -90,7 +95,7 @@ pub fn built_in_route(name: &str, at: Span, out: &mut Diagnostics) -> Option<Sp<
     let empty = Node::of_default("{}", Span::DEFAULT);
     let mut route = Route::lower(&empty, &mut cx)?;
     route.name = Some(placed(name.to_owned(), at));
-    route.direct_response = Some(placed(DirectResponse::lower(&empty, &mut cx)?, at));
+    route.direct_response = Some(placed(DirectResponse::lower(&empty, &mut cx)?.into(), at));
     Some(placed(route, at))
 }
 

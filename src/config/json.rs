@@ -7,11 +7,11 @@ use super::units;
 use super::yaml::{Node, NodeKind};
 
 /// JSON text, divided at its string values, which can contain placeholders.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct JsonTemplate(pub Vec<JsonPart>);
 
 /// Part of a JSON text.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum JsonPart {
     /// Punctuation, keys, numbers and words, as JSON.
     Syntax(String),

@@ -1,5 +1,6 @@
 //! Leaders of clusters, as written.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::table::{List, Many, Map, Sp, object, words};
@@ -174,7 +175,7 @@ object! {
         /// request headers
         headers: Option<Sp<Map<String>>> = none;
         /// TLS for the probe
-        tls: Option<Sp<Option<ClusterTls>>> = none as "cluster's";
+        tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "cluster's";
         /// condition for the leader; all entries of a list must be met
         leader_when: Option<Sp<Many<Condition>>> = none as "{status: \"200-299\"}";
         /// condition for replicas
@@ -206,7 +207,7 @@ object! {
         /// request message, in base64
         request: Option<Sp<String>> = none as "empty";
         /// TLS for the probe
-        tls: Option<Sp<Option<ClusterTls>>> = none as "cluster's";
+        tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "cluster's";
         /// condition for the leader; all entries of a list must be met
         leader_when: Option<Sp<Many<Condition>>> = none as "the call succeeds";
         /// condition for replicas

@@ -19,6 +19,7 @@ pub mod edge;
 pub mod effective;
 pub mod examples;
 pub mod flow;
+mod inputs;
 pub mod interpolate;
 mod invisible;
 pub mod jobs;
@@ -66,6 +67,8 @@ pub struct Document {
     pub effective: Effective,
     /// Warnings and hints, and the files for further diagnostics.
     pub diagnostics: Diagnostics,
+    /// Inputs from which this document can be read again.
+    pub recording: std::sync::Arc<read::ConfigRecording>,
 }
 
 words! {

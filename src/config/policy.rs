@@ -1,5 +1,6 @@
 //! Settings of routes that can be bundled in `policies` and preset in `defaults`, as written.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::turn;
@@ -95,29 +96,29 @@ object! {
         /// time for the whole request and response
         max_duration: Sp<Option<Duration>> = "off" in (1, u32::MAX);
         /// retries on other endpoints; a bare number is `num_retries`
-        retry: Sp<Option<Retry>> = "1";
+        retry: Sp<Option<Arc<Retry>>> = "1";
         /// refuses requests at once while the service is down
-        circuit_breaker: Sp<Option<CircuitBreaker>> = "{}" as "on";
+        circuit_breaker: Sp<Option<Arc<CircuitBreaker>>> = "{}" as "on";
         /// clients that may use the route: addresses, users, a login service or tokens; one entry of a list is enough
         allow: Sp<AllowList<AllowEntry>> = "off";
         /// lets pages of other origins call the route; a bare value is the origin
-        cors: Sp<Option<Cors>> = "off";
+        cors: Sp<Option<Arc<Cors>>> = "off";
         /// compresses responses with gzip or zstd
-        compression: Sp<Option<Compression>> = "off";
+        compression: Sp<Option<Arc<Compression>>> = "off";
         /// larger request bodies get 413
         max_body_size: Option<Sp<Option<Size>>> = none as "that of the listener";
         /// requests per time
         rate_limit: Sp<Option<Many<RateLimit>>> = "off";
         /// sends a copy of a slow request to another endpoint
-        hedge: Sp<Option<Hedge>> = "off";
+        hedge: Sp<Option<Arc<Hedge>>> = "off";
         /// serves requests when the cluster cannot
-        fallback: Sp<Option<Fallback>> = "off";
+        fallback: Sp<Option<Arc<Fallback>>> = "off";
         /// injects delays and errors
-        fault: Sp<Option<Fault>> = "off";
+        fault: Sp<Option<Arc<Fault>>> = "off";
         /// classifies requests as reads or writes; unknown requests write
-        operation: Sp<Operation> = "auto";
+        operation: Sp<Arc<Operation>> = "auto";
         /// guarantee for reads, if the cluster has a `leader`; registers are `strong` unless it is written
-        consistency: Sp<Consistency> = "eventual";
+        consistency: Sp<Arc<Consistency>> = "eventual";
         /// delays the response to a write until this many replicas have the write too; off = passed on as soon as the leader responds, or a majority with `replicate`
         ack: Sp<Option<Ack>> = "off";
         /// lower priorities are refused first in an overload
@@ -125,7 +126,7 @@ object! {
         /// concurrent requests of the route
         max_in_flight: Sp<Option<u32>> = "off" in (1, u32::MAX);
         /// responses that count as failures for circuit breakers and ejection
-        failure_when: Sp<FailureWhen> = "{}";
+        failure_when: Sp<Arc<FailureWhen>> = "{}";
     }
 }
 
@@ -260,7 +261,7 @@ object! {
         /// one of cluster, direct_response
         cluster: Option<Sp<String>> = none;
         /// responds without a service
-        direct_response: Option<Sp<DirectResponse>> = none;
+        direct_response: Option<Sp<Arc<DirectResponse>>> = none;
     }
 }
 

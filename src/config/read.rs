@@ -4,10 +4,12 @@ use std::collections::HashMap;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bellwether_core::text;
 
 use super::diagnostic::{Diagnostic, Diagnostics, FileId, Severity, SourceFiles, Span};
+use super::inputs::RecordedInputs;
 use super::process::Admin;
 use super::table::{Cx, Lower};
 use super::yaml::{self, Key, Node, NodeKind};
@@ -42,6 +44,27 @@ pub struct ConfigReader {
     every_block: bool,
     /// Texts that are read in place of these included files, while advice is tried.
     edited: HashMap<PathBuf, String>,
+    /// Inputs of the configuration that is being read. Each reading has its own.
+    inputs: Arc<RecordedInputs>,
+}
+
+/// The inputs of a valid configuration, which are much smaller than its [`Document`].
+#[derive(Debug)]
+pub struct ConfigRecording {
+    reader: ConfigReader,
+    name: String,
+    path: Option<PathBuf>,
+    bytes: Box<[u8]>,
+}
+
+impl ConfigRecording {
+    /// Reads the same document again, even if its files have changed or are gone.
+    #[must_use]
+    pub fn replay(&self) -> Option<Document> {
+        self.reader
+            .document(&self.name, self.path.as_deref(), &self.bytes)
+            .ok()
+    }
 }
 
 impl ConfigReader {
@@ -93,8 +116,8 @@ impl ConfigReader {
     /// # Errors
     /// Everything that is wrong, at once.
     pub fn read_as(&self, name: &str, path: &Path) -> Result<Document, Diagnostics> {
-        match self.bytes(path, yaml::MAX_BYTES + 1) {
-            Ok(bytes) => self.document(name, Some(path), &bytes),
+        match file_bytes(path, yaml::MAX_BYTES + 1) {
+            Ok(bytes) => self.afresh().document(name, Some(path), &bytes),
             Err(why) => {
                 let mut out = Diagnostics::new(SourceFiles::default());
                 out.push(
@@ -112,7 +135,7 @@ impl ConfigReader {
     /// # Errors
     /// Everything that is wrong, at once.
     pub fn read_bytes(&self, name: &str, bytes: &[u8]) -> Result<Document, Diagnostics> {
-        self.document(name, None, bytes)
+        self.afresh().document(name, None, bytes)
     }
 
     /// Reads a configuration again, with other texts for its files. None if there is no file.
@@ -124,9 +147,17 @@ impl ConfigReader {
             .filter_map(|file| Some((file.path.clone()?, file.text.clone())));
         let reader = Self {
             edited: included.collect(),
-            ..self.clone()
+            ..self.afresh()
         };
         Some(reader.document(&main.name, main.path.as_deref(), main.text.as_bytes()))
+    }
+
+    /// The same reader without recorded inputs.
+    fn afresh(&self) -> Self {
+        Self {
+            inputs: Arc::default(),
+            ..self.clone()
+        }
     }
 
     fn document(&self, name: &str, path: Option<&Path>, bytes: &[u8]) -> Result<Document, Diagnostics> {
@@ -145,6 +176,7 @@ impl ConfigReader {
         };
         let mut cx = Cx::new(&mut out, self);
         if let Some(mut config) = Config::lower(&root, &mut cx) {
+            drop(root);
             effective::apply_profile(&mut config);
             let effective = effective::resolve(&config, &mut out);
             check::all(&config, &effective, &written, &mut out);
@@ -156,6 +188,12 @@ impl ConfigReader {
                     config,
                     effective,
                     diagnostics: out,
+                    recording: Arc::new(ConfigRecording {
+                        reader: self.clone(),
+                        name: name.to_owned(),
+                        path: path.map(Path::to_owned),
+                        bytes: bytes.into(),
+                    }),
                 });
             }
         }
@@ -168,11 +206,12 @@ impl ConfigReader {
     /// open.
     #[must_use]
     pub fn read_admin(&self, path: &Path) -> Option<Option<Admin>> {
-        let bytes = self.bytes(path, yaml::MAX_BYTES + 1).ok()?;
+        let reader = &self.afresh();
+        let bytes = file_bytes(path, yaml::MAX_BYTES + 1).ok()?;
         let tree = |bytes: &[u8]| {
             let mut out = Diagnostics::default();
             let files = IncludeReader {
-                reader: self,
+                reader,
                 out: &mut out,
                 open: Vec::new(),
             };
@@ -200,7 +239,7 @@ impl ConfigReader {
             kind: NodeKind::Map(entries.into()),
         };
         let before = out.count(Severity::Error);
-        let config = Config::lower(&root, &mut Cx::new(&mut out, self))?;
+        let config = Config::lower(&root, &mut Cx::new(&mut out, reader))?;
         (out.count(Severity::Error) == before).then_some(config.admin.value)
     }
 
@@ -220,8 +259,8 @@ impl ConfigReader {
         }
     }
 
-    pub fn exists(&self, path: &Path) -> bool {
-        path.is_file()
+    pub(crate) fn exists(&self, path: &Path) -> bool {
+        self.inputs.exists.get(path, Path::is_file)
     }
 
     /// File in the same directory with a similar name.
@@ -237,21 +276,29 @@ impl ConfigReader {
     }
 
     /// Content of a file, up to `limit` bytes; the error is a text for people.
-    pub fn bytes(&self, path: &Path, limit: usize) -> Result<Vec<u8>, String> {
+    pub(crate) fn bytes(&self, path: &Path, limit: usize) -> Result<Vec<u8>, String> {
         if let Some(text) = self.edited.get(path) {
             return Ok(text.clone().into_bytes());
         }
-        let file = std::fs::File::open(path).map_err(|error| in_words(&error, path))?;
-        if file.metadata().is_ok_and(|meta| meta.is_dir()) {
-            return Err(format!("{} is a directory", path.display()));
-        }
-        let mut bytes = Vec::new();
-        let limit = u64::try_from(limit).unwrap_or(u64::MAX);
-        file.take(limit)
-            .read_to_end(&mut bytes)
-            .map_err(|error| in_words(&error, path))?;
-        Ok(bytes)
+        self.inputs.contents.get(path, |path| file_bytes(path, limit))
     }
+
+    fn canonical(&self, path: &Path) -> PathBuf {
+        self.inputs.canonical.get(path, canonical)
+    }
+}
+
+fn file_bytes(path: &Path, limit: usize) -> Result<Vec<u8>, String> {
+    let file = std::fs::File::open(path).map_err(|error| in_words(&error, path))?;
+    if file.metadata().is_ok_and(|meta| meta.is_dir()) {
+        return Err(format!("{} is a directory", path.display()));
+    }
+    let mut bytes = Vec::new();
+    let limit = u64::try_from(limit).unwrap_or(u64::MAX);
+    file.take(limit)
+        .read_to_end(&mut bytes)
+        .map_err(|error| in_words(&error, path))?;
+    Ok(bytes)
 }
 
 /// The `admin` block of a text that is not YAML as a whole, or a text without the block if nothing indicates one.
@@ -308,7 +355,7 @@ impl IncludeReader<'_> {
                 return None;
             }
             if let Some((key, include)) = entries.iter().find(|(key, _)| &*key.name == "include") {
-                self.open.extend(path.map(canonical));
+                self.open.extend(path.map(|path| self.reader.canonical(path)));
                 let combined = self.include(key, include, entries.to_vec());
                 self.open.pop();
                 return Some(Node {
@@ -401,7 +448,7 @@ impl IncludeReader<'_> {
             } else {
                 base
             };
-            let found = glob(&base);
+            let found = self.reader.inputs.matches.get(&base, glob);
             if found.is_empty() {
                 let what = if written.contains(['*', '?', '[']) {
                     "matches no file"
@@ -440,7 +487,7 @@ impl IncludeReader<'_> {
 
     fn one(&mut self, pattern: &Node, path: &Path) -> Option<Rc<[(Key, Node)]>> {
         let shown = self.name_of(pattern.span, path);
-        if self.open.contains(&canonical(path)) {
+        if self.open.contains(&self.reader.canonical(path)) {
             self.out.push(
                 Diagnostic::error("E0405", format!("`{shown}` includes itself"))
                     .at(pattern.span, "the circle closes here"),

@@ -1,5 +1,7 @@
 //! Routes, as written: conditions, actions, and the settings that they share with policies.
 
+use std::sync::Arc;
+
 use super::policy::Policy;
 use super::replicate::KeptVersions;
 use super::table::{Many, Map, Sp, object, words};
@@ -30,21 +32,21 @@ object! {
         /// requests with the same key go to the same cluster
         split_key: Option<Sp<Many<RequestKey>>> = none as "random";
         /// redirects to another URL
-        redirect: Option<Sp<Redirect>> = none;
+        redirect: Option<Sp<Arc<Redirect>>> = none;
         /// responds without a service
-        direct_response: Option<Sp<DirectResponse>> = none;
+        direct_response: Option<Sp<Arc<DirectResponse>>> = none;
         /// sends requests to several services, all or nothing
-        transaction: Option<Sp<Transaction>> = none;
+        transaction: Option<Sp<Arc<Transaction>>> = none;
         /// values that a read of a register with `versions: all` returns after concurrent writes
         conflicts: Option<Sp<KeptVersions>> = none as "all";
         /// change the request before it is sent
-        rewrite: Option<Sp<Rewrite>> = none;
+        rewrite: Option<Sp<Arc<Rewrite>>> = none;
         /// sends copies elsewhere; their responses are ignored, and failures do not count
         mirror: Option<Sp<Mirror>> = none;
         /// changes to request headers
-        request_headers: Option<Sp<HeaderEdits>> = none;
+        request_headers: Option<Sp<Arc<HeaderEdits>>> = none;
         /// changes to response headers
-        response_headers: Option<Sp<HeaderEdits>> = none;
+        response_headers: Option<Sp<Arc<HeaderEdits>>> = none;
         /// name in `policies`
         policy_name @ "policy": Option<Sp<String>> = none;
         ..policy: Policy;

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 
 use super::Document;
 use super::diagnostic::{SourceFiles, Span};
+use super::route::Route;
 use super::table::{Lower as _, ShownValue};
 use super::transaction::FORWARDING_KEYS;
 
@@ -15,7 +16,10 @@ use super::transaction::FORWARDING_KEYS;
 /// # Errors
 /// `only` does not name a part of the configuration. The message lists the names that exist at that place.
 pub fn yaml(document: &Document, only: Option<&str>, origin: bool) -> Result<String, String> {
-    let mut shown = whole(document);
+    if only.is_none() {
+        return Ok(in_pieces(document, origin));
+    }
+    let mut shown = whole(document, usize::MAX);
     for part in only.unwrap_or("").split('.').filter(|part| !part.is_empty()) {
         shown = step(shown, part)?;
     }
@@ -35,9 +39,49 @@ pub fn yaml(document: &Document, only: Option<&str>, origin: bool) -> Result<Str
     Ok(writer.out)
 }
 
+/// Writes routes and clusters one by one, because the tree of all values takes many times the memory of their text.
+fn in_pieces(document: &Document, origin: bool) -> String {
+    let mut writer = Writer {
+        sources: &document.diagnostics.sources,
+        origin,
+        out: String::new(),
+    };
+    let ShownValue::Map(rows) = whole(document, 1) else {
+        return writer.out;
+    };
+    for (key, first, span) in rows {
+        writer.entry(&key, &first, span, 0);
+        if key == "routes" {
+            for (route, policy) in document
+                .config
+                .routes
+                .iter()
+                .zip(&document.effective.policies)
+                .skip(1)
+            {
+                let mut shown = Route {
+                    policy: policy.clone(),
+                    ..route.value.clone()
+                }
+                .show();
+                leave_out_forwarding(&mut shown);
+                writer.list(&[(shown, route.span)], 1);
+            }
+        } else if key == "clusters" {
+            for (name, cluster) in document.effective.clusters.iter().skip(1) {
+                writer.entry(&quoted(name), &cluster.show(), name.span, 1);
+            }
+        }
+    }
+    writer.out
+}
+
 /// The configuration with the settings in force in place of the written ones.
-fn whole(document: &Document) -> ShownValue {
+/// Only the first `most` routes and clusters are included.
+fn whole(document: &Document, most: usize) -> ShownValue {
     let mut config = document.config.clone();
+    config.routes.value.0.truncate(most);
+    config.clusters.value.entries.truncate(most);
     for (route, policy) in config.routes.value.0.iter_mut().zip(&document.effective.policies) {
         route.value.policy = policy.clone();
     }
@@ -189,7 +233,10 @@ fn scalar(shown: &ShownValue) -> String {
 
 /// Quotes a text that would otherwise be read differently.
 fn quoted(text: &str) -> String {
-    let text = text.replace("$$", "$$$$").replace("${", "$${");
+    let text = match text.contains('$') {
+        true => text.replace("$$", "$$$$").replace("${", "$${"),
+        false => text.to_owned(),
+    };
     let plain = |c: char| c.is_alphanumeric() || "_-./%+:".contains(c);
     let is_plain = !text.is_empty()
         && text.chars().all(plain)

@@ -9,9 +9,13 @@
 //!
 //! Invariant: lowering never stops at the first mistake; an invalid field gets its default, and the file is refused.
 
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::yaml::{Key, Node, NodeKind, Style};
@@ -38,6 +42,13 @@ impl<T> Sp<T> {
     }
 }
 
+/// Positions are left out, so that a value keeps its hash when lines are added above it.
+impl<T: Hash> Hash for Sp<T> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.value.hash(state);
+    }
+}
+
 impl<T> Deref for Sp<T> {
     type Target = T;
     fn deref(&self) -> &T {
@@ -46,11 +57,11 @@ impl<T> Deref for Sp<T> {
 }
 
 /// A single value or a list: `T+` in the tables.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Debug, PartialEq, Eq, Default, Hash)]
 pub struct Many<T>(pub Vec<Sp<T>>);
 
 /// A list: `[T]` in the tables.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Debug, PartialEq, Eq, Default, Hash)]
 pub struct List<T>(pub Vec<Sp<T>>);
 
 impl<T> Deref for Many<T> {
@@ -74,10 +85,12 @@ pub struct Map<T> {
     pub entries: Vec<Entry<T>>,
     /// All names, including those of entries that could not be read, so that one mistake does not cause others.
     pub declared: Vec<(String, Span)>,
+    /// Declared names, with their indices in `entries` if their values could be read.
+    indices: BTreeMap<Box<str>, Option<usize>>,
 }
 
 /// An entry of a map.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry<T> {
     /// Name with its position.
     pub name: Sp<String>,
@@ -85,11 +98,18 @@ pub struct Entry<T> {
     pub value: Sp<T>,
 }
 
+impl<T: Hash> Hash for Map<T> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.entries.hash(state);
+    }
+}
+
 impl<T> Default for Map<T> {
     fn default() -> Self {
         Self {
             entries: Vec::new(),
             declared: Vec::new(),
+            indices: BTreeMap::new(),
         }
     }
 }
@@ -98,16 +118,19 @@ impl<T> Map<T> {
     /// Value with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Sp<T>> {
-        self.entries
-            .iter()
-            .find(|entry| entry.name.value == name)
-            .map(|entry| &entry.value)
+        Some(&self.entries.get(self.position(name)?)?.value)
+    }
+
+    /// Index of a name in `entries`.
+    #[must_use]
+    pub fn position(&self, name: &str) -> Option<usize> {
+        *self.indices.get(name)?
     }
 
     /// True if the name is defined, even if its value has mistakes.
     #[must_use]
     pub fn declares(&self, name: &str) -> bool {
-        self.declared.iter().any(|(declared, _)| declared == name)
+        self.indices.contains_key(name)
     }
 
     /// Names and values in the order of the file.
@@ -216,6 +239,8 @@ pub struct Cx<'a> {
     path: Vec<String>,
     /// Names of the tables that enclose the current position, innermost last.
     tables: Vec<&'static str>,
+    /// Shared blocks that were read from defaults, each with its short form if the default has one.
+    defaults: Vec<(Option<String>, Box<dyn Any>)>,
 }
 
 impl<'a> Cx<'a> {
@@ -226,6 +251,7 @@ impl<'a> Cx<'a> {
             reader,
             path: Vec::new(),
             tables: Vec::new(),
+            defaults: Vec::new(),
         }
     }
 
@@ -781,6 +807,38 @@ impl<T: Lower> Lower for Option<T> {
     }
 }
 
+/// A large block that many routes or clusters inherit or leave at its default, and so can share.
+impl<T: Lower + 'static> Lower for Arc<T> {
+    fn ty() -> FieldType {
+        T::ty()
+    }
+
+    fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
+        if node.span != Span::DEFAULT {
+            return T::lower(node, cx).map(Self::new);
+        }
+        let mut known = cx
+            .defaults
+            .iter()
+            .filter(|(short, _)| short.as_deref() == node.word());
+        if let Some(block) = known.find_map(|(_, block)| block.downcast_ref::<Self>()) {
+            return Some(Self::clone(block));
+        }
+        let block = Self::new(T::lower(node, cx)?);
+        cx.defaults
+            .push((node.word().map(str::to_owned), Box::new(Self::clone(&block))));
+        Some(block)
+    }
+
+    fn show(&self) -> ShownValue {
+        T::show(self)
+    }
+
+    fn over(&self, base: &Self) -> Self {
+        Self::new(T::over(self, base))
+    }
+}
+
 fn items<T: Lower>(list: &[Node], cx: &mut Cx<'_>) -> Vec<Sp<T>> {
     let mut out = Vec::with_capacity(list.len());
     for (at, node) in list.iter().enumerate() {
@@ -854,6 +912,7 @@ impl<T: Lower> Lower for Map<T> {
             return None;
         };
         let mut map = Self::default();
+        map.entries.reserve_exact(entries.len());
         let mut seen: std::collections::HashMap<Rc<str>, Span> =
             std::collections::HashMap::with_capacity(entries.len());
         for (key, node) in entries.iter() {
@@ -873,6 +932,7 @@ impl<T: Lower> Lower for Map<T> {
             }
             seen.insert(key.name.clone(), key.span);
             map.declared.push((key.name.to_string(), key.span));
+            let index = map.indices.entry(Box::from(&*key.name)).or_default();
             if matches!(node.kind, NodeKind::Empty) {
                 cx.out.push(
                     Diagnostic::error("E0204", format!("`{}` has no value", key.name)).at(
@@ -892,6 +952,7 @@ impl<T: Lower> Lower for Map<T> {
                     span: key.span,
                     key: key.span,
                 };
+                *index = Some(map.entries.len());
                 map.entries.push(Entry {
                     name,
                     value: Sp {
@@ -1011,7 +1072,7 @@ macro_rules! object {
         }
     ) => {
         $(#[doc = $doc])*
-        #[derive(Clone, Debug, PartialEq, Eq)]
+        #[derive(Clone, Debug, PartialEq, Eq, Hash)]
         pub struct $name {
             $( $(#[doc = $field_doc])* pub $field: $ty, )*
             $(

@@ -7,6 +7,10 @@ use super::tls::ClusterTls;
 use super::units::{ConfigAddress, HeaderName, Percent, Secret, Url, UrlPath};
 
 words! {
+    /// Selection of the series that are exported while they are 0.
+    MetricZeros: "choice", "choices" { Auto = "auto", All = "all", Minimal = "minimal" }
+}
+words! {
     /// Format of the lines.
     LogFormat: "format", "formats" { Auto = "auto", Text = "text", Json = "json" }
 }
@@ -50,6 +54,8 @@ object! {
         buckets: Option<Sp<List<Duration>>> = none as "1ms … 10s";
         /// endpoints of a cluster with metrics of their own; the others are added up as `other`
         max_endpoints: Sp<u32> = "100" in (0, 100_000);
+        /// series that are exported while they are 0; auto: all, but above 100 routes or clusters not those of unused ones ([metrics](metrics.md#series-that-are-0))
+        zeros: Sp<MetricZeros> = "auto";
     }
 }
 

@@ -203,7 +203,7 @@ impl Lower for u32 {
 }
 
 /// Any single value, compared as text: `equals:` of a condition.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AnyValue(pub String);
 
 impl Lower for AnyValue {
@@ -228,6 +228,11 @@ impl Secret {
     pub fn reveal(&self) -> &str {
         &self.0
     }
+}
+
+/// All secrets have the same hash, so that nothing about them can be concluded from one.
+impl std::hash::Hash for Secret {
+    fn hash<H: std::hash::Hasher>(&self, _state: &mut H) {}
 }
 
 impl std::fmt::Debug for Secret {
@@ -1278,7 +1283,7 @@ words! {
 }
 
 /// Failure for which a request is retried.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RetryCause {
     /// A named failure.
     Condition(RetryCondition),
@@ -1631,7 +1636,7 @@ impl Scalar for Url {
 }
 
 /// Address of Redis as a URL. Never contains a password.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RedisUrl {
     /// Address; the port is 6379 if none is written.
     pub address: ConfigAddress,
@@ -1697,7 +1702,7 @@ impl Scalar for RedisUrl {
 }
 
 /// Maximum age of the data of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum MaxStaleness {
     /// Age as a duration.
     Time(Duration),
@@ -1730,7 +1735,7 @@ impl Scalar for MaxStaleness {
 }
 
 /// A word from a closed list, or a value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum WordOr<W, T> {
     /// A word such as `auto`.
     Word(W),
@@ -1776,7 +1781,7 @@ words! {
 // ---- files ------------------------------------------------------------------------------------------------------------
 
 /// A file that must exist.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FilePath {
     /// Path as written.
     pub written: String,
@@ -1837,7 +1842,7 @@ impl Lower for FilePath {
 }
 
 /// A file or directory that may be created later.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct OutputPath {
     /// Path as written.
     pub written: String,

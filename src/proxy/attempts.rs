@@ -420,7 +420,7 @@ impl<'a> Forwarding<'a> {
             early,
         };
         let may_hedge = !self.is_retry && !self.is_write();
-        let plan = self.route.hedge.as_ref().filter(|_| may_hedge);
+        let plan = self.route.hedge.as_deref().filter(|_| may_hedge);
         if let Some(plan) = plan.filter(|plan| hedge::is_covered(plan, cx, &request, &target)) {
             let ask = Ask {
                 may_probe: false,

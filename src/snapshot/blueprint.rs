@@ -201,38 +201,19 @@ fn names(member: &DiscoveredEndpoint, label: &str) -> (Arc<str>, HeaderValue) {
     }
 }
 
-/// The current snapshot with other members in one cluster; none if there is no such cluster. The generation stays the same.
-pub fn with_members(
-    current: &Snapshot,
-    cluster: &str,
-    members: &[DiscoveredEndpoint],
-    registry: &StateStore,
-    now: Moment,
-) -> Option<Snapshot> {
-    let at = current
-        .clusters
-        .iter()
-        .position(|known| &*known.name == cluster)?;
-    let before = current.clusters.get(at)?;
-    registry.remember_members(&before.name, members);
-    let next = Arc::new(Blueprint::of(before).assemble(members, registry, now, false));
-    let mut clusters = current.clusters.clone();
-    *clusters.get_mut(at)? = next;
-    Some(Snapshot {
-        generation: current.generation,
-        hash: Arc::clone(&current.hash),
-        listeners: current.listeners.clone(),
-        routes: Arc::clone(&current.routes),
-        clusters,
-        overload: current.overload,
-        fleet: current.fleet.clone(),
-        transactions: current.transactions.clone(),
-        replication: current.replication.clone(),
-        raft: current.raft.clone(),
-        session_keys: Arc::clone(&current.session_keys),
-        unrouted: Arc::clone(&current.unrouted),
-        tracing: current.tracing.clone(),
-        access_log: current.access_log.clone(),
-        access_fields: Arc::clone(&current.access_fields),
-    })
+impl Snapshot {
+    /// Replaces the members of a cluster before the snapshot is published. Returns the cluster as it was; none if there is no
+    /// such cluster.
+    pub fn set_members(
+        &mut self,
+        cluster: &str,
+        members: &[DiscoveredEndpoint],
+        registry: &StateStore,
+        now: Moment,
+    ) -> Option<Arc<Cluster>> {
+        let cluster = self.clusters.get_mut(self.cluster_ids.get(cluster)?.0 as usize)?;
+        registry.remember_members(&cluster.name, members);
+        let next = Blueprint::of(cluster).assemble(members, registry, now, false);
+        Some(std::mem::replace(cluster, Arc::new(next)))
+    }
 }

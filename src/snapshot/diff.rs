@@ -4,12 +4,12 @@
 //! no change. So each compilation creates an [`Outline`]: a name and a hash of the effective settings for every listener,
 //! route and cluster.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::Arc;
 
 use bellwether_config::Document;
-use bellwether_config::table::{Lower, ShownValue};
 
 /// Names in a configuration, each with a hash of its settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl Outline {
             listeners: config
                 .listeners
                 .iter()
-                .map(|(name, listener)| (name.value.as_str().into(), hash(&[listener.value.show()])))
+                .map(|(name, listener)| (name.value.as_str().into(), hash(listener)))
                 .collect(),
             routes: routes
                 .map(|(index, (route, policy))| {
@@ -36,50 +36,23 @@ impl Outline {
                         Some(name) => name.value.as_str().into(),
                         None => format!("route-{}", index + 1).into(),
                     };
-                    (name, hash(&[route.value.show(), policy.show()]))
+                    (name, hash(&(route, policy)))
                 })
                 .collect(),
             clusters: document
                 .effective
                 .clusters
                 .iter()
-                .map(|(name, cluster)| (name.value.as_str().into(), hash(&[cluster.show()])))
+                .map(|(name, cluster)| (name.value.as_str().into(), hash(cluster)))
                 .collect(),
         }
     }
 }
 
-fn hash(shown: &[ShownValue]) -> u64 {
-    let mut text = String::new();
-    for shown in shown {
-        write(shown, &mut text);
-    }
-    xxhash_rust::xxh3::xxh3_64(text.as_bytes())
-}
-
-/// Writes values without their positions. Lengths and brackets separate them, so that different values never give the
-/// same text.
-fn write(shown: &ShownValue, out: &mut String) {
-    match shown {
-        ShownValue::Text(text) | ShownValue::Verbatim(text) => {
-            out.push_str(&format!("{}:", text.len()));
-            out.push_str(text);
-        }
-        ShownValue::Secret => out.push('*'),
-        ShownValue::List(items) => {
-            out.push('[');
-            items.iter().for_each(|(item, _)| write(item, out));
-            out.push(']');
-        }
-        ShownValue::Map(entries) => {
-            out.push('{');
-            for (key, value, _) in entries {
-                out.push_str(&format!("{}:{key}", key.len()));
-                write(value, out);
-            }
-            out.push('}');
-        }
-    }
+fn hash(settings: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    settings.hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Changes to the objects of one kind, by name.
@@ -158,7 +131,8 @@ impl SnapshotDiff {
 pub fn between(old: &Outline, new: &Outline) -> SnapshotDiff {
     let common = |these: &[(Arc<str>, u64)], those: &[(Arc<str>, u64)]| -> Vec<Arc<str>> {
         let names = these.iter().map(|(name, _)| name);
-        let both = names.filter(|name| those.iter().any(|(other, _)| other == *name));
+        let others: HashSet<&str> = those.iter().map(|(name, _)| &**name).collect();
+        let both = names.filter(|name| others.contains(&***name));
         both.cloned().collect()
     };
     SnapshotDiff {

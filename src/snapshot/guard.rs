@@ -113,8 +113,7 @@ impl Snapshot {
     /// Lets the breakers of writes test a cluster at once, because it has a new leader. Otherwise requests would be
     /// refused after the end of the failover.
     pub fn invite_writes(&self, cluster: &str, worker: WorkerId, events: &Events, now: Moment) {
-        let known = self.clusters.iter().position(|known| &*known.name == cluster);
-        let Some(id) = known.and_then(|index| u32::try_from(index).ok()).map(ClusterId) else {
+        let Some(&id) = self.cluster_ids.get(cluster) else {
             return;
         };
         for route in self

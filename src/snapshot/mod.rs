@@ -23,6 +23,7 @@ pub mod tcp;
 mod traces;
 pub mod transaction;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,6 @@ pub use route::{
     RouteSeat, RouteState, Target, WriteAck,
 };
 
-pub use blueprint::with_members;
 pub use capture::Capture;
 pub use compile::{Compiled, Plan, check_restart_only, compile, dry_run};
 pub use diff::{Outline, SnapshotDiff};
@@ -73,6 +73,8 @@ pub struct Snapshot {
     pub routes: Arc<[Arc<Route>]>,
     /// Clusters, indexed by [`ClusterId`].
     pub clusters: Box<[Arc<Cluster>]>,
+    /// Indices of the clusters, by name.
+    cluster_ids: Arc<BTreeMap<Arc<str>, ClusterId>>,
     /// Settings of the overload guard; none if it is off.
     pub overload: Option<OverloadSettings>,
     /// Store that the proxies of the fleet share; none if they share nothing.
@@ -114,6 +116,11 @@ impl Snapshot {
         self.clusters.get(id.0 as usize)
     }
 
+    /// Cluster with this name.
+    pub fn cluster_named(&self, name: &str) -> Option<&Arc<Cluster>> {
+        self.cluster(*self.cluster_ids.get(name)?)
+    }
+
     /// Listener with this name.
     pub fn listener(&self, name: &str) -> Option<&Arc<Listener>> {
         self.listeners.iter().find(|listener| &*listener.name == name)
@@ -127,6 +134,10 @@ impl Snapshot {
             .iter()
             .find(|listener| listener.address == of.address && (!is_chosen || listener.name == of.name))
     }
+}
+
+fn ids_by_name(names: impl Iterator<Item = Arc<str>>) -> Arc<BTreeMap<Arc<str>, ClusterId>> {
+    Arc::new(names.zip((0..).map(ClusterId)).collect())
 }
 
 /// Direction of the traffic of a listener, seen from the application.

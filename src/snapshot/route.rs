@@ -1,7 +1,7 @@
 //! Settings of a route: the actions for a request that it matched.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::time::Duration;
 
 use bellwether_core::Moment;
@@ -43,7 +43,7 @@ pub struct Route {
     /// Access rules, CORS, compression and other edge settings; none if the route has none of them.
     pub edge: Option<Box<EdgeRules>>,
     /// Changes to the path and host that the service sees.
-    pub rewrite: Option<Rewrite>,
+    pub rewrite: Option<Box<Rewrite>>,
     /// Copies of requests to another cluster.
     pub mirror: Option<Mirror>,
     /// Edits of request headers on the way to the service.
@@ -72,15 +72,15 @@ pub struct Route {
     /// Settings of retries; none if they are off.
     pub retry: Option<Retry>,
     /// Settings of hedging; none if it is off.
-    pub hedge: Option<HedgePlan>,
+    pub hedge: Option<Box<HedgePlan>>,
     /// Rules that classify responses as failures.
     pub failure_when: FailureWhen,
     /// Circuit breakers for the route's requests.
     pub breakers: Breakers,
     /// Replacement for responses in case of a failure.
-    pub fallback: Option<Fallback>,
+    pub fallback: Option<Box<Fallback>>,
     /// Injected faults.
-    pub fault: Option<Fault>,
+    pub fault: Option<Box<Fault>>,
     /// Priority of the requests in an overload.
     pub priority: Priority,
     /// Rate limits, in the order in which they are checked.
@@ -101,9 +101,9 @@ pub enum Action {
     /// Sends the request to a cluster.
     Forward(Target),
     /// Redirects the client.
-    Redirect(Redirect),
+    Redirect(Box<Redirect>),
     /// Responds without an endpoint.
-    Direct(DirectResponse),
+    Direct(Box<DirectResponse>),
     /// Responds to HTTP-01 challenges of an ACME authority.
     AcmeChallenge(Arc<bellwether_net::tls::AcmeChallenges>),
     /// Runs a transaction.
@@ -253,12 +253,12 @@ pub enum RetryMethods {
 /// Learned state of a route, which outlives a snapshot.
 #[derive(Debug, Default)]
 pub struct RouteState {
-    places: Places,
+    places: LazyLock<Box<Places>>,
     /// Circuit breakers of the route.
     pub breakers: BreakerPair,
     /// Budget for refusing requests because their deadline has expired.
     deadlines: OnceLock<Arc<Budget>>,
-    hedge: OnceLock<Hedge>,
+    hedge: OnceLock<Box<Hedge>>,
     /// Circuit breakers of endpoints that belong to this route alone, by the ID of the endpoint.
     of_endpoints: Mutex<HashMap<u64, WeakEndpointBreakers>>,
     /// Buckets of rate limits, by the name of the limit.
@@ -279,7 +279,7 @@ pub const EXPIRED: budget::BudgetSettings = budget::BudgetSettings {
 impl RouteState {
     /// Response times of first attempts, and the budget for copies.
     pub fn hedge(&self) -> &Hedge {
-        self.hedge.get_or_init(Hedge::new)
+        self.hedge.get_or_init(Box::default)
     }
 
     /// Budget for refusing requests because their deadline has expired, to be used with [`EXPIRED`].
@@ -296,7 +296,10 @@ impl RouteState {
         now: Moment,
     ) -> Arc<Breaker> {
         let mut known = self.of_endpoints.lock();
-        known.retain(|_, (endpoint, _)| endpoint.strong_count() > 0);
+        // Only before the table grows, because this is called for every endpoint.
+        if known.len() == known.capacity() {
+            known.retain(|_, (endpoint, _)| endpoint.strong_count() > 0);
+        }
         let (_, versioned) = known
             .entry(endpoint.id)
             .or_insert_with(|| (Arc::downgrade(endpoint), VersionedState::default()));

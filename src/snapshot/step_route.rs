@@ -148,17 +148,14 @@ impl Snapshot {
     /// Creates a snapshot with only this route and this cluster. If the cluster is gone, requests end with `no_upstream`.
     #[must_use]
     pub fn for_step(&self, route: Route, cluster: &str) -> Self {
+        let cluster = self.cluster_named(cluster);
         Self {
             generation: self.generation,
             hash: Arc::clone(&self.hash),
             listeners: Box::default(),
             routes: [Arc::new(route)].into(),
-            clusters: self
-                .clusters
-                .iter()
-                .filter(|known| *known.name == *cluster)
-                .cloned()
-                .collect(),
+            clusters: cluster.into_iter().cloned().collect(),
+            cluster_ids: super::ids_by_name(cluster.iter().map(|cluster| Arc::clone(&cluster.name))),
             overload: self.overload,
             fleet: None,
             replication: None,

@@ -141,6 +141,11 @@ impl<B: CellBlock> Sharded<B> {
         self.blocks.iter().filter_map(|block| block.get().map(|b| &***b))
     }
 
+    /// True if anything has been recorded.
+    pub(crate) fn is_used(&self) -> bool {
+        self.blocks().next().is_some()
+    }
+
     /// Block of one worker, if it has been created.
     pub(crate) fn block(&self, worker: usize) -> Option<&B> {
         self.blocks.get(worker).and_then(OnceLock::get).map(|b| &***b)
@@ -331,12 +336,49 @@ impl HistogramSum {
     }
 }
 
-/// Counts by status code and outcome.
-///
-/// Codes are counted exactly, but a page of a hundred codes is created only when a class is first seen with an outcome:
-/// most routes need two pages. All codes outside 100..=599 share one cell, and so do requests without a status.
+/// Counts by status code and outcome. Only the most common pair has a cell from the start.
 #[derive(Debug, Default)]
 pub(crate) struct CodeCells {
+    /// Successes with status 200.
+    ok: Cell64,
+    others: OnceLock<Box<CodePages>>,
+}
+
+impl CodeCells {
+    /// Counts one status code; 0 stands for no status.
+    #[inline]
+    pub(crate) fn add(&self, access: CellAccess, code: u16, outcome: OutcomeLabel) {
+        if code == 200 && outcome == OutcomeLabel::Success {
+            self.ok.add(access, 1);
+        } else {
+            self.others.get_or_init(Box::default).add(access, code, outcome);
+        }
+    }
+
+    /// Adds the failures to `total`, by status; 0 stands for none or an invalid one.
+    pub(crate) fn failures(&self, total: &mut std::collections::BTreeMap<u16, u64>) {
+        if let Some(others) = self.others.get() {
+            others.failures(total);
+        }
+    }
+
+    /// Adds the counts to `total`.
+    pub(crate) fn collect(&self, total: &mut CodeSums) {
+        total.add(
+            CodeLabel::Status(200),
+            OutcomeLabel::Success.index(),
+            self.ok.get(),
+        );
+        if let Some(others) = self.others.get() {
+            others.collect(total);
+        }
+    }
+}
+
+/// Codes are counted exactly, but a page of a hundred codes is created only when a class is first seen with an outcome.
+/// All codes outside 100..=599 share one cell, and so do requests without a status.
+#[derive(Debug, Default)]
+struct CodePages {
     pages: [[OnceLock<Box<[Cell64; PAGE]>>; CLASSES]; OUTCOMES],
     none: [Cell64; OUTCOMES],
     other: [Cell64; OUTCOMES],
@@ -346,10 +388,9 @@ const OUTCOMES: usize = OutcomeLabel::COUNT;
 const PAGE: usize = 100;
 const CLASSES: usize = 5;
 
-impl CodeCells {
-    /// Counts one status code; 0 stands for no status.
+impl CodePages {
     #[inline]
-    pub(crate) fn add(&self, access: CellAccess, code: u16, outcome: OutcomeLabel) {
+    fn add(&self, access: CellAccess, code: u16, outcome: OutcomeLabel) {
         let outcome = outcome.index();
         let code = usize::from(code);
         match self.pages[outcome].get((code / PAGE).wrapping_sub(1)) {
@@ -365,8 +406,7 @@ impl CodeCells {
         }
     }
 
-    /// Adds the failures to `total`, by status; 0 stands for none or an invalid one.
-    pub(crate) fn failures(&self, total: &mut std::collections::BTreeMap<u16, u64>) {
+    fn failures(&self, total: &mut std::collections::BTreeMap<u16, u64>) {
         let outcome = OutcomeLabel::Failure.index();
         let pages = (1..).zip(&self.pages[outcome]);
         let known = pages.filter_map(|(class, page)| Some((class * 100..).zip(page.get()?.iter())));
@@ -378,8 +418,7 @@ impl CodeCells {
         }
     }
 
-    /// Adds the counts to `total`.
-    pub(crate) fn collect(&self, total: &mut CodeSums) {
+    fn collect(&self, total: &mut CodeSums) {
         for outcome in 0..OUTCOMES {
             for (class, page) in self.pages[outcome].iter().enumerate() {
                 let Some(page) = page.get() else { continue };

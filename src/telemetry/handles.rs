@@ -185,6 +185,7 @@ impl TcpMetrics {
 pub struct RouteMetrics {
     pub(crate) name: Arc<str>,
     pub(crate) cells: Sharded<RouteBlock>,
+    pub(crate) policies: Sharded<PolicyBlock>,
     /// Requests of the last seconds.
     pub recent: TrafficWindow,
     /// Consistency level of reads as an index into [`ConsistencyLabel`] plus 1; 0 without a cluster that has a leader.
@@ -199,14 +200,6 @@ pub(crate) struct RouteBlock {
     pub(crate) ttfb: HistogramCells,
     pub(crate) overhead: HistogramCells,
     pub(crate) attempts: HistogramCells,
-    pub(crate) rejections: [Cell64; Reason::ALL.len()],
-    pub(crate) retries: [[Cell64; RetryResult::COUNT]; RetryTrigger::COUNT],
-    pub(crate) vetoes: [Cell64; RetryVeto::COUNT],
-    pub(crate) deadlines: [Cell64; DeadlineStage::COUNT],
-    pub(crate) hedges: [Cell64; HedgeResult::COUNT],
-    pub(crate) fallbacks: [Cell64; FallbackCause::COUNT],
-    pub(crate) operations: [[Cell64; ServedBy::COUNT]; OperationLabel::COUNT],
-    pub(crate) reads: [[Cell64; ReadResult::COUNT]; ConsistencyLabel::COUNT],
 }
 
 impl CellBlock for RouteBlock {
@@ -218,6 +211,26 @@ impl CellBlock for RouteBlock {
             ttfb: HistogramCells::new(&layout.latency),
             overhead: HistogramCells::new(&layout.overhead),
             attempts: HistogramCells::new(&layout.attempts),
+        }
+    }
+}
+
+/// Cells that a route needs only when one of its policies has acted.
+#[derive(Debug)]
+pub(crate) struct PolicyBlock {
+    pub(crate) rejections: [Cell64; Reason::ALL.len()],
+    pub(crate) retries: [[Cell64; RetryResult::COUNT]; RetryTrigger::COUNT],
+    pub(crate) vetoes: [Cell64; RetryVeto::COUNT],
+    pub(crate) deadlines: [Cell64; DeadlineStage::COUNT],
+    pub(crate) hedges: [Cell64; HedgeResult::COUNT],
+    pub(crate) fallbacks: [Cell64; FallbackCause::COUNT],
+    pub(crate) operations: [[Cell64; ServedBy::COUNT]; OperationLabel::COUNT],
+    pub(crate) reads: [[Cell64; ReadResult::COUNT]; ConsistencyLabel::COUNT],
+}
+
+impl CellBlock for PolicyBlock {
+    fn empty(_: &Layout) -> Self {
+        Self {
             rejections: std::array::from_fn(|_| Cell64::default()),
             retries: Default::default(),
             vetoes: Default::default(),
@@ -235,6 +248,7 @@ impl RouteMetrics {
         Self {
             name,
             cells: Sharded::new(layout),
+            policies: Sharded::new(layout),
             consistency: AtomicU64::new(0),
             recent: TrafficWindow::default(),
         }
@@ -249,14 +263,14 @@ impl RouteMetrics {
 
     /// Counts a completed write to a cluster with a leader, by the role of the endpoint that served it.
     pub fn wrote(&self, worker: WorkerId, by: ServedBy) {
-        let slot = self.cells.at(worker);
+        let slot = self.policies.at(worker);
         slot.block.operations[OperationLabel::Write.index()][by.index()].add(slot.access, 1);
     }
 
     /// Counts a completed read from a cluster with a leader, by the role of the endpoint that served it. `kept` tells
     /// whether the consistency level was kept; none if no endpoint responded.
     pub fn read(&self, worker: WorkerId, by: ServedBy, promised: ConsistencyLabel, kept: Option<ReadResult>) {
-        let slot = self.cells.at(worker);
+        let slot = self.policies.at(worker);
         slot.block.operations[OperationLabel::Read.index()][by.index()].add(slot.access, 1);
         if let Some(kept) = kept {
             slot.block.reads[promised.index()][kept.index()].add(slot.access, 1);
@@ -296,37 +310,37 @@ impl RouteMetrics {
 
     /// Counts a request that the proxy ended itself, in addition to [`RouteMetrics::request_ended`].
     pub fn request_rejected(&self, worker: WorkerId, reason: Reason) {
-        let slot = self.cells.at(worker);
+        let slot = self.policies.at(worker);
         slot.block.rejections[reason.index()].add(slot.access, 1);
     }
 
     /// Counts a completed retry.
     pub fn retried(&self, worker: WorkerId, trigger: RetryTrigger, result: RetryResult) {
-        let slot = self.cells.at(worker);
+        let slot = self.policies.at(worker);
         slot.block.retries[trigger.index()][result.index()].add(slot.access, 1);
     }
 
     /// Counts the result of a hedge.
     pub fn hedged(&self, worker: WorkerId, result: HedgeResult) {
-        let slot = self.cells.at(worker);
+        let slot = self.policies.at(worker);
         slot.block.hedges[result.index()].add(slot.access, 1);
     }
 
     /// Counts a failed attempt that was not retried.
     pub fn retry_vetoed(&self, worker: WorkerId, veto: RetryVeto) {
-        let slot = self.cells.at(worker);
+        let slot = self.policies.at(worker);
         slot.block.vetoes[veto.index()].add(slot.access, 1);
     }
 
     /// Counts a request whose deadline expired.
     pub fn deadline_expired(&self, worker: WorkerId, stage: DeadlineStage) {
-        let slot = self.cells.at(worker);
+        let slot = self.policies.at(worker);
         slot.block.deadlines[stage.index()].add(slot.access, 1);
     }
 
     /// Counts a request that the fallback of the route served.
     pub fn fell_back(&self, worker: WorkerId, cause: FallbackCause) {
-        let slot = self.cells.at(worker);
+        let slot = self.policies.at(worker);
         slot.block.fallbacks[cause.index()].add(slot.access, 1);
     }
 
@@ -485,6 +499,8 @@ impl RateMetrics {
 pub struct ClusterMetrics {
     pub(crate) name: Arc<str>,
     pub(crate) cells: Sharded<ClusterBlock>,
+    pub(crate) leadership: Sharded<LeaderBlock>,
+    pub(crate) health: Sharded<HealthBlock>,
     /// Late writes, if the proxy copies writes to every endpoint.
     pub copies: parking_lot::Mutex<super::CopyMetrics>,
     /// Number of endpoints per state, as set by [`ClusterMetrics::set_endpoints`].
@@ -503,7 +519,7 @@ pub struct ClusterMetrics {
     /// Adaptive limit when it was last sampled; none if the cluster has none.
     pub(crate) concurrency: parking_lot::Mutex<Option<Readings>>,
     /// Leader when it was last sampled; none for a cluster without leaders.
-    pub(crate) leader: parking_lot::Mutex<Option<LeaderSeen>>,
+    pub(crate) leader: parking_lot::Mutex<Option<Box<LeaderSeen>>>,
     process: Arc<ProcessMetrics>,
 }
 
@@ -538,18 +554,6 @@ pub(crate) struct ClusterBlock {
     pub(crate) connects: [Cell64; ConnectResult::COUNT],
     pub(crate) connect_duration: HistogramCells,
     pub(crate) closed: [Cell64; CloseReason::COUNT],
-    pub(crate) ejections: [[Cell64; EjectionResult::COUNT]; Detector::COUNT],
-    pub(crate) checks: [Cell64; CheckResult::COUNT],
-    pub(crate) heartbeats: [Cell64; HeartbeatResult::COUNT],
-    pub(crate) transitions: [[Cell64; HealthTo::COUNT]; HealthSource::COUNT],
-    pub(crate) discovery: [Cell64; DiscoveryResult::COUNT],
-    pub(crate) leader_probes: [Cell64; LeaderProbe::COUNT],
-    pub(crate) elections: [Cell64; ElectionResult::COUNT],
-    pub(crate) leader_changes: [Cell64; LeaderChange::COUNT],
-    pub(crate) session_tokens: [Cell64; SessionToken::COUNT],
-    pub(crate) leader_gap: HistogramCells,
-    pub(crate) replica_lag: HistogramCells,
-    pub(crate) leader_wait: [HistogramCells; LeaderWait::COUNT],
 }
 
 impl CellBlock for ClusterBlock {
@@ -567,11 +571,47 @@ impl CellBlock for ClusterBlock {
             connects: Default::default(),
             connect_duration: HistogramCells::new(&layout.latency),
             closed: Default::default(),
+        }
+    }
+}
+
+/// Cells about the health and the discovery of endpoints, which can change without a request.
+#[derive(Debug)]
+pub(crate) struct HealthBlock {
+    pub(crate) ejections: [[Cell64; EjectionResult::COUNT]; Detector::COUNT],
+    pub(crate) checks: [Cell64; CheckResult::COUNT],
+    pub(crate) heartbeats: [Cell64; HeartbeatResult::COUNT],
+    pub(crate) transitions: [[Cell64; HealthTo::COUNT]; HealthSource::COUNT],
+    pub(crate) discovery: [Cell64; DiscoveryResult::COUNT],
+}
+
+impl CellBlock for HealthBlock {
+    fn empty(_: &Layout) -> Self {
+        Self {
             ejections: Default::default(),
             checks: Default::default(),
             heartbeats: Default::default(),
             transitions: Default::default(),
             discovery: Default::default(),
+        }
+    }
+}
+
+/// Cells that only a cluster with a leader needs.
+#[derive(Debug)]
+pub(crate) struct LeaderBlock {
+    pub(crate) leader_probes: [Cell64; LeaderProbe::COUNT],
+    pub(crate) elections: [Cell64; ElectionResult::COUNT],
+    pub(crate) leader_changes: [Cell64; LeaderChange::COUNT],
+    pub(crate) session_tokens: [Cell64; SessionToken::COUNT],
+    pub(crate) leader_gap: HistogramCells,
+    pub(crate) replica_lag: HistogramCells,
+    pub(crate) leader_wait: [HistogramCells; LeaderWait::COUNT],
+}
+
+impl CellBlock for LeaderBlock {
+    fn empty(layout: &Layout) -> Self {
+        Self {
             leader_probes: Default::default(),
             elections: Default::default(),
             leader_changes: Default::default(),
@@ -586,7 +626,7 @@ impl CellBlock for ClusterBlock {
 impl ClusterMetrics {
     /// Counts an outlier, and what followed for it.
     pub fn ejected(&self, worker: WorkerId, detector: Detector, result: EjectionResult) {
-        let slot = self.cells.at(worker);
+        let slot = self.health.at(worker);
         slot.block.ejections[detector.index()][result.index()].add(slot.access, 1);
     }
 
@@ -595,6 +635,8 @@ impl ClusterMetrics {
             process,
             name,
             cells: Sharded::new(layout),
+            leadership: Sharded::new(layout),
+            health: Sharded::new(layout),
             endpoints: Default::default(),
             copies: parking_lot::Mutex::default(),
             discovered: AtomicBool::new(false),
@@ -664,29 +706,29 @@ impl ClusterMetrics {
 
     /// Sets the state of leadership that a scrape exports; none for a cluster without leaders.
     pub fn show_leader(&self, seen: Option<LeaderSeen>) {
-        *self.leader.lock() = seen;
+        *self.leader.lock() = seen.map(Box::new);
     }
 
     /// State of leadership when it was last sampled.
     pub fn leader_seen(&self) -> Option<LeaderSeen> {
-        self.leader.lock().clone()
+        self.leader.lock().as_deref().cloned()
     }
 
     /// Counts a request to a member for its role.
     pub fn leader_probed(&self, worker: WorkerId, result: LeaderProbe) {
-        let slot = self.cells.at(worker);
+        let slot = self.leadership.at(worker);
         slot.block.leader_probes[result.index()].add(slot.access, 1);
     }
 
     /// Counts an attempt to write the lease of an elected leader.
     pub fn elected(&self, worker: WorkerId, result: ElectionResult) {
-        let slot = self.cells.at(worker);
+        let slot = self.leadership.at(worker);
         slot.block.elections[result.index()].add(slot.access, 1);
     }
 
     /// Counts a change of leader, and the time `gap` in which no member accepted writes.
     pub fn leader_changed(&self, worker: WorkerId, why: LeaderChange, gap: Duration) {
-        let slot = self.cells.at(worker);
+        let slot = self.leadership.at(worker);
         slot.block.leader_changes[why.index()].add(slot.access, 1);
         let bounds = &self.cells.layout().latency;
         slot.block.leader_gap.record(bounds, slot.access, nanos(gap));
@@ -694,20 +736,20 @@ impl ClusterMetrics {
 
     /// Records the highest possible age of a replica's data, whenever the replica has reported its position.
     pub fn replica_lags(&self, worker: WorkerId, lag: Duration) {
-        let slot = self.cells.at(worker);
+        let slot = self.leadership.at(worker);
         let bounds = &self.cells.layout().latency;
         slot.block.replica_lag.record(bounds, slot.access, nanos(lag));
     }
 
     /// Counts a session token that was issued or received.
     pub fn session_token(&self, worker: WorkerId, result: SessionToken) {
-        let slot = self.cells.at(worker);
+        let slot = self.leadership.at(worker);
         slot.block.session_tokens[result.index()].add(slot.access, 1);
     }
 
     /// Records how long a request waited for a leader.
     pub fn leader_awaited(&self, worker: WorkerId, result: LeaderWait, waited: Duration) {
-        let slot = self.cells.at(worker);
+        let slot = self.leadership.at(worker);
         let bounds = &self.cells.layout().latency;
         slot.block.leader_wait[result.index()].record(bounds, slot.access, nanos(waited));
     }
@@ -778,19 +820,19 @@ impl ClusterMetrics {
 
     /// Counts a completed health check.
     pub fn health_checked(&self, worker: WorkerId, result: CheckResult) {
-        let slot = self.cells.at(worker);
+        let slot = self.health.at(worker);
         slot.block.checks[result.index()].add(slot.access, 1);
     }
 
     /// Counts a received heartbeat.
     pub fn heartbeat_received(&self, worker: WorkerId, result: HeartbeatResult) {
-        let slot = self.cells.at(worker);
+        let slot = self.health.at(worker);
         slot.block.heartbeats[result.index()].add(slot.access, 1);
     }
 
     /// Counts a change of the health of an endpoint.
     pub fn health_changed(&self, worker: WorkerId, source: HealthSource, to: HealthTo) {
-        let slot = self.cells.at(worker);
+        let slot = self.health.at(worker);
         slot.block.transitions[source.index()][to.index()].add(slot.access, 1);
     }
 
@@ -813,7 +855,7 @@ impl ClusterMetrics {
 
     /// Counts a response of discovery. `now`, in seconds since 1970, is kept as the time of the last valid response.
     pub fn discovery_updated(&self, worker: WorkerId, result: DiscoveryResult, now: u64) {
-        let slot = self.cells.at(worker);
+        let slot = self.health.at(worker);
         slot.block.discovery[result.index()].add(slot.access, 1);
         match result {
             DiscoveryResult::Changed | DiscoveryResult::Unchanged => {

@@ -1,8 +1,8 @@
 //! Closed lists of label values.
 //!
 //! A label value is either a name from the configuration or a word from one of these lists, never text that a client or
-//! an upstream sent. So the number of series is known before the first request, and every word can be exported as 0 from
-//! the start: `rate()` then sees the first event instead of a series that appears at 1. Invariant: words are a public
+//! an upstream sent. So the number of series is known before the first request, and every word can be exported as 0 in
+//! advance (`zeros`): `rate()` then sees the first event instead of a series that appears at 1. Invariant: words are a public
 //! contract (dashboards and alerts); the order only matters to this process.
 
 use bellwether_core::arbiter::{self, Opinion, OpinionSource};

@@ -18,6 +18,7 @@ mod handles;
 mod labels;
 pub mod names;
 mod otlp;
+mod page;
 mod process;
 mod recorder;
 mod sampling;
@@ -26,6 +27,7 @@ mod spans;
 mod traffic;
 mod transactions;
 mod vitals;
+mod zeros;
 
 pub use access_line::AccessRecord;
 pub use access_log::{
@@ -48,3 +50,4 @@ pub use spans::{SpanBatch, SpanQueue};
 pub use traffic::{RecentCounts, TRAFFIC_SAMPLES, TrafficSum, TrafficWindow};
 pub use transactions::TransactionMetrics;
 pub use vitals::{SAMPLE, VitalSigns, Vitals, WORKER_HEARTBEAT};
+pub use zeros::Zeros;

@@ -83,6 +83,8 @@ pub struct Metric {
     pub labels: &'static [&'static str],
     /// Description: one sentence without a full stop.
     pub help: &'static str,
+    /// Position in the register.
+    pub(crate) index: usize,
 }
 
 macro_rules! register {
@@ -94,8 +96,12 @@ macro_rules! register {
                 unit: Unit::$unit,
                 labels: &[$($label),*],
                 help: $help,
+                index: MetricIndex::$id as usize,
             };
         )+)+
+
+        #[allow(non_camel_case_types, clippy::upper_case_acronyms, reason = "the names of the constants")]
+        enum MetricIndex { $($($id,)+)+ }
 
         /// All metrics, by section.
         pub const SECTIONS: &[(&str, &[&Metric])] = &[$(($section, &[$($id),+])),+];
@@ -391,12 +397,7 @@ pub fn check_label_name(name: &str) -> Result<(), &'static str> {
 
 /// Content of `docs/metrics.md`.
 pub fn document() -> String {
-    let mut text = String::from(
-        "# Metrics\n\nGenerated from `src/telemetry/names.rs`; `BLESS=1 cargo test metrics_document` writes it anew.\n\n\
-         Labels with a fixed list of values are exported as 0 from the start; status codes appear when they first occur. The\n\
-         label `code` is `other` for codes that are not in RFC 9110, and `none` if there was no response. A series ends ten\n\
-         minutes after its route, cluster or endpoint has left the configuration or discovery.\n",
-    );
+    let mut text = String::from(include_str!("introduction.md"));
     for (section, metrics) in SECTIONS {
         // Writing into a String cannot fail, here and below.
         _ = write!(

@@ -5,11 +5,11 @@
 //! exported for another ten minutes, so that its last events are scraped, and then dropped. So nothing leaks, and nothing
 //! has to be removed by hand.
 //!
-//! A scrape copies the list of handles under a mutex that no worker ever takes, adds up their cells, passes the result
-//! through the `metrics` facade to a new exporter and appends the histograms. The exporter is new each time, because an
-//! exporter cannot forget a series, and because with no state of its own it cannot disagree with the cells.
+//! A scrape copies the list of handles under a mutex that no worker ever takes, adds up their cells, and writes the result
+//! to a new page. The page keeps nothing from earlier scrapes, so it cannot disagree with the cells.
 
-use std::collections::BTreeMap;
+use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +21,9 @@ use super::handles::{
     BreakerMetrics, ClusterMetrics, EndpointMetrics, ListenerMetrics, ProcessMetrics, RateMetrics,
     RouteMetrics, TcpMetrics,
 };
+use super::page::Scrape;
 use super::process::ProcessUsage;
-use super::scrape::Scrape;
+use super::zeros::{ShownZeros, Zeros};
 
 /// Settings of a [`Recorder`].
 #[derive(Debug, Clone)]
@@ -123,23 +124,26 @@ impl<H> KnownHandle<H> {
 
 /// Scope, route and cluster; a name is empty if the scope has none.
 type BreakerKey = (&'static str, Arc<str>, Arc<str>);
-type ByName<H> = BTreeMap<Arc<str>, KnownHandle<H>>;
+/// Smaller than a tree for the few endpoints of a cluster. Without a random seed, so that `Debug` output can be compared.
+type ByKey<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
+type ByName<H> = ByKey<Arc<str>, KnownHandle<H>>;
 
 #[derive(Debug)]
 struct KnownMetrics {
     labels: Vec<(String, String)>,
     max_endpoints: usize,
+    zeros: Zeros,
     listeners: ByName<ListenerMetrics>,
     /// Additional handles of TCP listeners.
     tcp: ByName<TcpMetrics>,
     routes: ByName<RouteMetrics>,
     clusters: ByName<ClusterMetrics>,
     /// Circuit breakers by scope, route and cluster.
-    breakers: BTreeMap<BreakerKey, KnownHandle<BreakerMetrics>>,
+    breakers: ByKey<BreakerKey, KnownHandle<BreakerMetrics>>,
     /// Rate limits by route and policy.
-    rates: BTreeMap<(Arc<str>, Arc<str>), KnownHandle<RateMetrics>>,
+    rates: ByKey<(Arc<str>, Arc<str>), KnownHandle<RateMetrics>>,
     /// Endpoints by cluster, then by address.
-    endpoints: BTreeMap<Arc<str>, ByName<EndpointMetrics>>,
+    endpoints: ByKey<Arc<str>, ByName<EndpointMetrics>>,
     /// Number of times that an endpoint got the shared handle because of `max_endpoints`.
     folded: u64,
 }
@@ -155,8 +159,78 @@ fn find<H>(named: &mut ByName<H>, name: &str, make: impl FnOnce(Arc<str>) -> H) 
     handle
 }
 
-fn handles<H>(named: &ByName<H>) -> Vec<Arc<H>> {
-    named.values().map(|entry| Arc::clone(&entry.handle)).collect()
+fn count_in_use<H>(named: &ByName<H>) -> usize {
+    named
+        .values()
+        .filter(|entry| entry.unused_since.is_none())
+        .count()
+}
+
+/// Handles in the order of their keys, which is that of a scrape.
+fn handles<K: Ord, H>(named: &ByKey<K, KnownHandle<H>>) -> Vec<Arc<H>> {
+    sorted(named).map(|entry| Arc::clone(&entry.handle)).collect()
+}
+
+fn sorted<K: Ord, V>(map: &ByKey<K, V>) -> impl Iterator<Item = &V> {
+    let mut entries: Vec<_> = map.iter().collect();
+    entries.sort_unstable_by_key(|(key, _)| *key);
+    entries.into_iter().map(|(_, value)| value)
+}
+
+/// Handles whose number grows with the routes and clusters, copied for one scrape.
+struct RoutingHandles {
+    zeros: Zeros,
+    routes: Vec<Arc<RouteMetrics>>,
+    clusters: Vec<Arc<ClusterMetrics>>,
+    breakers: Vec<Arc<BreakerMetrics>>,
+    rates: Vec<Arc<RateMetrics>>,
+    endpoints: Vec<Arc<EndpointMetrics>>,
+}
+
+impl RoutingHandles {
+    fn of(known: &KnownMetrics) -> Self {
+        let size = count_in_use(&known.routes).max(count_in_use(&known.clusters));
+        Self {
+            zeros: known.zeros.at_size(size),
+            routes: handles(&known.routes),
+            clusters: handles(&known.clusters),
+            breakers: handles(&known.breakers),
+            rates: handles(&known.rates),
+            endpoints: sorted(&known.endpoints).flat_map(handles).collect(),
+        }
+    }
+
+    fn write(&self, scrape: &mut Scrape) {
+        let zeros = self.zeros;
+        let used = self.routes.iter().filter(|route| route.cells.is_used());
+        let used_routes: HashSet<_> = used.map(|route| &route.name).collect();
+        let used = self.clusters.iter().filter(|cluster| cluster.cells.is_used());
+        let used_clusters: HashSet<_> = used.map(|cluster| &cluster.name).collect();
+        for route in &self.routes {
+            scrape.zeros = zeros.of_handle(route.cells.is_used());
+            scrape.route(route);
+        }
+        for breaker in &self.breakers {
+            let is_used = used_routes.contains(&breaker.route) || used_clusters.contains(&breaker.cluster);
+            scrape.zeros = zeros.of_handle(is_used || breaker.cells.is_used());
+            scrape.breaker(breaker);
+        }
+        for rate in &self.rates {
+            scrape.zeros = zeros.of_handle(used_routes.contains(&rate.route));
+            scrape.rate(rate);
+        }
+        for cluster in &self.clusters {
+            scrape.zeros = zeros.of_handle(cluster.cells.is_used());
+            scrape.cluster(cluster);
+            scrape.zeros = zeros.of_handle(cluster.cells.is_used() || cluster.is_watched());
+            scrape.cluster_state(cluster);
+        }
+        for endpoint in &self.endpoints {
+            scrape.zeros = zeros.of_handle(used_clusters.contains(&endpoint.cluster));
+            scrape.endpoint(endpoint);
+        }
+        scrape.zeros = ShownZeros::All;
+    }
 }
 
 impl Recorder {
@@ -176,13 +250,14 @@ impl Recorder {
             known: Mutex::new(KnownMetrics {
                 labels: settings.labels,
                 max_endpoints: settings.max_endpoints,
-                listeners: BTreeMap::new(),
-                tcp: BTreeMap::new(),
-                routes: BTreeMap::new(),
-                clusters: BTreeMap::new(),
-                breakers: BTreeMap::new(),
-                rates: BTreeMap::new(),
-                endpoints: BTreeMap::new(),
+                zeros: Zeros::Auto,
+                listeners: ByKey::default(),
+                tcp: ByKey::default(),
+                routes: ByKey::default(),
+                clusters: ByKey::default(),
+                breakers: ByKey::default(),
+                rates: ByKey::default(),
+                endpoints: ByKey::default(),
                 folded: 0,
             }),
             layout,
@@ -191,11 +266,12 @@ impl Recorder {
 
     /// Changes the settings that a reload may change. Workers and buckets may not change, because cells are created for
     /// them. To be called with every reload, since it also drops unused handles, even if there are no scrapes.
-    pub fn reconfigure(&self, labels: Vec<(String, String)>, max_endpoints: usize) {
+    pub fn reconfigure(&self, labels: Vec<(String, String)>, max_endpoints: usize, zeros: Zeros) {
         self.retire(Instant::now());
         let mut known = self.known.lock();
         known.labels = labels;
         known.max_endpoints = max_endpoints;
+        known.zeros = zeros;
     }
 
     /// Buckets of response times.
@@ -288,7 +364,8 @@ impl Recorder {
             let unused = named
                 .iter()
                 .filter(|(name, entry)| &***name != OTHER && entry.is_unused());
-            let oldest = unused.min_by_key(|(_, entry)| (entry.unused_since.is_none(), entry.unused_since));
+            let oldest =
+                unused.min_by_key(|(name, entry)| (entry.unused_since.is_none(), entry.unused_since, *name));
             if let Some(oldest) = oldest.map(|(name, _)| Arc::clone(name)) {
                 named.remove(&oldest);
             }
@@ -303,26 +380,14 @@ impl Recorder {
 
     /// Response to `GET /metrics`, in the Prometheus text format 0.0.4.
     ///
-    /// Takes some microseconds per series and reads `/proc`, but neither waits for a worker nor makes one wait. The first
+    /// Takes time for each series and reads `/proc`, but neither waits for a worker nor makes one wait. The first
     /// call also calibrates the exporter's clock, which may take up to 0.2 s of one thread.
     pub fn render(&self) -> String {
         self.retire(Instant::now());
         let known = self.known.lock();
         let listeners = handles(&known.listeners);
         let tcp = handles(&known.tcp);
-        let routes = handles(&known.routes);
-        let clusters = handles(&known.clusters);
-        let breakers: Vec<_> = known
-            .breakers
-            .values()
-            .map(|entry| Arc::clone(&entry.handle))
-            .collect();
-        let rates: Vec<_> = known
-            .rates
-            .values()
-            .map(|entry| Arc::clone(&entry.handle))
-            .collect();
-        let endpoints: Vec<_> = known.endpoints.values().flat_map(handles).collect();
+        let routing = RoutingHandles::of(&known);
         let folded = known.folded;
         let labels = known.labels.clone();
         drop(known);
@@ -335,21 +400,7 @@ impl Recorder {
             scrape.tcp(tcp);
         }
         scrape.route(&self.unrouted);
-        for route in &routes {
-            scrape.route(route);
-        }
-        for breaker in &breakers {
-            scrape.breaker(breaker);
-        }
-        for rate in &rates {
-            scrape.rate(rate);
-        }
-        for cluster in &clusters {
-            scrape.cluster(cluster);
-        }
-        for endpoint in &endpoints {
-            scrape.endpoint(endpoint);
-        }
+        routing.write(&mut scrape);
         scrape.folded(folded);
         scrape.transactions(&self.process.transactions);
         scrape.spans(&self.process.spans);
@@ -369,10 +420,10 @@ impl Recorder {
         known.clusters.retain(|_, entry| entry.keep(now));
         known.breakers.retain(|_, entry| entry.keep(now));
         known.rates.retain(|_, entry| entry.keep(now));
-        for named in known.endpoints.values_mut() {
+        known.endpoints.retain(|_, named| {
             named.retain(|_, entry| entry.keep(now));
-        }
-        known.endpoints.retain(|_, named| !named.is_empty());
+            !named.is_empty()
+        });
     }
 }
 

@@ -35,7 +35,7 @@ impl RouteMetrics {
                     if !matches!(reason.fault(), TerminatedBy::Client | TerminatedBy::Admin) {
                         report(
                             SampledCounter::Rejected(*reason),
-                            self.cells.sum(|block| &block.rejections[reason.index()]),
+                            self.policies.sum(|block| &block.rejections[reason.index()]),
                         );
                     }
                 }

@@ -1,22 +1,13 @@
-//! The response to one `GET /metrics`.
-//!
-//! Counters and gauges go through the `metrics` facade into an exporter of `metrics-exporter-prometheus`. Histograms do
-//! not: the exporter keeps every sample until it is drained, while the cells already count in buckets, so histograms are
-//! written here as text. The families of both are then put into the order of the register, because people read this with
-//! `curl` too.
+//! The series of each kind of handle, for one `GET /metrics`.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
 use bellwether_core::Reason;
 use bellwether_core::breaker::{BreakerState, CHANGES};
 use bellwether_core::retry::{RetryTrigger, RetryVeto};
 use bellwether_core::shed::{OverloadLevel, Priority};
-use metrics::{Key, KeyName, Label as KeyLabel, Level as LogLevel, Metadata, Recorder as _, SharedString};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
-use super::cells::{Bounds, CodeLabel, CodeSums, HistogramSum};
+use super::cells::{CodeLabel, CodeSums, HistogramSum};
 use super::handles::{
     BreakerMetrics, ClusterMetrics, EndpointMetrics, LeaderSeen, ListenerMetrics, ProcessMetrics,
     RateMetrics, RouteMetrics, Seldom, TcpMetrics,
@@ -29,155 +20,16 @@ use super::labels::{
     ReadResult, ReloadResult, ReloadTrigger, RetryResult, ServedBy, SessionToken, ShedReason, ShedScope,
     Side, SpanResult, TlsResult, UpstreamFailure,
 };
-use super::names::{self, Metric, MetricKind, Unit};
+use super::names;
+use super::page::Scrape;
 use super::process::ProcessUsage;
 use super::recorder::BuildInfo;
 use super::spans::SpanQueue;
 use super::transactions::{RESULTS, STEP_RESULTS, TransactionMetrics};
-
-const METADATA: Metadata<'static> = Metadata::new("bellwether", LogLevel::INFO, None);
-
-/// A scrape being collected.
-pub(crate) struct Scrape {
-    exporter: PrometheusRecorder,
-    constant: Vec<(String, String)>,
-    /// Samples that the exporter cannot write, by metric.
-    own: BTreeMap<&'static str, String>,
-}
-
-/// A label value: a word from a closed list, or a name from the configuration.
-type LabelValue<'a> = &'a str;
+use super::zeros::ShownZeros;
 
 impl Scrape {
-    pub(crate) fn new(constant: Vec<(String, String)>) -> Self {
-        let mut builder = PrometheusBuilder::new();
-        for (name, value) in &constant {
-            builder = builder.add_global_label(name, twice_escaped(value));
-        }
-        let exporter = builder.build_recorder();
-        for metric in names::all() {
-            let (name, help) = (
-                KeyName::from_const_str(metric.name),
-                SharedString::const_str(metric.help),
-            );
-            let unit = match metric.unit {
-                Unit::Count | Unit::Flag | Unit::Ratio => metrics::Unit::Count,
-                Unit::Seconds => metrics::Unit::Seconds,
-                Unit::Bytes => metrics::Unit::Bytes,
-            };
-            match metric.kind {
-                MetricKind::Counter => exporter.describe_counter(name, Some(unit), help),
-                MetricKind::Gauge => exporter.describe_gauge(name, Some(unit), help),
-                MetricKind::Histogram => exporter.describe_histogram(name, Some(unit), help),
-            }
-        }
-        Self {
-            exporter,
-            constant,
-            own: BTreeMap::new(),
-        }
-    }
-
-    fn key(metric: &'static Metric, values: &[LabelValue<'_>]) -> Key {
-        debug_assert_eq!(metric.labels.len(), values.len(), "{}", metric.name);
-        let labels = metric.labels.iter().zip(values);
-        let labels = labels.map(|(name, value)| KeyLabel::new(*name, twice_escaped(value)));
-        Key::from_parts(metric.name, labels.collect::<Vec<_>>())
-    }
-
-    fn counter(&self, metric: &'static Metric, values: &[LabelValue<'_>], value: u64) {
-        self.exporter
-            .register_counter(&Self::key(metric, values), &METADATA)
-            .absolute(value);
-    }
-
-    fn gauge(&self, metric: &'static Metric, values: &[LabelValue<'_>], value: f64) {
-        self.exporter
-            .register_gauge(&Self::key(metric, values), &METADATA)
-            .set(value);
-    }
-
-    /// Writes a counter that is not a whole number, because the exporter cannot store it.
-    fn fraction(&mut self, metric: &'static Metric, value: f64) {
-        let labels = self.labels(metric, &[]);
-        let labels = if labels.is_empty() {
-            labels
-        } else {
-            format!("{{{labels}}}")
-        };
-        let text = self.own.entry(metric.name).or_default();
-        // Writing into a String cannot fail, here and below.
-        _ = writeln!(text, "{}{labels} {value}", metric.name);
-    }
-
-    /// Writes one counter per word of a label.
-    fn words<L: Label>(&self, metric: &'static Metric, name: &str, sum: impl Fn(L) -> u64) {
-        for label in L::ALL {
-            self.counter(metric, &[name, label.word()], sum(*label));
-        }
-    }
-
-    /// Writes a histogram, with seconds converted from the nanoseconds of the cells.
-    fn histogram(
-        &mut self,
-        metric: &'static Metric,
-        values: &[LabelValue<'_>],
-        bounds: &Bounds,
-        sum: &HistogramSum,
-    ) {
-        let unit = match metric.unit {
-            Unit::Seconds => 1e9,
-            Unit::Count | Unit::Bytes | Unit::Flag | Unit::Ratio => 1.0,
-        };
-        let labels = self.labels(metric, values);
-        let comma = if labels.is_empty() { "" } else { "," };
-        let text = self.own.entry(metric.name).or_default();
-        let name = metric.name;
-        let mut below: u64 = 0;
-        for (index, bound) in bounds.upper().iter().enumerate() {
-            below = below.wrapping_add(sum.buckets.get(index).copied().unwrap_or(0));
-            _ = writeln!(
-                text,
-                "{name}_bucket{{{labels}{comma}le=\"{}\"}} {below}",
-                *bound as f64 / unit
-            );
-        }
-        let count = below.wrapping_add(sum.buckets.get(bounds.upper().len()).copied().unwrap_or(0));
-        _ = writeln!(text, "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}");
-        let labels = if labels.is_empty() {
-            labels
-        } else {
-            format!("{{{labels}}}")
-        };
-        _ = writeln!(text, "{name}_sum{labels} {}", sum.sum as f64 / unit);
-        _ = writeln!(text, "{name}_count{labels} {count}");
-    }
-
-    /// Constant labels and those of this series, without braces.
-    fn labels(&self, metric: &'static Metric, values: &[LabelValue<'_>]) -> String {
-        let constant = self
-            .constant
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()));
-        let own = metric.labels.iter().copied().zip(values.iter().copied());
-        let mut text = String::new();
-        for (name, value) in constant.chain(own) {
-            let comma = if text.is_empty() { "" } else { "," };
-            _ = write!(text, "{comma}{name}=\"");
-            for c in value.chars() {
-                match c {
-                    '\\' => text.push_str("\\\\"),
-                    '"' => text.push_str("\\\""),
-                    '\n' => text.push_str("\\n"),
-                    c => text.push(c),
-                }
-            }
-            text.push('"');
-        }
-        text
-    }
-
-    pub(crate) fn listener(&self, listener: &ListenerMetrics) {
+    pub(crate) fn listener(&mut self, listener: &ListenerMetrics) {
         let (name, cells) = (&*listener.name, &listener.cells);
         self.gauge(names::DOWNSTREAM_CONNECTIONS, &[name], cells.level(|b| &b.open));
         self.counter(
@@ -248,13 +100,15 @@ impl Scrape {
             &layout.attempts,
             &cells.histogram(|b| &b.attempts),
         );
-        self.policies(route);
-        self.consistency(route);
+        if self.zeros == ShownZeros::All || route.policies.is_used() {
+            self.policies(route);
+            self.consistency(route);
+        }
     }
 
     /// Writes what the policies of a route have decided.
-    fn policies(&self, route: &RouteMetrics) {
-        let (name, cells) = (&*route.name, &route.cells);
+    fn policies(&mut self, route: &RouteMetrics) {
+        let (name, cells) = (&*route.name, &route.policies);
         self.words::<Reason>(names::REQUEST_REJECTIONS, name, |reason| {
             cells.sum(|b| &b.rejections[reason.index()])
         });
@@ -279,8 +133,8 @@ impl Scrape {
     }
 
     /// Writes the reads and writes of a route that leads to a cluster with a leader.
-    fn consistency(&self, route: &RouteMetrics) {
-        let (name, cells) = (&*route.name, &route.cells);
+    fn consistency(&mut self, route: &RouteMetrics) {
+        let (name, cells) = (&*route.name, &route.policies);
         // Ordering: Relaxed; it only chooses what is shown.
         let promised = route.consistency.load(Ordering::Relaxed) as usize;
         if promised == 0 {
@@ -311,7 +165,7 @@ impl Scrape {
         }
     }
 
-    pub(crate) fn breaker(&self, breaker: &BreakerMetrics) {
+    pub(crate) fn breaker(&mut self, breaker: &BreakerMetrics) {
         let (cells, seen) = (&breaker.cells, *breaker.seen.lock());
         let name = [breaker.scope, &breaker.route, &breaker.cluster];
         let [scope, route, cluster] = name;
@@ -339,7 +193,7 @@ impl Scrape {
         self.gauge(names::BREAKER_OPEN_UNTIL, &name, seen.open_until as f64);
     }
 
-    pub(crate) fn rate(&self, rate: &RateMetrics) {
+    pub(crate) fn rate(&mut self, rate: &RateMetrics) {
         let (cells, route, policy) = (&rate.cells, &*rate.route, &*rate.policy);
         for (enforced, count) in [
             ("true", cells.sum(|b| &b.refused)),
@@ -375,7 +229,7 @@ impl Scrape {
 
     pub(crate) fn cluster(&mut self, cluster: &ClusterMetrics) {
         let (name, cells, layout) = (&*cluster.name, &cluster.cells, cluster.cells.layout());
-        self.copies(name, &cluster.copies.lock());
+
         let mut codes = CodeSums::default();
         cells
             .blocks()
@@ -399,8 +253,14 @@ impl Scrape {
         self.gauge(names::UPSTREAM_QUEUE_LENGTH, &[name], cells.level(|b| &b.queued));
         let wait = cells.histogram(|b| &b.queue_wait);
         self.histogram(names::UPSTREAM_QUEUE_WAIT, &[name], &layout.latency, &wait);
-        self.concurrency(cluster);
         self.connections(cluster);
+    }
+
+    /// Writes the series of a cluster that can change without a request.
+    pub(crate) fn cluster_state(&mut self, cluster: &ClusterMetrics) {
+        let (name, cells) = (&*cluster.name, &cluster.health);
+        self.copies(name, &cluster.copies.lock());
+        self.concurrency(cluster);
         self.endpoints(cluster);
         self.health(cluster);
         let panic = cluster.panic.load(Ordering::Relaxed);
@@ -424,7 +284,7 @@ impl Scrape {
     }
 
     /// The adaptive limit of requests, where there is one.
-    fn concurrency(&self, cluster: &ClusterMetrics) {
+    fn concurrency(&mut self, cluster: &ClusterMetrics) {
         let (name, cells) = (&*cluster.name, &cluster.cells);
         let concurrency = *cluster.concurrency.lock();
         if let Some(now) = concurrency {
@@ -467,8 +327,8 @@ impl Scrape {
     }
 
     /// Number of endpoints per state, and their ejections.
-    fn endpoints(&self, cluster: &ClusterMetrics) {
-        let (name, cells) = (&*cluster.name, &cluster.cells);
+    fn endpoints(&mut self, cluster: &ClusterMetrics) {
+        let (name, cells) = (&*cluster.name, &cluster.health);
         for state in EndpointLabel::ALL {
             let count = cluster.endpoints[state.index()].load(Ordering::Relaxed);
             self.gauge(names::ENDPOINTS, &[name, state.word()], count as f64);
@@ -500,8 +360,8 @@ impl Scrape {
     }
 
     /// Health checks, changes of health and heartbeats.
-    fn health(&self, cluster: &ClusterMetrics) {
-        let (name, cells) = (&*cluster.name, &cluster.cells);
+    fn health(&mut self, cluster: &ClusterMetrics) {
+        let (name, cells) = (&*cluster.name, &cluster.health);
         if cluster.checked.load(Ordering::Relaxed) {
             self.words::<CheckResult>(names::HEALTH_CHECKS, name, |result| {
                 cells.sum(|b| &b.checks[result.index()])
@@ -528,7 +388,7 @@ impl Scrape {
     }
 
     fn leader(&mut self, cluster: &ClusterMetrics, seen: &LeaderSeen) {
-        let (name, cells, layout) = (&*cluster.name, &cluster.cells, cluster.cells.layout());
+        let (name, cells, layout) = (&*cluster.name, &cluster.leadership, cluster.cells.layout());
         self.gauge(names::LEADER_KNOWN, &[name], flag(seen.leader.is_some()));
         if let Some(endpoint) = &seen.leader {
             self.gauge(names::LEADER_INFO, &[name, endpoint], 1.0);
@@ -563,7 +423,7 @@ impl Scrape {
         }
     }
 
-    pub(crate) fn endpoint(&self, endpoint: &EndpointMetrics) {
+    pub(crate) fn endpoint(&mut self, endpoint: &EndpointMetrics) {
         let (cluster, name, cells) = (&*endpoint.cluster, &*endpoint.endpoint, &endpoint.cells);
         for outcome in OutcomeLabel::ALL {
             let count = cells.sum(|b| &b.attempts[outcome.index()]);
@@ -593,7 +453,7 @@ impl Scrape {
     }
 
     /// Writes how often an endpoint got the shared handle, for each metric of endpoints.
-    pub(crate) fn folded(&self, folded: u64) {
+    pub(crate) fn folded(&mut self, folded: u64) {
         for metric in [
             names::ENDPOINT_UP,
             names::ENDPOINT_ATTEMPTS,
@@ -694,7 +554,7 @@ impl Scrape {
         }
     }
 
-    pub(crate) fn spans(&self, queue: &SpanQueue) {
+    pub(crate) fn spans(&mut self, queue: &SpanQueue) {
         for result in SpanResult::ALL {
             self.counter(names::SPANS, &[result.word()], queue.counted(*result));
         }
@@ -742,7 +602,7 @@ impl Scrape {
     }
 
     /// Writes the configuration in force, certificates and violated invariants.
-    fn seldom(&self, seldom: &Seldom) {
+    fn seldom(&mut self, seldom: &Seldom) {
         self.gauge(
             names::CONFIG_LAST_RELOAD_SUCCESSFUL,
             &[],
@@ -778,51 +638,10 @@ impl Scrape {
             self.gauge(names::PROCESS_MAX_FDS, &[], fds as f64);
         }
     }
-
-    /// Text of the scrape: families in the order of the register, samples of the exporter sorted.
-    pub(crate) fn finish(self) -> String {
-        let exported = self.exporter.handle().render();
-        // A family ends with an empty line; a label value cannot contain one, line feeds are escaped.
-        let mut families: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for family in exported.split("\n\n") {
-            let mut lines: Vec<&str> = family.lines().collect();
-            let header = lines.iter().take_while(|line| line.starts_with('#')).count();
-            lines[header..].sort_unstable();
-            let name = lines.first().and_then(|line| line.split(' ').nth(2));
-            if let Some(name) = name {
-                families.insert(name, lines);
-            }
-        }
-        let own = self.own.values().map(|text| text.len() + 200).sum::<usize>();
-        let mut text = String::with_capacity(exported.len() + own);
-        for metric in names::all() {
-            if let Some(lines) = families.get(metric.name) {
-                for line in lines {
-                    text.push_str(line);
-                    text.push('\n');
-                }
-            } else if let Some(samples) = self.own.get(metric.name) {
-                let help = metric.help.replace('\\', "\\\\");
-                _ = writeln!(
-                    text,
-                    "# HELP {0} {help}\n# TYPE {0} {1}",
-                    metric.name,
-                    metric.kind.word()
-                );
-                text.push_str(samples);
-            }
-        }
-        text
-    }
 }
 
 fn flag(set: bool) -> f64 {
     if set { 1.0 } else { 0.0 }
-}
-
-/// The exporter takes `\` before `\` or `"` for an existing escape and drops it. Doubling every `\` makes that true.
-fn twice_escaped(value: &str) -> String {
-    value.replace('\\', "\\\\")
 }
 
 impl CodeLabel {

@@ -35,6 +35,7 @@ mod etcd;
 mod fast_paths;
 mod fleet;
 mod floods;
+mod growth;
 mod grpc;
 mod guesses;
 mod h1;

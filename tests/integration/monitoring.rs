@@ -91,6 +91,45 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
     );
 }
 
+#[tokio::test]
+async fn alerts_ratios_and_first_events_work_without_the_zeros_of_unused_routes() {
+    let upstream = Upstream::named("a");
+    let config = crate::growth::many(101, &format!("endpoints: [{}]", upstream.address()));
+    let proxy = proxy(&config).await;
+    let port = ReservedPort::new();
+    let _prometheus = prometheus(&proxy, &port).await;
+    let address = port.address();
+    let holds = async |expression: &str| {
+        eventually_async(expression, || async {
+            !query(address, expression).await.is_empty()
+        })
+        .await;
+    };
+    holds(r#"count(bellwether_requests_total{route!="none"} == 0) == 101"#).await;
+    holds(r#"absent(bellwether_retries_total{route="r1"})"#).await;
+    for panel in dashboard_queries()
+        .iter()
+        .filter(|query| query.starts_with("sum(max by"))
+    {
+        holds(&format!("({panel}) == 0")).await;
+    }
+    assert_eq!(get(proxy.web(), "/1").await.status, 200);
+    holds(r#"sum(rate(bellwether_retries_total{route="r1"}[5m])) / sum(rate(bellwether_requests_total{route="r1"}[5m])) == 0"#).await;
+    for cluster in ["c1", "c2"] {
+        let path = format!(
+            "/api/v1/clusters/{cluster}/endpoints/{}/override",
+            upstream.address()
+        );
+        let answer = proxy
+            .admin_ask("PUT", &path, r#"{"action": "drain", "force": true}"#)
+            .await;
+        assert_eq!(answer.status, 200, "{answer:?}");
+    }
+    assert_eq!(get(proxy.web(), "/1").await.status, 503);
+    holds(r#"increase(bellwether_request_rejections_total{route="r1"}[5m]) > 0"#).await;
+    holds(r#"ALERTS{alertname="BellwetherNoEndpoint",cluster="c2"}"#).await;
+}
+
 async fn prometheus(proxy: &Proxy, port: &ReservedPort) -> Daemon {
     let config = json!({
         "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },

@@ -6,6 +6,7 @@
 //! everything.
 
 mod agreement;
+mod candidates;
 mod capture;
 mod clusters;
 mod edge;
@@ -26,10 +27,13 @@ pub use agreement::same_registries;
 pub use surprises::surprises;
 
 use super::Config;
-use super::diagnostic::{Diagnostic, Diagnostics, Span};
+use super::diagnostic::{Diagnostic, Diagnostics, Severity, Span};
 use super::effective::Effective;
 use super::suggest;
 use super::table::Sp;
+
+/// Number of errors after which no similar name is suggested, because each search compares all names.
+const MAX_SUGGESTIONS: usize = 100;
 
 /// Runs all checks.
 ///
@@ -119,7 +123,10 @@ fn undefined(
     known: &[&str],
     out: &mut Diagnostics,
 ) {
-    let near = suggest::nearest(name, known.iter().copied());
+    let is_among_first = out.count(Severity::Error) < MAX_SUGGESTIONS;
+    let near = is_among_first
+        .then(|| suggest::nearest(name, known.iter().copied()))
+        .flatten();
     let label = near.map_or_else(String::new, |near| format!("did you mean `{near}`?"));
     let mut diagnostic = Diagnostic::error(code, message).at(at, label);
     diagnostic.note = Some(if known.is_empty() {

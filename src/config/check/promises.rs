@@ -64,10 +64,10 @@ fn promise(
     if !level.is_written() || level.value == ConsistencyPolicy::Eventual {
         return;
     }
-    let holds = effective
+    let holds = config
         .clusters
-        .iter()
-        .find(|(known, _)| known.value == name.value);
+        .position(name)
+        .and_then(|index| effective.clusters.get(index));
     let (Some(written), Some((declared, cluster))) = (config.clusters.get(name), holds) else {
         return;
     };

@@ -1,5 +1,7 @@
 //! Checks of routes: one action, names that exist, settings that fit together.
 
+use std::sync::Arc;
+
 use super::super::cluster::UpstreamProtocol;
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::effective::Effective;
@@ -137,7 +139,7 @@ fn needs_prefix(at: Span, matched: &RouteMatch, out: &mut Diagnostics) {
     }
 }
 
-fn redirects(name: &str, redirect: &Sp<Redirect>, matched: &RouteMatch, out: &mut Diagnostics) {
+fn redirects(name: &str, redirect: &Sp<Arc<Redirect>>, matched: &RouteMatch, out: &mut Diagnostics) {
     if !matches!(redirect.status.value, 301 | 302 | 303 | 307 | 308) {
         out.push(
             Diagnostic::error("E0309", format!("{} is not a redirect", redirect.status.value))
@@ -186,7 +188,7 @@ fn redirects(name: &str, redirect: &Sp<Redirect>, matched: &RouteMatch, out: &mu
     }
 }
 
-fn direct_response(response: &Sp<DirectResponse>, out: &mut Diagnostics) {
+fn direct_response(response: &Sp<Arc<DirectResponse>>, out: &mut Diagnostics) {
     if !(200..=599).contains(&response.status.value) {
         out.push(
             Diagnostic::error(

@@ -10,8 +10,10 @@ use super::super::diagnostic::{Diagnostic, Diagnostics};
 use super::super::listener::Direction;
 use super::super::route::{Route, RouteMatch, ValueMatch};
 use super::super::table::{Many, Map, Sp, clip};
+use super::candidates::EarlierRoutes;
 
-/// Number of routes above which the check is skipped, because it compares each with each.
+/// Number of routes above which the check is skipped, because routes that differ only in a condition without an index
+/// are compared each with each.
 const MAX_ROUTES: usize = 5_000;
 
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
@@ -35,20 +37,22 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
         .iter()
         .map(|route| (route, listeners(route), !out.has_errors_within(route.span)))
         .collect();
+    let mut known = EarlierRoutes::default();
     for (index, (late, late_listeners, sound)) in routes.iter().enumerate() {
         if !sound || late_listeners.is_empty() {
             continue;
         }
-        let earlier = routes
-            .iter()
-            .take(index)
-            .enumerate()
-            .find(|(_, (early, listeners, sound))| {
-                *sound && late_listeners.is_subset(listeners) && covers(&early.matches, &late.matches)
-            });
-        let Some((earlier, (early, early_listeners, _))) = earlier else {
-            continue;
-        };
+        let mut candidates = known
+            .candidates(&late.matches)
+            .unwrap_or_else(|| (0..index).collect());
+        candidates.sort_unstable();
+        known.add(index, &late.matches);
+        let earlier = candidates.into_iter().find(|earlier| {
+            let (early, listeners, sound) = &routes[*earlier];
+            *sound && covers(&early.matches, &late.matches) && late_listeners.is_subset(listeners)
+        });
+        let Some(earlier) = earlier else { continue };
+        let (early, early_listeners, _) = &routes[earlier];
         let names = (config.route_name(index), config.route_name(earlier));
         let identical = early_listeners == late_listeners && covers(&late.matches, &early.matches);
         report((late, &names.0), (early, &names.1), identical, out);
@@ -225,4 +229,68 @@ fn implies(wanted: &ValueMatch, condition: &ValueMatch) -> bool {
         && wanted.regex.as_ref().map(|r| &r.value) == condition.regex.as_ref().map(|r| &r.value)
         && wanted.present.as_ref().map(|p| p.value) == condition.present.as_ref().map(|p| p.value);
     same || (is_present && !denied)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn matches(conditions: &[&str]) -> RouteMatch {
+        let text = format!(
+            "listeners: {{ web: ':80' }}\nroutes: [{{ match: {{ {} }}, direct_response: {{}} }}]",
+            conditions.concat()
+        );
+        let document = crate::read_bytes("test", text.as_bytes()).unwrap();
+        document.config.routes[0].matches.value.clone()
+    }
+
+    #[test]
+    fn the_index_finds_every_route_that_covers_another() {
+        let mut all = Vec::new();
+        for host in ["", "host: a.b.c,", "host: '*.b.c',", "host: [x.y, '*.c'],"] {
+            for path in [
+                "",
+                "path: /,",
+                "path: /a/,",
+                "path: [/c, /a/b],",
+                "path: /a/b,",
+                "path_prefix: /,",
+                "path_prefix: /a/,",
+                "path_prefix: [/c, /a],",
+                "path_regex: '/.*',",
+                "grpc: { service: a.B },",
+            ] {
+                for headers in [
+                    "",
+                    "headers: { a: b }",
+                    "headers: { c: d, A: b }",
+                    "headers: { a: { present: true } }",
+                ] {
+                    all.push(matches(&[host, path, headers]));
+                }
+            }
+        }
+        for early in &all {
+            let mut known = EarlierRoutes::default();
+            known.add(0, early);
+            for late in all.iter().filter(|late| covers(early, late)) {
+                assert!(known.candidates(late).unwrap().contains(&0), "{early:?} {late:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn routes_that_differ_in_one_usual_condition_are_not_compared() {
+        for condition in [
+            "host: sN.b.c",
+            "host: b.c, path_prefix: /a/N",
+            "grpc: { service: a.SN }",
+            "headers: { a: vN }",
+        ] {
+            let [early, late] = ["1", "12"].map(|number| matches(&[&condition.replace('N', number)]));
+            let mut known = EarlierRoutes::default();
+            known.add(0, &early);
+            assert_eq!(known.candidates(&late), Some(Vec::new()), "{condition}");
+        }
+    }
 }

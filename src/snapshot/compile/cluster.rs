@@ -138,7 +138,7 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
             .as_ref()
             .is_some_and(|written| written.rehearsals.value),
         panic: cluster.panic.value.as_ref().map(panic_settings),
-        retry_budget: cluster.retry_budget.value.as_ref().map(retry_budget),
+        retry_budget: cluster.retry_budget.value.as_deref().map(retry_budget),
         zone: cluster
             .load_balancing
             .zone_aware

@@ -15,7 +15,7 @@ use bellwether_message::sticky::StickyCookie;
 
 /// Edge settings of a route; none if it has none.
 pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_>) -> Option<Box<EdgeRules>> {
-    let (entries, fallback) = (&policy.allow.0, policy.fallback.value.as_ref());
+    let (entries, fallback) = (&policy.allow.0, policy.fallback.value.as_deref());
     let last = fallback.and_then(|fallback| cx.clusters.get(fallback.cluster.as_ref()?.as_str()));
     let clusters = &cx.document.effective.clusters;
     let mut reached = action

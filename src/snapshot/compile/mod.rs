@@ -105,8 +105,8 @@ impl CompileContext<'_> {
     }
 
     fn cluster_name(&self, id: ClusterId) -> Option<&str> {
-        let mut known = self.clusters.iter();
-        known.find(|(_, known)| **known == id).map(|(name, _)| *name)
+        let (name, _) = self.document.effective.clusters.get(id.0 as usize)?;
+        Some(name)
     }
 
     fn cluster(&mut self, name: &bellwether_config::Sp<String>) -> Option<ClusterId> {
@@ -176,6 +176,7 @@ pub fn compile(
             listeners: listeners.into(),
             routes: routes.into_iter().flatten().map(|route| route.route).collect(),
             clusters: clusters.iter().map(|made| Arc::clone(&made.cluster)).collect(),
+            cluster_ids: super::ids_by_name(clusters.iter().map(|made| Arc::clone(&made.cluster.name))),
             overload: overload(document),
             fleet: cx.fleet,
             raft: cx.raft,

@@ -37,7 +37,10 @@ pub(super) fn by_system(route: &Route, cx: &CompileContext<'_>) -> Option<Conten
     let mut names = route.cluster.iter().chain(several);
     let clusters = &cx.document.effective.clusters;
     let is_webdis = names.any(|name| {
-        let cluster = clusters.iter().find(|(known, _)| known.value == name.value);
+        let cluster = cx
+            .clusters
+            .get(name.as_str())
+            .and_then(|id| clusters.get(id.0 as usize));
         let leader = cluster.and_then(|(_, cluster)| cluster.leader.value.as_ref());
         let preset = leader.and_then(|leader| leader.preset.as_ref());
         preset.is_some_and(|preset| preset.value == Preset::Webdis)

@@ -247,6 +247,8 @@ pub struct MetricsSettings {
     pub buckets: Option<Vec<Duration>>,
     /// Maximum number of endpoints per cluster that have series of their own.
     pub max_endpoints: usize,
+    /// Series that are exported while they are 0.
+    pub zeros: bellwether_telemetry::Zeros,
 }
 
 /// Settings of the diagnostic log.

@@ -331,7 +331,7 @@ pub(super) const fn mode(written: written::Mode) -> Mode {
 }
 
 /// Edits of headers. Problems are reported at the name or value that causes them.
-pub(super) fn edits(written: Option<&Sp<WrittenEdits>>, cx: &mut CompileContext<'_>) -> HeaderEdits {
+pub(super) fn edits(written: Option<&Sp<Arc<WrittenEdits>>>, cx: &mut CompileContext<'_>) -> HeaderEdits {
     let Some(written) = written else {
         return HeaderEdits::default();
     };

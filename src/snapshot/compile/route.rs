@@ -121,7 +121,7 @@ fn one(
             edge: edge::rules(policy, &action, cx),
             action,
             // An inner none is an error that has been reported.
-            rewrite: rewrite.flatten(),
+            rewrite: rewrite.flatten().map(Box::new),
             mirror: mirror.flatten(),
             request_headers,
             response_headers,
@@ -135,13 +135,13 @@ fn one(
             session,
             ack: session::ack(policy),
             retry,
-            fallback,
-            fault,
+            fallback: fallback.map(Box::new),
+            fault: fault.map(Box::new),
             priority: policy::priority(policy),
             rate_limits,
             shared_limits,
             max_in_flight: policy.max_in_flight.value,
-            hedge: policy::hedge(policy),
+            hedge: policy::hedge(policy).map(Box::new),
             failure_when,
             breakers,
             state,
@@ -308,10 +308,10 @@ fn action(name: &str, route: &Sp<written::Route>, cx: &mut CompileContext<'_>) -
         ))));
     }
     if let Some(redirect) = &route.redirect {
-        return self::redirect(redirect, cx).map(Action::Redirect);
+        return self::redirect(redirect, cx).map(Box::new).map(Action::Redirect);
     }
     if let Some(answer) = &route.direct_response {
-        return direct(answer, cx).map(Action::Direct);
+        return direct(answer, cx).map(Box::new).map(Action::Direct);
     }
     if let Some(name) = &route.cluster {
         return cx.cluster(name).map(|id| Action::Forward(Target::Cluster(id)));
@@ -337,7 +337,7 @@ fn action(name: &str, route: &Sp<written::Route>, cx: &mut CompileContext<'_>) -
     }
 }
 
-fn redirect(written: &Sp<written::Redirect>, cx: &mut CompileContext<'_>) -> Option<Redirect> {
+fn redirect(written: &Sp<Arc<written::Redirect>>, cx: &mut CompileContext<'_>) -> Option<Redirect> {
     let settings = RedirectSettings {
         scheme: written.scheme.as_ref().map(|scheme| match scheme.value {
             written::Scheme::Http => Scheme::Http,
@@ -394,7 +394,7 @@ fn fallback(written: &WrittenFallback, cx: &mut CompileContext<'_>) -> Option<Fa
     })
 }
 
-fn direct(written: &Sp<written::DirectResponse>, cx: &mut CompileContext<'_>) -> Option<DirectResponse> {
+fn direct(written: &Sp<Arc<written::DirectResponse>>, cx: &mut CompileContext<'_>) -> Option<DirectResponse> {
     let content = match (&written.body_file, &written.body) {
         (Some(file), _) => match read(&file.path) {
             Ok(bytes) => DirectContent::File(bytes.into()),
@@ -447,7 +447,7 @@ fn read(path: &std::path::Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| error.to_string())
 }
 
-fn rewrite(written: &Sp<written::Rewrite>, cx: &mut CompileContext<'_>) -> Option<Rewrite> {
+fn rewrite(written: &Sp<Arc<written::Rewrite>>, cx: &mut CompileContext<'_>) -> Option<Rewrite> {
     let path = if let Some(prefix) = &written.path_prefix {
         Some((PathRewrite::prefix(&prefix.0), prefix.span))
     } else if let Some(path) = &written.path {

@@ -9,7 +9,9 @@ use super::{CompileContext, LogSettings, MetricsSettings, address, policy};
 use bellwether_config::diagnostic::Span;
 use bellwether_config::telemetry as written;
 use bellwether_message::template::Template;
-use bellwether_telemetry::{AccessFilter, AccessFormat, AccessOutput, AccessSettings, LogFormat, LogLevel};
+use bellwether_telemetry::{
+    AccessFilter, AccessFormat, AccessOutput, AccessSettings, LogFormat, LogLevel, Zeros,
+};
 
 pub(super) struct CompiledTelemetry {
     pub(super) access_log: Option<AccessSettings>,
@@ -127,6 +129,11 @@ fn metrics(written: &written::Metrics, cx: &mut CompileContext<'_>) -> MetricsSe
         labels,
         buckets: buckets(written),
         max_endpoints: written.max_endpoints.value as usize,
+        zeros: match written.zeros.value {
+            written::MetricZeros::Auto => Zeros::Auto,
+            written::MetricZeros::All => Zeros::All,
+            written::MetricZeros::Minimal => Zeros::Minimal,
+        },
     }
 }
 

@@ -8,7 +8,7 @@ use bellwether_core::Moment;
 
 use self::pki::{Authority, Wanted};
 use super::{Compiled, SourcePlan, check_restart_only, compile};
-use crate::{Action, ClusterId, StateStore, Target, with_members};
+use crate::{Action, ClusterId, StateStore, Target};
 use bellwether_cluster::discovery::DiscoveredEndpoint;
 use bellwether_config::Document;
 use bellwether_config::diagnostic::Diagnostics;
@@ -175,7 +175,10 @@ fn other_members_share_everything_else() {
     let mut found = DiscoveredEndpoint::new(SocketAddress::Ip(([127, 0, 0, 1], 9003).into()));
     found.host = Some("localhost".into());
     let members = [known, found];
-    let after = with_members(&before, "b", &members, &registry, registry.now()).expect("there is one");
+    let mut after = before.clone();
+    after
+        .set_members("b", &members, &registry, registry.now())
+        .expect("there is one");
     assert_eq!(after.generation, 7);
     assert!(Arc::ptr_eq(&before.clusters[0], &after.clusters[0]));
     assert!(Arc::ptr_eq(&before.routes, &after.routes));
@@ -187,7 +190,11 @@ fn other_members_share_everything_else() {
         new.endpoints[1].authority, "localhost:9003",
         "as it was configured"
     );
-    assert!(with_members(&before, "nobody", &[], &registry, registry.now()).is_none());
+    assert!(
+        after
+            .set_members("nobody", &[], &registry, registry.now())
+            .is_none()
+    );
 
     // The next configuration starts with what discovery told, and with what is written about it now.
     let heavier = TWO.replace("'localhost:9003'", "{ address: 'localhost:9003', weight: 5 }");
@@ -519,4 +526,30 @@ fn a_certificate_that_etcd_refuses_beside_a_user_is_warned_about() {
     };
     assert!(codes(", user: root, password: p"));
     assert!(!codes(""), "nobody asks for users");
+}
+
+#[test]
+fn records_that_exist_for_every_route_and_cluster_stay_small() {
+    use bellwether_cluster::{Cluster, ClusterState, EndpointState};
+    use bellwether_config::{cluster, policy, route};
+    let running = [
+        size_of::<crate::Route>(),
+        size_of::<crate::RouteState>(),
+        size_of::<Cluster>(),
+        size_of::<ClusterState>(),
+        size_of::<EndpointState>(),
+    ];
+    let written = [
+        size_of::<route::Route>(),
+        size_of::<policy::Policy>(),
+        size_of::<cluster::Cluster>(),
+    ];
+    assert!(
+        running.iter().sum::<usize>() <= 4096,
+        "box what is rare: {running:?}"
+    );
+    assert!(
+        written.iter().sum::<usize>() <= 4608,
+        "share large blocks: {written:?}"
+    );
 }

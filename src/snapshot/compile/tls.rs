@@ -96,11 +96,11 @@ fn require_certificates(tls: &ListenerTls, at: Span, cx: &mut CompileContext<'_>
 /// TLS context of a cluster; none if TLS is off or there is an error.
 pub(super) fn client(
     owner: &str,
-    written: &Sp<Option<ClusterTls>>,
+    written: &Sp<Option<impl std::borrow::Borrow<ClusterTls>>>,
     alpn: &[Alpn],
     cx: &mut CompileContext<'_>,
 ) -> Option<Arc<ClientTls>> {
-    wanted(owner, written.value.as_ref()?, written.key, alpn, cx)
+    wanted(owner, written.value.as_ref()?.borrow(), written.key, alpn, cx)
 }
 
 /// TLS context for a connection that always uses TLS; `key` is the position for messages.

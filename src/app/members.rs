@@ -1,0 +1,103 @@
+//! Application of the results of discovery.
+//!
+//! Publishing a snapshot takes time in proportion to the number of clusters, and at the start every cluster has a result.
+//! So the results that are waiting are published together.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::supervisor::{Supervisor, seconds_since_epoch};
+use super::worker::WorkerOrder;
+use bellwether_cluster::discovery::{DiscoveryEvent, QueryResult};
+use bellwether_snapshot::Snapshot;
+use bellwether_telemetry::{DiscoveryResult, EventKind, WorkerId};
+
+/// Maximum number of results that wait, and that are published together.
+pub(super) const BATCH: usize = 1024;
+
+type ResultsByCluster = BTreeMap<Arc<str>, DiscoveryEvent>;
+
+impl Supervisor {
+    /// Applies a result of discovery, and those that are waiting behind it.
+    pub(super) fn discovered(&mut self, first: DiscoveryEvent) {
+        let waiting = std::iter::from_fn(|| self.inbox.discovery.try_recv().ok());
+        let events: Vec<_> = std::iter::once(first).chain(waiting).take(BATCH).collect();
+        let mut changes = ResultsByCluster::new();
+        for event in events {
+            // No list of members is skipped: an endpoint that left and came back starts slowly.
+            if changes.contains_key(&event.cluster) {
+                self.change_members(&std::mem::take(&mut changes));
+            }
+            self.record_discovery(&event);
+            if event.members.is_some() {
+                changes.insert(Arc::clone(&event.cluster), event);
+            } else if event.asked.is_success() {
+                self.tasks.undiscovered.remove(&event.cluster);
+            }
+        }
+        if !changes.is_empty() {
+            self.change_members(&changes);
+        }
+    }
+
+    fn change_members(&mut self, changes: &ResultsByCluster) {
+        let before = self.cell.load();
+        let mut next = Snapshot::clone(&before);
+        for (name, event) in changes {
+            next.set_members(
+                name,
+                event.members.as_deref().unwrap_or_default(),
+                &self.registry,
+                self.clock.now(),
+            );
+        }
+        let next = Arc::new(next);
+        self.publish(Arc::clone(&next));
+        self.reconcile_probes(&next, &|name| changes.contains_key(name));
+        for worker in &self.workers {
+            worker.send(WorkerOrder::Sweep);
+        }
+        let endpoints = |count| format!("{count} endpoint{}", if count == 1 { "" } else { "s" });
+        for (name, event) in changes {
+            if let Some((before, after)) = before.cluster_named(name).zip(next.cluster_named(name)) {
+                let (from, to) = (
+                    endpoints(before.endpoints.len()),
+                    endpoints(after.endpoints.len()),
+                );
+                self.event(EventKind::Discovery, &**name, from, to, event.source.as_str());
+                self.count_endpoints(after);
+            }
+            self.tasks.undiscovered.remove(name);
+        }
+    }
+
+    /// Writes a result to the metrics, the status and the log.
+    fn record_discovery(&self, event: &DiscoveryEvent) {
+        let recorder = self.registry.recorder();
+        let metrics = recorder.cluster(&event.cluster);
+        let result = match event.asked {
+            QueryResult::Changed => DiscoveryResult::Changed,
+            QueryResult::Unchanged | QueryResult::Held => DiscoveryResult::Unchanged,
+            QueryResult::Empty => DiscoveryResult::Empty,
+            QueryResult::Failed => DiscoveryResult::Failed,
+        };
+        metrics.discovery_updated(WorkerId::CONTROL, result, seconds_since_epoch());
+        metrics.set_discovery_stale(event.stale);
+        self.report_discovery(event);
+        if let Some(detail) = &event.detail {
+            let (cluster, source) = (&*event.cluster, event.source.as_str());
+            match event.asked {
+                QueryResult::Failed | QueryResult::Empty if event.stale => {
+                    tracing::warn!(cluster, source, %detail, "discovery found nobody; the last endpoints stay");
+                }
+                QueryResult::Failed | QueryResult::Empty => {
+                    tracing::warn!(cluster, source, %detail, "discovery found nobody");
+                }
+                QueryResult::Changed | QueryResult::Unchanged => {
+                    tracing::warn!(cluster, source, %detail, "discovery left out invalid entries");
+                }
+                QueryResult::Held => {}
+            }
+        }
+    }
+}

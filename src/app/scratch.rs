@@ -1,0 +1,52 @@
+//! Gives the memory that reading and compiling a configuration needed back to the system.
+//!
+//! The allocator keeps a heap for each thread, and returns free pages only while that thread allocates, which the supervisor
+//! of an idle proxy hardly does. The heap of a thread that has ended is cleaned up whenever another thread ends. So the work
+//! is done on threads of its own. The direct way, `mi_collect`, needs `unsafe`.
+
+use std::sync::mpsc;
+use std::thread::Builder;
+use std::time::Duration;
+
+/// The usual stack size of a main thread, on which `bellwether check` does the same work.
+const STACK: usize = 8 << 20;
+/// Longer than the 100 ms for which the allocator keeps free memory in any case.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Runs `work` on a thread of its own, or on this one if no thread can be started. **Blocks**.
+pub(super) fn on_own_heap<T: Send>(mut work: impl FnMut() -> T + Send) -> T {
+    match std::thread::scope(|scope| {
+        thread()
+            .spawn_scoped(scope, &mut work)
+            .map(|thread| thread.join())
+    }) {
+        Ok(result) => result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(_) => work(),
+    }
+}
+
+/// The same for the start of the process. The thread stays until the second value is dropped, because a worker that starts
+/// later would take over its heap for good.
+pub fn on_held_heap<T: Send + 'static>(
+    work: impl FnOnce() -> T + Clone + Send + 'static,
+) -> (T, mpsc::Sender<()>) {
+    let ((send, result), (hold, held)) = (mpsc::channel(), mpsc::channel());
+    let again = work.clone();
+    drop(thread().spawn(move || {
+        drop(send.send(work()));
+        held.recv()
+    }));
+    (result.recv().unwrap_or_else(|_| again()), hold)
+}
+
+/// Makes the allocator clean up the heaps of ended threads. One round frees pages, and the next returns them.
+pub(super) async fn release() {
+    for _ in 0..4 {
+        tokio::time::sleep(PAUSE).await;
+        drop(Builder::new().spawn(|| drop(std::hint::black_box(Box::new(0_u8)))));
+    }
+}
+
+fn thread() -> Builder {
+    Builder::new().name("config".to_owned()).stack_size(STACK)
+}

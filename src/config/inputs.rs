@@ -1,0 +1,39 @@
+//! The answers of the file system while a configuration is read, so that the same configuration can be read again later.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+/// Files and directory listings that one configuration consists of.
+#[derive(Debug, Default)]
+pub(crate) struct RecordedInputs {
+    pub(crate) contents: FirstAnswers<Result<Vec<u8>, String>>,
+    pub(crate) exists: FirstAnswers<bool>,
+    pub(crate) matches: FirstAnswers<Vec<PathBuf>>,
+    pub(crate) canonical: FirstAnswers<PathBuf>,
+}
+
+/// The first answer about each path.
+pub(crate) struct FirstAnswers<T>(Mutex<BTreeMap<PathBuf, T>>);
+
+impl<T: Clone> FirstAnswers<T> {
+    /// The recorded answer. `ask` is called only if there is none yet.
+    pub(crate) fn get(&self, path: &Path, ask: impl FnOnce(&Path) -> T) -> T {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.entry(path.to_owned()).or_insert_with(|| ask(path)).clone()
+    }
+}
+
+impl<T> Default for FirstAnswers<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+/// Shows no contents, because files can hold secrets.
+impl<T> fmt::Debug for FirstAnswers<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FirstAnswers").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,192 @@
+//! The text of a scrape, in the Prometheus format.
+//!
+//! Counters and gauges of the process go through the `metrics` facade into an exporter of `metrics-exporter-prometheus`.
+//! Series of routes and clusters are written here, because the exporter takes several microseconds for each and there can be
+//! millions. So are histograms, which the exporter cannot take as buckets. Families are put into the order of the register,
+//! because people read this with `curl` too.
+
+use std::collections::BTreeMap;
+use std::fmt::{Display, Write as _};
+
+use metrics::{Key, Label as KeyLabel, Level as LogLevel, Metadata, Recorder as _};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+
+use super::cells::{Bounds, HistogramSum};
+use super::labels::Label;
+use super::names::{self, Metric, Unit};
+use super::zeros::ShownZeros;
+
+const METADATA: Metadata<'static> = Metadata::new("bellwether", LogLevel::INFO, None);
+
+/// A scrape being collected.
+pub(crate) struct Scrape {
+    /// Zeros to write for the current handle.
+    pub(crate) zeros: ShownZeros,
+    exporter: PrometheusRecorder,
+    constant: Vec<(String, String)>,
+    /// Lines of each metric, in the order of the register.
+    samples: Vec<String>,
+    /// The label `le` of each bucket, by the index of the metric.
+    bounds: BTreeMap<usize, Vec<String>>,
+}
+
+impl Scrape {
+    pub(crate) fn new(constant: Vec<(String, String)>) -> Self {
+        let mut builder = PrometheusBuilder::new();
+        for (name, value) in &constant {
+            builder = builder.add_global_label(name, twice_escaped(value));
+        }
+        Self {
+            zeros: ShownZeros::All,
+            exporter: builder.build_recorder(),
+            constant,
+            samples: names::all().map(|_| String::new()).collect(),
+            bounds: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn counter(&mut self, metric: &'static Metric, values: &[&str], value: u64) {
+        if value == 0 && !self.zeros.includes(metric, values) {
+            return;
+        }
+        match exporter_key(metric, values) {
+            Some(key) => self.exporter.register_counter(&key, &METADATA).absolute(value),
+            None => self.line(metric, "", values, &value),
+        }
+    }
+
+    pub(crate) fn gauge(&mut self, metric: &'static Metric, values: &[&str], value: f64) {
+        if value == 0.0 && !self.zeros.includes(metric, values) {
+            return;
+        }
+        match exporter_key(metric, values) {
+            Some(key) => self.exporter.register_gauge(&key, &METADATA).set(value),
+            None => self.line(metric, "", values, &value),
+        }
+    }
+
+    /// Writes a counter that is not a whole number, because the exporter cannot store it.
+    pub(crate) fn fraction(&mut self, metric: &'static Metric, value: f64) {
+        self.line(metric, "", &[], &value);
+    }
+
+    /// Writes one counter per word of a label.
+    pub(crate) fn words<L: Label>(&mut self, metric: &'static Metric, name: &str, sum: impl Fn(L) -> u64) {
+        for label in L::ALL {
+            self.counter(metric, &[name, label.word()], sum(*label));
+        }
+    }
+
+    /// Writes a histogram, with seconds converted from the nanoseconds of the cells.
+    pub(crate) fn histogram(
+        &mut self,
+        metric: &'static Metric,
+        values: &[&str],
+        bounds: &Bounds,
+        sum: &HistogramSum,
+    ) {
+        if sum.buckets.iter().all(|count| *count == 0) && !self.zeros.includes(metric, values) {
+            return;
+        }
+        let unit = match metric.unit {
+            Unit::Seconds => 1e9,
+            Unit::Count | Unit::Bytes | Unit::Flag | Unit::Ratio => 1.0,
+        };
+        let bounds = self.bounds.entry(metric.index).or_insert_with(|| {
+            let finite = bounds
+                .upper()
+                .iter()
+                .map(|bound| (*bound as f64 / unit).to_string());
+            finite.chain(["+Inf".to_owned()]).collect()
+        });
+        let mut start = format!("{}_bucket{{", metric.name);
+        push_labels(&mut start, &self.constant, metric, values);
+        let mut count: u64 = 0;
+        for (index, bound) in bounds.iter().enumerate() {
+            count = count.wrapping_add(sum.buckets.get(index).copied().unwrap_or(0));
+            // Writing into a String cannot fail, here and below.
+            _ = writeln!(self.samples[metric.index], "{start}le=\"{bound}\"}} {count}");
+        }
+        self.line(metric, "_sum", values, &(sum.sum as f64 / unit));
+        self.line(metric, "_count", values, &count);
+    }
+
+    fn line(&mut self, metric: &Metric, suffix: &str, values: &[&str], value: &dyn Display) {
+        let text = &mut self.samples[metric.index];
+        text.extend([metric.name, suffix, "{"]);
+        push_labels(text, &self.constant, metric, values);
+        // Without labels, this removes the opening brace.
+        if text.pop() == Some(',') {
+            text.push('}');
+        }
+        _ = writeln!(text, " {value}");
+    }
+
+    /// Text of the scrape.
+    pub(crate) fn finish(mut self) -> String {
+        let exported = self.exporter.handle().render();
+        let mut lines: Vec<&str> = exported.lines().collect();
+        lines.sort_unstable();
+        let indices: BTreeMap<&str, usize> = names::all().map(|metric| (metric.name, metric.index)).collect();
+        for line in lines {
+            if let Some(index) = line.split(['{', ' ']).next().and_then(|name| indices.get(name)) {
+                self.samples[*index].extend([line, "\n"]);
+            }
+        }
+        let mut text = String::with_capacity(self.samples.iter().map(|samples| samples.len() + 300).sum());
+        for (metric, samples) in names::all()
+            .zip(self.samples)
+            .filter(|(_, samples)| !samples.is_empty())
+        {
+            let (name, help, kind) = (metric.name, metric.help.replace('\\', "\\\\"), metric.kind.word());
+            _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{samples}");
+        }
+        text
+    }
+}
+
+/// Key of a series in the exporter; none for one that is written directly.
+fn exporter_key(metric: &'static Metric, values: &[&str]) -> Option<Key> {
+    debug_assert_eq!(metric.labels.len(), values.len(), "{}", metric.name);
+    // The exporter writes a series once even if it is given twice: by a cluster named `none`, or an endpoint listed twice.
+    let can_repeat = [
+        names::HEARTBEATS,
+        names::REPLICA_STALENESS,
+        names::LATE_WRITES,
+        names::LATE_BYTES,
+        names::INCOMPLETE,
+    ];
+    let grows = metric
+        .labels
+        .iter()
+        .any(|label| matches!(*label, "route" | "cluster"));
+    if grows && can_repeat.iter().all(|other| other.index != metric.index) {
+        return None;
+    }
+    let labels = metric.labels.iter().zip(values);
+    let labels = labels.map(|(name, value)| KeyLabel::new(*name, twice_escaped(value)));
+    Some(Key::from_parts(metric.name, labels.collect::<Vec<_>>()))
+}
+
+/// Appends the constant labels and those of a series, each followed by a comma.
+fn push_labels(text: &mut String, constant: &[(String, String)], metric: &Metric, values: &[&str]) {
+    let constant = constant
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()));
+    for (name, value) in constant.chain(metric.labels.iter().copied().zip(values.iter().copied())) {
+        if value.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
+            let escaped = value
+                .replace('\\', "\\\\")
+                .replace('"', "\\\"")
+                .replace('\n', "\\n");
+            text.extend([name, "=\"", &escaped, "\","]);
+        } else {
+            text.extend([name, "=\"", value, "\","]);
+        }
+    }
+}
+
+/// The exporter takes `\` before `\` or `"` for an existing escape and drops it. Doubling every `\` makes that true.
+fn twice_escaped(value: &str) -> String {
+    value.replace('\\', "\\\\")
+}

@@ -1,0 +1,98 @@
+//! Many routes with a cluster each: what they cost, and what is kept small by doing it later or together.
+
+use crate::support::client::get;
+use crate::support::eventually_async;
+use crate::support::proxy::{Start, proxy};
+use crate::support::upstream::Upstream;
+
+/// Routes `rN` for the paths `/N`, to clusters `cN` with these settings. Further clusters can be appended.
+pub(crate) fn many(routes: usize, cluster: &str) -> String {
+    let mut lines = vec!["listeners:\n  web: 127.0.0.1:0\nroutes:\n".to_owned()];
+    lines.extend(
+        (0..routes).map(|n| format!("  - {{ name: r{n}, match: {{ path: /{n} }}, cluster: c{n} }}\n")),
+    );
+    lines.push("clusters:\n".to_owned());
+    lines.extend((0..routes).map(|n| format!("  c{n}: {{ {cluster} }}\n")));
+    lines.concat()
+}
+
+#[tokio::test]
+async fn a_thousand_idle_routes_have_a_scrape_of_half_a_megabyte() {
+    let upstream = Upstream::named("a");
+    let proxy = proxy(&many(1000, &format!("endpoints: [{}]", upstream.address()))).await;
+    let size = proxy.admin_get("/metrics").await.text().len();
+    assert!(size < 500_000, "{size}");
+}
+
+#[tokio::test]
+async fn only_zeros_are_left_out_and_a_used_route_has_all_its_series() {
+    let upstream = Upstream::named("a");
+    let config = many(101, &format!("endpoints: [{}]", upstream.address()));
+    let proxy = proxy(&config).await;
+    assert_eq!(get(proxy.web(), "/7").await.status, 200);
+    proxy.logged(|line| line["route"] == "r7").await;
+    let (mut used, mut unused) = (Vec::new(), Vec::new());
+    for zeros in ["auto", "minimal", "all"] {
+        proxy
+            .reload(&format!("{config}telemetry:\n  metrics: {{ zeros: {zeros} }}\n"))
+            .await;
+        let text = proxy.admin_get("/metrics").await.text();
+        let of = |names: [&'static str; 2]| {
+            text.lines()
+                .filter(move |line| names.iter().any(|name| line.contains(name)))
+        };
+        used.push(of(["\"r7\"", "\"c7\""]).count());
+        unused.push(of(["\"r8\"", "\"c8\""]).map(str::to_owned).collect::<Vec<_>>());
+    }
+    assert!(used[0] == used[2] && used[1] < used[2] * 2 / 3, "{used:?}");
+    assert_eq!(
+        [unused[0].len(), unused[1].len(), unused[2].len()],
+        [6, 6, used[2]]
+    );
+    assert!(unused[0].iter().all(|line| unused[2].contains(line)));
+    assert!(
+        unused[2]
+            .iter()
+            .all(|line| unused[0].contains(line) || line.ends_with(" 0"))
+    );
+}
+
+#[tokio::test]
+async fn every_cluster_gets_its_members_when_all_are_discovered_at_once() {
+    let upstream = Upstream::named("a");
+    let registry = Upstream::answers(200, format!("[\"{}\"]", upstream.address()).leak());
+    let cluster = format!(
+        "health_check: /, discovery: {{ http: {{ url: 'http://{}/' }} }}",
+        registry.address()
+    );
+    let proxy = proxy(&many(40, &cluster)).await;
+    for path in (0..40).map(|n| format!("/{n}")) {
+        eventually_async(&path, || async { get(proxy.web(), &path).await.status == 200 }).await;
+    }
+    eventually_async("the proxy is ready", || async {
+        proxy.admin_get("/readyz").await.status == 200
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_api_shows_the_configuration_in_force_after_its_files_are_gone() {
+    let routes =
+        "routes:\n  - { name: a, match: { path: '${file:path}' }, direct_response: { body_file: page } }\n";
+    let files = [("a.routes", routes), ("path", "/from-a-file"), ("page", "text")];
+    let start = Start::new("listeners:\n  web: 127.0.0.1:0\ninclude: '*.routes'\n");
+    let proxy = files
+        .iter()
+        .fold(start, |start, (name, text)| start.file(name, text))
+        .start()
+        .await;
+    proxy.write("routes: 5\n");
+    for (name, _) in files {
+        std::fs::remove_file(proxy.folder().join(name)).unwrap();
+    }
+    let shown = proxy.admin_get("/api/v1/config?origin=1").await.text();
+    assert!(
+        shown.contains("path: [/from-a-file]") && shown.contains("a.routes:2"),
+        "{shown}"
+    );
+}
