@@ -371,12 +371,14 @@ impl Second {
         assert_eq!(second.method, Some(head.method.as_str()));
         assert_eq!(second.version, Some(u8::from(head.version == Version::HTTP_11)));
         let target = second.path.unwrap();
+        let forwarded = match &head.written {
+            Some(written) => Some(written.as_str()),
+            None => head.uri.path_and_query().map(|path| path.as_str()),
+        };
         assert!(
-            head.uri
-                .path_and_query()
-                .is_none_or(|path| (path == "*" && head.method == Method::OPTIONS)
-                    || target.ends_with(path.as_str())
-                    || (path.as_str().starts_with('/') && target.ends_with(&path.as_str()[1..]))),
+            forwarded.is_none_or(|path| (path == "*" && head.method == Method::OPTIONS)
+                || target.ends_with(path)
+                || (path.starts_with('/') && target.ends_with(&path[1..]))),
             "{target} against {}",
             head.uri
         );
