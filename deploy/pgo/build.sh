@@ -116,7 +116,7 @@ merge() {
 }
 
 optimise() {
-    local used said without unfit='no profile data available for function|function control flow change detected'
+    local flags used said without unfit='no profile data available for function|function control flow change detected'
     # rustc only warns about a file that it cannot read, and builds without it.
     if ! said=$("$rustc" - -O --crate-type lib --emit "obj=$work/probe.o" "-Cprofile-use=$profile" </dev/null 2>&1) || [ -n "$said" ]; then
         fail "$profile is not a profile for $("$rustc" -V); run without --profile to make one."$'\n'"$said"
@@ -126,7 +126,9 @@ optimise() {
     cmp -s "$profile" "$used" || install -D -m 644 "$profile" "$used"
     find "$work/profiles" -type f ! -samefile "$used" -delete
 
-    compile "$work/optimised" "-Cprofile-use=$used"$'\n'-Cllvm-args=-pgo-warn-missing-function "${strip[@]}" 2>&1 |
+    # Hot calls are inlined almost without limit. LLVM counts 99 % of all work as hot, which makes the executable too large.
+    flags=$(printf '%s\n' "-Cprofile-use=$used" -Cllvm-args={-pgo-warn-missing-function,-profile-summary-cutoff-hot=960000})
+    compile "$work/optimised" "$flags" "${strip[@]}" 2>&1 |
         tee "$work/build.log" | sed -uE "/$unfit/d" >&2
     without=$(grep -cE "$unfit" "$work/build.log" || true)
     echo "--- $without functions are not in the profile or have changed; $work/build.log names them" >&2
