@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::flags::HeaderFlags;
-use crate::lines::Headers;
+use crate::lines::{Headers, LinePlace};
 use crate::value::{AsValue, ValueRef, trim};
 
 /// Usual length of a line, with room to spare.
@@ -33,23 +33,31 @@ impl From<&HeaderMap> for Headers {
 impl Headers {
     /// Converts to a map, which has its names in lower case and groups equal ones.
     pub fn to_map(&self) -> HeaderMap {
+        self.clone().into_map()
+    }
+
+    /// Like [`Headers::to_map`], without a copy.
+    pub fn into_map(self) -> HeaderMap {
         let mut map = HeaderMap::with_capacity(self.len());
-        self.append_to(&mut map, HeaderFlags::NONE, HeaderFlags::NONE);
+        fill(
+            &mut map,
+            &self.text.into(),
+            &self.places,
+            HeaderFlags::NONE,
+            HeaderFlags::NONE,
+        );
         map
     }
 
     /// Adds the headers to a map, `except` those of some kinds. Values of `unindexed` kinds stay out of HPACK's table.
     pub fn append_to(&self, map: &mut HeaderMap, except: HeaderFlags, unindexed: HeaderFlags) {
-        // One copy, which all values share.
-        let text = Bytes::copy_from_slice(&self.text);
-        for place in self.places.iter().filter(|place| !place.kind.any(except)) {
-            let value = HeaderValue::from_maybe_shared(text.slice(place.colon + 2..place.end - 2));
-            // Listed lines are valid, so none is left out.
-            if let (Some(name), Ok(mut value)) = (name(&text[place.start..place.colon]), value) {
-                value.set_sensitive(place.is_sensitive || place.kind.any(unindexed));
-                map.append(name, value);
-            }
-        }
+        fill(
+            map,
+            &Bytes::copy_from_slice(&self.text),
+            &self.places,
+            except,
+            unindexed,
+        );
     }
 
     /// Sets the headers of a map, in place of those with the same names.
@@ -59,6 +67,24 @@ impl Headers {
         }
         for (name, value) in map {
             self.append(name, value);
+        }
+    }
+}
+
+/// Adds lines to a map; their values share the text.
+fn fill(
+    map: &mut HeaderMap,
+    text: &Bytes,
+    places: &[LinePlace],
+    except: HeaderFlags,
+    unindexed: HeaderFlags,
+) {
+    for place in places.iter().filter(|place| !place.kind.any(except)) {
+        let value = HeaderValue::from_maybe_shared(text.slice(place.colon + 2..place.end - 2));
+        // Listed lines are valid, so none is left out.
+        if let (Some(name), Ok(mut value)) = (name(&text[place.start..place.colon]), value) {
+            value.set_sensitive(place.is_sensitive || place.kind.any(unindexed));
+            map.append(name, value);
         }
     }
 }

@@ -4,7 +4,7 @@
 use crate::flags::HeaderFlags;
 use crate::lines::{Headers, LinePlace};
 use crate::search;
-use crate::value::{ValueRef, is_text, trim};
+use crate::value::{ValueRef, trim};
 
 /// Kind of a message. Ambiguous requests are refused; in responses RFC 9112 demands that some blanks are removed instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,49 +72,55 @@ impl Headers {
         mut check: impl FnMut(HeaderFlags, &[u8]) -> Result<bool, E>,
     ) -> Result<(Self, usize), E> {
         let mut headers = Self::with_capacity(USUAL_LINES, 0);
-        // Regular lines from `run` on are copied together.
-        let (mut from, mut run) = (start, start);
-        for _ in 0..most.min(MOST_LINES) + 1 {
-            if bytes[from..].starts_with(b"\r\n") {
-                headers.copy_lines(&bytes[run..from]);
-                return Ok((headers, from + 2));
-            }
-            let control = search::control(bytes, from);
-            let end = if bytes[control..].starts_with(b"\r\n") {
-                control
-            } else {
-                line_end(bytes, from)?
-            };
-            let line = &bytes[from..end];
-            let (name, value, is_regular) = split(line, search::end_of_letters(bytes, from) - from, role)?;
-            let kind = HeaderFlags::of(name);
-            let is_kept = kind == HeaderFlags::NONE || check(kind, value)?;
-            if end != control && !is_text(value) {
-                return Err(blame(line, LineError::BadValue).into());
-            }
-            if is_kept && is_regular {
-                let start = headers.text.len() + (from - run);
-                headers.list(LinePlace {
-                    start,
-                    colon: start + name.len(),
-                    end: start + line.len() + 2,
-                    kind,
-                    is_sensitive: false,
-                });
-            } else if is_kept {
-                headers.copy_lines(&bytes[run..from]);
-                headers.push(
-                    name,
-                    ValueRef {
-                        bytes: value,
+        let mut rest = &bytes[start..];
+        let mut left = most.min(MOST_LINES);
+        loop {
+            // Usual lines are listed one by one, and copied together.
+            let (run, mut start) = (rest, headers.text.len());
+            while !rest.starts_with(b"\r")
+                && let Some((name, value, behind)) = search::usual_line(rest)
+            {
+                left = left.checked_sub(1).ok_or(LineError::TooMany)?;
+                let (kind, colon) = (HeaderFlags::of(name), start + name.len());
+                let end = colon + value.len() + b": \r\n".len();
+                if kind == HeaderFlags::NONE || check(kind, value)? {
+                    headers.list(LinePlace {
+                        start,
+                        colon,
+                        end,
+                        kind,
                         is_sensitive: false,
-                    },
-                );
-                run = end + 2;
+                    });
+                }
+                (start, rest) = (end, behind);
             }
-            from = end + 2;
+            headers.copy_lines(&run[..run.len() - rest.len()]);
+            if let Some(behind) = rest.strip_prefix(b"\r\n") {
+                return Ok((headers, bytes.len() - behind.len()));
+            }
+            left = left.checked_sub(1).ok_or(LineError::TooMany)?;
+            rest = headers.parse_unusual(rest, role, &mut check)?;
         }
-        Err(LineError::TooMany.into())
+    }
+
+    /// Parses any first line of `bytes`, and returns the bytes behind it.
+    #[inline(never)]
+    fn parse_unusual<'a, E: From<LineError>>(
+        &mut self,
+        bytes: &'a [u8],
+        role: MessageKind,
+        mut check: impl FnMut(HeaderFlags, &[u8]) -> Result<bool, E>,
+    ) -> Result<&'a [u8], E> {
+        let end = memchr::memchr(b'\n', bytes).ok_or(LineError::BadValue)?;
+        let line = bytes[..end].strip_suffix(b"\r").ok_or(LineError::BadValue)?;
+        let (name, value) = split(line, role).ok_or_else(|| refuse(line))?;
+        let kind = HeaderFlags::of(name);
+        let is_kept = kind == HeaderFlags::NONE || check(kind, value)?;
+        let value = ValueRef::new(value).ok_or_else(|| blame(line, LineError::BadValue))?;
+        if is_kept {
+            self.push(name, value);
+        }
+        Ok(&bytes[end + 1..])
     }
 
     #[inline]
@@ -128,48 +134,18 @@ impl Headers {
     }
 }
 
-/// Index of the CR that ends a line with a tab or another control byte.
-#[cold]
-fn line_end(bytes: &[u8], from: usize) -> Result<usize, LineError> {
-    let line = bytes[from..].split_inclusive(|&byte| byte == b'\n').next();
-    let line = line.and_then(|line| line.strip_suffix(b"\r\n"));
-    line.map(|line| from + line.len()).ok_or(LineError::BadValue)
-}
-
-/// Splits a line into name and value; its first `letters` bytes are letters and dashes. The flag is true if the only blank around
-/// the value is one space before it.
-#[inline(always)]
-fn split(line: &[u8], letters: usize, role: MessageKind) -> Result<(&[u8], &[u8], bool), LineError> {
-    match line.split_at(letters) {
-        (name, [b':', b' ', value @ ..])
-            if (1..=LONGEST_NAME).contains(&letters)
-                && value.first() > Some(&b' ')
-                && value.last() > Some(&b' ') =>
-        {
-            Ok((name, value, true))
-        }
-        _ => split_unusual(line, role),
-    }
-}
-
-/// Splits any line, as [`split`] does the usual ones.
-#[inline(never)]
-fn split_unusual(line: &[u8], role: MessageKind) -> Result<(&[u8], &[u8], bool), LineError> {
+/// Splits a line into name and value; none if the name is invalid.
+fn split(line: &[u8], role: MessageKind) -> Option<(&[u8], &[u8])> {
     let (name, rest) = line.split_at(line.iter().take_while(|&&byte| is_token(byte)).count());
     // RFC 9112 §5.1 demands that blanks before the colon are refused in requests and removed from responses.
-    let from_colon = if role == MessageKind::Response {
+    let rest = if role == MessageKind::Response {
         trim(rest)
     } else {
         rest
     };
-    match from_colon.strip_prefix(b":").map(trim) {
-        Some(value) if (1..=LONGEST_NAME).contains(&name.len()) => Ok((
-            name,
-            value,
-            rest.starts_with(b": ") && rest.len() == value.len() + 2,
-        )),
-        _ => Err(refuse(line)),
-    }
+    (1..=LONGEST_NAME)
+        .contains(&name.len())
+        .then_some((name, trim(rest.strip_prefix(b":")?)))
 }
 
 /// Error for a line whose name is invalid, or which has no colon.

@@ -1,52 +1,59 @@
-//! Searches for the ends of names and lines, sixteen bytes at a time.
+//! Recognises the usual header line, 32 bytes at a time.
 
-use wide::u8x16;
+use wide::u8x32;
 
-pub(crate) const BLOCK: usize = 16;
+const BLOCK: usize = 32;
 
-/// Index of the first control byte at or after `from`, or the length. Finds the end of a line and checks the line in one pass.
+/// Name, value and the bytes behind a line of the usual form: up to 32 letters and dashes, a colon, one space, a value without
+/// control bytes or blanks at its ends, and CRLF. None for any other line, valid or not.
 #[inline(always)]
-pub(crate) fn control(bytes: &[u8], from: usize) -> usize {
-    find(bytes, from, |block| {
-        (is_at_most(block, 0x1f) | block.simd_eq(u8x16::splat(0x7f))).to_bitmask()
-    })
-}
-
-/// Index of the first byte at or after `from` that is neither a letter nor a dash, or the length.
-#[inline(always)]
-pub(crate) fn end_of_letters(bytes: &[u8], from: usize) -> usize {
-    find(bytes, from, |block| {
-        let letters = is_at_most((block | u8x16::splat(0x20)) - u8x16::splat(b'a'), b'z' - b'a');
-        (letters | block.simd_eq(u8x16::splat(b'-'))).to_bitmask() ^ 0xffff
-    })
-}
-
-#[inline(always)]
-fn is_at_most(block: u8x16, most: u8) -> u8x16 {
-    block.min(u8x16::splat(most)).simd_eq(block)
-}
-
-/// `matches` returns one bit for each byte of a block.
-#[inline(always)]
-fn find(bytes: &[u8], from: usize, matches: impl Fn(u8x16) -> u32) -> usize {
-    let mut rest = &bytes[from..];
-    while let Some((block, behind)) = rest.split_first_chunk() {
-        match matches(u8x16::from_array(*block)) {
-            0 => rest = behind,
-            found => return bytes.len() - rest.len() + found.trailing_zeros() as usize,
-        }
+pub(crate) fn usual_line(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
+    let first = block(bytes);
+    // The first control byte ends the line, so finding it also checks the value.
+    let (mut at, mut found) = (0, controls(first));
+    while found == 0 {
+        at += BLOCK;
+        found = controls(block(bytes.get(at..)?));
     }
-    // The last block overlaps bytes that were searched already; their bits are shifted out.
-    let last = bytes.last_chunk().copied().unwrap_or_else(|| padded(bytes));
-    let found = (matches(u8x16::from_array(last)) | 1 << BLOCK) >> (BLOCK - rest.len());
-    bytes.len() - rest.len() + found.trailing_zeros() as usize
+    let (line, behind) = bytes.split_at_checked(at + found.trailing_zeros() as usize)?;
+    let (name, rest) = line.split_at_checked(letters(first).trailing_ones() as usize)?;
+    let (value, behind) = (rest.strip_prefix(b": ")?, behind.strip_prefix(b"\r\n")?);
+    (!name.is_empty() && *value.first()? != b' ' && *value.last()? != b' ').then_some((name, value, behind))
 }
 
-#[cold]
-fn padded(short: &[u8]) -> [u8; BLOCK] {
+/// True for less than a block of bytes, none of which is a control byte.
+#[inline(always)]
+pub(crate) fn is_short_text(bytes: &[u8]) -> bool {
+    bytes.len() < BLOCK && controls(block(bytes)).trailing_zeros() as usize == bytes.len()
+}
+
+/// The first bytes, filled up with zeros, at which every search ends.
+#[inline(always)]
+fn block(bytes: &[u8]) -> u8x32 {
+    if let Some(block) = bytes.first_chunk() {
+        return u8x32::from_array(*block);
+    }
     let mut block = [0; BLOCK];
-    block[BLOCK - short.len()..].copy_from_slice(short);
-    block
+    block[..bytes.len()].copy_from_slice(bytes);
+    u8x32::from_array(block)
+}
+
+/// One bit for each control byte.
+#[inline(always)]
+fn controls(block: u8x32) -> u32 {
+    (is_at_most(block, 0x1f) | block.simd_eq(u8x32::splat(0x7f))).to_bitmask()
+}
+
+/// One bit for each letter or dash.
+#[inline(always)]
+fn letters(block: u8x32) -> u32 {
+    let letters = is_at_most((block | u8x32::splat(0x20)) - u8x32::splat(b'a'), b'z' - b'a');
+    (letters | block.simd_eq(u8x32::splat(b'-'))).to_bitmask()
+}
+
+#[inline(always)]
+fn is_at_most(block: u8x32, most: u8) -> u8x32 {
+    block.min(u8x32::splat(most)).simd_eq(block)
 }
 
 #[cfg(test)]
@@ -55,18 +62,24 @@ mod tests {
 
     #[test]
     fn every_byte_is_judged_right_at_every_place() {
-        for length in [1, 15, 16, 17, 33] {
+        for length in [1, 27, 28, 29, 32, 33, 65] {
             for (at, byte) in (0..length).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
-                let mut bytes = vec![b'a'; length];
-                bytes[at] = byte;
-                for from in [0, at, at + 1] {
-                    let expected = |stops| if stops && from <= at { at } else { length };
-                    assert_eq!(control(&bytes, from), expected(byte.is_ascii_control()));
-                    assert_eq!(
-                        end_of_letters(&bytes, from),
-                        expected(!byte.is_ascii_alphabetic() && byte != b'-')
-                    );
-                }
+                let mut text = vec![b'a'; length];
+                text[at] = byte;
+                let is_name = length <= BLOCK && (byte.is_ascii_alphabetic() || byte == b'-');
+                let line = [&text[..], b": v\r\nnext"].concat();
+                assert_eq!(
+                    usual_line(&line),
+                    is_name.then_some((&text[..], &b"v"[..], &b"next"[..]))
+                );
+                let is_value = !byte.is_ascii_control() && text.trim_ascii() == text;
+                let line = [b"n: ", &text[..], b"\r\n"].concat();
+                assert_eq!(
+                    usual_line(&line),
+                    is_value.then_some((&b"n"[..], &text[..], &b""[..]))
+                );
+                assert_eq!(usual_line(&line[..line.len() - 1]), None);
+                assert_eq!(is_short_text(&text), length < BLOCK && !byte.is_ascii_control());
             }
         }
     }

@@ -131,12 +131,10 @@ impl<T: AsValue> AsValue for &T {
 /// True for visible characters, spaces, tabs and obs-text (RFC 9110 §5.5).
 #[inline]
 pub fn is_text(bytes: &[u8]) -> bool {
-    let rest = if bytes.len() < search::BLOCK {
-        bytes
-    } else {
-        &bytes[search::control(bytes, 0)..]
-    };
-    rest.iter().all(|&byte| !byte.is_ascii_control() || byte == b'\t')
+    search::is_short_text(bytes)
+        || bytes
+            .iter()
+            .all(|&byte| !byte.is_ascii_control() || byte == b'\t')
 }
 
 /// Removes spaces and tabs at both ends (OWS, RFC 9110 §5.6.3).

@@ -54,10 +54,10 @@ pub struct ResponseParts {
 
 impl ResponseParts {
     /// Converts to a complete response, for code that keeps or edits it as the proxy's own.
-    pub fn with_body<B>(&self, body: B) -> Response<B> {
+    pub fn with_body<B>(self, body: B) -> Response<B> {
         let mut response = Response::new(body);
         *response.status_mut() = self.status;
-        *response.headers_mut() = self.headers.to_map();
+        *response.headers_mut() = self.headers.into_map();
         response
     }
 }

@@ -133,6 +133,8 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
             None => Framing::Chunked,
         };
         connection.output.written = 0;
+        // The response then lands on the bytes of the last one, which may still be in the processor's cache.
+        _ = connection.input.try_reclaim(HEAD_READ);
         encode::request_head(
             &mut connection.output.flat,
             outgoing.method,

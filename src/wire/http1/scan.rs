@@ -84,14 +84,7 @@ pub(super) fn is_host(bytes: &[u8]) -> bool {
     };
     match rest {
         [] => true,
-        [b':', port @ ..] => {
-            (1..=5).contains(&port.len())
-                && port.iter().all(u8::is_ascii_digit)
-                && port
-                    .iter()
-                    .fold(0_u32, |sum, &digit| sum * 10 + u32::from(digit - b'0'))
-                    <= 65_535
-        }
+        [b':', port @ ..] => port.len() <= 5 && length(port).is_some_and(|port| port <= 65_535),
         _ => false,
     }
 }

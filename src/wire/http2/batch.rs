@@ -23,6 +23,9 @@ const COPY_BELOW: usize = 4 * 1024;
 /// Greatest number of gathered bytes.
 const MOST: usize = 16 * 1024;
 
+/// Number of gathered bytes above which more are likely to follow.
+const FEW: usize = 1024;
+
 /// Stream that the h2 crate reads and writes, and that its task flushes.
 #[derive(Debug)]
 pub(super) struct Batch {
@@ -97,6 +100,10 @@ impl BatchState {
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if bytes.len() <= COPY_BELOW && self.gathered.len() + bytes.len() <= MOST {
+            if self.gathered.capacity() < self.gathered.len() + bytes.len() && self.gathered.len() > FEW {
+                // Growing in steps would copy the first responses several times.
+                self.gathered.reserve(MOST - self.gathered.len());
+            }
             self.gathered.extend_from_slice(bytes);
             return Poll::Ready(Ok(bytes.len()));
         }

@@ -24,8 +24,8 @@ use super::batch::{Batch, Batched};
 use super::meter::{FRAMES_PER_REQUEST, Meter, Metered};
 use super::{PumpError, RecvBody, SendPump, StreamTunnel};
 use crate::{
-    BodyError, Content, Drain, DrainMember, Early, Inbound, Reply, RequestBody, Service, Stall, Toolbox,
-    Tunnel, boxed,
+    BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Reply, RequestBody, Service,
+    Stall, Toolbox, Tunnel, boxed,
 };
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_net::Io;
@@ -302,8 +302,10 @@ impl<S: Service> ServedConnection<S> {
             service: Rc::clone(&self.service),
             opened: now,
         };
-        // Boxed, because spawning moves the future more than once.
-        tokio::task::spawn_local(Box::into_pin(boxed(|| task.run(request, respond))));
+        // Converted first and boxed, because spawning moves the future more than once.
+        let respond = Rc::new(RefCell::new(respond));
+        let (request, tunnel_half) = received(request, &respond);
+        tokio::task::spawn_local(Box::into_pin(boxed(|| task.run(request, respond, tunnel_half))));
         if is_last && matches!(self.course, Course::Serving) {
             self.leave(now);
         }
@@ -412,16 +414,20 @@ struct ServedStream<S> {
 }
 
 impl<S: Service> ServedStream<S> {
-    async fn run(self, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
-        let (parts, recv) = request.into_parts();
+    async fn run(
+        self,
+        request: Box<ReceivedRequest<RequestBody>>,
+        respond: Rc<RefCell<SendResponse<Bytes>>>,
+        tunnel_half: Option<RecvStream>,
+    ) {
         // A stream that was reset before this task ran costs nothing further, in particular no upstream request.
-        let reset = poll_fn(|cx| Poll::Ready(respond.poll_reset(cx).is_ready())).await;
+        let reset = poll_fn(|cx| Poll::Ready(respond.borrow_mut().poll_reset(cx).is_ready())).await;
         if reset {
             self.shared.reset_unanswered(self.opened);
             return;
         }
-        let respond = Rc::new(RefCell::new(respond));
-        if parts.headers.len() > self.shared.settings.headers {
+        let head_only = request.method == Method::HEAD;
+        if request.headers.len() > self.shared.settings.headers {
             let refusal = crate::Refusal::Head(crate::http1::head::HeadError::TooManyHeaders);
             let (head, content) = self.service.refuse(refusal).into_parts();
             let reply = Reply {
@@ -430,30 +436,11 @@ impl<S: Service> ServedStream<S> {
                 tunnel: None,
                 idle: None,
             };
-            self.answer(&respond, reply, None, parts.method == Method::HEAD)
-                .await;
+            Box::pin(self.answer(&respond, reply, None, head_only)).await;
             return;
         }
-        let extended = parts.extensions.get::<h2::ext::Protocol>().is_some();
-        let mut tunnel_half = None;
-        let body = if extended {
-            tunnel_half = Some(recv);
-            RequestBody::Empty
-        } else if recv.is_end_stream() {
-            RequestBody::Empty
-        } else {
-            let body = RecvBody::new(recv, &parts.headers);
-            RequestBody::Http2(if expects_continue(&parts.headers) {
-                body.expected(Http2Interim {
-                    respond: Rc::clone(&respond),
-                })
-            } else {
-                body
-            })
-        };
-        let head_only = parts.method == Method::HEAD;
         let inbound = Inbound {
-            request: Box::new(Request::from_parts(parts, body).into()),
+            request,
             early: Early::Http2(Http2Interim {
                 respond: Rc::clone(&respond),
             }),
@@ -511,10 +498,9 @@ impl<S: Service> ServedStream<S> {
             head.headers
                 .insert(header::CONTENT_LENGTH, HeaderValue::from(length));
         }
-        let response = head.with_body(());
-        drop(head);
-        let sent = respond.borrow_mut().send_response(response, bodiless);
-        let Ok(stream) = sent else { return };
+        let Ok(stream) = respond.borrow_mut().send_response(head.with_body(()), bodiless) else {
+            return;
+        };
         if bodiless {
             return;
         }
@@ -546,6 +532,31 @@ impl<S: Service> ServedStream<S> {
             Err(PumpError::Body(_)) => pump.stream.send_reset(Reason::INTERNAL_ERROR),
         }
     }
+}
+
+/// Converts a request of the h2 crate. The stream of an extended CONNECT is no body but half of a tunnel, and is returned apart.
+fn received(
+    request: Request<RecvStream>,
+    respond: &Rc<RefCell<SendResponse<Bytes>>>,
+) -> (Box<ReceivedRequest<RequestBody>>, Option<RecvStream>) {
+    let (parts, recv) = request.into_parts();
+    let mut tunnel_half = None;
+    let body = if parts.extensions.get::<h2::ext::Protocol>().is_some() {
+        tunnel_half = Some(recv);
+        RequestBody::Empty
+    } else if recv.is_end_stream() {
+        RequestBody::Empty
+    } else {
+        let body = RecvBody::new(recv, &parts.headers);
+        RequestBody::Http2(if expects_continue(&parts.headers) {
+            body.expected(Http2Interim {
+                respond: Rc::clone(respond),
+            })
+        } else {
+            body
+        })
+    };
+    (boxed(|| Request::from_parts(parts, body).into()), tunnel_half)
 }
 
 fn expects_continue(headers: &HeaderMap) -> bool {
