@@ -127,7 +127,7 @@ optimise() {
     find "$work/profiles" -type f ! -samefile "$used" -delete
 
     # Hot calls are inlined almost without limit. LLVM counts 99 % of all work as hot, which makes the executable too large.
-    flags=$(printf '%s\n' "-Cprofile-use=$used" -Cllvm-args={-pgo-warn-missing-function,-profile-summary-cutoff-hot=960000})
+    flags=$(printf '%s\n' "-Cprofile-use=$used" -Cllvm-args={-pgo-warn-missing-function,-profile-summary-cutoff-hot=950000})
     compile "$work/optimised" "$flags" "${strip[@]}" 2>&1 |
         tee "$work/build.log" | sed -uE "/$unfit/d" >&2
     without=$(grep -cE "$unfit" "$work/build.log" || true)
