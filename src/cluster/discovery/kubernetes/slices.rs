@@ -92,20 +92,33 @@ pub(super) enum ServiceState {
 
 /// Slices by name.
 #[derive(Debug, Default)]
-pub(super) struct EndpointSlices(BTreeMap<String, EndpointSlice>);
+pub(super) struct EndpointSlices {
+    by_name: BTreeMap<String, EndpointSlice>,
+    /// Service and name of each slice. A bookmark asks for the slices of every service.
+    by_service: BTreeSet<(String, String)>,
+}
 
 impl EndpointSlices {
     /// Adds a slice, and returns the one that it replaces.
     pub(super) fn put(&mut self, slice: EndpointSlice) -> Option<EndpointSlice> {
-        self.0.insert(slice.metadata.name.clone(), slice)
+        let (before, name) = (self.remove(&slice), slice.metadata.name.clone());
+        self.by_service.insert((slice.service().to_owned(), name.clone()));
+        self.by_name.insert(name, slice);
+        before
     }
 
     pub(super) fn remove(&mut self, slice: &EndpointSlice) -> Option<EndpointSlice> {
-        self.0.remove(&slice.metadata.name)
+        let (name, before) = self.by_name.remove_entry(&slice.metadata.name)?;
+        self.by_service.remove(&(before.service().to_owned(), name));
+        Some(before)
     }
 
     pub(super) fn check_size(&self) -> Result<(), String> {
-        let entries: usize = self.0.values().map(|slice| 1 + slice.endpoints().len()).sum();
+        let entries: usize = self
+            .by_name
+            .values()
+            .map(|slice| 1 + slice.endpoints().len())
+            .sum();
         match entries > MAX_ENTRIES {
             true => Err(format!(
                 "the services have more than {MAX_ENTRIES} slices and endpoints"
@@ -115,11 +128,9 @@ impl EndpointSlices {
     }
 
     pub(super) fn state(&self, service: &str, port: &ServicePort) -> ServiceState {
-        let mut slices: Vec<_> = self
-            .0
-            .values()
-            .filter(|slice| slice.service() == service)
-            .collect();
+        let names = self.by_service.range((service.to_owned(), String::new())..);
+        let names = names.take_while(|(known, _)| known == service);
+        let mut slices: Vec<_> = names.filter_map(|(_, name)| self.by_name.get(name)).collect();
         if slices.is_empty() {
             return ServiceState::Missing;
         }
