@@ -2,7 +2,7 @@
 
 use crate::support::client::get;
 use crate::support::eventually_async;
-use crate::support::proxy::{Start, proxy};
+use crate::support::proxy::{Start, proxy, with};
 use crate::support::upstream::Upstream;
 
 /// Routes `rN` for the paths `/N`, to clusters `cN` with these settings. Further clusters can be appended.
@@ -95,4 +95,18 @@ async fn the_api_shows_the_configuration_in_force_after_its_files_are_gone() {
         shown.contains("path: [/from-a-file]") && shown.contains("a.routes:2"),
         "{shown}"
     );
+}
+
+#[tokio::test]
+async fn the_shared_authorities_of_the_system_are_read_again_with_a_reload() {
+    let authority = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
+    let config = with("", "    tls: true\n", &[Upstream::echo().address()]);
+    let start = Start::new(&config).file("roots.pem", &authority.cert.pem());
+    let roots = start.folder().join("roots.pem");
+    let start = start.variable("SSL_CERT_FILE", &roots.to_string_lossy());
+    let proxy = start.variable("SSL_CERT_DIR", "").start().await;
+    assert_eq!(proxy.admin_post("/api/v1/reload", "").await.status, 200);
+    std::fs::write(roots, "").expect("a file");
+    let refused = proxy.admin_post("/api/v1/reload", "").await;
+    assert_eq!(refused.json()["outcome"], "rejected", "{}", refused.text());
 }

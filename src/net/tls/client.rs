@@ -290,10 +290,10 @@ fn load_verifier(
         return Ok(Arc::new(AnyServer { algorithms }));
     }
     let (roots, pins) = match roots {
-        Some((roots, pins)) => (roots, Some(pins)),
+        Some((roots, pins)) => (Arc::new(roots), Some(pins)),
         None => (system_roots()?, None),
     };
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build();
     let verifier = verifier.map_err(|error| TlsProblem {
         file: settings.ca.clone().unwrap_or_default(),
         material: Material::Authorities,
@@ -314,8 +314,20 @@ fn load_verifier(
     Ok(Arc::new(NamedServers { chain, allowed }))
 }
 
+/// Result of [`system_roots`], which all clusters share: reading it takes milliseconds.
+static SYSTEM_ROOTS: parking_lot::Mutex<Option<Arc<RootCertStore>>> = parking_lot::Mutex::new(None);
+
+/// Makes the next client read the authorities of the system again.
+pub fn forget_system_roots() {
+    SYSTEM_ROOTS.lock().take();
+}
+
 /// Authorities that the operating system trusts (or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`).
-fn system_roots() -> Result<RootCertStore, TlsProblem> {
+fn system_roots() -> Result<Arc<RootCertStore>, TlsProblem> {
+    let mut known = SYSTEM_ROOTS.lock();
+    if let Some(roots) = &*known {
+        return Ok(Arc::clone(roots));
+    }
     let mut roots = RootCertStore::empty();
     // Systems have old certificates that parsers refuse; they are skipped.
     let found = rustls_native_certs::load_native_certs();
@@ -327,7 +339,7 @@ fn system_roots() -> Result<RootCertStore, TlsProblem> {
             kind: TlsProblemKind::NoSystemRoots,
         });
     }
-    Ok(roots)
+    Ok(Arc::clone(known.insert(Arc::new(roots))))
 }
 
 /// Accepts every certificate, but still verifies that the server has its key.

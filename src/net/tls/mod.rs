@@ -31,7 +31,7 @@ use super::io::Io;
 pub use acme::{AcmeAuthority, AcmeCertificate, AcmeCertificates, AcmeName, AcmeSettings, AcmeTrouble};
 pub use certificate::{CertificateFacts, names_in_file};
 pub use challenge::AcmeChallenges;
-pub use client::{ClientSettings, ClientTls, Identity};
+pub use client::{ClientSettings, ClientTls, Identity, forget_system_roots};
 pub use names::NamePattern;
 pub use problem::{Material, TlsProblem, TlsProblemKind};
 pub use server::{CertificateSource, ClientAuth, ServerSettings, ServerTls, covers};

@@ -132,6 +132,7 @@ pub fn compile(
     generation: u64,
     diagnostics: &mut Diagnostics,
 ) -> Option<Compiled> {
+    bellwether_net::tls::forget_system_roots();
     let effective = &document.effective;
     let ids = (0_u32..).map(ClusterId);
     let clusters = effective.clusters.iter().zip(ids);
