@@ -108,5 +108,5 @@ async fn the_shared_authorities_of_the_system_are_read_again_with_a_reload() {
     assert_eq!(proxy.admin_post("/api/v1/reload", "").await.status, 200);
     std::fs::write(roots, "").expect("a file");
     let refused = proxy.admin_post("/api/v1/reload", "").await;
-    assert_eq!(refused.json()["outcome"], "rejected", "{}", refused.text());
+    assert_eq!(refused.json()["outcome"], "refused", "{}", refused.text());
 }

@@ -9,7 +9,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::client::Resumption;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -315,18 +315,17 @@ fn load_verifier(
 }
 
 /// Result of [`system_roots`], which all clusters share: reading it takes milliseconds.
-static SYSTEM_ROOTS: parking_lot::Mutex<Option<Arc<RootCertStore>>> = parking_lot::Mutex::new(None);
+static SYSTEM_ROOTS: ArcSwapOption<RootCertStore> = ArcSwapOption::const_empty();
 
 /// Makes the next client read the authorities of the system again.
 pub fn forget_system_roots() {
-    SYSTEM_ROOTS.lock().take();
+    SYSTEM_ROOTS.store(None);
 }
 
 /// Authorities that the operating system trusts (or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`).
 fn system_roots() -> Result<Arc<RootCertStore>, TlsProblem> {
-    let mut known = SYSTEM_ROOTS.lock();
-    if let Some(roots) = &*known {
-        return Ok(Arc::clone(roots));
+    if let Some(roots) = SYSTEM_ROOTS.load_full() {
+        return Ok(roots);
     }
     let mut roots = RootCertStore::empty();
     // Systems have old certificates that parsers refuse; they are skipped.
@@ -339,7 +338,9 @@ fn system_roots() -> Result<Arc<RootCertStore>, TlsProblem> {
             kind: TlsProblemKind::NoSystemRoots,
         });
     }
-    Ok(Arc::clone(known.insert(Arc::new(roots))))
+    let roots = Arc::new(roots);
+    SYSTEM_ROOTS.store(Some(Arc::clone(&roots)));
+    Ok(roots)
 }
 
 /// Accepts every certificate, but still verifies that the server has its key.
