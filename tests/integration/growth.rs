@@ -107,6 +107,9 @@ async fn the_shared_authorities_of_the_system_are_read_again_with_a_reload() {
     let proxy = start.variable("SSL_CERT_DIR", "").start().await;
     assert_eq!(proxy.admin_post("/api/v1/reload", "").await.status, 200);
     std::fs::write(roots, "").expect("a file");
+    // A cluster whose settings stay the same keeps its client, and so its authorities.
+    proxy.write(&config.replace("tls: true", "tls: { server_name: a.test }"));
     let refused = proxy.admin_post("/api/v1/reload", "").await;
     assert_eq!(refused.json()["outcome"], "refused", "{}", refused.text());
+    assert!(refused.text().contains("system"), "{}", refused.text());
 }
