@@ -58,12 +58,12 @@ impl ShownZeros {
     pub(crate) fn includes(self, metric: &Metric, values: &[&str]) -> bool {
         let is = |other: &Metric| metric.index == other.index;
         self == Self::All
-  || self == Self::Gauges && metric.kind == MetricKind::Gauge
-  // These two are 0 only for status 200, where that means "no traffic".
-  || is(names::REQUESTS) || is(names::UPSTREAM_ATTEMPTS)
-  || is(names::ENDPOINT_UP) || is(names::ENDPOINT_WEIGHT)
-  || is(names::ENDPOINTS) && values.last() == Some(&"available")
-  || is(names::BREAKER_STATE) && values.last() == Some(&"closed")
+            || self == Self::Gauges && metric.kind == MetricKind::Gauge
+            // These two are 0 only for status 200, where that means "no traffic".
+            || is(names::REQUESTS) || is(names::UPSTREAM_ATTEMPTS)
+            || is(names::ENDPOINT_UP) || is(names::ENDPOINT_WEIGHT)
+            || is(names::ENDPOINTS) && values.last() == Some(&"available")
+            || is(names::BREAKER_STATE) && values.last() == Some(&"closed")
     }
 }
 
