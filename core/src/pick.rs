@@ -189,7 +189,7 @@ pub fn pick<C: Candidates>(
         let role = PickReason::Probe(probe);
         return Ok(PickedMember { index, role, place });
     }
-    let mut serving = Serving {
+    let serving = Serving {
         candidates,
         now,
         panic: panic.filter(|_| candidates.panics()),
@@ -200,9 +200,20 @@ pub fn pick<C: Candidates>(
     {
         return Ok(picked);
     }
-    if let Some(picked) = serving.pick(balancer, wish, rng) {
-        return Ok(picked);
+    match serving.pick(balancer, wish, rng) {
+        Some(picked) => Ok(picked),
+        None => last_resort(serving, balancer, panic, wish, rng),
     }
+}
+
+/// Widens the choice step by step, after the balancer has found no member.
+fn last_resort<'a, C: Candidates>(
+    mut serving: Serving<'a, C>,
+    balancer: &Balancer,
+    panic: Option<&'a panic::PanicSettings>,
+    wish: AttemptNeeds,
+    rng: &mut Prng,
+) -> Result<PickedMember<C::Probe, C::Place>, NoPick> {
     // A test request for a breaker is better than no endpoint.
     if let Some(picked) = serving.wanted() {
         return Ok(picked);
@@ -210,7 +221,7 @@ pub fn pick<C: Candidates>(
     let is_left = |serving: &Serving<'_, C>| wish.is_needed && serving.why() != NoPick::AtLimit;
     if serving.panic.is_none()
         && let Some(settings) = panic
-        && (census(candidates).is_panic(settings) || is_left(&serving))
+        && (census(serving.candidates).is_panic(settings) || is_left(&serving))
     {
         serving.panic = Some(settings);
         if let Some(picked) = serving.pick(balancer, wish, rng) {
@@ -315,17 +326,13 @@ impl<C: Candidates> Serving<'_, C> {
     ) -> Option<PickedMember<C::Probe, C::Place>> {
         (0..RACES).find_map(|_| {
             let index = balancer.pick(self, wish.hash, self.now, rng)?;
-            let picked = self.seated(index)?;
-            Some(match picked.role {
-                PickReason::Panic => match self.candidates.try_early(index, self.now, rng) {
-                    Some(probe) => PickedMember {
-                        role: PickReason::Probe(probe),
-                        ..picked
-                    },
-                    None => picked,
-                },
-                PickReason::Usual | PickReason::Probe(_) => picked,
-            })
+            let mut picked = self.seated(index)?;
+            if let PickReason::Panic = picked.role
+                && let Some(probe) = self.candidates.try_early(index, self.now, rng)
+            {
+                picked.role = PickReason::Probe(probe);
+            }
+            Some(picked)
         })
     }
 

@@ -298,40 +298,30 @@ impl RequestClock {
     #[must_use]
     pub fn due(&self) -> Option<Due> {
         let limits = &self.limits;
-        let mut first: Option<Due> = None;
-        let mut add = |due: Due| {
-            if first.is_none_or(|first| due.at < first.at) {
-                first = Some(due);
-            }
+        let of_turn = match self.turn() {
+            Turn::Service => earlier(
+                due_after(self.service, limits.timeout, TimeLimit::Timeout),
+                self.try_
+                    .and_then(|(since, share)| due_after(since, Some(share), TimeLimit::PerTryTimeout)),
+            ),
+            Turn::Client => self.upload_due(),
         };
-        let after = |since: Moment, value: Duration, limit: fn(Duration) -> TimeLimit| Due {
-            at: since.plus(value),
-            limit: limit(value),
+        let deadline = due_after(self.arrived, limits.deadline, TimeLimit::Deadline);
+        let longest = due_after(self.arrived, limits.max_duration, TimeLimit::MaxDuration);
+        earlier(earlier(of_turn, deadline), longest)
+    }
+
+    /// First limit for a client that still has content to send.
+    fn upload_due(&self) -> Option<Due> {
+        let slow = match self.limits.body_rate {
+            BodyRate::Off => None,
+            BodyRate::Auto => Some(self.slow_at(LEAST_RATE)),
+            BodyRate::Least(rate) => Some(self.slow_at(rate)),
         };
-        if self.turn() == Turn::Service {
-            if let Some(timeout) = limits.timeout {
-                add(after(self.service, timeout, TimeLimit::Timeout));
-            }
-            if let Some((since, share)) = self.try_ {
-                add(after(since, share, TimeLimit::PerTryTimeout));
-            }
-        } else {
-            if let Some(idle) = limits.body_idle {
-                add(after(self.client, idle, TimeLimit::BodyIdle));
-            }
-            match limits.body_rate {
-                BodyRate::Off => {}
-                BodyRate::Auto => add(self.slow_at(LEAST_RATE)),
-                BodyRate::Least(rate) => add(self.slow_at(rate)),
-            }
-        }
-        if let Some(deadline) = limits.deadline {
-            add(after(self.arrived, deadline, TimeLimit::Deadline));
-        }
-        if let Some(longest) = limits.max_duration {
-            add(after(self.arrived, longest, TimeLimit::MaxDuration));
-        }
-        first
+        earlier(
+            due_after(self.client, self.limits.body_idle, TimeLimit::BodyIdle),
+            slow,
+        )
     }
 
     /// The limit that has been reached at `now`. `None` if it does not apply after all, because there are enough places:
@@ -395,6 +385,21 @@ impl PlacesInUse {
             .max(crowd(self.of_listener))
             .max(crowd(self.of_client))
     }
+}
+
+/// End of a limit that counts from `since`, if it has a value.
+fn due_after(since: Moment, value: Option<Duration>, limit: fn(Duration) -> TimeLimit) -> Option<Due> {
+    value.map(|value| Due {
+        at: since.plus(value),
+        limit: limit(value),
+    })
+}
+
+/// The earlier of two limits; the first if they end together.
+fn earlier(first: Option<Due>, second: Option<Due>) -> Option<Due> {
+    second
+        .filter(|second| first.is_none_or(|first| second.at < first.at))
+        .or(first)
 }
 
 #[cfg(test)]

@@ -228,26 +228,14 @@ fn ratio(part: u32, of: u32) -> f64 {
 
 /// Adds one to a word of `period`.
 fn add(word: &AtomicU64, period: u32) {
-    let fresh = u64::from(period) << 32;
-    // Ordering: Relaxed throughout; a word carries all that belongs together.
-    let mut seen = word.load(Ordering::Relaxed);
-    loop {
-        let next = match age(seen, period) {
-            0 => {
-                if seen & COUNT == COUNT {
-                    return;
-                }
-                seen + 1
-            }
-            // A writer that slept for a whole window adds nothing to the present one.
-            newer if newer < 0 && seen != 0 => return,
-            _ => fresh + 1,
-        };
-        match word.compare_exchange_weak(seen, next, Ordering::Relaxed, Ordering::Relaxed) {
-            Ok(_) => return,
-            Err(now) => seen = now,
-        }
-    }
+    let next = |seen| match age(seen, period) {
+        0 => (seen & COUNT < COUNT).then(|| seen + 1),
+        // A writer that slept for a whole window adds nothing to the present one.
+        ..0 if seen != 0 => None,
+        _ => Some((u64::from(period) << 32) + 1),
+    };
+    // Ordering: Relaxed; a word carries all that belongs together.
+    _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
 }
 
 /// The count of a word if it belongs to one of the last `periods`, of which `period` is the present one.

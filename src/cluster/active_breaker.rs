@@ -71,16 +71,11 @@ impl ActiveBreaker {
         if let Some(change) = &admission.change {
             changed(change);
         }
-        match admission.verdict {
-            Ok(permit) => {
-                self.metrics.passed(worker, &permit);
-                Ok(permit)
-            }
-            Err(refused) => {
-                self.metrics.called(worker, BreakerCall::Rejected);
-                Err(refused.retry_after)
-            }
+        match &admission.verdict {
+            Ok(permit) => self.metrics.passed(worker, permit),
+            Err(_) => self.metrics.called(worker, BreakerCall::Rejected),
         }
+        admission.verdict.map_err(|refused| refused.retry_after)
     }
 
     /// Writes one line when the breaker begins to refuse, and one when it closes; the states between are in the metrics. Orders

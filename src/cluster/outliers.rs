@@ -11,7 +11,7 @@ use bellwether_core::arbiter::{Opinion, OpinionSource};
 use bellwether_core::balance::BalancePolicy;
 use bellwether_core::ejection::{Conclusion, Ejected, EjectionCause, EjectionStatus, Probe};
 use bellwether_core::outlier::{
-    EjectionDecision, FailureStage, JudgedEndpoint, OutlierEvidence, OutlierVerdict,
+    EjectionDecision, FailureStage, JudgedEndpoint, OutlierEvidence, OutlierSettings, OutlierVerdict,
 };
 use bellwether_core::panic::is_taken_out;
 use bellwether_core::self_health::Score;
@@ -93,8 +93,7 @@ impl Cluster {
     /// Picks an endpoint that gets a copy of a request as a test: one that is ejected, or that is in service but avoided for
     /// slow or broken responses. Without traffic such endpoints could not show whether they work.
     pub fn rehearsal(&self, now: Moment) -> Option<usize> {
-        // Ordering: Relaxed; a hint that the sweep sets right.
-        if !self.settings.rehearsals || !self.state.any_out.load(Ordering::Relaxed) {
+        if !self.wants_rehearsals() {
             return None;
         }
         self.endpoints.iter().position(|endpoint| {
@@ -107,6 +106,12 @@ impl Cluster {
                 availability.is_removed_only_by(OpinionSource::Ejection) && state.ejection.shadow_probe(now)
             }
         })
+    }
+
+    /// True if an endpoint may be waiting for such a copy.
+    pub fn wants_rehearsals(&self) -> bool {
+        // Ordering: Relaxed; a hint that the sweep sets right.
+        self.settings.rehearsals && self.state.any_out.load(Ordering::Relaxed)
     }
 
     /// Takes the result of such a copy, which was sent at `began`.
@@ -204,21 +209,37 @@ impl Cluster {
         let Some(settings) = &self.settings.outlier else {
             return;
         };
-        let Some(probe) = probe else {
-            if settings.latency_factor.is_some()
-                && matches!(outcome, AttemptOutcome::Success | AttemptOutcome::Slow)
-            {
-                endpoint.state.recent.record(took, now);
-            }
-            // Only the result of its probe counts for an ejected endpoint.
-            if endpoint.is_in_service()
-                && let Some(stats) = &endpoint.stats
-                && stats.record(settings, outcome, kind, began, now)
-            {
-                self.judge_suspect(index, event_cx, rng);
-            }
-            return;
-        };
+        if let Some(probe) = probe {
+            return self.judge_probe(index, probe, settings, attempted, event_cx, rng);
+        }
+        if settings.latency_factor.is_some()
+            && matches!(outcome, AttemptOutcome::Success | AttemptOutcome::Slow)
+        {
+            endpoint.state.recent.record(took, now);
+        }
+        // Only the result of its probe counts for an ejected endpoint.
+        if endpoint.is_in_service()
+            && let Some(stats) = &endpoint.stats
+            && stats.record(settings, outcome, kind, began, now)
+        {
+            self.judge_suspect(index, event_cx, rng);
+        }
+    }
+
+    /// Brings an ejected endpoint back, or ejects it again, by the result of its probe.
+    fn judge_probe(
+        &self,
+        index: usize,
+        probe: Probe,
+        settings: &OutlierSettings,
+        attempted: Attempted,
+        event_cx: EventContext<'_>,
+        rng: &mut Prng,
+    ) {
+        let Attempted {
+            outcome, kind, took, ..
+        } = attempted;
+        let (endpoint, now) = (&self.endpoints[index], event_cx.now);
         let cause = if kind.is_unconnected() {
             EjectionCause::Connections
         } else {

@@ -233,23 +233,9 @@ impl Pools {
             speaks,
         };
         let mut pools = self.inner.pools.borrow_mut();
-        let pool = pools.entry(key).or_insert_with(|| {
-            Rc::new(Pool {
-                speaks,
-                idle: RefCell::default(),
-                shared: RefCell::default(),
-                connecting: Cell::new(false),
-                connected: Notify::new(),
-                exclusive: Cell::new(false),
-                returned: Notify::new(),
-                waiting: Cell::new(0),
-                failures: Cell::new(0),
-                max_idle: Cell::new(0),
-                idle_timeout: Cell::new(None),
-                max_requests: Cell::new(None),
-                owner: Rc::clone(&self.inner),
-            })
-        });
+        let pool = pools
+            .entry(key)
+            .or_insert_with(|| Rc::new(Pool::new(speaks, Rc::clone(&self.inner))));
         pool.max_idle.set(cluster.settings.max_idle);
         pool.idle_timeout.set(cluster.settings.idle_timeout);
         pool.max_requests.set(cluster.settings.max_requests);
@@ -302,6 +288,24 @@ impl Pools {
 }
 
 impl Pool {
+    fn new(speaks: Speaks, owner: Rc<PoolsState>) -> Self {
+        Self {
+            speaks,
+            idle: RefCell::default(),
+            shared: RefCell::default(),
+            connecting: Cell::new(false),
+            connected: Notify::new(),
+            exclusive: Cell::new(false),
+            returned: Notify::new(),
+            waiting: Cell::new(0),
+            failures: Cell::new(0),
+            max_idle: Cell::new(0),
+            idle_timeout: Cell::new(None),
+            max_requests: Cell::new(None),
+            owner,
+        }
+    }
+
     /// Returns a connection for one exchange: an idle one, a shared one with room, or a new one.
     pub(super) async fn checkout(
         self: &Rc<Self>,
@@ -386,19 +390,10 @@ impl Pool {
 
     /// Returns an open connection that can take an exchange now.
     pub(super) fn reuse(self: &Rc<Self>) -> Option<PooledConnection> {
-        let limit = self.max_requests.get().unwrap_or(u32::MAX);
+        if !self.shared.borrow().is_empty()
+            && let Some(shared) = self.share()
         {
-            let mut shared = self.shared.borrow_mut();
-            shared.retain(|entry| entry.is_usable(limit));
-            for entry in shared.iter_mut() {
-                if entry.connection.has_room() {
-                    entry.used = self.owner.tools.wheel.recent();
-                    return Some(PooledConnection::Http2(
-                        entry.connection.clone(),
-                        Rc::clone(&entry.guard),
-                    ));
-                }
-            }
+            return Some(shared);
         }
         let now = self.owner.tools.wheel.recent();
         let mut idle = self.idle.borrow_mut();
@@ -430,6 +425,21 @@ impl Pool {
             guard.reason = CloseReason::Idle;
         }
         None
+    }
+
+    /// Returns an HTTP/2 connection that has room for another exchange.
+    fn share(&self) -> Option<PooledConnection> {
+        let limit = self.max_requests.get().unwrap_or(u32::MAX);
+        let mut shared = self.shared.borrow_mut();
+        shared.retain(|entry| entry.is_usable(limit));
+        let entry = shared
+            .iter_mut()
+            .find_map(|entry| entry.connection.has_room().then_some(entry))?;
+        entry.used = self.owner.tools.wheel.recent();
+        Some(PooledConnection::Http2(
+            entry.connection.clone(),
+            Rc::clone(&entry.guard),
+        ))
     }
 
     async fn open(
@@ -549,27 +559,22 @@ impl Pool {
 impl PoolsState {
     /// Starts the sweep unless it is running.
     fn sweep_soon(self: &Rc<Self>) {
-        if self.sweeping.replace(true) {
-            return;
+        if !self.sweeping.replace(true) {
+            tokio::task::spawn_local(Rc::clone(self).sweep_until_empty());
         }
-        let inner = Rc::clone(self);
-        tokio::task::spawn_local(async move {
-            loop {
-                inner
-                    .tools
-                    .wheel
-                    .sleep_until(inner.tools.wheel.now().plus(SWEEP))
-                    .await;
-                let now = inner.tools.wheel.now();
-                let mut pools = inner.pools.borrow_mut();
-                // An empty pool without users is removed.
-                pools.retain(|_, pool| pool.sweep(now) || Rc::strong_count(pool) > 1);
-                if pools.is_empty() {
-                    inner.sweeping.set(false);
-                    return;
-                }
-            }
-        });
+    }
+
+    /// Closes idle connections at intervals, as long as there are pools.
+    async fn sweep_until_empty(self: Rc<Self>) {
+        let wheel = &self.tools.wheel;
+        while self.sweeping.get() {
+            wheel.sleep_until(wheel.now().plus(SWEEP)).await;
+            let now = wheel.now();
+            let mut pools = self.pools.borrow_mut();
+            // An empty pool without users is removed.
+            pools.retain(|_, pool| pool.sweep(now) || Rc::strong_count(pool) > 1);
+            self.sweeping.set(!pools.is_empty());
+        }
     }
 }
 

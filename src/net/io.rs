@@ -113,18 +113,30 @@ impl Io {
             IoKind::Tcp(stream) => stream.try_read(&mut byte),
             IoKind::Unix(stream) => stream.try_read(&mut byte),
             IoKind::Prefixed(_) => return IdleState::Readable,
-            IoKind::TlsServer(_) | IoKind::TlsClient(_) | IoKind::Boxed(_) | IoKind::Gone => {
-                self.read_now(&mut byte)
-            }
+            _ => self.read_now(&mut byte),
         };
         match read {
-            Ok(0) => IdleState::Closed,
-            Ok(_) => {
+            Ok(1..) => {
                 self.put_back(Bytes::copy_from_slice(&byte));
                 IdleState::Readable
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => IdleState::Quiet,
-            Err(_) => IdleState::Closed,
+            Ok(0) | Err(_) => IdleState::Closed,
+        }
+    }
+
+    /// Reads bytes that were put back. After the last one the stream is the inner one again.
+    fn read_prefix(&mut self, buf: &mut ReadBuf<'_>) {
+        let IoKind::Prefixed(prefixed) = &mut self.0 else {
+            return;
+        };
+        let count = prefixed.bytes.len().min(buf.remaining());
+        buf.put_slice(&prefixed.bytes[..count]);
+        prefixed.bytes.advance(count);
+        if prefixed.bytes.is_empty()
+            && let IoKind::Prefixed(drained) = std::mem::replace(&mut self.0, IoKind::Gone)
+        {
+            self.0 = drained.io.0;
         }
     }
 
@@ -261,15 +273,8 @@ impl AsyncRead for Io {
             IoKind::TlsServer(stream) => Pin::new(stream).poll_read(cx, buf),
             IoKind::TlsClient(stream) => Pin::new(stream).poll_read(cx, buf),
             IoKind::Boxed(stream) => Pin::new(stream).poll_read(cx, buf),
-            IoKind::Prefixed(prefixed) => {
-                let count = prefixed.bytes.len().min(buf.remaining());
-                buf.put_slice(&prefixed.bytes[..count]);
-                prefixed.bytes.advance(count);
-                if prefixed.bytes.is_empty()
-                    && let IoKind::Prefixed(drained) = std::mem::replace(&mut this.0, IoKind::Gone)
-                {
-                    this.0 = drained.io.0;
-                }
+            IoKind::Prefixed(_) => {
+                this.read_prefix(buf);
                 Poll::Ready(Ok(()))
             }
             IoKind::Gone => Poll::Ready(Err(gone())),

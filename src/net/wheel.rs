@@ -281,11 +281,8 @@ impl WheelState {
         if node.queued == UNARMED {
             return;
         }
-        let slot = (node.queued % SLOTS as u64) as usize;
+        let slot = (std::mem::replace(&mut node.queued, UNARMED) % SLOTS as u64) as usize;
         let (prev, next) = (node.prev, node.next);
-        node.queued = UNARMED;
-        node.prev = NIL;
-        node.next = NIL;
         if prev == NIL {
             self.heads[slot] = next;
         } else {
@@ -310,25 +307,29 @@ impl WheelState {
             self.served = tick;
             let slot = (tick % SLOTS as u64) as usize;
             while self.heads[slot] != NIL {
-                let key = self.heads[slot];
-                self.unlink(key);
-                let node = &mut self.nodes[key as usize];
-                if node.deadline == UNARMED {
-                    continue;
-                }
-                let due = node.deadline / TICK_NANOS;
-                if due <= tick || due < now {
-                    node.fired = true;
-                    if let Some(waker) = node.waker.take() {
-                        waker.wake();
-                    }
-                } else {
-                    self.link(key, due.max(tick + 1));
-                }
+                self.fire_or_move(self.heads[slot], tick, now);
             }
         }
         self.served = self.served.max(last);
         self.next_occupied()
+    }
+
+    /// Takes a timer out of the slot of `tick`, and fires it unless it has been cleared or set to a later time.
+    fn fire_or_move(&mut self, key: u32, tick: u64, now: u64) {
+        self.unlink(key);
+        let node = &mut self.nodes[key as usize];
+        if node.deadline == UNARMED {
+            return;
+        }
+        let due = node.deadline / TICK_NANOS;
+        if due <= tick || due < now {
+            node.fired = true;
+            if let Some(waker) = node.waker.take() {
+                waker.wake();
+            }
+        } else {
+            self.link(key, due.max(tick + 1));
+        }
     }
 
     fn next_occupied(&self) -> Option<u64> {

@@ -29,7 +29,7 @@ use super::cx::RequestCx;
 use super::enter::Entered;
 use super::sticky;
 use super::worker::Worker;
-use bellwether_cluster::{Ask, Cluster, NoPick, Picked, QueueOptions, QueueRejection};
+use bellwether_cluster::{Ask, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection};
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;
 use bellwether_message::grpc;
@@ -50,10 +50,15 @@ pub(super) fn admit(
     }
     let danger = cx.worker.tools.overload.danger();
     if danger.level >= OverloadLevel::High && !danger.admits(cx.priority, &mut cx.worker.rng.borrow_mut()) {
+        return Err(overloaded(cx));
+    }
+
+    /// Refuses a request because the process is overloaded.
+    fn overloaded(cx: &mut RequestCx) -> Reason {
         // Jitter, so that clients do not all return at once.
         let jitter = cx.worker.rng.borrow_mut().unit();
         cx.refusal.retry_after = Some(Duration::from_secs_f64(1.0 + jitter));
-        return Err(shed(cx, ShedScope::Process, ShedReason::Overload));
+        shed(cx, ShedScope::Process, ShedReason::Overload)
     }
     cx.seats.route = route
         .seat(request_class(entered), cx.priority)
@@ -170,30 +175,35 @@ const EVENTS: &[u8] = b"text/event-stream";
 
 /// Takes a place at the cluster and picks the endpoint of the first attempt. None if the request has to [`queue`] for that.
 pub(super) fn enter(cx: &mut RequestCx, cluster: &Cluster, ask: &Ask<'_>) -> Option<Result<Picked, Reason>> {
-    let now = cx.worker.tools.wheel.recent();
     if cluster.is_above_adaptive(cx.priority) == Some(Mode::Observe) {
         cluster.metrics.would_reject(cx.worker.id);
     }
     // Waiting requests are not overtaken.
-    let crowded = cluster.is_limited() && cluster.state.gate().waiting() > 0;
-    if !crowded {
-        let entered = if cluster.settings.sticky.is_some()
-            && let Some(entered) = sticky::enter(cx, cluster, ask)
-        {
-            entered
-        } else {
-            cluster.enter(ask, now, &mut cx.worker.rng.borrow_mut())
-        };
-        match entered {
-            Ok((seat, picked)) => {
-                cx.seats.cluster = seat;
-                return Some(Ok(picked));
-            }
-            Err(NoPick::AtLimit) if cluster.is_limited() => {}
-            Err(no_pick) => return Some(Err(refused(cx, no_pick))),
-        }
+    if cluster.is_limited() && cluster.state.gate().waiting() > 0 {
+        return None;
     }
-    None
+    let named = sticky::endpoint(cx, cluster);
+    match take_places(&cx.worker, cluster, named, ask) {
+        Ok((seat, picked)) => {
+            cx.seats.cluster = seat;
+            Some(Ok(picked))
+        }
+        Err(NoPick::AtLimit) if cluster.is_limited() => None,
+        Err(no_pick) => Some(Err(refused(cx, no_pick))),
+    }
+}
+
+/// Takes a place at the cluster and one at an endpoint: that which a sticky cookie has `named`, unless it is out.
+fn take_places(
+    worker: &Worker,
+    cluster: &Cluster,
+    named: Option<usize>,
+    ask: &Ask<'_>,
+) -> Result<(Option<ClusterSeat>, Picked), NoPick> {
+    let now = worker.tools.wheel.recent();
+    named
+        .and_then(|index| cluster.enter_at(index, ask, now))
+        .unwrap_or_else(|| cluster.enter(ask, now, &mut worker.rng.borrow_mut()))
 }
 
 /// Reason for a request that found no endpoint. If all breakers are open, the client is told for how long.
@@ -234,14 +244,9 @@ pub(super) async fn queue(
         capacity,
     };
     let named = sticky::endpoint(cx, cluster);
-    let enter = || {
-        let entered = named
-            .and_then(|index| cluster.enter_at(index, &ask, wheel.recent()))
-            .unwrap_or_else(|| cluster.enter(&ask, wheel.recent(), &mut worker.rng.borrow_mut()));
-        match entered {
-            Err(NoPick::AtLimit) => None,
-            entered => Some(entered),
-        }
+    let enter = || match take_places(&worker, cluster, named, &ask) {
+        Err(NoPick::AtLimit) => None,
+        entered => Some(entered),
     };
     let queued = Queued::begin(cluster, &worker, now);
     let waited = cluster.state.gate().wait(wait_limit, wheel, enter).await;

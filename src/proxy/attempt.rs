@@ -20,9 +20,7 @@ use super::request_head::UpstreamRequest;
 
 use super::upgrade::{self, Translated};
 use bellwether_cluster::connect::ConnectError;
-use bellwether_cluster::exchange::{
-    Checkout, Exchange, ExchangeError, OutgoingRequest, ReceivedHead, refused_late,
-};
+use bellwether_cluster::exchange::{Checkout, Exchange, ExchangeError, ReceivedHead, refused_late};
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Cluster, Endpoint, Picked};
 use bellwether_headers::HeaderFlags;
@@ -272,6 +270,20 @@ fn start(
     checkout: Checkout,
     rest: &mut Streaming,
 ) -> Result<Option<Box<Translated>>, ExchangeError> {
+    if request.upgrade.is_some() || rest.attempt.span.is_some() || cx.replay.awaits_continue() {
+        return start_edited(cx, request, checkout, rest);
+    }
+    rest.exchange = Exchange::start(checkout, &request.outgoing(), cx.replay.attempt())?;
+    Ok(None)
+}
+
+/// Starts an exchange whose head depends on the attempt: it has an upgrade, a span or an expectation.
+fn start_edited(
+    cx: &RequestCx,
+    request: &UpstreamRequest<'_>,
+    checkout: Checkout,
+    rest: &mut Streaming,
+) -> Result<Option<Box<Translated>>, ExchangeError> {
     let mut request = match upgrade::may_ignore(request, &checkout) {
         true => UpstreamRequest {
             upgrade: None,
@@ -285,16 +297,10 @@ fn start(
         request.headers = &traced;
     }
     let translated = upgrade::translate(&request, checkout.is_http2(), &cx.worker).map(Box::new);
-    let mut outgoing = match &translated {
-        Some(translated) => translated.outgoing(&request),
-        None => OutgoingRequest {
-            method: request.method,
-            target: request.target.as_bytes(),
-            headers: request.headers,
-            added: request.added,
-            upgrade: request.upgrade,
-        },
-    };
+    if let Some(translated) = &translated {
+        request.headers = &translated.headers;
+    }
+    let mut outgoing = request.outgoing();
     let body = cx.replay.attempt();
     let mut expecting;
     if cx.replay.awaits_continue() {
@@ -345,7 +351,6 @@ fn heard(
     translated: Option<&Translated>,
 ) {
     let now = cx.worker.tools.wheel.recent();
-
     if let Some(route) = cx.route(&cx.view) {
         guard.answered(head.status, &head.headers, &route.failure_when, now);
     }

@@ -181,7 +181,6 @@ impl AttemptGuard {
         &mut self,
         status: StatusCode,
         headers: &Headers,
-
         when: &FailureWhen,
         now: Moment,
     ) {

@@ -238,14 +238,12 @@ impl<'a> Forwarding<'a> {
 
     /// Asks the breaker, and decides whether the request may be repeated. Both depend on whether it is a write.
     fn admit(&mut self, cx: &mut RequestCx) -> Result<(), Reason> {
-        if let Some(id) = cx.cluster {
-            let breakers = match cx.is_fallback {
-                false => self.route.breakers.toward(id),
-                true => self.route.breakers.toward_fallback(id),
-            };
-            if let Some(breakers) = breakers {
-                cx.ask_breaker(breakers)?;
-            }
+        let breakers = cx.cluster.and_then(|id| match cx.is_fallback {
+            false => self.route.breakers.toward(id),
+            true => self.route.breakers.toward_fallback(id),
+        });
+        if let Some(breakers) = breakers {
+            cx.ask_breaker(breakers)?;
         }
         if let (Some(budget), false) = (&self.cluster.budget, self.is_retry) {
             budget.offer(cx.worker.tools.wheel.recent());
@@ -658,28 +656,34 @@ impl<'a> Forwarding<'a> {
         self.retries.final_reason(reason)
     }
 
-    /// Ends the request with a response, and sends the copies that the route is configured for.
+    /// Ends the request with a response.
     fn respond(&mut self, cx: &mut RequestCx, response: UpstreamResponse) -> Forwarded {
-        self.count_retry(
-            cx,
-            match response.head.status.as_u16() {
-                ..500 => RetryResult::Success,
-                _ => RetryResult::Failure,
-            },
-        );
+        let result = match response.head.status.as_u16() {
+            ..500 => RetryResult::Success,
+            _ => RetryResult::Failure,
+        };
+        self.count_retry(cx, result);
         cx.lease = self.lease.take().map(Box::new);
-        if !cx.is_probe() && cx.worker.tools.level().allows_mirrors() {
-            let request = self.head.upstream();
-            copy::mirror(self.view, cx, self.route, &request);
-            if *request.method == Method::GET
-                && !self.is_write()
-                && request.upgrade.is_none()
-                && cx.replay.is_empty()
-            {
-                copy::shadow_probe(cx, self.route, self.cluster, &request);
-            }
+        if self.route.mirror.is_some() || self.cluster.wants_rehearsals() {
+            self.send_copies(cx);
         }
         self.forward(cx, response)
+    }
+
+    /// Sends copies of an answered request to the mirror, and to an endpoint that is out.
+    fn send_copies(&self, cx: &RequestCx) {
+        if cx.is_probe() || !cx.worker.tools.level().allows_mirrors() {
+            return;
+        }
+        let request = self.head.upstream();
+        copy::mirror(self.view, cx, self.route, &request);
+        if *request.method == Method::GET
+            && !self.is_write()
+            && request.upgrade.is_none()
+            && cx.replay.is_empty()
+        {
+            copy::shadow_probe(cx, self.route, self.cluster, &request);
+        }
     }
 
     fn forward(&self, cx: &mut RequestCx, response: UpstreamResponse) -> Forwarded {

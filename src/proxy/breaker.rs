@@ -171,21 +171,9 @@ impl RequestCx {
     }
 
     fn judge(&self, permit: Permit, active_breaker: &ActiveBreaker, outcome: AttemptOutcome, now: Moment) {
-        let waited = self.record.ttfb.unwrap_or_else(|| now.since(self.started));
-        // Delays caused by this proxy or by the client are not the service's.
-        let waited = waited.saturating_sub(self.before_service());
-        let slow = active_breaker.slow.is_some_and(|slow| waited > slow);
-        let outcome = match outcome {
-            AttemptOutcome::Success if slow => AttemptOutcome::Slow,
-            // Where slow responses open the breaker, a client that gave up on one counts like the response.
-            AttemptOutcome::Ignored
-                if slow
-                    && active_breaker.settings.slow_rate.is_some()
-                    && self.record.reason == Some(Reason::ClientClosed) =>
-            {
-                AttemptOutcome::Slow
-            }
-            outcome => outcome,
+        let outcome = match active_breaker.slow {
+            Some(slow) if self.waited_for_service(now) > slow => self.slow_outcome(active_breaker, outcome),
+            _ => outcome,
         };
         let worker = &self.worker;
         let who = || self.traits();
@@ -195,6 +183,25 @@ impl RequestCx {
         drop(rng);
         if let Some(change) = &change {
             active_breaker.changed(worker.id, &worker.events, self.view.snapshot.generation, change);
+        }
+    }
+
+    /// Time until the response head, without the delays that this proxy or the client caused.
+    fn waited_for_service(&self, now: Moment) -> Duration {
+        let waited = self.record.ttfb.unwrap_or_else(|| now.since(self.started));
+        waited.saturating_sub(self.before_service())
+    }
+
+    /// Outcome of a call that took longer than its breaker allows.
+    fn slow_outcome(&self, active_breaker: &ActiveBreaker, outcome: AttemptOutcome) -> AttemptOutcome {
+        let gave_up = self.record.reason == Some(Reason::ClientClosed);
+        match outcome {
+            AttemptOutcome::Success => AttemptOutcome::Slow,
+            // Where slow responses open the breaker, a client that gave up on one counts like the response.
+            AttemptOutcome::Ignored if gave_up && active_breaker.settings.slow_rate.is_some() => {
+                AttemptOutcome::Slow
+            }
+            outcome => outcome,
         }
     }
 

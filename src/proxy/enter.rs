@@ -175,7 +175,8 @@ pub(super) fn enter(
     let seen = headers.flags();
     let upgrade = match &extended {
         Some(protocol) => Some(HeaderValue::from_str(protocol).or(Err(Reason::ClientProtocol))?),
-        None => hygiene::upgrade_asked(&cx.method, version, headers),
+        None if seen.any(HeaderFlags::UPGRADE) => hygiene::upgrade_asked(&cx.method, version, headers),
+        None => None,
     };
     let request_view = RequestView {
         host: &host,
@@ -199,7 +200,14 @@ pub(super) fn enter(
     }
     hygiene::clean_request(headers, view.hop.trust());
     cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
-    cx.replay = content(view, cx, &host, headers, body)?;
+    let route = cx.route(view).ok_or(Reason::NoRoute)?;
+    if let Some(rules) = &route.edge {
+        // Before the limit of the body, because a 413 needs the headers of CORS too.
+        begin_edge(cx, rules, &host, headers);
+    }
+    if !body.is_end_stream() {
+        cx.replay = content(cx, route, body)?;
+    }
     if uri.authority().is_some() && !seen.any(HeaderFlags::HOST) {
         headers.append(header::HOST, &host);
     }
@@ -242,10 +250,7 @@ fn host_of(
     version: Version,
 ) -> Result<TextValue, Reason> {
     let named = if version == Version::HTTP_2 {
-        match hygiene::authority(uri.authority(), headers, version) {
-            Ok(host) => Some(host),
-            Err(error) => return Err(bad_request(cx, &error)),
-        }
+        Some(hygiene::authority(uri.authority(), headers, version).map_err(|error| bad_request(cx, &error))?)
     } else {
         // The parser has refused requests without a host, with two, or with an invalid one; only HTTP/1.0 may have none.
         uri.authority().map(Authority::as_str)
@@ -270,30 +275,19 @@ fn normal_path(cx: &mut RequestCx, uri: &http::Uri) -> Result<Option<String>, Re
 }
 
 /// Body of a request. As much of it is kept as the route may send again.
-fn content(
-    view: &ConnectionView,
-    cx: &mut RequestCx,
-    host: &str,
-    headers: &Headers,
-    body: RequestBody,
-) -> Result<Replay, Reason> {
-    let route = cx.route(view);
-    let mut max_body = view.listener.max_body;
-    if let Some(rules) = route.and_then(|route| route.edge.as_deref()) {
-        // Before the limit, because a 413 needs the headers of CORS too.
-        begin_edge(cx, rules, host, headers);
-        max_body = rules.max_body.unwrap_or(max_body);
-    }
+fn content(cx: &RequestCx, route: &Route, body: RequestBody) -> Result<Replay, Reason> {
+    let of_route = route.edge.as_ref().and_then(|rules| rules.max_body);
+    let max_body = of_route.unwrap_or(cx.view.listener.max_body);
     if let (Some(limit), Some(length)) = (max_body, body.size_hint().exact())
         && length > limit
     {
         return Err(Reason::BodyTooLarge);
     }
-    let keep = route.map_or(0, |route| match (&route.retry, &route.fallback) {
+    let keep = match (&route.retry, &route.fallback) {
         (Some(retry), _) => retry.max_body,
         (None, Some(_)) => KEPT_FOR_FALLBACK,
         (None, None) => 0,
-    });
+    };
     let keep = match cx.worker.tools.level() {
         OverloadLevel::Normal => keep,
         level => usize::try_from(level.replay_size(keep as u64)).unwrap_or(keep),

@@ -82,7 +82,9 @@ pub(super) async fn fall_back(
 fn start_over(cx: &mut RequestCx, reason: Reason, began: Moment) {
     cx.record.reason = Some(reason);
     cx.report_to_breaker(cx.worker.tools.wheel.recent());
-    cx.count_routed();
+    if let Some(routed_to) = cx.routed_to.take() {
+        cx.count_routed(routed_to);
+    }
     cx.record.reason = None;
     cx.refusal.retry_after = None;
     cx.seats.cluster = None;

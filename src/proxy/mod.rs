@@ -150,7 +150,6 @@ impl Frontend {
     ) -> Result<ClientResponse, Reason> {
         let entered = enter::enter(view, cx, request)?;
         let headers = &mut request.headers;
-
         let route = cx.route(view).ok_or(Reason::NoRoute)?;
         let Some(target) = route.plain_target() else {
             return Box::into_pin(boxed(|| {
@@ -315,20 +314,7 @@ impl Service for Frontend {
                     forwarded.into_reply(cx)
                 }
                 Ok(ClientResponse::Local(response)) => local(&view, cx, response),
-                Err(reason) => {
-                    cx.end(reason);
-                    let format = cx
-                        .refusal
-                        .format
-                        .unwrap_or_else(|| reply::format(&request.headers));
-                    let mut response = cx.refusal(&view, reason, format);
-                    if reason == Reason::ClientTimeout {
-                        // Otherwise the rest of the body would have to be waited for (RFC 9110 §15.5.9).
-                        let close = HeaderValue::from_static("close");
-                        response.headers_mut().insert(header::CONNECTION, close);
-                    }
-                    local(&view, cx, response)
-                }
+                Err(reason) => refused(&view, cx, reason, &request.headers),
             };
             if let Some(mut edits) = edits {
                 edits.apply(&mut reply);
@@ -363,6 +349,19 @@ impl Service for Frontend {
     fn is_shared(&self) -> bool {
         self.view.borrow().hop.trust() == Trust::Trusted
     }
+}
+
+/// Ends a request with the error response for its reason.
+fn refused(view: &ConnectionView, mut cx: Box<RequestCx>, reason: Reason, headers: &Headers) -> Reply<Body> {
+    cx.end(reason);
+    let format = cx.refusal.format.unwrap_or_else(|| reply::format(headers));
+    let mut response = cx.refusal(view, reason, format);
+    if reason == Reason::ClientTimeout {
+        // Otherwise the rest of the body would have to be waited for (RFC 9110 §15.5.9).
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    }
+    local(view, cx, response)
 }
 
 /// Sends a response that the proxy itself has made.

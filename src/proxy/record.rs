@@ -11,14 +11,16 @@ use bellwether_core::{AttemptOutcome, Origin, Phase, Reason, TerminatedBy};
 use bytes::Bytes;
 use http::{HeaderValue, Response, Version};
 
-use super::cx::{RequestCx, Timings};
+use super::cx::{RequestCx, RoutedTo, Timings};
 use super::spans;
 use super::worker::{ConnectionView, Worker};
 use bellwether_message::operation::Operation;
 use bellwether_message::reply::ErrorFormat;
 use bellwether_message::template::TemplateValues;
 use bellwether_net::PeerInfo;
-use bellwether_telemetry::{AccessRecord, OutcomeLabel, ReadResult, RequestEnd, RouteMetrics, ServedBy};
+use bellwether_telemetry::{
+    AccessRecord, AccessSettings, OutcomeLabel, ReadResult, RequestEnd, RouteMetrics, ServedBy,
+};
 use bellwether_wire::{Early, Inbound};
 
 impl RequestCx {
@@ -43,11 +45,20 @@ impl RequestCx {
         }
     }
 
-    /// Counts which member has responded, in a cluster with a leader.
-    pub(super) fn count_routed(&mut self) {
-        let Some(routed_to) = self.routed_to.take() else {
-            return;
+    /// Ends a request whose client has disconnected.
+    fn client_left(&mut self) {
+        self.end(Reason::ClientClosed);
+        self.breaker.ending = match self.record.ttfb {
+            Some(_) => Ending::ClientLeftAnswer,
+            None => Ending::ClientLeft,
         };
+        if self.record.status == 0 {
+            self.record.status = Reason::ClientClosed.status();
+        }
+    }
+
+    /// Counts which member has responded, in a cluster with a leader.
+    pub(super) fn count_routed(&self, routed_to: RoutedTo) {
         let Some(route) = self.route(&self.view) else {
             return;
         };
@@ -89,38 +100,23 @@ impl RequestCx {
 
     /// Outcome of the request for the metrics of its route.
     fn outcome(&self) -> AttemptOutcome {
-        match self.record.reason {
-            Some(reason) => match reason.fault() {
-                TerminatedBy::Client | TerminatedBy::Admin => AttemptOutcome::Ignored,
-                _ if self.record.status != 0 && self.record.status < 500 => AttemptOutcome::Ignored,
-                TerminatedBy::Upstream | TerminatedBy::Timeout => AttemptOutcome::Failure(Origin::Local),
-                _ => AttemptOutcome::Failure(Origin::Remote),
-            },
-            None if self.record.status >= 500 => AttemptOutcome::Failure(Origin::Remote),
-            None if self
-                .record
-                .grpc_status
-                .is_some_and(|code| matches!(code, 2 | 4 | 13 | 14 | 15)) =>
-            {
+        let fault = self.record.reason.map(Reason::fault);
+        match (fault, self.record.status, self.record.grpc_status) {
+            (Some(TerminatedBy::Client | TerminatedBy::Admin), ..) | (Some(_), 1..500, _) => {
+                AttemptOutcome::Ignored
+            }
+            (Some(TerminatedBy::Upstream | TerminatedBy::Timeout), ..) => {
+                AttemptOutcome::Failure(Origin::Local)
+            }
+            (Some(_), ..) | (_, 500.., _) | (.., Some(2 | 4 | 13..=15)) => {
                 AttemptOutcome::Failure(Origin::Remote)
             }
-            None if self.record.status == 429 || self.record.grpc_status == Some(8) => {
-                AttemptOutcome::Pushback(None)
-            }
-            None => AttemptOutcome::Success,
+            (_, 429, _) | (.., Some(8)) => AttemptOutcome::Pushback(None),
+            _ => AttemptOutcome::Success,
         }
     }
 
-    fn write_line(&self, total: Duration) {
-        let Some(settings) = self
-            .view
-            .snapshot
-            .access_log
-            .as_ref()
-            .filter(|_| self.view.listener.access_log)
-        else {
-            return;
-        };
+    fn write_line(&self, settings: &AccessSettings, total: Duration) {
         let cluster = self.cluster.and_then(|id| self.view.snapshot.cluster(id));
         let endpoint = cluster.and_then(|cluster| cluster.endpoints.get(self.endpoint? as usize));
         let route = self.route(&self.view);
@@ -195,22 +191,14 @@ impl RequestCx {
 impl Drop for RequestCx {
     fn drop(&mut self) {
         if !self.record.is_complete && self.record.reason.is_none() {
-            // The client has disconnected.
-            self.record.reason = Some(Reason::ClientClosed);
-            self.breaker.ending = match self.record.ttfb {
-                Some(_) => Ending::ClientLeftAnswer,
-                None => Ending::ClientLeft,
-            };
-            self.metrics()
-                .request_rejected(self.worker.id, Reason::ClientClosed);
-            if self.record.status == 0 {
-                self.record.status = Reason::ClientClosed.status();
-            }
+            self.client_left();
         }
         let now = self.worker.tools.wheel.now();
         let total = now.since(self.started);
         self.report_to_breaker(now);
-        self.count_routed();
+        if let Some(routed_to) = self.routed_to.take() {
+            self.count_routed(routed_to);
+        }
         let metrics = self.metrics();
         if self.route.is_none() {
             metrics.request_started(self.worker.id);
@@ -231,7 +219,11 @@ impl Drop for RequestCx {
                 attempts: self.attempts,
             },
         );
-        self.write_line(total);
+        if let Some(settings) = &self.view.snapshot.access_log
+            && self.view.listener.access_log
+        {
+            self.write_line(settings, total);
+        }
         if self.record.spans.is_some() {
             spans::end(self);
         }

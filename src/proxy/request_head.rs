@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_cluster::exchange::OutgoingRequest;
 use bellwether_core::shed::Priority;
 use bellwether_core::{Deadline, Reason};
 use http::{HeaderValue, Method, header};
@@ -49,6 +50,19 @@ pub(super) struct UpstreamRequest<'a> {
     pub(super) extended: bool,
 }
 
+impl<'a> UpstreamRequest<'a> {
+    /// Parts that the connection writes.
+    pub(super) fn outgoing(&self) -> OutgoingRequest<'a> {
+        OutgoingRequest {
+            method: self.method,
+            target: self.target.as_bytes(),
+            headers: self.headers,
+            added: self.added,
+            upgrade: self.upgrade,
+        }
+    }
+}
+
 impl<'a> RequestHead<'a> {
     /// Writes the parts that are the same for all endpoints of a cluster.
     pub(super) fn prepare(
@@ -57,7 +71,6 @@ impl<'a> RequestHead<'a> {
         cluster: &Cluster,
         entered: &'a Entered,
         headers: &'a mut Headers,
-
         asked: deadline::ClientDeadline,
     ) -> Result<Self, Reason> {
         let target = entered
@@ -124,6 +137,20 @@ impl<'a> RequestHead<'a> {
             self.headers
                 .insert(admit::ATTEMPT, HeaderValue::from(cx.attempts + 1));
         }
+        if route.rewrite.is_some() || self.entered.host.is_empty() {
+            self.write_host(cx, route, cluster, index)?;
+        }
+        Ok(())
+    }
+
+    /// Writes a host other than the client's.
+    fn write_host(
+        &mut self,
+        cx: &RequestCx,
+        route: &Route,
+        cluster: &Cluster,
+        index: usize,
+    ) -> Result<(), Reason> {
         let endpoint = &cluster.endpoints[index];
         let rewritten = route.rewrite.as_ref().and_then(|rewrite| {
             let mut values = self.entered.values(cx, &route.name);
@@ -169,18 +196,23 @@ impl<'a> RequestHead<'a> {
 }
 
 /// Time limit for the response head: the timeout of the route, or the client's deadline if that is shorter.
-///
-/// Requests whose deadline has passed are refused, to save the endpoint the work. But a client with a wrong clock, or a
-/// misconfigured peer, must not lose all its requests: only a share of those with a deadline is refused, and the others get
-/// the timeout of the route.
 pub(super) fn time_limit(
     cx: &mut RequestCx,
     route: &Route,
     asked: &deadline::ClientDeadline,
 ) -> Result<Option<Duration>, Reason> {
-    let Some(within) = asked.within else {
-        return Ok(cx.timeout_of(route));
-    };
+    match asked.within {
+        Some(within) => apply_deadline(cx, route, within),
+        None => Ok(cx.timeout_of(route)),
+    }
+}
+
+/// Time limit of a request whose client has set a deadline.
+///
+/// Requests whose deadline has passed are refused, to save the endpoint the work. But a client with a wrong clock, or a
+/// misconfigured peer, must not lose all its requests: only a share of those with a deadline is refused, and the others get
+/// the timeout of the route.
+fn apply_deadline(cx: &mut RequestCx, route: &Route, within: Duration) -> Result<Option<Duration>, Reason> {
     let now = cx.worker.tools.wheel.now();
     let guard = route.state.deadlines();
     guard.offer(now);

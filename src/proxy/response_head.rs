@@ -98,7 +98,9 @@ impl<'a> ResponseWriter<'a> {
         if let Some(protocol) = protocol {
             head.headers.insert(header::UPGRADE, protocol);
         }
-        say_what_became_of_it(cx, &mut head, has_retried);
+        if head.status.as_u16() >= 400 {
+            advise_on_retry(cx, &mut head, has_retried);
+        }
         if !self.route.response_headers.is_empty() || self.debug {
             self.edit(cx, &mut head.headers);
         }
@@ -153,7 +155,7 @@ fn record(cx: &mut RequestCx, head: &ResponseParts, rest: &mut Streaming) {
 }
 
 /// Tells clients and trusted proxies whether repeating a failed request makes sense.
-fn say_what_became_of_it(cx: &RequestCx, head: &mut ResponseParts, has_retried: bool) {
+fn advise_on_retry(cx: &RequestCx, head: &mut ResponseParts, has_retried: bool) {
     if head.status.as_u16() >= 500 {
         // Meant for a Bellwether in front of this one; other clients do not get it.
         match cx.view.hop.trust() {
@@ -214,17 +216,9 @@ impl Forwarded {
 
     /// Returns the reply for the connection. The context travels with it.
     pub(super) fn into_reply(self, cx: Box<RequestCx>) -> Reply<Body> {
-        let Self {
-            head,
-            rest,
-            idle,
-            switched,
-        } = self;
-        if let Some(protocol) = switched {
-            let Streaming {
-                exchange, attempt, ..
-            } = *rest;
-            return upgrade::reply(&protocol, head, exchange, attempt, idle, cx);
+        let Self { head, rest, idle, .. } = self;
+        if let Some(protocol) = &self.switched {
+            return upgrade::reply(protocol, head, rest.exchange, rest.attempt, idle, cx);
         }
         Reply {
             head,

@@ -3,19 +3,8 @@
 use http::HeaderValue;
 
 use super::cx::RequestCx;
-use bellwether_cluster::{Ask, Cluster, ClusterSeat, NoPick, Picked};
+use bellwether_cluster::Cluster;
 use bellwether_message::forwarded::Scheme;
-
-/// Takes a place at the endpoint that the cookie names. None if there is no valid cookie, or if that endpoint is out.
-#[cold]
-#[inline(never)]
-pub(super) fn enter(
-    cx: &mut RequestCx,
-    cluster: &Cluster,
-    ask: &Ask<'_>,
-) -> Option<Result<(Option<ClusterSeat>, Picked), NoPick>> {
-    cluster.enter_at(endpoint(cx, cluster)?, ask, cx.worker.tools.wheel.recent())
-}
 
 /// Index of the endpoint that the cookie names.
 pub(super) fn endpoint(cx: &mut RequestCx, cluster: &Cluster) -> Option<usize> {

@@ -17,7 +17,7 @@ use super::cx::RequestCx;
 use super::leader_lease::LeaseGuard;
 use super::request_head::UpstreamRequest;
 use super::worker::Worker;
-use bellwether_cluster::exchange::{Checkout, Exchange, OutgoingRequest};
+use bellwether_cluster::exchange::{Checkout, Exchange};
 use bellwether_headers::Headers;
 use bellwether_message::hygiene::WEBSOCKET;
 use bellwether_net::wheel::Wheel;
@@ -28,7 +28,7 @@ use bellwether_wire::{Reply, ResponseParts, Tunnel};
 /// An upgrade that is translated between the protocols of client and endpoint.
 #[derive(Debug)]
 pub(super) struct Translated {
-    headers: Headers,
+    pub(super) headers: Headers,
     way: TranslationWay,
 }
 
@@ -81,16 +81,6 @@ pub(super) fn translate(request: &UpstreamRequest<'_>, http2: bool, worker: &Wor
 }
 
 impl Translated {
-    pub(super) fn outgoing<'a>(&'a self, request: &'a UpstreamRequest<'a>) -> OutgoingRequest<'a> {
-        OutgoingRequest {
-            method: request.method,
-            target: request.target.as_bytes(),
-            headers: &self.headers,
-            added: request.added,
-            upgrade: request.upgrade,
-        }
-    }
-
     /// Translates the response back for the client.
     pub(super) fn answer(&self, head: &mut ResponseParts) {
         match &self.way {

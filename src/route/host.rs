@@ -204,22 +204,21 @@ impl Hosts {
         if self.exact.is_empty() && self.suffix.is_empty() {
             return &self.any;
         }
+        self.named_row(host).unwrap_or(&self.any)
+    }
+
+    /// Row of a host that a route names, exactly or by a suffix.
+    fn named_row(&self, host: &str) -> Option<&RouteSet> {
         let mut buffer = [0; LONGEST];
-        let Some(name) = canonical(host, &mut buffer) else {
-            return &self.any;
-        };
+        let name = canonical(host, &mut buffer)?;
         if let Some(row) = self.exact.get(name) {
-            return row;
-        }
-        if self.suffix.is_empty() {
-            return &self.any;
+            return Some(row);
         }
         // The longest suffix is used, because its row contains the rows of the shorter ones.
         memchr::memrchr_iter(b'.', name)
             .take(self.deepest)
             .filter_map(|dot| self.suffix.get(&name[dot + 1..]))
             .last()
-            .unwrap_or(&self.any)
     }
 }
 

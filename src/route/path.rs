@@ -289,6 +289,18 @@ thread_local! {
     static MATCHED: Cell<Option<PatternSet>> = const { Cell::new(None) };
 }
 
+impl Regexes {
+    /// All expressions that match a path, found in one pass.
+    fn matching(&self, path: &str) -> PatternSet {
+        let wanted = self.all.pattern_len();
+        let kept = MATCHED.take().filter(|set| set.capacity() >= wanted);
+        let mut set = kept.unwrap_or_else(|| PatternSet::new(wanted));
+        set.clear();
+        self.all.which_overlapping_matches(&Input::new(path), &mut set);
+        set
+    }
+}
+
 impl Lookup<'_> {
     /// Routes of this word that the path does not exclude; those with an expression still need [`Lookup::confirms`].
     pub(super) fn word(&mut self, word: u32) -> u64 {
@@ -305,16 +317,7 @@ impl Lookup<'_> {
         if self.asked <= ALONE {
             return pattern.matches(self.path.as_bytes());
         }
-        let matched = self.matched.get_or_insert_with(|| {
-            let wanted = regexes.all.pattern_len();
-            let kept = MATCHED.take().filter(|set| set.capacity() >= wanted);
-            let mut set = kept.unwrap_or_else(|| PatternSet::new(wanted));
-            set.clear();
-            regexes
-                .all
-                .which_overlapping_matches(&Input::new(self.path), &mut set);
-            set
-        });
+        let matched = self.matched.get_or_insert_with(|| regexes.matching(self.path));
         matched.contains(*place)
     }
 }

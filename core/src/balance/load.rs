@@ -173,14 +173,10 @@ impl Load {
                 self.judge(1.0);
                 self.observe(rtt, now, SampleEffect::Typical);
             }
-            AttemptOutcome::Failure(_) => {
+            AttemptOutcome::Failure(_) | AttemptOutcome::Pushback(_) => {
                 self.judge(0.0);
                 self.observe(rtt, now, SampleEffect::OnlyIfSlower);
-            }
-            AttemptOutcome::Pushback(hint) => {
-                self.judge(0.0);
-                self.observe(rtt, now, SampleEffect::OnlyIfSlower);
-                if let Some(hint) = hint {
+                if let AttemptOutcome::Pushback(Some(hint)) = outcome {
                     self.avoid(now.plus(hint.min(LONGEST_HINT)));
                 }
             }

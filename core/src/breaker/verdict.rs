@@ -30,56 +30,63 @@ impl Breaker {
             PermitKind::Live if permit.generation == view => {
                 let sample = sample(outcome)?;
                 self.window.record(sample, now);
-                if sample != CallResult::Good {
-                    self.is_bad(now);
-                } else if now.as_nanos() >= self.bad_until.load(Ordering::Relaxed)
+                // The usual call: a good one in a window of good ones changes nothing.
+                if sample == CallResult::Good
+                    && now.as_nanos() >= self.bad_until.load(Ordering::Relaxed)
                     && view & STATE_BITS == BreakerState::Closed as u64
                 {
-                    // The usual call: a good one in a window of good ones changes nothing.
                     self.row.end();
                     return None;
                 }
-                let row = if sample == CallResult::Failed {
-                    let row = self.row.fail(now);
-                    if settings.is_for_outages() {
-                        let traits = traits_of();
-                        self.locked(|inner| inner.alike.failed_in(row.began, traits));
-                    }
-                    row.at(now)
-                } else {
-                    self.row.end();
-                    (0, Duration::ZERO)
-                };
-                match BreakerState::from_bits(view) {
-                    BreakerState::Closed => self.judge(settings, view, row, outcome, now, rng),
-                    BreakerState::Recovering => {
-                        if sample != CallResult::Failed {
-                            self.locked(|inner| inner.ramp_success = true);
-                        }
-                        self.judge(settings, view, row, outcome, now, rng)
-                            .or_else(|| self.tick(settings, now, rng))
-                    }
-                    _ => None,
-                }
+                self.judge_in_doubt(settings, view, outcome, traits_of, now, rng)
             }
             PermitKind::Probe(place) => {
-                let change = self.judge_probe(
-                    settings,
-                    permit.generation,
-                    Some(&place),
-                    outcome,
-                    traits_of,
-                    now,
-                    rng,
-                );
-                drop(place);
-                change
+                let place = Some(&place);
+                self.judge_probe(settings, permit.generation, place, outcome, traits_of, now, rng)
             }
             PermitKind::Stranger => {
                 self.judge_probe(settings, permit.generation, None, outcome, traits_of, now, rng)
             }
             PermitKind::Live => self.judge_late(settings, outcome, traits_of, now),
             PermitKind::Shadow => None,
+        }
+    }
+
+    /// Judges a call that was slow or failed, or that follows such calls.
+    fn judge_in_doubt(
+        &self,
+        settings: &BreakerSettings,
+        view: u64,
+        outcome: AttemptOutcome,
+        traits_of: LazyTraits<'_>,
+        now: Moment,
+        rng: &mut Prng,
+    ) -> Option<Transition> {
+        let sample = sample(outcome)?;
+        if sample != CallResult::Good {
+            self.is_bad(now);
+        }
+        let row = if sample == CallResult::Failed {
+            let row = self.row.fail(now);
+            if settings.is_for_outages() {
+                let traits = traits_of();
+                self.locked(|inner| inner.alike.failed_in(row.began, traits));
+            }
+            row.at(now)
+        } else {
+            self.row.end();
+            (0, Duration::ZERO)
+        };
+        match BreakerState::from_bits(view) {
+            BreakerState::Closed => self.judge(settings, view, row, outcome, now, rng),
+            BreakerState::Recovering => {
+                if sample != CallResult::Failed {
+                    self.locked(|inner| inner.ramp_success = true);
+                }
+                self.judge(settings, view, row, outcome, now, rng)
+                    .or_else(|| self.tick(settings, now, rng))
+            }
+            _ => None,
         }
     }
 

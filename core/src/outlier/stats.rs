@@ -86,28 +86,35 @@ impl EndpointStats {
         if began < Moment::from_nanos(self.since.load(Ordering::Relaxed)) {
             return false;
         }
-        let longer: fn(Rows) -> Rows = match (outcome, kind) {
-            (AttemptOutcome::Ignored | AttemptOutcome::Pushback(_), _) => return false,
-            (AttemptOutcome::Success, _) => {
-                self.went_well(CallResult::Good, now);
-                return false;
-            }
-            (AttemptOutcome::Slow, _) => {
-                self.went_well(CallResult::Slow, now);
-                return false;
-            }
-            (AttemptOutcome::Failure(_), FailureStage::ConnectFailed | FailureStage::ConnectTimeout) => {
-                self.window.record(CallResult::Failed, now);
+        match outcome {
+            AttemptOutcome::Success => self.went_well(CallResult::Good, now),
+            AttemptOutcome::Slow => self.went_well(CallResult::Slow, now),
+            AttemptOutcome::Failure(origin) => return self.record_failure(settings, origin, kind, now),
+            AttemptOutcome::Ignored | AttemptOutcome::Pushback(_) => {}
+        }
+        false
+    }
+
+    /// Counts a failure. True if it makes the endpoint suspect.
+    fn record_failure(
+        &self,
+        settings: &OutlierSettings,
+        origin: Origin,
+        kind: FailureStage,
+        now: Moment,
+    ) -> bool {
+        self.window.record(CallResult::Failed, now);
+        let longer: fn(Rows) -> Rows = match (origin, kind) {
+            (_, FailureStage::ConnectFailed | FailureStage::ConnectTimeout) => {
                 let (before, after) = self.lengthen(Rows::with_unconnected);
                 let found = |rows: Rows| rows.unconnected(settings, Score::WELL).is_some();
                 // Of the workers that share a row one returns true.
                 return found(after) && !found(before);
             }
-            (AttemptOutcome::Failure(Origin::Remote), FailureStage::Gateway) => Rows::with_gateway,
-            (AttemptOutcome::Failure(Origin::Remote), FailureStage::ServerError) => Rows::with_server_error,
-            (AttemptOutcome::Failure(_), _) => Rows::with_broken,
+            (Origin::Remote, FailureStage::Gateway) => Rows::with_gateway,
+            (Origin::Remote, FailureStage::ServerError) => Rows::with_server_error,
+            _ => Rows::with_broken,
         };
-        self.window.record(CallResult::Failed, now);
         self.last.record(true);
         self.lengthen(longer);
         // Reasons that withhold an ejection are checked again by the next sweep.

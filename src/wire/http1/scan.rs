@@ -63,30 +63,23 @@ pub(super) fn is_path_and_query(bytes: &[u8]) -> bool {
 /// Narrower than RFC 3986 §3.2.2 where the wider syntax is only useful to an attacker: no userinfo, no escapes, no zone, no empty
 /// host, no empty port.
 pub(super) fn is_host(bytes: &[u8]) -> bool {
-    let rest = if bytes.first() == Some(&b'[') {
-        let Some(close) = memchr(b']', bytes) else {
-            return false;
-        };
-        let literal = std::str::from_utf8(&bytes[1..close]);
-        if !literal.is_ok_and(|text| text.parse::<std::net::Ipv6Addr>().is_ok()) {
-            return false;
-        }
-        &bytes[close + 1..]
-    } else {
-        let name = bytes
-            .iter()
-            .position(|&byte| !is(byte, HOST))
-            .unwrap_or(bytes.len());
-        if name == 0 || name > 255 {
-            return false;
-        }
-        &bytes[name..]
+    let host = match bytes {
+        [b'[', ..] => ipv6_length(bytes).unwrap_or(0),
+        _ => bytes.iter().take_while(|&&byte| is(byte, HOST)).count(),
     };
-    match rest {
+    match &bytes[host..] {
+        _ if host == 0 || host > 255 => false,
         [] => true,
         [b':', port @ ..] => port.len() <= 5 && length(port).is_some_and(|port| port <= 65_535),
         _ => false,
     }
+}
+
+/// Length of the IPv6 address at the start of `bytes`, with its brackets.
+fn ipv6_length(bytes: &[u8]) -> Option<usize> {
+    let close = memchr(b']', bytes)?;
+    let literal = std::str::from_utf8(&bytes[1..close]).ok()?;
+    literal.parse::<std::net::Ipv6Addr>().is_ok().then_some(close + 1)
 }
 
 /// Parses a decimal length (RFC 9110 §8.6): 1 to 19 digits and nothing else, so that it always fits.

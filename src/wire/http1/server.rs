@@ -206,7 +206,7 @@ impl Http1ServerConnection {
                 .output
                 .take_back(&mut self.shared.output.borrow_mut().flat);
             match after {
-                Ok(After::Continue) if self.swallow().await => {}
+                Ok(After::Continue) if self.is_read() || self.swallow().await => {}
                 Ok(After::Close) if exchange.is_last && self.shared.is_quiet() => return Http1End::Cleanly,
                 Ok(After::Continue | After::Close) => {
                     self.linger().await;
@@ -278,13 +278,7 @@ impl Http1ServerConnection {
                         }
                         Wait::Awake => {
                             wait = Wait::Asleep;
-
-                            let now = wheel.now();
-                            let keep_alive = self.tools.level().idle_timeout(self.settings.keep_alive);
-                            let until = now.plus(keep_alive.saturating_sub(IDLE_AFTER));
-                            // A connection past its age is closed by the next response; if no request comes, it is closed here.
-                            let until = self.old_at.map_or(until, |old| old.max(now).min(until));
-                            shared.timer.set(until);
+                            shared.timer.set(self.idle_until());
                             continue;
                         }
                         Wait::Nothing | Wait::Asleep | Wait::Draining => {
@@ -301,6 +295,15 @@ impl Http1ServerConnection {
             wheel.now();
         }
         next
+    }
+
+    /// Time at which a connection is closed that has now been idle for [`IDLE_AFTER`].
+    fn idle_until(&self) -> Moment {
+        let now = self.tools.wheel.now();
+        let keep_alive = self.tools.level().idle_timeout(self.settings.keep_alive);
+        let until = now.plus(keep_alive.saturating_sub(IDLE_AFTER));
+        // A connection past its age is closed by the next response; if no request comes, it is closed here.
+        self.old_at.map_or(until, |old| old.max(now).min(until))
     }
 
     /// Takes a complete head out of the buffer, or says why it is refused; none if more bytes are needed.
@@ -522,12 +525,14 @@ impl Http1ServerConnection {
                 .is_some_and(|left| left <= DRAIN_BYTES as u64)
     }
 
+    /// True if the request has been read to its end, and another may follow.
+    fn is_read(&self) -> bool {
+        self.shared.input.borrow().decoder.is_reusable()
+    }
+
     /// Discards the rest of the request, if it is short and arrives soon; false if the connection cannot be kept.
     async fn swallow(&self) -> bool {
         let shared = &*self.shared;
-        if shared.input.borrow().decoder.is_done() {
-            return shared.input.borrow().decoder.is_reusable();
-        }
         shared.timer.set(self.tools.wheel.now().plus(LINGER));
         let mut swallowed = 0;
         poll_fn(|cx| {
