@@ -1,7 +1,6 @@
 //! Exchange: one request to one endpoint and its response, independent of the protocol of the connection.
 
 use std::cell::RefCell;
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -10,7 +9,7 @@ use bellwether_core::{Moment, turn};
 use bellwether_net::splice::Spliced;
 use bytes::Bytes;
 use http::uri::{PathAndQuery, Scheme};
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header};
 use http_body::{Frame, SizeHint};
 
 use super::connect::{ConnectError, Speaks, log_tls_failure};
@@ -24,45 +23,7 @@ use bellwether_net::PeerInfo;
 use bellwether_net::tls::HandshakeError;
 use bellwether_telemetry::CloseReason;
 use bellwether_wire::http1::target::encoded;
-use bellwether_wire::{BodyError, ResponseParts, Tunnel, boxed, http1, http2};
-
-/// Request as it is sent, in the form that both protocols share.
-#[derive(Debug)]
-pub struct OutgoingRequest<'a> {
-    /// Method. With `upgrade`, HTTP/2 connections send an extended CONNECT instead.
-    pub method: &'a Method,
-    /// Path and query, or `*`.
-    pub target: &'a [u8],
-    /// End-to-end fields, `host` included.
-    pub headers: &'a Headers,
-    /// Fields added by the proxy.
-    pub added: &'a Headers,
-    /// Protocol of an upgrade, if the request asks for one.
-    pub upgrade: Option<&'a HeaderValue>,
-}
-
-/// Reason why there is no response.
-#[derive(Debug, thiserror::Error)]
-pub enum ExchangeError {
-    /// The connection ended or failed.
-    #[error("connection lost: {0}")]
-    Lost(io::Error),
-    /// The endpoint reported that it did not process the request, or the request was never sent.
-    #[error("not processed: {0}")]
-    NotProcessed(h2::Error),
-    /// The endpoint reset the stream.
-    #[error("stream reset: {0}")]
-    Reset(h2::Reason),
-    /// The response violates the protocol.
-    #[error("invalid answer: {0}")]
-    Protocol(&'static str),
-    /// The request body from the client failed; the endpoint is not the cause.
-    #[error("request body: {0}")]
-    Request(BodyError),
-    /// The request cannot be expressed in the protocol of the connection.
-    #[error("the endpoint's protocol does not carry this upgrade")]
-    Unsupported,
-}
+use bellwether_wire::{BodyError, ExchangeError, OutgoingRequest, ReceivedHead, Tunnel, boxed, http1, http2};
 
 /// A request that is being sent, and its response.
 #[derive(Debug, Default)]
@@ -82,15 +43,6 @@ enum ExchangeKind {
     },
     #[default]
     Done,
-}
-
-/// Response head from the endpoint.
-#[derive(Debug)]
-pub enum ReceivedHead {
-    /// A 1xx response that is to be forwarded.
-    Interim(StatusCode, Headers),
-    /// The final response.
-    Final(ResponseParts),
 }
 
 /// A connection to an endpoint that is ready for one exchange.
@@ -227,36 +179,17 @@ impl Exchange {
         outgoing: &OutgoingRequest<'_>,
         body: ReplayUpload,
     ) -> Result<Self, ExchangeError> {
-        match checkout.lease {
+        let kind = match checkout.lease {
             PooledConnection::Http1(connection, ticket) => {
-                let line = http1::client::Http1Request {
-                    method: outgoing.method,
-                    target: outgoing.target,
-                    headers: outgoing.headers,
-                    added: outgoing.added,
-                    upgrade: outgoing.upgrade,
-                };
-                let exchange = boxed(|| http1::client::Http1Exchange::start(connection, &line, body));
-                Ok(Self {
-                    kind: ExchangeKind::Http1 { exchange, ticket },
-                })
+                let exchange = boxed(|| http1::client::Http1Exchange::start(connection, outgoing, body));
+                ExchangeKind::Http1 { exchange, ticket }
             }
             PooledConnection::Http2(connection, counted) => {
-                let connect = outgoing.upgrade.is_some();
-                if connect && !connection.takes_extended_connect() {
-                    return Err(ExchangeError::Unsupported);
-                }
-                let request = http2_request(outgoing, checkout.secure, connection.exchanges() == 0)?;
-                let exchange = http2::client::Http2Exchange::start(&connection, request, body, connect)
-                    .map_err(from_http2)?;
-                Ok(Self {
-                    kind: ExchangeKind::Http2 {
-                        exchange: Box::new(exchange),
-                        counted,
-                    },
-                })
+                let exchange = start_http2(&connection, outgoing, checkout.secure, body)?;
+                ExchangeKind::Http2 { exchange, counted }
             }
-        }
+        };
+        Ok(Self { kind })
     }
 
     /// True if the connection had been used before. Always false for HTTP/2.
@@ -300,37 +233,16 @@ impl Exchange {
     /// Sends the request, and waits for the next response head.
     pub fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<ReceivedHead, ExchangeError>> {
         match &mut self.kind {
-            ExchangeKind::Http1 { exchange, ticket } => Poll::Ready(match ready!(exchange.poll_answer(cx)) {
-                Ok(http1::client::Http1ResponseHead::Interim(head)) => {
-                    Ok(ReceivedHead::Interim(head.status, head.headers))
+            ExchangeKind::Http1 { exchange, ticket } => {
+                let polled = exchange.poll_answer(cx);
+                if let Poll::Ready(Ok(ReceivedHead::Final(head))) = &polled
+                    && let Some(seconds) = keep_alive_timeout(&head.headers)
+                {
+                    ticket.endpoint_says(seconds);
                 }
-                Ok(http1::client::Http1ResponseHead::Final(head)) => {
-                    if let Some(seconds) = keep_alive_timeout(&head.headers) {
-                        ticket.endpoint_says(seconds);
-                    }
-                    Ok(ReceivedHead::Final(ResponseParts {
-                        status: head.status,
-                        headers: head.headers,
-                    }))
-                }
-                Err(http1::client::Http1ExchangeError::Lost(error)) => Err(ExchangeError::Lost(error)),
-                Err(http1::client::Http1ExchangeError::Protocol(what)) => Err(ExchangeError::Protocol(what)),
-                Err(http1::client::Http1ExchangeError::Request(error)) => Err(ExchangeError::Request(error)),
-            }),
-            ExchangeKind::Http2 { exchange, .. } => Poll::Ready(match ready!(exchange.poll_answer(cx)) {
-                Ok(http2::client::Http2ResponseHead::Interim(response)) => {
-                    let (parts, ()) = response.into_parts();
-                    if parts.status == StatusCode::SWITCHING_PROTOCOLS {
-                        // Not allowed in HTTP/2 (RFC 9113 §8.6), and an HTTP/1.1 client would take it for an accepted upgrade.
-                        return Poll::Ready(Err(ExchangeError::Protocol("switching_protocols")));
-                    }
-                    Ok(ReceivedHead::Interim(parts.status, Headers::from(&parts.headers)))
-                }
-                Ok(http2::client::Http2ResponseHead::Final(response)) => {
-                    Ok(ReceivedHead::Final(response.into_parts().0.into()))
-                }
-                Err(error) => Err(from_http2(error)),
-            }),
+                polled
+            }
+            ExchangeKind::Http2 { exchange, .. } => exchange.poll_answer(cx),
             ExchangeKind::Done => Poll::Ready(Err(ExchangeError::Protocol("answered_twice"))),
         }
     }
@@ -424,14 +336,19 @@ pub struct TunnelGuard {
     _counted: Option<Rc<RefCell<OpenConnection>>>,
 }
 
-fn from_http2(error: http2::client::Http2ExchangeError) -> ExchangeError {
-    match error {
-        http2::client::Http2ExchangeError::NotProcessed(error) => ExchangeError::NotProcessed(error),
-        http2::client::Http2ExchangeError::Lost(error) => ExchangeError::Lost(error),
-        http2::client::Http2ExchangeError::Reset(reason) => ExchangeError::Reset(reason),
-        http2::client::Http2ExchangeError::Protocol(what) => ExchangeError::Protocol(what),
-        http2::client::Http2ExchangeError::Request(error) => ExchangeError::Request(error),
+/// Opens a stream for a request; an upgrade becomes an extended CONNECT.
+fn start_http2(
+    connection: &http2::client::Http2Connection,
+    outgoing: &OutgoingRequest<'_>,
+    secure: bool,
+    body: ReplayUpload,
+) -> Result<Box<http2::client::Http2Exchange<ReplayUpload>>, ExchangeError> {
+    let connect = outgoing.upgrade.is_some();
+    if connect && !connection.takes_extended_connect() {
+        return Err(ExchangeError::Unsupported);
     }
+    let request = http2_request(outgoing, secure, connection.exchanges() == 0)?;
+    http2::client::Http2Exchange::start(connection, request, body, connect).map(Box::new)
 }
 
 /// Converts the request head to HTTP/2: scheme and authority in the URI, no `host` field (RFC 9113 §8.3.1).

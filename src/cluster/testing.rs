@@ -15,7 +15,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 
 use super::connect::ConnectError;
-use super::exchange::{Checkout, Exchange, ExchangeError, OutgoingRequest, ReceivedHead};
+use super::exchange::{Checkout, Exchange};
 use super::pool::{Freshness, Pools};
 use super::settings::{ClusterSettings, Protocol};
 use super::{Cluster, Endpoint, EndpointState};
@@ -24,7 +24,7 @@ use bellwether_message::replay::ReplayUpload;
 use bellwether_net::{Io, SocketAddress};
 use bellwether_telemetry::{Recorder, RecorderSettings, WorkerId};
 use bellwether_wire::testing::Raw;
-use bellwether_wire::{Drain, Service, Toolbox, http2};
+use bellwether_wire::{Drain, ExchangeError, OutgoingRequest, ReceivedHead, Service, Toolbox, http2};
 
 /// A cluster, one worker's pools, and the endpoint as a socket.
 pub(super) struct World {

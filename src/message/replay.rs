@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
-use bellwether_wire::{BodyError, RequestBody};
+use bellwether_wire::{BodyError, Content, RequestBody, Spliced};
 
 /// Content of one request, shared by its attempts.
 #[derive(Debug)]
@@ -258,6 +258,20 @@ impl ReplayUpload {
     /// Creates content from bytes in memory.
     pub fn full(bytes: Bytes) -> Self {
         Replay::new(RequestBody::Full(bytes), usize::MAX, None).attempt()
+    }
+}
+
+impl Content for ReplayUpload {
+    /// Spliced bytes can be neither kept nor refused, so only content that has outgrown its copy and fits its limit qualifies.
+    fn splice(&mut self) -> Option<Spliced> {
+        let source = &mut *self.source.as_ref()?.borrow_mut();
+        if !source.outgrown || source.failed.is_some() || source.announced? > source.limit {
+            return None;
+        }
+        let spliced = source.body.splice()?;
+        source.received += spliced.len() as u64;
+        source.finished = source.body.is_end_stream();
+        Some(spliced)
     }
 }
 

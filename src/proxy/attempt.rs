@@ -20,7 +20,7 @@ use super::request_head::UpstreamRequest;
 
 use super::upgrade::{self, Translated};
 use bellwether_cluster::connect::ConnectError;
-use bellwether_cluster::exchange::{Checkout, Exchange, ExchangeError, ReceivedHead, refused_late};
+use bellwether_cluster::exchange::{Checkout, Exchange, refused_late};
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Cluster, Endpoint, Picked};
 use bellwether_headers::HeaderFlags;
@@ -29,7 +29,7 @@ use bellwether_message::replay::ContentFailure;
 use bellwether_message::{fail, hygiene};
 use bellwether_net::wheel::Timer;
 use bellwether_telemetry::{CloseReason, UpstreamFailure};
-use bellwether_wire::{Early, ResponseParts, boxed};
+use bellwether_wire::{Early, ExchangeError, ReceivedHead, ResponseParts, boxed};
 
 /// Interim responses that are passed on without delay. After that, one more is allowed with each second: enough for
 /// progress reports, not for a flood.

@@ -15,13 +15,14 @@ use std::time::Duration;
 use bellwether_core::AttemptOutcome;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::shed::Priority;
+use bellwether_wire::{OutgoingRequest, ReceivedHead};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 
 use super::cx::RequestCx;
 use super::request_head::UpstreamRequest;
 use super::worker::{ConnectionView, Worker};
-use bellwether_cluster::exchange::{Checkout, Exchange, OutgoingRequest, ReceivedHead};
+use bellwether_cluster::exchange::{Checkout, Exchange};
 use bellwether_cluster::outliers::{CopyResult, EventContext};
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, Cluster, Picked, Tried};

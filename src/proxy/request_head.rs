@@ -7,9 +7,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_cluster::exchange::OutgoingRequest;
 use bellwether_core::shed::Priority;
 use bellwether_core::{Deadline, Reason};
+use bellwether_wire::OutgoingRequest;
 use http::{HeaderValue, Method, header};
 
 use super::admit;

@@ -28,9 +28,9 @@ use bellwether_snapshot::{StateStore, compile};
 use bellwether_telemetry::{
     AccessLog, AccessOutput, Events, Recorder, RecorderSettings, Sink, Vitals, WorkerId,
 };
-use bellwether_wire::http2::client::{Http2Exchange, Http2ResponseHead};
+use bellwether_wire::http2::client::Http2Exchange;
 use bellwether_wire::testing::{AnyBody, Raw, Script, Step, collect, reply, run, secs, service, sleep, text};
-use bellwether_wire::{Drain, Inbound, RequestBody, Service, Toolbox, http1, http2};
+use bellwether_wire::{Drain, Inbound, ReceivedHead, RequestBody, Service, Toolbox, http1, http2};
 
 #[test]
 fn a_place_is_given_back_by_dropping_it() {
@@ -198,8 +198,8 @@ impl World {
         let mut exchange = Http2Exchange::start(&connection, request, body, false).expect("a stream");
         let head = loop {
             match poll_fn(|cx| exchange.poll_answer(cx)).await.expect("an answer") {
-                Http2ResponseHead::Final(head) => break head,
-                Http2ResponseHead::Interim(_) => {}
+                ReceivedHead::Final(head) => break head.with_body(()),
+                ReceivedHead::Interim(..) => {}
             }
         };
         let mut content = Vec::new();

@@ -24,14 +24,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bellwether_core::shed::{Overload, OverloadLevel};
-use bellwether_net::splice::Spliced;
+pub use bellwether_net::splice::Spliced;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 
 use bellwether_headers::Headers;
 use bellwether_net::wheel::{Timer, Wheel};
-pub use parts::{ReceivedRequest, ResponseParts};
+pub use parts::{ExchangeError, OutgoingRequest, ReceivedHead, ReceivedRequest, ResponseParts};
 pub use tunnel::Tunnel;
 
 /// Reason why a body is incomplete.
@@ -150,7 +150,7 @@ impl Body for RequestBody {
     }
 }
 
-/// Content of a response.
+/// Content of a message that is sent.
 pub trait Content: Body<Data = Bytes, Error = BodyError> + Unpin {
     /// Called when the client is cut off because it has read nothing for [`Reply::idle`].
     fn unread(&mut self) {}
@@ -161,7 +161,14 @@ pub trait Content: Body<Data = Bytes, Error = BodyError> + Unpin {
     }
 }
 
-impl Content for RequestBody {}
+impl Content for RequestBody {
+    fn splice(&mut self) -> Option<Spliced> {
+        match self {
+            Self::Http1(body) => body.splice(),
+            Self::Empty | Self::Full(_) | Self::Http2(_) => None,
+        }
+    }
+}
 
 /// Notices a client that does not read its response, by the number of bytes that its connection has accepted.
 #[derive(Debug, Default)]

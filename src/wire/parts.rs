@@ -1,8 +1,11 @@
-//! Requests and response heads in the form that both protocols share.
+//! Requests, response heads and errors in the form that both protocols share.
+
+use std::io;
 
 use bellwether_headers::Headers;
-use http::{Method, Request, Response, StatusCode, Uri, Version, response};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, response};
 
+use crate::BodyError;
 use crate::http1::target::WrittenTarget;
 
 /// A request from a client.
@@ -69,4 +72,51 @@ impl From<response::Parts> for ResponseParts {
             headers: Headers::from(&head.headers),
         }
     }
+}
+
+/// A request to an endpoint.
+#[derive(Debug)]
+pub struct OutgoingRequest<'a> {
+    /// Method. With `upgrade`, HTTP/2 connections send an extended CONNECT instead.
+    pub method: &'a Method,
+    /// Path and query, or `*`.
+    pub target: &'a [u8],
+    /// End-to-end fields, `host` included.
+    pub headers: &'a Headers,
+    /// Fields added by the proxy.
+    pub added: &'a Headers,
+    /// Protocol of an upgrade, if the request asks for one.
+    pub upgrade: Option<&'a HeaderValue>,
+}
+
+/// Reason why there is no response.
+#[derive(Debug, thiserror::Error)]
+pub enum ExchangeError {
+    /// The connection ended or failed.
+    #[error("connection lost: {0}")]
+    Lost(io::Error),
+    /// The endpoint reported that it did not process the request, or the request was never sent.
+    #[error("not processed: {0}")]
+    NotProcessed(h2::Error),
+    /// The endpoint reset the stream.
+    #[error("stream reset: {0}")]
+    Reset(h2::Reason),
+    /// The response violates the protocol.
+    #[error("invalid answer: {0}")]
+    Protocol(&'static str),
+    /// The request body from the client failed; the endpoint is not the cause.
+    #[error("request body: {0}")]
+    Request(BodyError),
+    /// The request cannot be expressed in the protocol of the connection.
+    #[error("the endpoint's protocol does not carry this upgrade")]
+    Unsupported,
+}
+
+/// Response head from the endpoint.
+#[derive(Debug)]
+pub enum ReceivedHead {
+    /// A 1xx response that is to be forwarded.
+    Interim(StatusCode, Headers),
+    /// The final response.
+    Final(ResponseParts),
 }

@@ -132,6 +132,8 @@ impl Script {
     }
 }
 
+impl Content for Script {}
+
 impl Body for Script {
     type Data = Bytes;
     type Error = BodyError;

@@ -217,6 +217,70 @@ async fn a_client_that_does_not_read_a_spliced_response_is_cut() {
 }
 
 #[tokio::test]
+async fn a_spliced_upload_is_whole_and_counted_and_ends_before_the_next_request() {
+    let upstream = Upstream::answers(200, "ok");
+    let proxy = proxy(&with(
+        "",
+        "    connection_pool: { idle_timeout: 60s }\n",
+        &[upstream.address()],
+    ))
+    .await;
+    let before = pipes(&proxy);
+    let mut client = Client::connect(proxy.web()).await;
+    let bodies = [1, 2].map(|seed| content(seed, 3 * MIB + 1));
+    let requests = [
+        request("PUT", "/1", "", &bodies[0]),
+        request("PUT", "/2", "", &bodies[1]),
+    ];
+    client.send(requests.concat()).await;
+    for (index, body) in bodies.iter().enumerate() {
+        assert_eq!(client.answer().await.status, 200);
+        assert!(upstream.received()[index].body == *body);
+    }
+    assert_eq!(pipes(&proxy), before + 2, "both ends of one pipe");
+    assert_eq!(upstream.connections(), 1);
+    assert_eq!(
+        proxy.logged(|line| line["path"] == "/2").await["bytes_in"],
+        3 * MIB + 1
+    );
+}
+
+#[tokio::test]
+async fn a_large_upload_is_retried_whole_or_not_at_all() {
+    for (kept, is_retried) in [("4MiB", true), ("64KiB", false)] {
+        let upstreams = [Upstream::answers(503, "busy"), Upstream::answers(503, "busy")];
+        let route = format!("    retry: {{ max_body_size: {kept} }}\n");
+        let proxy = proxy(&with(&route, "", &upstreams.each_ref().map(Upstream::address))).await;
+        let body = content(0, 2 * MIB);
+        let mut client = Client::connect(proxy.web()).await;
+        assert_eq!(client.ask("PUT", "/", "", &body).await.text(), "busy");
+        let received: Vec<_> = upstreams.iter().flat_map(Upstream::received).collect();
+        assert_eq!(received.len() > 1, is_retried, "{kept}");
+        assert!(received.iter().all(|request| request.body == body));
+    }
+}
+
+#[tokio::test]
+async fn a_spliced_upload_that_breaks_off_is_incomplete_for_the_endpoint_too() {
+    let upstream = Upstream::answers(200, "ok");
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let mut client = Client::connect(proxy.web()).await;
+    let whole = request("PUT", "/", "", &content(0, 2 * MIB));
+    client.send(&whole[..whole.len() - MIB]).await;
+    client.finish().await;
+    let line = proxy.logged(|_| true).await;
+    assert_eq!(
+        (&line["reason"], &line["bytes_in"]),
+        (&"client_closed".into(), &MIB.into())
+    );
+    eventually("the connection is not kept", || {
+        upstream.connections() == 1 && upstream.open() == 0
+    })
+    .await;
+    assert!(upstream.received().is_empty());
+}
+
+#[tokio::test]
 async fn a_client_that_sends_more_after_close_still_gets_its_whole_response() {
     let upstream = files(8 * MIB);
     let proxy = proxy(&to(&[upstream.address()])).await;

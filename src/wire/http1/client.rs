@@ -8,18 +8,18 @@
 //! and whether any byte of a response has arrived.
 
 use std::io;
-use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bellwether_core::turn::Upload;
 use bellwether_net::splice::Spliced;
 use bytes::{Bytes, BytesMut};
-use http::{HeaderValue, Method, StatusCode};
-use http_body::{Body, Frame, SizeHint};
+use http::{Method, StatusCode};
+use http_body::{Frame, SizeHint};
 
 use super::head::{self, Framing, ResponseHead};
-use super::{BodyDecoder, HEAD_READ, Output, encode, poll_fill};
-use crate::{BodyError, Tunnel};
+use super::output::{BodyWriter, Filled, Output};
+use super::{BodyDecoder, HEAD_READ, encode, poll_fill};
+use crate::{BodyError, Content, ExchangeError, OutgoingRequest, ReceivedHead, ResponseParts, Tunnel};
 use bellwether_headers::Headers;
 use bellwether_net::{IdleState, Io};
 
@@ -54,35 +54,6 @@ impl Http1Connection {
     }
 }
 
-/// Request line and fields of a request to be sent.
-#[derive(Debug)]
-pub struct Http1Request<'a> {
-    /// Method.
-    pub method: &'a Method,
-    /// Origin-form target (path and query), or `*`.
-    pub target: &'a [u8],
-    /// Fields; those about framing and connection management are ignored.
-    pub headers: &'a Headers,
-    /// Further fields, written after `headers`.
-    pub added: &'a Headers,
-    /// Protocol to switch to, for an upgrade.
-    pub upgrade: Option<&'a HeaderValue>,
-}
-
-/// Reason why an exchange failed before the final response head.
-#[derive(Debug, thiserror::Error)]
-pub enum Http1ExchangeError {
-    /// The connection ended or failed.
-    #[error("connection lost: {0}")]
-    Lost(io::Error),
-    /// The response violates the protocol.
-    #[error("invalid answer: {0}")]
-    Protocol(&'static str),
-    /// The request body failed; the endpoint is not the cause.
-    #[error("request body: {0}")]
-    Request(BodyError),
-}
-
 /// A request and its response on one connection.
 #[derive(Debug)]
 #[expect(
@@ -92,9 +63,7 @@ pub enum Http1ExchangeError {
 pub struct Http1Exchange<B> {
     connection: Box<Http1Connection>,
     /// Request body; `None` once everything is sent.
-    upload: Option<B>,
-    upload_chunked: bool,
-    upload_left: Option<u64>,
+    upload: Option<(B, BodyWriter)>,
     method: Method,
     upgrade: bool,
     scanned: usize,
@@ -108,19 +77,10 @@ pub struct Http1Exchange<B> {
     broken: Option<io::Error>,
 }
 
-/// Response head from the endpoint.
-#[derive(Debug)]
-pub enum Http1ResponseHead {
-    /// A 1xx response, except 101.
-    Interim(ResponseHead),
-    /// The final response, or 101 after a request for an upgrade.
-    Final(ResponseHead),
-}
-
-impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
+impl<B: Content> Http1Exchange<B> {
     /// Prepares the request; nothing is sent before the first poll.
     #[inline(always)]
-    pub fn start(mut connection: Box<Http1Connection>, outgoing: &Http1Request<'_>, body: B) -> Self {
+    pub fn start(mut connection: Box<Http1Connection>, outgoing: &OutgoingRequest<'_>, body: B) -> Self {
         let ended = body.is_end_stream();
         let framing = match body.size_hint().exact() {
             // Methods with a defined body announce an empty one (RFC 9110 §8.6).
@@ -148,14 +108,9 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
             ),
         );
         Self {
+            upload: (!ended && !framing.is_empty())
+                .then(|| (body, BodyWriter::of_request(framing, &connection.io))),
             connection,
-            upload: (!ended && !framing.is_empty()).then_some(body),
-            upload_chunked: framing == Framing::Chunked,
-            upload_left: if let Framing::Length(length) = framing {
-                Some(length)
-            } else {
-                None
-            },
             method: outgoing.method.clone(),
             upgrade: outgoing.upgrade.is_some(),
             scanned: 0,
@@ -197,12 +152,9 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
     }
 
     /// Sends the request, and waits for the next response head.
-    pub fn poll_answer(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<Http1ResponseHead, Http1ExchangeError>> {
+    pub fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<ReceivedHead, ExchangeError>> {
         if let Err(error) = self.drive_upload(cx) {
-            return Poll::Ready(Err(Http1ExchangeError::Request(error)));
+            return Poll::Ready(Err(ExchangeError::Request(error)));
         }
         loop {
             let Http1Connection { io, input, .. } = &mut *self.connection;
@@ -213,7 +165,7 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
                         return Poll::Ready(self.accept(response));
                     }
                     Ok(None) => {}
-                    Err(error) => return Poll::Ready(Err(Http1ExchangeError::Protocol(error.name()))),
+                    Err(error) => return Poll::Ready(Err(ExchangeError::Protocol(error.name()))),
                 }
             }
             match ready!(poll_fill(cx, io, input, HEAD_READ)) {
@@ -222,38 +174,49 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
                         .broken
                         .take()
                         .unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
-                    return Poll::Ready(Err(Http1ExchangeError::Lost(error)));
+                    return Poll::Ready(Err(ExchangeError::Lost(error)));
                 }
                 Ok(_) => self.answered = true,
-                Err(error) => return Poll::Ready(Err(Http1ExchangeError::Lost(error))),
+                Err(error) => return Poll::Ready(Err(ExchangeError::Lost(error))),
             }
         }
     }
 
-    fn accept(&mut self, response: ResponseHead) -> Result<Http1ResponseHead, Http1ExchangeError> {
-        if response.status == StatusCode::SWITCHING_PROTOCOLS {
-            // RFC 9110 §15.2.2: allowed only if the request asked for it.
-            if !self.upgrade {
-                return Err(Http1ExchangeError::Protocol("unasked_101"));
-            }
-            // The switch takes effect after the request, whose rest would be taken for the other protocol.
-            if self.upload.is_some() || self.broken.is_some() || !self.connection.output.is_empty() {
-                return Err(Http1ExchangeError::Protocol("early_101"));
-            }
-            self.keep_alive = false;
-            return Ok(Http1ResponseHead::Final(response));
+    /// Prepares for what follows a response head.
+    fn accept(&mut self, response: ResponseHead) -> Result<ReceivedHead, ExchangeError> {
+        let ResponseHead { status, headers, .. } = response;
+        if status.is_informational() {
+            return self.accept_informational(status, headers);
         }
-        if response.status.is_informational() {
+        self.keep_alive = response.keep_alive && response.framing != Framing::UntilClose;
+        self.decoder = BodyDecoder::of_answer(response.framing);
+        Ok(ReceivedHead::Final(ResponseParts { status, headers }))
+    }
+
+    /// Checks a 1xx response. A 101 is final: another protocol follows it.
+    fn accept_informational(
+        &mut self,
+        status: StatusCode,
+        headers: Headers,
+    ) -> Result<ReceivedHead, ExchangeError> {
+        if status != StatusCode::SWITCHING_PROTOCOLS {
             // Any number is allowed (RFC 9110 §15.2). With one per second the counter lasts for 18 hours; it only stops a flood.
             self.interim = self
                 .interim
                 .checked_add(1)
-                .ok_or(Http1ExchangeError::Protocol("too_many_interim_responses"))?;
-            return Ok(Http1ResponseHead::Interim(response));
+                .ok_or(ExchangeError::Protocol("too_many_interim_responses"))?;
+            return Ok(ReceivedHead::Interim(status, headers));
         }
-        self.keep_alive = response.keep_alive && response.framing != Framing::UntilClose;
-        self.decoder = BodyDecoder::of_answer(response.framing);
-        Ok(Http1ResponseHead::Final(response))
+        // RFC 9110 §15.2.2: allowed only if the request asked for it.
+        if !self.upgrade {
+            return Err(ExchangeError::Protocol("unasked_101"));
+        }
+        // The switch takes effect after the request, whose rest would be taken for the other protocol.
+        if self.upload.is_some() || self.broken.is_some() || !self.connection.output.is_empty() {
+            return Err(ExchangeError::Protocol("early_101"));
+        }
+        self.keep_alive = false;
+        Ok(ReceivedHead::Final(ResponseParts { status, headers }))
     }
 
     /// Polls the content of the final response, and continues the upload.
@@ -279,15 +242,10 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
         let Http1Connection {
             io, input, output, ..
         } = &*self.connection;
-        let BodyDecoder::Length(left) = self.decoder else {
-            return None;
-        };
-        if !input.is_empty() || !output.is_empty() || self.upload.is_some() {
+        if !output.is_empty() || self.upload.is_some() {
             return None;
         }
-        let spliced = Spliced::read(io, left)?;
-        self.decoder = BodyDecoder::new(Framing::Length(left - spliced.len() as u64));
-        Some(spliced)
+        self.decoder.splice(io, input)
     }
 
     /// True if the response has been read to its end.
@@ -332,48 +290,15 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http1Exchange<B> {
         }
         let Http1Connection { io, output, .. } = &mut *self.connection;
         loop {
-            let mut waiting = false;
-            while let Some(body) = self.upload.as_mut().filter(|_| output.has_room()) {
-                match Pin::new(body).poll_frame(cx) {
-                    Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
-                        Ok(data) => {
-                            if let Some(left) = self.upload_left.as_mut() {
-                                let Some(rest) = left.checked_sub(data.len() as u64) else {
-                                    return Err(BodyError::Malformed("longer than its content-length"));
-                                };
-                                *left = rest;
-                            }
-                            output.push_data(data, self.upload_chunked);
-                            // The whole announced length is on its way; the body does not have to report its end.
-                            if self.upload_left == Some(0) {
-                                self.upload = None;
-                            }
-                        }
-                        Err(frame) => {
-                            if let (true, Ok(trailers)) = (self.upload_chunked, frame.into_trailers()) {
-                                encode::last_chunk(&mut output.flat, Some(&trailers));
-                                self.upload = None;
-                            }
-                        }
-                    },
-                    Poll::Ready(Some(Err(error))) => return Err(error),
-                    Poll::Ready(None) => {
-                        self.upload = None;
-                        if self.upload_left.is_some_and(|left| left > 0) {
-                            return Err(BodyError::Truncated);
-                        }
-                        if self.upload_chunked {
-                            encode::last_chunk(&mut output.flat, None);
-                        }
-                    }
-                    Poll::Pending => {
-                        waiting = true;
-                        break;
-                    }
-                }
+            let filled = match &mut self.upload {
+                Some((body, writer)) => writer.fill(cx, output, body)?,
+                None => Filled::Ended,
+            };
+            if filled == Filled::Ended {
+                self.upload = None;
             }
             match output.poll_flush(cx, io) {
-                Poll::Ready(Ok(())) if self.upload.is_some() && !waiting => {}
+                Poll::Ready(Ok(())) if filled == Filled::Full => {}
                 Poll::Ready(Ok(())) | Poll::Pending => return Ok(()),
                 Poll::Ready(Err(error)) => {
                     // The endpoint may have sent a response before it closed; that response counts.

@@ -9,6 +9,7 @@ pub mod encode;
 pub mod head;
 #[cfg(test)]
 mod laws;
+mod output;
 mod scan;
 pub mod server;
 pub(crate) mod spare;
@@ -20,9 +21,8 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
-use tokio::io::AsyncWrite;
 
 use super::BodyError;
 use bellwether_net::Io;
@@ -33,8 +33,6 @@ use head::Framing;
 const HEAD_READ: usize = 4 * 1024;
 /// Greatest read from the socket while a body is awaited. Larger reads halve the system calls for large bodies.
 const BODY_READ: usize = 64 * 1024;
-/// Data of this size or less is copied behind the head or the chunk prefix, so that one system call sends both.
-const COPY_BELOW: usize = 8 * 1024;
 
 /// Cuts frames out of buffered bytes, according to the framing of the message.
 #[derive(Debug)]
@@ -97,6 +95,16 @@ impl BodyDecoder {
             Self::Length(left) => SizeHint::with_exact(*left),
             Self::Chunked(_) | Self::UntilClose => SizeHint::default(),
         }
+    }
+
+    /// Takes content of a known length straight from the socket, once nothing is `buffered`.
+    pub(super) fn splice(&mut self, io: &Io, buffered: &[u8]) -> Option<Spliced> {
+        let (&Self::Length(left), []) = (&*self, buffered) else {
+            return None;
+        };
+        let spliced = Spliced::read(io, left)?;
+        *self = Self::new(Framing::Length(left - spliced.len() as u64));
+        Some(spliced)
     }
 
     /// Number of bytes to request from the socket.
@@ -188,105 +196,4 @@ pub(super) fn poll_fill(
         input.reserve(want);
     }
     tokio_util::io::poll_read_buf(Pin::new(io), cx, input)
-}
-
-/// Bytes to be written to a socket: a flat buffer, then at most one chunk that is not copied, then its line end.
-#[derive(Debug, Default)]
-pub(super) struct Output {
-    pub(super) flat: BytesMut,
-    chunk: Bytes,
-    tail: &'static [u8],
-    /// Content in a pipe, instead of a chunk.
-    pub(super) spliced: Spliced,
-    /// True if the stream may still hold back bytes that it took (TLS).
-    unflushed: bool,
-    /// Number of bytes accepted by the socket so far.
-    pub(super) written: u64,
-}
-
-impl Output {
-    pub(super) fn is_empty(&self) -> bool {
-        self.flat.is_empty()
-            && self.chunk.is_empty()
-            && self.tail.is_empty()
-            && self.spliced.is_empty()
-            && !self.unflushed
-    }
-
-    /// Frees buffers larger than `keep`, for an idle connection.
-    pub(super) fn shrink(&mut self, keep: usize) {
-        if self.flat.is_empty() && self.flat.capacity() > keep {
-            self.flat = BytesMut::new();
-        }
-    }
-
-    /// True if another frame may be appended before anything is written.
-    pub(super) fn has_room(&self) -> bool {
-        self.chunk.is_empty()
-            && self.tail.is_empty()
-            && self.spliced.is_empty()
-            && self.flat.len() < COPY_BELOW
-    }
-
-    /// Appends the data of one frame; call only while [`Output::has_room`].
-    pub(super) fn push_data(&mut self, data: Bytes, chunked: bool) {
-        if data.is_empty() {
-            // An empty chunk would end a chunked message.
-            return;
-        }
-        if chunked {
-            encode::chunk_prefix(&mut self.flat, data.len());
-        }
-        if data.len() <= COPY_BELOW {
-            self.flat.extend_from_slice(&data);
-            if chunked {
-                self.flat.extend_from_slice(b"\r\n");
-            }
-        } else {
-            self.chunk = data;
-            self.tail = if chunked { b"\r\n" } else { b"" };
-        }
-    }
-
-    /// Writes everything to `io` and flushes it.
-    pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>, io: &mut Io) -> Poll<io::Result<()>> {
-        while !self.flat.is_empty() || !self.chunk.is_empty() || !self.tail.is_empty() {
-            let count = if self.chunk.is_empty() && self.tail.is_empty() {
-                ready!(Pin::new(&mut *io).poll_write(cx, &self.flat))?
-            } else {
-                let slices = [
-                    io::IoSlice::new(&self.flat),
-                    io::IoSlice::new(&self.chunk),
-                    io::IoSlice::new(self.tail),
-                ];
-                ready!(Pin::new(&mut *io).poll_write_vectored(cx, &slices))?
-            };
-            if count == 0 {
-                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-            }
-            self.written += count as u64;
-            self.unflushed = !io.is_plain_tcp();
-            if count == self.flat.len() {
-                // Unlike advancing, this keeps the whole buffer for the next message.
-                self.flat.clear();
-                continue;
-            }
-            let flat = count.min(self.flat.len());
-            self.flat.advance(flat);
-            let chunk = (count - flat).min(self.chunk.len());
-            self.chunk.advance(chunk);
-            if self.chunk.is_empty() {
-                self.chunk = Bytes::new();
-            }
-            self.tail = self.tail.get(count - flat - chunk..).unwrap_or_default();
-        }
-        while !self.spliced.is_empty() {
-            self.written += ready!(self.spliced.poll_write(cx, io))? as u64;
-        }
-        if self.unflushed {
-            ready!(Pin::new(io).poll_flush(cx))?;
-            self.unflushed = false;
-        }
-        Poll::Ready(Ok(()))
-    }
 }

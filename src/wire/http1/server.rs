@@ -24,13 +24,15 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::io::AsyncWrite;
 
 use super::head::{self, Framing, ParsedRequest};
+use super::output::{BodyWriter, Filled, Output};
 use super::spare::SpareBuffers;
-use super::{BodyDecoder, HEAD_READ, Output, encode, poll_fill};
+use super::{BodyDecoder, HEAD_READ, encode, poll_fill};
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply,
     RequestBody as AnyBody, ResponseParts, Service, Stall, Toolbox, Tunnel, boxed,
 };
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
+use bellwether_net::splice::Spliced;
 use bellwether_net::wheel::Timer;
 use bellwether_net::{IdleState, Io};
 
@@ -49,8 +51,6 @@ pub struct Http1Settings {
     pub max_requests: Option<u32>,
 }
 
-/// Length from which a response is spliced; below it the further system calls cost more than copying.
-const SPLICE_FROM: u64 = 128 * 1024;
 /// Time after a response for which the next request is expected, whatever the age of the connection and the overload level.
 const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// Greatest number of unread request bytes that are discarded, to keep a connection or to let the client read the last response.
@@ -405,7 +405,6 @@ impl Http1ServerConnection {
             idle,
         } = reply;
         let shared = &*self.shared;
-
         let upgraded = tunnel.is_some() && head.status == StatusCode::SWITCHING_PROTOCOLS;
         if upgraded && !shared.input.borrow().decoder.is_done() {
             // The rest of the content would be taken for the other protocol (RFC 9110 §7.8).
@@ -415,23 +414,21 @@ impl Http1ServerConnection {
         }
         let (framing, bodiless) = answer_framing(exchange, head.status, &head.headers, body);
         let keep_alive = self.write_head(exchange, head, framing, upgraded);
-        let mut sending = Sending::new(shared, framing, bodiless, upgraded);
+        let sent = if bodiless { Framing::None } else { framing };
+        let mut writer = BodyWriter::new(sent, shared.io.borrow().as_ref().is_some_and(Io::is_plain_tcp));
         let mut stall = Stall::default();
         poll_fn(|cx| {
             loop {
-                let waits = match sending.fill(cx, shared, body) {
-                    Ok(waits) => waits,
-                    Err(error) => return Poll::Ready(Err(Http1End::AnswerFailed(error))),
-                };
+                // The body may poll the request, which writes nothing once the response has begun.
+                let filled = writer
+                    .fill(cx, &mut shared.output.borrow_mut(), body)
+                    .map_err(Http1End::AnswerFailed)?;
                 match shared.poll_flush(cx) {
-                    Poll::Ready(Ok(())) if sending.ended => return Poll::Ready(Ok(())),
-                    Poll::Ready(Ok(())) if !waits => {}
-                    Poll::Ready(Ok(())) => {
-                        return match shared.poll_client_gone(cx) {
-                            Poll::Ready(gone) => Poll::Ready(Err(gone)),
-                            Poll::Pending => Poll::Pending,
-                        };
-                    }
+                    Poll::Ready(Ok(())) => match filled {
+                        Filled::Ended => return Poll::Ready(Ok(())),
+                        Filled::Waiting => return shared.poll_client_gone(cx).map(Err),
+                        Filled::Full => {}
+                    },
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(gone(error))),
                     Poll::Pending => {
                         let Some(idle) = *idle else { return Poll::Pending };
@@ -634,86 +631,6 @@ impl Http1ServerConnection {
     }
 }
 
-/// Progress of a response's content.
-struct Sending {
-    chunked: bool,
-    /// Number of bytes that the announced length leaves; none where no length was announced.
-    left: Option<u64>,
-    may_splice: bool,
-    ended: bool,
-}
-
-impl Sending {
-    fn new(shared: &Http1Shared, framing: Framing, bodiless: bool, upgraded: bool) -> Self {
-        Self {
-            chunked: framing == Framing::Chunked,
-            left: match framing {
-                Framing::Length(length) if !bodiless => Some(length),
-                _ => None,
-            },
-            may_splice: matches!(framing, Framing::Length(SPLICE_FROM..))
-                && shared.io.borrow().as_ref().is_some_and(Io::is_plain_tcp),
-            ended: bodiless || upgraded,
-        }
-    }
-
-    /// Counts bytes against the announced length, beyond which they would be read as the next response.
-    fn count(&mut self, bytes: usize) -> Result<(), BodyError> {
-        if let Some(left) = &mut self.left {
-            *left = left
-                .checked_sub(bytes as u64)
-                .ok_or(BodyError::Malformed("longer than its content-length"))?;
-        }
-        Ok(())
-    }
-
-    /// Moves content into the output buffer while there is room. Returns true if the content has no more for now.
-    fn fill<B: Content>(
-        &mut self,
-        cx: &mut Context<'_>,
-        shared: &Http1Shared,
-        body: &mut B,
-    ) -> Result<bool, BodyError> {
-        while !self.ended && shared.output.borrow().has_room() {
-            if self.may_splice
-                && let Some(spliced) = body.splice()
-            {
-                self.count(spliced.len())?;
-                shared.output.borrow_mut().spliced = spliced;
-                break;
-            }
-            let frame = match Pin::new(&mut *body).poll_frame(cx) {
-                Poll::Ready(Some(frame)) => frame?,
-                Poll::Ready(None) => {
-                    self.ended = true;
-                    if self.left.is_some_and(|left| left > 0) {
-                        return Err(BodyError::Truncated);
-                    }
-                    if self.chunked {
-                        encode::last_chunk(&mut shared.output.borrow_mut().flat, None);
-                    }
-                    return Ok(false);
-                }
-                Poll::Pending => return Ok(true),
-            };
-            let mut output = shared.output.borrow_mut();
-            match frame.into_data() {
-                Ok(data) => {
-                    self.count(data.len())?;
-                    output.push_data(data, self.chunked);
-                }
-                Err(frame) => {
-                    if let (true, Ok(trailers)) = (self.chunked, frame.into_trailers()) {
-                        encode::last_chunk(&mut output.flat, Some(&trailers));
-                        self.ended = true;
-                    }
-                }
-            }
-        }
-        Ok(false)
-    }
-}
-
 /// Facts about a request that its response needs.
 struct ServedExchange {
     head_only: bool,
@@ -880,6 +797,17 @@ impl Http1RequestBody {
         }
         input.failed = matches!(frame, Some(Err(_)));
         Poll::Ready(frame)
+    }
+
+    /// Takes content of a known length straight from the socket.
+    pub fn splice(&mut self) -> Option<Spliced> {
+        let input = &mut *self.shared.input.borrow_mut();
+        let spliced = input
+            .decoder
+            .splice(self.shared.io.borrow().as_ref()?, &input.buffer)?;
+        // The client has begun to send, so it no longer waits.
+        self.shared.continue_owed.set(false);
+        Some(spliced)
     }
 
     pub fn awaits_continue(&self) -> bool {

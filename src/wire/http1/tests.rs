@@ -13,11 +13,14 @@ use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
-use super::client::{Http1Connection, Http1Exchange, Http1ExchangeError, Http1Request, Http1ResponseHead};
+use super::client::{Http1Connection, Http1Exchange};
 use super::head::{HeadError, HeadLimits};
 use super::server::{self, Http1End, Http1Settings};
 use crate::testing::{Raw, Script, Step, collect, reply, run, secs, service, sleep, text};
-use crate::{BodyError, Drain, Inbound, Refusal, RequestBody, Service, Toolbox};
+use crate::{
+    BodyError, Content, Drain, ExchangeError, Inbound, OutgoingRequest, ReceivedHead, Refusal, RequestBody,
+    ResponseParts, Service, Toolbox,
+};
 use bellwether_headers::Headers;
 use bellwether_net::{Io, memory};
 
@@ -743,9 +746,9 @@ fn an_idle_connection_is_small() {
 
 // The client side.
 
-fn outgoing<'a>(method: &'a Method, headers: &'a Headers) -> Http1Request<'a> {
+fn outgoing<'a>(method: &'a Method, headers: &'a Headers) -> OutgoingRequest<'a> {
     static NONE: Headers = Headers::new();
-    Http1Request {
+    OutgoingRequest {
         method,
         target: b"/",
         headers,
@@ -758,12 +761,12 @@ fn host() -> Headers {
     Headers::from_iter([(header::HOST, HeaderValue::from_static("x"))])
 }
 
-async fn last<B>(exchange: &mut Http1Exchange<B>) -> Result<super::head::ResponseHead, Http1ExchangeError>
+async fn last<B>(exchange: &mut Http1Exchange<B>) -> Result<ResponseParts, ExchangeError>
 where
-    B: http_body::Body<Data = Bytes, Error = BodyError> + Unpin,
+    B: Content,
 {
     loop {
-        if let Http1ResponseHead::Final(head) = poll_fn(|cx| exchange.poll_answer(cx)).await? {
+        if let ReceivedHead::Final(head) = poll_fn(|cx| exchange.poll_answer(cx)).await? {
             return Ok(head);
         }
     }
@@ -771,7 +774,7 @@ where
 
 async fn content<B>(exchange: &mut Http1Exchange<B>) -> Result<Vec<u8>, BodyError>
 where
-    B: http_body::Body<Data = Bytes, Error = BodyError> + Unpin,
+    B: Content,
 {
     let mut all = Vec::new();
     while let Some(frame) = poll_fn(|cx| exchange.poll_frame(cx)).await {
@@ -787,7 +790,7 @@ async fn against(
     method: Method,
     answer: &str,
 ) -> (
-    Result<Result<Vec<u8>, BodyError>, Http1ExchangeError>,
+    Result<Result<Vec<u8>, BodyError>, ExchangeError>,
     Option<Box<Http1Connection>>,
 ) {
     let (near, mut far) = memory::pair(1 << 21);
@@ -860,10 +863,7 @@ fn a_hostile_answer_is_an_error() {
             flood.as_str(),
         ] {
             let (result, connection) = against(Method::GET, answer).await;
-            assert!(
-                matches!(result, Err(Http1ExchangeError::Protocol(_))),
-                "{answer:?}"
-            );
+            assert!(matches!(result, Err(ExchangeError::Protocol(_))), "{answer:?}");
             assert!(connection.is_none());
         }
         for answer in [
@@ -1016,7 +1016,7 @@ fn an_upload_that_fails_ends_the_answer_that_runs() {
         );
         assert!(matches!(
             last(&mut exchange).await,
-            Err(Http1ExchangeError::Request(BodyError::TooLarge))
+            Err(ExchangeError::Request(BodyError::TooLarge))
         ));
     });
 }
@@ -1029,7 +1029,7 @@ fn a_switch_of_protocols_inside_the_request_is_refused() {
             .await
             .unwrap();
         let (upgrade, headers) = (HeaderValue::from_static("x"), host());
-        let line = Http1Request {
+        let line = OutgoingRequest {
             upgrade: Some(&upgrade),
             ..outgoing(&Method::POST, &headers)
         };
@@ -1037,7 +1037,7 @@ fn a_switch_of_protocols_inside_the_request_is_refused() {
         let mut exchange = Http1Exchange::start(Http1Connection::new(near), &line, body);
         assert!(matches!(
             last(&mut exchange).await,
-            Err(Http1ExchangeError::Protocol("early_101"))
+            Err(ExchangeError::Protocol("early_101"))
         ));
     });
 }
@@ -1052,10 +1052,7 @@ fn whether_anything_was_sent_and_answered_is_known_exactly() {
             &outgoing(&Method::GET, &host()),
             RequestBody::Empty,
         );
-        assert!(matches!(
-            last(&mut exchange).await,
-            Err(Http1ExchangeError::Lost(_))
-        ));
+        assert!(matches!(last(&mut exchange).await, Err(ExchangeError::Lost(_))));
         assert!(!exchange.is_sent() && !exchange.is_answered() && !exchange.is_reused());
 
         let (near, mut far) = memory::pair(1024);
@@ -1066,10 +1063,7 @@ fn whether_anything_was_sent_and_answered_is_known_exactly() {
             &outgoing(&Method::GET, &host()),
             RequestBody::Empty,
         );
-        assert!(matches!(
-            last(&mut exchange).await,
-            Err(Http1ExchangeError::Lost(_))
-        ));
+        assert!(matches!(last(&mut exchange).await, Err(ExchangeError::Lost(_))));
         assert!(exchange.is_sent() && exchange.is_answered());
     });
 }

@@ -15,13 +15,13 @@ use bellwether_core::turn::Upload;
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
-use http::{Request, Response};
+use http::{Request, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Batched};
 use super::{PumpError, RecvBody, SendPump, StreamTunnel};
-use crate::{BodyError, Tunnel};
+use crate::{BodyError, ExchangeError, ReceivedHead, Tunnel};
 use bellwether_net::Io;
 
 const STREAM_WINDOW: u32 = 512 * 1024;
@@ -142,43 +142,23 @@ impl Http2Connection {
     }
 }
 
-/// Reason why an exchange failed before the final response head.
-#[derive(Debug, thiserror::Error)]
-pub enum Http2ExchangeError {
-    /// The peer reported that it did not process the request (RFC 9113 §8.7), or it was never sent.
-    #[error("not processed: {0}")]
-    NotProcessed(h2::Error),
-    /// The connection failed.
-    #[error("connection lost: {0}")]
-    Lost(io::Error),
-    /// The peer reset the stream.
-    #[error("stream reset: {0}")]
-    Reset(Reason),
-    /// The peer violated the protocol.
-    #[error("invalid answer: {0}")]
-    Protocol(&'static str),
-    /// The request body failed; the endpoint is not the cause.
-    #[error("request body: {0}")]
-    Request(BodyError),
-}
-
-fn classify(error: h2::Error) -> Http2ExchangeError {
+fn classify(error: h2::Error) -> ExchangeError {
     let refused = error.is_remote()
         && (error.reason() == Some(Reason::REFUSED_STREAM) || (error.is_go_away() && error.is_remote()));
     if refused {
-        return Http2ExchangeError::NotProcessed(error);
+        return ExchangeError::NotProcessed(error);
     }
     if error.is_io() {
-        return Http2ExchangeError::Lost(
+        return ExchangeError::Lost(
             error
                 .into_io()
                 .unwrap_or_else(|| io::ErrorKind::ConnectionReset.into()),
         );
     }
     match error.reason() {
-        Some(reason) if error.is_remote() => Http2ExchangeError::Reset(reason),
-        Some(_) => Http2ExchangeError::Protocol("http2"),
-        None => Http2ExchangeError::Lost(io::ErrorKind::ConnectionReset.into()),
+        Some(reason) if error.is_remote() => ExchangeError::Reset(reason),
+        Some(_) => ExchangeError::Protocol("http2"),
+        None => ExchangeError::Lost(io::ErrorKind::ConnectionReset.into()),
     }
 }
 
@@ -197,32 +177,23 @@ pub struct Http2Exchange<B> {
     heard_before: u32,
 }
 
-/// Response head from the endpoint.
-#[derive(Debug)]
-pub enum Http2ResponseHead {
-    /// A 1xx response.
-    Interim(Response<()>),
-    /// The final response.
-    Final(Response<()>),
-}
-
 impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http2Exchange<B> {
     /// Starts the request. With `connect` the stream stays open as a tunnel.
     ///
     /// # Errors
-    /// [`Http2ExchangeError::NotProcessed`] when the connection accepts no more requests; nothing was sent then.
+    /// [`ExchangeError::NotProcessed`] when the connection accepts no more requests; nothing was sent then.
     pub fn start(
         connection: &Http2Connection,
         request: Request<()>,
         body: B,
         connect: bool,
-    ) -> Result<Self, Http2ExchangeError> {
+    ) -> Result<Self, ExchangeError> {
         let mut connection = connection.clone();
         let ended = body.is_end_stream() && !connect;
         let (response, stream) = connection
             .send
             .send_request(request, ended)
-            .map_err(Http2ExchangeError::NotProcessed)?;
+            .map_err(ExchangeError::NotProcessed)?;
         connection.state.active.set(connection.state.active.get() + 1);
         connection
             .state
@@ -256,26 +227,27 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http2Exchange<B> {
     }
 
     /// Sends the request, and waits for the next response head.
-    pub fn poll_answer(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<Http2ResponseHead, Http2ExchangeError>> {
+    pub fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<ReceivedHead, ExchangeError>> {
         if let Err(error) = self.drive_upload(cx) {
             // A failed request body says nothing about the peer, so it must not look silent.
             self.heard_before = self.heard_before.wrapping_sub(1);
-            return Poll::Ready(Err(Http2ExchangeError::Request(error)));
+            return Poll::Ready(Err(ExchangeError::Request(error)));
         }
         let Some(response) = self.response.as_mut() else {
-            return Poll::Ready(Err(Http2ExchangeError::Protocol("answered_twice")));
+            return Poll::Ready(Err(ExchangeError::Protocol("answered_twice")));
         };
         if let Poll::Ready(Some(Ok(interim))) = response.poll_informational(cx) {
             self.connection.heard();
             // As on HTTP/1.1, only a flood is refused.
             let Some(count) = self.interim.checked_add(1) else {
-                return Poll::Ready(Err(Http2ExchangeError::Protocol("too_many_interim_responses")));
+                return Poll::Ready(Err(ExchangeError::Protocol("too_many_interim_responses")));
             };
             self.interim = count;
-            return Poll::Ready(Ok(Http2ResponseHead::Interim(interim)));
+            return Poll::Ready(match interim.status() {
+                // Not allowed in HTTP/2 (RFC 9113 §8.6), and an HTTP/1.1 client would take it for an accepted upgrade.
+                StatusCode::SWITCHING_PROTOCOLS => Err(ExchangeError::Protocol("switching_protocols")),
+                status => Ok(ReceivedHead::Interim(status, interim.headers().into())),
+            });
         }
         match Pin::new(response).poll(cx) {
             Poll::Ready(Ok(response)) => {
@@ -287,7 +259,7 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http2Exchange<B> {
                 } else {
                     self.recv = Some(RecvBody::new(recv, &parts.headers));
                 }
-                Poll::Ready(Ok(Http2ResponseHead::Final(Response::from_parts(parts, ()))))
+                Poll::Ready(Ok(ReceivedHead::Final(parts.into())))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(classify(error))),
             Poll::Pending => Poll::Pending,

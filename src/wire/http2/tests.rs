@@ -14,10 +14,10 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinHandle;
 
-use super::client::{self, Http2Connection, Http2Exchange, Http2ExchangeError, Http2ResponseHead};
+use super::client::{self, Http2Connection, Http2Exchange};
 use super::server::{self, Http2End, Http2Settings};
 use crate::testing::{AnyBody, Raw, Script, Step, collect, reply, run, secs, service, sleep, text};
-use crate::{BodyError, Drain, Inbound, RequestBody, Service, Toolbox};
+use crate::{BodyError, Drain, ExchangeError, Inbound, ReceivedHead, RequestBody, Service, Toolbox};
 use bellwether_net::memory;
 
 fn settings() -> Http2Settings {
@@ -60,13 +60,13 @@ fn get(method: Method, path: &str) -> Request<()> {
     request
 }
 
-async fn last<B>(exchange: &mut Http2Exchange<B>) -> Result<http::Response<()>, Http2ExchangeError>
+async fn last<B>(exchange: &mut Http2Exchange<B>) -> Result<http::Response<()>, ExchangeError>
 where
     B: http_body::Body<Data = Bytes, Error = BodyError> + Unpin,
 {
     loop {
-        if let Http2ResponseHead::Final(head) = poll_fn(|cx| exchange.poll_answer(cx)).await? {
-            return Ok(head);
+        if let ReceivedHead::Final(head) = poll_fn(|cx| exchange.poll_answer(cx)).await? {
+            return Ok(head.with_body(()));
         }
     }
 }
@@ -89,12 +89,12 @@ async fn ask(
     connection: &Http2Connection,
     method: Method,
     body: AnyBody,
-) -> Result<(StatusCode, HeaderMap, Bytes), Http2ExchangeError> {
+) -> Result<(StatusCode, HeaderMap, Bytes), ExchangeError> {
     let mut exchange = Http2Exchange::start(connection, get(method, "/"), body, false)?;
     let head = last(&mut exchange).await?;
     let content = collect(&mut Content(&mut exchange))
         .await
-        .map_err(Http2ExchangeError::Request)?;
+        .map_err(ExchangeError::Request)?;
     Ok((head.status(), head.headers().clone(), content))
 }
 
@@ -807,7 +807,7 @@ fn a_failing_upload_is_the_requests_fault() {
         let mut exchange = Http2Exchange::start(&connection, get(Method::POST, "/"), body, false).unwrap();
         assert!(matches!(
             last(&mut exchange).await,
-            Err(Http2ExchangeError::Request(BodyError::Truncated))
+            Err(ExchangeError::Request(BodyError::Truncated))
         ));
         exchange.time_out();
         assert!(connection.has_room());
