@@ -190,11 +190,19 @@ impl Streaming {
         hint
     }
 
+    /// Stops the idle timeout until the next wait for the endpoint. The longest duration stays.
+    fn stop_waiting(&mut self, request: &RequestCx) {
+        if std::mem::take(&mut self.waiting) {
+            match self.ends {
+                Some((ends, _)) => request.time.timer.set(ends),
+                None => request.time.timer.clear(),
+            }
+        }
+    }
+
     /// Records that more of the response has come.
     fn progressed(&mut self, request: &mut RequestCx) {
-        if std::mem::take(&mut self.waiting) {
-            rearm(self.ends, request);
-        }
+        self.stop_waiting(request);
         if request.seats.may_be_stream && request.age() > LASTING {
             request.reclassify_as_stream();
             self.attempt.lasts();
@@ -398,15 +406,18 @@ impl Body {
                 let (reason, what) = why_broken(request, &error);
                 Poll::Ready(Some(self.fail(reason, what)))
             }
-            Poll::Pending => match streaming.poll_limit(request, task) {
-                Poll::Ready(limit) => {
-                    request.time.reached.set(Some(limit));
-                    let told = self.fail(limit.reason(), "the time for this answer is over");
-                    Poll::Ready(Some(told))
-                }
-                Poll::Pending => Poll::Pending,
-            },
+            Poll::Pending => streaming
+                .poll_limit(request, task)
+                .map(|limit| Some(self.time_out(limit))),
         }
+    }
+
+    /// Ends the response because a time limit is reached.
+    fn time_out(&mut self, limit: TimeLimit) -> Result<Frame<Bytes>, BodyError> {
+        if let Some(request) = &self.cx {
+            request.time.reached.set(Some(limit));
+        }
+        self.fail(limit.reason(), "the time for this answer is over")
     }
 }
 
@@ -489,6 +500,18 @@ impl Content for Body {
         Some(spliced)
     }
 
+    fn poll_overdue(&mut self, task: &mut Context<'_>) -> Poll<()> {
+        match (&mut self.kind, &self.cx) {
+            (BodyKind::Compressed(compressed), _) => compressed.inner.poll_overdue(task),
+            (BodyKind::Upstream(streaming), Some(request)) if let Some((_, most)) = streaming.ends => {
+                streaming.stop_waiting(request);
+                let expired = request.time.timer.poll_expired(task);
+                expired.map(|()| drop(self.time_out(TimeLimit::MaxDuration(most))))
+            }
+            _ => Poll::Pending,
+        }
+    }
+
     fn unread(&mut self) {
         if let BodyKind::Compressed(compressed) = &mut self.kind {
             compressed.inner.unread();
@@ -508,14 +531,6 @@ impl Content for Body {
 const LASTING: Duration = Duration::from_secs(10);
 /// Time after its head at which a response counts as a success for an ejected endpoint.
 const VERDICT: Duration = Duration::from_secs(10);
-
-/// Restarts the timer after progress: the next wait sets the idle timeout again; the longest duration stays.
-fn rearm(ends: Option<(Moment, Duration)>, request: &RequestCx) {
-    match ends {
-        Some((ends, _)) => request.time.timer.set(ends),
-        None => request.time.timer.clear(),
-    }
-}
 
 impl Drop for Body {
     fn drop(&mut self) {

@@ -155,6 +155,11 @@ pub trait Content: Body<Data = Bytes, Error = BodyError> + Unpin {
     /// Called when the client is cut off because it has read nothing for [`Reply::idle`].
     fn unread(&mut self) {}
 
+    /// Polled while the client has no room for more. Ready if the message may take no longer; it has failed then.
+    fn poll_overdue(&mut self, _: &mut Context<'_>) -> Poll<()> {
+        Poll::Pending
+    }
+
     /// Takes the next bytes without copying them, if that is possible right now. Otherwise the caller polls for a frame.
     fn splice(&mut self) -> Option<Spliced> {
         None

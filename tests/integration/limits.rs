@@ -296,6 +296,35 @@ async fn an_exchange_lasts_so_long_and_no_longer() {
 }
 
 #[tokio::test]
+async fn the_longest_duration_also_ends_a_response_that_waits_for_its_client() {
+    let upstream = Upstream::each(|mut peer| async move {
+        peer.request().await?;
+        peer.send(b"HTTP/1.1 200 OK\r\ncontent-length: 1000000000000\r\n\r\n")
+            .await?;
+        let block = vec![b'x'; 1 << 20];
+        loop {
+            peer.send(&block).await?;
+        }
+    });
+    let route = "    max_duration: 2s\n    idle_timeout: 1h\n";
+    let proxy = proxy(&with(route, "", &[upstream.address()])).await;
+    let mut http1 = Client::connect(proxy.web()).await;
+    http1.send(request("GET", "/1", "", b"")).await;
+    let mut http2 = H2::connect(proxy.web()).await;
+    let head = http::Request::get(crate::support::h2::uri("/2"))
+        .body(())
+        .expect("a request");
+    let _unread = http2.start(head, true).await;
+    for path in ["/1", "/2"] {
+        assert_eq!(
+            proxy.logged(|line| line["path"] == path).await["reason"],
+            "max_duration"
+        );
+    }
+    eventually("the upstream's connections end", || upstream.open() == 0).await;
+}
+
+#[tokio::test]
 async fn refusals_come_in_the_form_that_was_asked_for() {
     let upstream = Upstream::answers(200, "ok");
     let config = format!(

@@ -430,6 +430,9 @@ impl Http1ServerConnection {
                         Filled::Full => {}
                     },
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(gone(error))),
+                    Poll::Pending if filled == Filled::Full && body.poll_overdue(cx).is_ready() => {
+                        return Poll::Ready(Err(Http1End::AnswerFailed(BodyError::Unread)));
+                    }
                     Poll::Pending => {
                         let Some(idle) = *idle else { return Poll::Pending };
                         let written = shared.output.borrow().written;

@@ -512,6 +512,9 @@ impl<S: Service> ServedStream<S> {
         let mut stall = Stall::default();
         let result = poll_fn(|cx| match pump.poll(cx) {
             Poll::Ready(result) => Poll::Ready(result),
+            Poll::Pending if pump.shut && pump.body.poll_overdue(cx).is_ready() => {
+                Poll::Ready(Err(PumpError::Body(BodyError::Unread)))
+            }
             Poll::Pending => {
                 // While the window is full, nothing else notices that the client has stopped reading.
                 let Some(idle) = idle.filter(|_| pump.shut) else {
