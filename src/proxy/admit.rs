@@ -52,18 +52,18 @@ pub(super) fn admit(
     if danger.level >= OverloadLevel::High && !danger.admits(cx.priority, &mut cx.worker.rng.borrow_mut()) {
         return Err(overloaded(cx));
     }
-
-    /// Refuses a request because the process is overloaded.
-    fn overloaded(cx: &mut RequestCx) -> Reason {
-        // Jitter, so that clients do not all return at once.
-        let jitter = cx.worker.rng.borrow_mut().unit();
-        cx.refusal.retry_after = Some(Duration::from_secs_f64(1.0 + jitter));
-        shed(cx, ShedScope::Process, ShedReason::Overload)
-    }
     cx.seats.route = route
         .seat(request_class(entered), cx.priority)
         .ok_or_else(|| shed(cx, ShedScope::Route, ShedReason::Overflow))?;
     Ok(())
+}
+
+/// Refuses a request because the process is overloaded.
+fn overloaded(cx: &mut RequestCx) -> Reason {
+    // Jitter, so that clients do not all return at once.
+    let jitter = cx.worker.rng.borrow_mut().unit();
+    cx.refusal.retry_after = Some(Duration::from_secs_f64(1.0 + jitter));
+    shed(cx, ShedScope::Process, ShedReason::Overload)
 }
 
 /// Injects the delay or the failure that the route is configured for. The delay does not count for the timeout.

@@ -189,29 +189,19 @@ impl AttemptGuard {
             self.asked = now;
         }
         self.rtt = Some(now.since(self.asked));
-        let load = &self.cluster.endpoints[self.index].state.load;
+        let state = &self.cluster.endpoints[self.index].state;
         if !std::mem::replace(&mut self.is_waiting, false) {
-            load.wait(now);
+            state.load.wait(now);
         }
-        load.heard(now);
+        state.load.heard(now);
         self.code = status.as_u16();
-        let (ending, hint) = match when.of_status(status, None) {
-            AttemptOutcome::Success | AttemptOutcome::Slow => (Ending::Answered, None),
-            // A Bellwether between this one and the endpoint said so for itself.
-            _ if headers.has(HeaderFlags::OURS) && headers.contains_key(REJECTED) => {
-                (Ending::RefusedFurtherOn, None)
-            }
-            _ => match when.of_status(status, self.hint(headers, now)) {
-                AttemptOutcome::Pushback(hint) => (Ending::AskedForLess, hint),
-                _ => (Ending::AnsweredFailure, None),
-            },
-        };
-        (self.ending, self.hint) = (ending, hint);
+        let outcome = when.of_status(status, None);
         // A head is a sign of life, however long its body takes.
-        self.cluster.endpoints[self.index]
-            .state
-            .last_response
-            .record(when.of_status(status, None), now);
+        state.last_response.record(outcome, now);
+        (self.ending, self.hint) = match outcome {
+            AttemptOutcome::Success | AttemptOutcome::Slow => (Ending::Answered, None),
+            _ => self.failure_in(status, headers, when, now),
+        };
         if headers.has(HeaderFlags::GRPC)
             && let Some(code) = grpc::GrpcCode::of(headers)
         {
@@ -228,6 +218,24 @@ impl AttemptGuard {
             }
             Ending::AskedForLess => self.adapt(LimitSample::Failed, now),
             _ => {}
+        }
+    }
+
+    /// Ending of a response whose status is no success, and the wait that it asks for.
+    fn failure_in(
+        &self,
+        status: StatusCode,
+        headers: &Headers,
+        when: &FailureWhen,
+        now: Moment,
+    ) -> (Ending, Option<Duration>) {
+        // A Bellwether between this one and the endpoint said so for itself.
+        if headers.contains_key(REJECTED) {
+            return (Ending::RefusedFurtherOn, None);
+        }
+        match when.of_status(status, self.hint(headers, now)) {
+            AttemptOutcome::Pushback(hint) => (Ending::AskedForLess, hint),
+            _ => (Ending::AnsweredFailure, None),
         }
     }
 

@@ -451,7 +451,6 @@ impl http_body::Body for Body {
                 if let Some(request) = &mut this.cx {
                     request.record.bytes_out = content.len() as u64;
                 }
-                this.kind = BodyKind::Done;
                 this.complete();
                 Poll::Ready(Some(Ok(Frame::data(content))))
             }

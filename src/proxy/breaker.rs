@@ -8,7 +8,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use bellwether_core::blame::{Ending, blame};
-use bellwether_core::breaker::{BreakerState, Permit, Traits};
+use bellwether_core::breaker::{BreakerState, Permit, Traits, Transition};
 use bellwether_core::{AttemptOutcome, Moment, Origin, Reason};
 use http::Method;
 
@@ -47,35 +47,36 @@ impl RequestCx {
 
     /// Asks the breaker for permission.
     pub(super) fn ask_breaker(&mut self, guards: &Guards) -> Result<(), Reason> {
-        let active_breaker = guards.of(self.operation());
-        let worker = &self.worker;
+        let (active_breaker, worker) = (guards.of(self.operation()), &self.worker);
         let now = worker.tools.wheel.recent();
-        let generation = self.view.snapshot.generation;
-        if active_breaker.breaker.state() != BreakerState::Closed
-            && let Some(cluster) = self.cluster.and_then(|id| self.view.snapshot.cluster(id))
+        if active_breaker.breaker.state() != BreakerState::Closed {
+            self.pass_sign_of_life(active_breaker, now);
+        }
+        let changed = |change: &Transition| self.report_change(active_breaker, change);
+        let rng = &mut worker.rng.borrow_mut();
+        let admitted = active_breaker.admit(&|| self.traits(), worker.id, now, rng, changed);
+        self.breaker.permit = Some(admitted.map_err(|left| {
+            // The header has whole seconds, and 0 would mean at once.
+            self.refusal.retry_after = Some(left.max(Duration::from_secs(1)));
+            Reason::BreakerOpen
+        })?);
+        self.breaker.verdict = VerdictAt::Head;
+        Ok(())
+    }
+
+    /// Tells a breaker that is not closed when its cluster last showed that it works.
+    fn pass_sign_of_life(&self, active_breaker: &ActiveBreaker, now: Moment) {
+        if let Some(cluster) = self.cluster.and_then(|id| self.view.snapshot.cluster(id))
             && let Some(change) = active_breaker.breaker.heed(cluster.last_sign_of_life(), now)
         {
-            active_breaker.changed(worker.id, &worker.events, generation, &change);
+            self.report_change(active_breaker, &change);
         }
-        let admitted = active_breaker.admit(
-            &|| self.traits(),
-            worker.id,
-            now,
-            &mut worker.rng.borrow_mut(),
-            |change| active_breaker.changed(worker.id, &worker.events, generation, change),
-        );
-        match admitted {
-            Ok(permit) => {
-                self.breaker.permit = Some(permit);
-                self.breaker.verdict = VerdictAt::Head;
-                Ok(())
-            }
-            Err(left) => {
-                // The header has whole seconds, and 0 would mean at once.
-                self.refusal.retry_after = Some(left.max(Duration::from_secs(1)));
-                Err(Reason::BreakerOpen)
-            }
-        }
+    }
+
+    /// Logs and counts a change of a breaker's state.
+    fn report_change(&self, active_breaker: &ActiveBreaker, change: &Transition) {
+        let worker = &self.worker;
+        active_breaker.changed(worker.id, &worker.events, self.view.snapshot.generation, change);
     }
 
     /// True if the request is a probe of a half-open breaker: it is sent once, and never copied.
@@ -175,14 +176,13 @@ impl RequestCx {
             Some(slow) if self.waited_for_service(now) > slow => self.slow_outcome(active_breaker, outcome),
             _ => outcome,
         };
-        let worker = &self.worker;
         let who = || self.traits();
-        let mut rng = worker.rng.borrow_mut();
+        let mut rng = self.worker.rng.borrow_mut();
         let breaker = &active_breaker.breaker;
         let change = breaker.record(&active_breaker.settings, permit, outcome, &who, now, &mut rng);
         drop(rng);
         if let Some(change) = &change {
-            active_breaker.changed(worker.id, &worker.events, self.view.snapshot.generation, change);
+            self.report_change(active_breaker, change);
         }
     }
 

@@ -87,10 +87,7 @@ impl<'a> ResponseWriter<'a> {
         } = answered;
         record(cx, &head, &mut rest);
         let switched = self.upgrade.filter(|_| upgrade::is_accepted(cx, &head));
-        let protocol = match switched {
-            Some(_) => head.headers.get(header::UPGRADE).map(ValueRef::to_value),
-            None => None,
-        };
+        let protocol = switched.and_then(|_| head.headers.get(header::UPGRADE).map(ValueRef::to_value));
         if cx.seats.route.is_some() || cx.seats.cluster.is_some() || self.cluster.is_limited() {
             admit::may_last(cx, &head.headers, &mut rest.attempt);
         }

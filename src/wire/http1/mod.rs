@@ -120,10 +120,8 @@ impl BodyDecoder {
     fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, BodyError> {
         match self {
             Self::Done | Self::Spent => Ok(None),
+            Self::Length(_) | Self::UntilClose if input.is_empty() => Ok(None),
             Self::Length(left) => {
-                if input.is_empty() {
-                    return Ok(None);
-                }
                 let take = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());
                 *left -= take as u64;
                 if *left == 0 {
@@ -131,21 +129,29 @@ impl BodyDecoder {
                 }
                 Ok(Some(Frame::data(input.split_to(take).freeze())))
             }
-            Self::Chunked(decoder) => match decoder.decode(input) {
-                Ok(None) => Ok(None),
-                Ok(Some(chunked::ChunkedData::Data(data))) => Ok(Some(Frame::data(data))),
-                Ok(Some(chunked::ChunkedData::End(trailers))) => {
-                    // A forbidden trailer is either a mistake or an attempt at request smuggling.
-                    *self = if decoder.dropped_trailers() > 0 {
-                        Self::Spent
-                    } else {
-                        Self::Done
-                    };
-                    Ok(trailers.map(Frame::trailers))
-                }
-                Err(error) => Err(BodyError::Malformed(error.name())),
-            },
-            Self::UntilClose => Ok((!input.is_empty()).then(|| Frame::data(input.split().freeze()))),
+            Self::Chunked(_) => self.decode_chunk(input),
+            Self::UntilClose => Ok(Some(Frame::data(input.split().freeze()))),
+        }
+    }
+
+    /// Returns the next data of a chunked message, or its trailers.
+    fn decode_chunk(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, BodyError> {
+        let Self::Chunked(decoder) = self else {
+            return Ok(None);
+        };
+        match decoder.decode(input) {
+            Ok(None) => Ok(None),
+            Ok(Some(chunked::ChunkedData::Data(data))) => Ok(Some(Frame::data(data))),
+            Ok(Some(chunked::ChunkedData::End(trailers))) => {
+                // A forbidden trailer is either a mistake or an attempt at request smuggling.
+                *self = if decoder.dropped_trailers() > 0 {
+                    Self::Spent
+                } else {
+                    Self::Done
+                };
+                Ok(trailers.map(Frame::trailers))
+            }
+            Err(error) => Err(BodyError::Malformed(error.name())),
         }
     }
 
@@ -157,27 +163,33 @@ impl BodyDecoder {
         input: &mut BytesMut,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         loop {
-            match self.decode(input) {
-                Ok(Some(frame)) => return Poll::Ready(Some(Ok(frame))),
-                Ok(None) if self.is_done() => return Poll::Ready(None),
-                Ok(None) => {}
-                Err(error) => return Poll::Ready(Some(Err(error))),
+            let frame = self.decode(input)?;
+            if frame.is_some() || self.is_done() {
+                return Poll::Ready(frame.map(Ok));
             }
             match ready!(poll_fill(cx, io, input, self.want())) {
-                Ok(0) if matches!(self, Self::UntilClose) => {
-                    *self = Self::Done;
-                    return Poll::Ready(None);
-                }
-                Ok(0) => return Poll::Ready(Some(Err(BodyError::Truncated))),
-                Ok(_) => {}
-                Err(error) => {
-                    return Poll::Ready(Some(Err(match error.kind() {
-                        io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof => BodyError::Truncated,
-                        _ => BodyError::Io(error),
-                    })));
-                }
+                Ok(1..) => {}
+                Ok(0) => return Poll::Ready(self.closed().err().map(Err)),
+                Err(error) => return Poll::Ready(Some(Err(read_error(error)))),
             }
         }
+    }
+
+    /// Handles the end of the connection, which completes only a message without framing.
+    fn closed(&mut self) -> Result<(), BodyError> {
+        let Self::UntilClose = self else {
+            return Err(BodyError::Truncated);
+        };
+        *self = Self::Done;
+        Ok(())
+    }
+}
+
+/// Error of a body whose connection could not be read.
+fn read_error(error: io::Error) -> BodyError {
+    match error.kind() {
+        io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof => BodyError::Truncated,
+        _ => BodyError::Io(error),
     }
 }
 

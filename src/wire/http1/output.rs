@@ -175,6 +175,18 @@ impl Output {
         }
     }
 
+    /// Removes `count` written bytes from the front.
+    fn advance(&mut self, count: usize) {
+        let flat = count.min(self.flat.len());
+        self.flat.advance(flat);
+        let chunk = (count - flat).min(self.chunk.len());
+        self.chunk.advance(chunk);
+        if self.chunk.is_empty() {
+            self.chunk = Bytes::new();
+        }
+        self.tail = self.tail.get(count - flat - chunk..).unwrap_or_default();
+    }
+
     /// Writes everything to `io` and flushes it.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>, io: &mut Io) -> Poll<io::Result<()>> {
         while !self.flat.is_empty() || !self.chunk.is_empty() || !self.tail.is_empty() {
@@ -196,16 +208,9 @@ impl Output {
             if count == self.flat.len() {
                 // Unlike advancing, this keeps the whole buffer for the next message.
                 self.flat.clear();
-                continue;
+            } else {
+                self.advance(count);
             }
-            let flat = count.min(self.flat.len());
-            self.flat.advance(flat);
-            let chunk = (count - flat).min(self.chunk.len());
-            self.chunk.advance(chunk);
-            if self.chunk.is_empty() {
-                self.chunk = Bytes::new();
-            }
-            self.tail = self.tail.get(count - flat - chunk..).unwrap_or_default();
         }
         while !self.spliced.is_empty() {
             self.written += ready!(self.spliced.poll_write(cx, io))? as u64;
