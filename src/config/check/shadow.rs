@@ -10,7 +10,7 @@ use super::super::diagnostic::{Diagnostic, Diagnostics};
 use super::super::listener::Direction;
 use super::super::route::{Route, RouteMatch, ValueMatch};
 use super::super::table::{Many, Map, Sp, clip};
-use super::candidates::EarlierRoutes;
+use super::candidates::{EarlierRoutes, matches_every_path};
 
 /// Number of routes above which the check is skipped, because routes that differ only in a condition without an index
 /// are compared each with each.
@@ -166,11 +166,7 @@ fn host(early: &str, late: &str) -> bool {
 
 fn path(early: &RouteMatch, late: &RouteMatch) -> bool {
     if let Some(regex) = &early.path_regex {
-        let all = matches!(
-            regex.value.0.as_str(),
-            ".*" | "/.*" | "^.*$" | "^/.*$" | "^/.*" | "^.*"
-        );
-        return all
+        return matches_every_path(&regex.0)
             || late
                 .path_regex
                 .as_ref()
@@ -258,11 +254,16 @@ mod tests {
                 "path_prefix: /a/,",
                 "path_prefix: [/c, /a],",
                 "path_regex: '/.*',",
+                "path_regex: '/a.+',",
                 "grpc: { service: a.B },",
             ] {
                 for headers in [
                     "",
                     "headers: { a: b }",
+                    "headers: { a: { regex: b } }",
+                    "query: { a: b }",
+                    "query: { c: { prefix: d }, a: b }",
+                    "query: { a: { present: true } }",
                     "headers: { c: d, A: b }",
                     "headers: { a: { present: true } }",
                 ] {
@@ -286,6 +287,10 @@ mod tests {
             "host: b.c, path_prefix: /a/N",
             "grpc: { service: a.SN }",
             "headers: { a: vN }",
+            "headers: { a: { prefix: vN } }",
+            "path_regex: '/N/.+'",
+            "query: { a: vN }",
+            "query: { a: { regex: vN } }",
         ] {
             let [early, late] = ["1", "12"].map(|number| matches(&[&condition.replace('N', number)]));
             let mut known = EarlierRoutes::default();
