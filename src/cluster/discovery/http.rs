@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::entry::{self, EndpointList};
 use super::event::{DiscoveryEvent, SourceKind, Task};
 use super::keep::{self, MemberKeeper, QueryInterval, SourceAnswer};
+use super::pacing::ServerPace;
 use crate::http_client::{HttpClient, read_body};
 use crate::remote::dial;
 use bellwether_net::Address;
@@ -83,8 +84,11 @@ pub async fn run(settings: HttpSourceSettings, task: Task) {
     let mut keeper = MemberKeeper::default();
     let mut known = None;
     let mut told = None;
+    let pace = ServerPace::of(&settings.authority);
     loop {
-        let asked = tokio::time::timeout(settings.timeout, ask(&settings, &mut known)).await;
+        let asked = pace
+            .run(|| tokio::time::timeout(settings.timeout, ask(&settings, &mut known)))
+            .await;
         let mut left_out = None;
         let answer = match asked {
             Ok(Ok(list)) => {

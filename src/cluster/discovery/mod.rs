@@ -17,6 +17,7 @@ pub mod fixed;
 pub mod http;
 pub mod keep;
 pub mod kubernetes;
+mod pacing;
 
 pub use self::event::{DiscoveredEndpoint, DiscoveryEvent, MAX_MEMBERS, QueryResult, SourceKind, Task};
 
@@ -36,12 +37,13 @@ pub enum DiscoverySource {
 /// Runs a source until it is cancelled or the receiver of its events is closed.
 pub async fn run(source: DiscoverySource, task: Task) {
     let cancel = task.cancel.clone();
+    // Boxed, so that a task has the size of its own source, and not that of the largest.
     let work = async {
         match source {
-            DiscoverySource::Fixed(settings) => fixed::run(settings, task).await,
-            DiscoverySource::Dns(settings) => dns::run(settings, task).await,
-            DiscoverySource::File(settings, changes) => file::run(settings, changes, task).await,
-            DiscoverySource::Http(settings) => http::run(settings, task).await,
+            DiscoverySource::Fixed(settings) => Box::pin(fixed::run(settings, task)).await,
+            DiscoverySource::Dns(settings) => Box::pin(dns::run(settings, task)).await,
+            DiscoverySource::File(settings, changes) => Box::pin(file::run(settings, changes, task)).await,
+            DiscoverySource::Http(settings) => Box::pin(http::run(settings, task)).await,
         }
     };
     tokio::select! {
