@@ -55,13 +55,19 @@ impl Checker {
                 self.count(Label::Suppressed);
             } else {
                 let timeout = pace.timeout(self.control_cx.score());
+                let check = probe::check_again(
+                    &self.target,
+                    &self.settings,
+                    &self.state.checks_need_http2,
+                    timeout,
+                );
                 let checked = tokio::select! {
                     biased;
                     () = cancel.cancelled() => {
                         self.count(Label::Cancelled);
                         return;
                     }
-                    checked = probe::check(&self.target, &self.settings, timeout) => checked,
+                    checked = check => checked,
                 };
                 self.conclude(&checked);
             }

@@ -18,7 +18,7 @@ use super::control_cx::ControlContext;
 use bellwether_cluster::heartbeat::HeartbeatSettings;
 use bellwether_cluster::outliers::EventContext;
 use bellwether_cluster::probe::{self, CheckOutcome, CheckTarget};
-use bellwether_cluster::{Cluster, Endpoint};
+use bellwether_cluster::{Cluster, Endpoint, EndpointState};
 
 /// Task that watches one cluster.
 pub(super) struct Watcher {
@@ -50,9 +50,9 @@ impl Watcher {
                     }
                 }
                 _ = ticks.tick() => {
-                    for (id, target) in self.look() {
-                        if probed.insert(id) {
-                            probes.spawn(ask(id, target, self.question.clone(), self.timeout()));
+                    for (state, target) in self.look() {
+                        if probed.insert(state.id) {
+                            probes.spawn(ask(state, target, self.question.clone(), self.timeout()));
                         }
                     }
                 }
@@ -61,14 +61,14 @@ impl Watcher {
     }
 
     /// Judges the silence of all endpoints, and returns those that must be probed.
-    fn look(&self) -> Vec<(u64, CheckTarget)> {
+    fn look(&self) -> Vec<(Arc<EndpointState>, CheckTarget)> {
         let look = |cluster: &Cluster, event_cx: EventContext<'_>| {
             cluster.judge_silence(&self.settings, event_cx);
             let target = |(index, endpoint): (usize, &Endpoint)| {
                 if !cluster.is_probed(index, &self.settings, event_cx.now) {
                     return None;
                 }
-                Some((endpoint.state.id, CheckTarget::of(cluster, endpoint)))
+                Some((Arc::clone(&endpoint.state), CheckTarget::of(cluster, endpoint)))
             };
             cluster.endpoints.iter().enumerate().filter_map(target).collect()
         };
@@ -86,20 +86,24 @@ impl Watcher {
 
 /// Probes an endpoint; true if it gave any sign of life.
 async fn ask(
-    id: u64,
+    state: Arc<EndpointState>,
     target: CheckTarget,
     question: Option<Arc<probe::CheckSettings>>,
     timeout: Duration,
 ) -> (u64, bool) {
     let outcome = match &question {
-        Some(question) => probe::check(&target, question, timeout).await.outcome,
+        Some(question) => {
+            probe::check_again(&target, question, &state.checks_need_http2, timeout)
+                .await
+                .outcome
+        }
         None => probe::connect(&target, timeout).await,
     };
     let is_alive = match outcome {
         CheckOutcome::Pass | CheckOutcome::Unexpected(_) => true,
         CheckOutcome::Refused(_) | CheckOutcome::Broken(_) | CheckOutcome::Timeout => false,
     };
-    (id, is_alive)
+    (state.id, is_alive)
 }
 
 /// Shortest interval, so that no configuration can cause a busy loop.

@@ -100,10 +100,12 @@ pub struct EndpointState {
     pub recent: Recent,
     /// Results of active health checks; `None` without checks.
     pub checks: Mutex<Option<Checks>>,
+    /// True while health checks pass over HTTP/2, after the endpoint has refused one over HTTP/1.1.
+    pub checks_need_http2: AtomicBool,
     /// Heartbeats and response headers in which the endpoint reported its own state.
-    pub beats: Mutex<Beats>,
+    pub beats: LazyLock<Box<Mutex<Beats>>>,
     /// Detector of missing signs of life.
-    pub(super) watched: Mutex<Watched>,
+    pub(super) watched: LazyLock<Box<Mutex<Watched>>>,
     /// Greatest number of concurrent requests that the endpoint has asked for; `u32::MAX` if it has not.
     most: AtomicU32,
     tallies: VersionedState<EndpointStats>,
@@ -202,8 +204,9 @@ impl EndpointState {
             ejection: Arc::default(),
             recent: Recent::new(),
             checks: Mutex::default(),
-            beats: Mutex::default(),
-            watched: Mutex::default(),
+            checks_need_http2: AtomicBool::new(false),
+            beats: LazyLock::default(),
+            watched: LazyLock::default(),
             most: AtomicU32::new(u32::MAX),
             tallies: VersionedState::default(),
             breakers: VersionedState::default(),

@@ -41,6 +41,7 @@ mod guesses;
 mod h1;
 mod h2;
 mod health;
+mod health_http2;
 mod hostile;
 mod hygiene;
 mod kubernetes;

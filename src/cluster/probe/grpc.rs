@@ -9,8 +9,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use h2::RecvStream;
 use h2::client::SendRequest;
 use http::header::{CONTENT_TYPE, TE, USER_AGENT};
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 
+use super::http2::{self, broken};
 use super::outcome::{CheckOutcome, Checked};
 use super::settings::MAX_BODY;
 use bellwether_message::grpc::GrpcCode;
@@ -72,26 +73,12 @@ pub(crate) async fn call(
     request
         .headers_mut()
         .extend(fields.map(|(name, value)| (name.clone(), value.clone())));
-    let (mut send, mut connection) = h2::client::Builder::new()
-        .enable_push(false)
-        .max_header_list_size(16 * 1024)
-        .handshake::<_, Bytes>(io)
-        .await
-        .map_err(broken)?;
-    let exchange = exchange(&mut send, request, call);
-    tokio::pin!(exchange);
-    tokio::select! {
-        outcome = &mut exchange => outcome,
-        ended = &mut connection => match ended {
-            Ok(()) => exchange.await,
-            Err(error) => Err(broken(error)),
-        },
-    }
+    http2::with_connection(io, |send| exchange(send, request, call)).await
 }
 
 /// Sends the request, and reads the response to its end.
 async fn exchange(
-    send: &mut SendRequest<Bytes>,
+    mut send: SendRequest<Bytes>,
     request: Request<()>,
     call: Call<'_>,
 ) -> Result<GrpcReply, CheckOutcome> {
@@ -144,16 +131,9 @@ async fn whole(content: &mut RecvStream, most: usize) -> Result<Bytes, CheckOutc
 }
 
 fn request(host: &str, is_tls: bool, path: &str) -> Result<Request<()>, CheckOutcome> {
-    let scheme = if is_tls { "https" } else { "http" };
-    let uri = Uri::builder()
-        .scheme(scheme)
-        .authority(host)
-        .path_and_query(path)
-        .build()
-        .map_err(|_error| CheckOutcome::Broken(format!("`{host}` cannot be asked for `{path}`").into()))?;
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
-    *request.uri_mut() = uri;
+    *request.uri_mut() = http2::uri(host, is_tls, path)?;
     *request.version_mut() = Version::HTTP_2;
     for (name, value) in [
         (CONTENT_TYPE, "application/grpc"),
@@ -206,11 +186,6 @@ fn verdict(reply: &GrpcReply) -> Result<CheckOutcome, CheckOutcome> {
             Err(unexpected("the answer is no HealthCheckResponse".to_owned()))
         }
     }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "the shape that `map_err` wants")]
-fn broken(error: h2::Error) -> CheckOutcome {
-    CheckOutcome::Broken(error.to_string().into())
 }
 
 fn unexpected(what: String) -> CheckOutcome {

@@ -7,21 +7,23 @@
 //! Invariant: at most [`MAX_BODY`] bytes of a response body are held.
 
 pub(crate) mod grpc;
+mod http2;
 mod outcome;
 pub(crate) mod settings;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bellwether_core::heartbeat::ReportedState;
 use bytes::{Bytes, BytesMut};
 use http::header::{CONNECTION, HOST, USER_AGENT};
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response, Version};
 use http_body_util::{BodyExt, Full};
 
 pub use self::outcome::{CheckOutcome, Checked};
-pub use self::settings::{CheckKind, CheckSettings, HttpCheck, MAX_BODY};
+pub use self::settings::{CheckKind, CheckSettings, Http2Fallback, HttpCheck, MAX_BODY};
 use super::connect::announce;
 use super::http_client::{HttpClient, Incoming};
 use super::{Cluster, Endpoint};
@@ -64,21 +66,100 @@ pub async fn connect(target: &CheckTarget, timeout: Duration) -> CheckOutcome {
 
 /// Makes one check, with `timeout` as its time limit.
 pub async fn check(target: &CheckTarget, settings: &CheckSettings, timeout: Duration) -> Checked {
+    check_again(target, settings, &AtomicBool::new(false), timeout).await
+}
+
+/// Makes one of a series of checks. `needs_http2` remembers that the endpoint refused HTTP/1.1, for as long as its checks
+/// pass over HTTP/2.
+///
+/// HTTP/1.1 comes first even in a cluster with HTTP/2. Many gRPC servers have their health path only there, and give
+/// every HTTP/2 request to gRPC, whose response says nothing about that path.
+pub async fn check_again(
+    target: &CheckTarget,
+    settings: &CheckSettings,
+    needs_http2: &AtomicBool,
+    timeout: Duration,
+) -> Checked {
+    let usual = || Box::pin(check_over(target, settings, None));
     let checking = async {
-        let dialled = dial(target, settings.port, settings.tls.as_ref(), settings.kind.alpn()).await;
-        let (io, host) = match dialled {
-            Ok(dialled) => dialled,
-            Err(outcome) => return outcome.into(),
+        let Some(fallback) = &settings.http2 else {
+            return usual().await.checked;
         };
-        match &settings.kind {
-            CheckKind::Tcp => CheckOutcome::Pass.into(),
-            CheckKind::Http(check) => ask(io, &host, check).await.unwrap_or_else(Checked::from),
-            CheckKind::Grpc(service) => grpc::ask(io, &host, settings.tls.is_some(), service).await,
+        let over_http2 = || async {
+            let tried = Box::pin(check_over(target, settings, Some(fallback))).await;
+            // Ordering: Relaxed, here and below; a hint whose loss costs one connection.
+            needs_http2.store(tried.checked.outcome == CheckOutcome::Pass, Ordering::Relaxed);
+            tried
+        };
+        if needs_http2.swap(false, Ordering::Relaxed) {
+            over_http2().await.or_else(usual).await
+        } else {
+            usual().await.or_else(over_http2).await
         }
     };
     tokio::time::timeout(timeout, checking)
         .await
         .unwrap_or(CheckOutcome::Timeout.into())
+}
+
+/// Result of a check over one protocol.
+struct ProtocolResult {
+    checked: Checked,
+    /// True if the check failed in the way it does when the endpoint does not speak the protocol.
+    is_misunderstood: bool,
+}
+
+impl ProtocolResult {
+    /// Returns the result of the other protocol instead, if the endpoint understands only that one.
+    async fn or_else<F: Future<Output = Self>>(self, other: impl FnOnce() -> F) -> Checked {
+        if !self.is_misunderstood {
+            return self.checked;
+        }
+        let other = other().await;
+        if other.is_misunderstood {
+            self.checked
+        } else {
+            other.checked
+        }
+    }
+}
+
+impl From<CheckOutcome> for ProtocolResult {
+    fn from(outcome: CheckOutcome) -> Self {
+        Self {
+            is_misunderstood: matches!(outcome, CheckOutcome::Broken(_)),
+            checked: outcome.into(),
+        }
+    }
+}
+
+/// Makes a check on one connection: over HTTP/2 if `fallback` is given, otherwise over the protocol of its kind.
+async fn check_over(
+    target: &CheckTarget,
+    settings: &CheckSettings,
+    fallback: Option<&Http2Fallback>,
+) -> ProtocolResult {
+    let (tls, alpn) = match fallback {
+        Some(fallback) => (fallback.tls.as_ref(), &[Alpn::Http2][..]),
+        None => (settings.tls.as_ref(), settings.kind.alpn()),
+    };
+    let checking = async {
+        let (io, host) = dial(target, settings.port, tls, alpn).await?;
+        let check = match &settings.kind {
+            CheckKind::Tcp => return Ok(CheckOutcome::Pass.into()),
+            CheckKind::Grpc(service) => {
+                return Ok(grpc::ask(io, &host, tls.is_some(), service).await.outcome.into());
+            }
+            CheckKind::Http(check) => check,
+        };
+        let request = request(&host, check)?;
+        let response = match fallback {
+            Some(_) => http2::ask(io, tls.is_some(), request, check).await?,
+            None => ask(io, request, check).await?,
+        };
+        Ok(judge(&response, check))
+    };
+    checking.await.unwrap_or_else(CheckOutcome::into)
 }
 
 /// Sends one HTTP/1.1 request and returns the whole response, with at most `most` bytes of content, within `timeout`.
@@ -217,28 +298,45 @@ fn with_own_headers<B>(mut request: Request<B>, host: &str) -> Result<Request<B>
     Ok(request)
 }
 
-async fn ask(io: Io, host: &str, check: &HttpCheck) -> Result<Checked, CheckOutcome> {
-    let mut request = Request::new(Full::default());
+fn request(host: &str, check: &HttpCheck) -> Result<Request<()>, CheckOutcome> {
+    let mut request = Request::new(());
     *request.method_mut() = check.method.clone();
     *request.uri_mut() = check.path.clone();
     request.headers_mut().clone_from(&check.headers);
+    with_own_headers(request, host)
+}
+
+/// Sends the request of a check over HTTP/1.1. Returns the response with the beginning of its body, if the check needs that.
+async fn ask(io: Io, request: Request<()>, check: &HttpCheck) -> Result<Response<BytesMut>, CheckOutcome> {
     let mut client = HttpClient::new(io).await.map_err(broken)?;
-    let response = client
-        .send(with_own_headers(request, host)?)
-        .await
-        .map_err(broken)?;
+    let response = client.send(request.map(|()| Full::default())).await;
+    let (head, body) = response.map_err(broken)?.into_parts();
+    let body = if check.needs_body(head.status) {
+        beginning(body).await?
+    } else {
+        BytesMut::new()
+    };
+    Ok(Response::from_parts(head, body))
+}
+
+fn judge(response: &Response<BytesMut>, check: &HttpCheck) -> ProtocolResult {
     let word = Some(fail::said(response.headers()).unwrap_or(ReportedState::Up));
-    let status = response.status();
-    let outcome = if !check.expects(status) {
-        CheckOutcome::Unexpected(format!("status {}", status.as_u16()).into())
+    let (status, is_expected) = (response.status().as_u16(), check.expects(response.status()));
+    let outcome = if !is_expected {
+        CheckOutcome::Unexpected(format!("status {status}").into())
     } else if let Some(expected) = &check.expect_body
-        && !expected.is_match(&beginning(response.into_body()).await?)
+        && !expected.is_match(response.body())
     {
-        CheckOutcome::Unexpected(format!("status {}, but the body does not match", status.as_u16()).into())
+        CheckOutcome::Unexpected(format!("status {status}, but the body does not match").into())
     } else {
         CheckOutcome::Pass
     };
-    Ok(Checked { outcome, word })
+    // Some servers that speak only HTTP/2 know enough HTTP/1.1 to refuse it with a status.
+    let refuses_http1 = response.version() != Version::HTTP_2 && matches!(status, 400 | 426 | 505);
+    ProtocolResult {
+        checked: Checked { outcome, word },
+        is_misunderstood: !is_expected && refuses_http1,
+    }
 }
 
 /// Reads up to [`MAX_BODY`] bytes of a body.
@@ -283,6 +381,7 @@ mod tests {
         CheckSettings {
             kind,
             port: None,
+            http2: None,
             tls: None,
             pace: health::HealthSettings::default(),
         }

@@ -20,8 +20,17 @@ pub struct CheckSettings {
     pub port: Option<u16>,
     /// TLS settings, also for [`CheckKind::Tcp`]; ALPN offers only the protocol of the check.
     pub tls: Option<Arc<ClientTls>>,
+    /// Way to endpoints that refuse HTTP/1.1; `None` if the cluster never uses HTTP/2, or the check always does.
+    pub http2: Option<Http2Fallback>,
     /// Intervals and thresholds.
     pub pace: health::HealthSettings,
+}
+
+/// Settings for repeating a check over HTTP/2.
+#[derive(Clone, Debug)]
+pub struct Http2Fallback {
+    /// TLS settings whose ALPN offers HTTP/2.
+    pub tls: Option<Arc<ClientTls>>,
 }
 
 /// Kind of a health check.
@@ -74,6 +83,11 @@ impl HttpCheck {
 }
 
 impl HttpCheck {
+    /// True if the body of a response with this status decides the result.
+    pub(super) fn needs_body(&self, status: StatusCode) -> bool {
+        self.expect_body.is_some() && self.expects(status)
+    }
+
     pub(super) fn expects(&self, status: StatusCode) -> bool {
         self.expect_status
             .iter()

@@ -19,7 +19,7 @@ use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, Protocol};
 use bellwether_config::Sp;
 use bellwether_config::cluster as written;
 use bellwether_config::units::{self, Scalar as _, WordOr};
-use bellwether_net::tls::Alpn;
+use bellwether_net::tls::{Alpn, ClientTls};
 use bellwether_net::{Address, SocketAddress, proxy_protocol};
 use bellwether_route::HashKey;
 
@@ -47,15 +47,12 @@ fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_
     let tls = tls::client(&owner, &cluster.tls, alpn(settings.protocol), cx);
     let check = cluster.health_check.value.as_ref();
     let probe = check
-        .and_then(|check| probe(check, cluster, &owner, cx))
+        .and_then(|check| probe(check, cluster, tls.as_ref(), &owner, cx))
         .map(|settings| ProbePlan::new(Arc::clone(&label), settings));
     let leadership = leader::leadership(&label, cluster, probe.as_ref(), cx);
     let blueprint = Blueprint {
         name: Arc::clone(&label),
-        transport: transport(
-            &settings,
-            tls.as_deref().map(bellwether_net::tls::ClientTls::settings),
-        ),
+        transport: transport(&settings, tls.as_deref().map(ClientTls::settings)),
         policy: policy(cluster.load_balancing.policy.value),
         guards: cx
             .clusters
@@ -471,6 +468,7 @@ fn last_known(
 fn probe(
     written: &written::HealthCheck,
     cluster: &written::Cluster,
+    cluster_tls: Option<&Arc<ClientTls>>,
     owner: &str,
     cx: &mut CompileContext<'_>,
 ) -> Option<probe::CheckSettings> {
@@ -493,7 +491,16 @@ fn probe(
         )?),
         None => None,
     };
+    let may_need_http2 = match cluster.protocol.value {
+        written::UpstreamProtocol::Http1 => false,
+        written::UpstreamProtocol::Auto => tls.is_some(),
+        written::UpstreamProtocol::Http2 => true,
+    };
+    let http2 = (may_need_http2 && kind.alpn() == [Alpn::Http1]).then(|| probe::Http2Fallback {
+        tls: cluster_tls.cloned(),
+    });
     Some(probe::CheckSettings {
+        http2,
         kind,
         port: written
             .port
