@@ -30,7 +30,7 @@ const FORCED_PROBE_SHARE: f64 = 0.05;
 const PUSHBACK_JITTER: f64 = 0.2;
 
 /// The part of a route's `retry` that decides about another attempt.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetryPolicy {
     /// Retries of a request that an endpoint may have executed.
     pub num_retries: u32,
@@ -47,7 +47,7 @@ pub struct RetryPolicy {
 }
 
 /// Failures that a route retries.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[expect(
     clippy::struct_excessive_bools,
     reason = "one per word of `retry_on`, in any combination"

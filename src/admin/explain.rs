@@ -366,7 +366,7 @@ fn found(
     }
     explanation.route = Some(MatchedRoute {
         name: route.name.to_string(),
-        origin: route.origin.to_string(),
+        origin: snapshot.origin(route).to_owned(),
         action,
         timeout_seconds: route.timeout.map(|timeout| timeout.as_secs_f64()),
         retries: route.retry.as_ref().map_or(0, |retry| retry.policy.num_retries),
@@ -585,7 +585,7 @@ fn not_found(
                 .map(|mismatch| settings.describe(mismatch, view));
             Some(Near {
                 route: route.name.to_string(),
-                origin: route.origin.to_string(),
+                origin: snapshot.origin(route).to_owned(),
                 failing: failing.collect(),
             })
         })

@@ -339,10 +339,10 @@ fn wants(settings: &MatchSettings) -> Vec<String> {
 }
 
 impl<'a> RouteView<'a> {
-    fn new(route: &'a Route, snapshot: &'a Snapshot) -> Self {
+    fn new(route: &'a Route, origin: &'a str, snapshot: &'a Snapshot) -> Self {
         Self {
             name: &route.name,
-            origin: &route.origin,
+            origin,
             listeners: Vec::new(),
             wants: Vec::new(),
             action: ActionView::new(&route.action, snapshot),
@@ -364,7 +364,8 @@ pub(super) async fn routes(State(context): State<Arc<AdminContext>>) -> Response
     let mut routes: Vec<_> = snapshot
         .routes
         .iter()
-        .map(|route| RouteView::new(route, &snapshot))
+        .zip(snapshot.origins.iter())
+        .map(|(route, origin)| RouteView::new(route, origin, &snapshot))
         .collect();
     for listener in &snapshot.listeners {
         for (at, index) in listener.routes.iter().enumerate() {
@@ -441,7 +442,7 @@ impl<'a> ClusterView<'a> {
             connect_timeout,
             max_in_flight,
             ..
-        } = &cluster.settings;
+        } = &*cluster.settings;
         Self {
             name: &cluster.name,
             load_balancing: cluster.balancer.policy().name(),

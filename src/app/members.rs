@@ -1,10 +1,11 @@
 //! Application of the results of discovery.
 //!
 //! Publishing a snapshot takes time in proportion to the number of clusters, and at the start every cluster has a result.
-//! So the results that are waiting are published together.
+//! So the results that are waiting are published together, and a pause after each publication lets more of them gather.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::supervisor::{Supervisor, seconds_since_epoch};
 use super::worker::WorkerOrder;
@@ -14,6 +15,9 @@ use bellwether_telemetry::{DiscoveryResult, EventKind, WorkerId};
 
 /// Maximum number of results that wait, and that are published together.
 pub(super) const BATCH: usize = 1024;
+
+/// Pause after a change of members, for each cluster: 0.1 s with 10,000 clusters.
+const PAUSE_PER_CLUSTER: Duration = Duration::from_micros(10);
 
 type ResultsByCluster = BTreeMap<Arc<str>, DiscoveryEvent>;
 
@@ -57,6 +61,8 @@ impl Supervisor {
         for worker in &self.workers {
             worker.send(WorkerOrder::Sweep);
         }
+        let pause = PAUSE_PER_CLUSTER * u32::try_from(next.clusters.len()).unwrap_or(u32::MAX);
+        self.tasks.members_paused_until = Some(tokio::time::Instant::now() + pause);
         let endpoints = |count| format!("{count} endpoint{}", if count == 1 { "" } else { "s" });
         for (name, event) in changes {
             if let Some((before, after)) = before.cluster_named(name).zip(next.cluster_named(name)) {

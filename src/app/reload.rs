@@ -92,7 +92,7 @@ impl Supervisor {
         compile::check_restart_only(&self.plan, &document, &mut diagnostics);
         let (registry, generation) = (&self.registry, current.generation + 1);
         let compiled =
-            scratch::on_own_heap(|| compile::compile(&document, registry, generation, &mut diagnostics));
+            scratch::on_own_heap(|| compile::compile_next(&document, registry, current, &mut diagnostics));
         if let Some(compiled) = &compiled {
             compile::check_same_store(current, &compiled.snapshot, &document, &mut diagnostics);
             copies::check_same_folders(current, &compiled.snapshot, &document, &mut diagnostics);
@@ -100,7 +100,7 @@ impl Supervisor {
         let Some(compiled) = compiled.filter(|_| !diagnostics.has_errors()) else {
             return refused(&diagnostics);
         };
-        if compiled.snapshot.hash == current.hash {
+        if compiled.snapshot.hash == current.hash && compiled.plan.contents == self.plan.contents {
             return report::report(
                 ReloadOutcome::Unchanged,
                 current.generation,

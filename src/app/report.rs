@@ -136,7 +136,7 @@ fn route_line(route: &Route, snapshot: &Snapshot) -> String {
         Action::Forward(Target::Replicated(replicated)) => format!("   {}", replicated.describe()),
         Action::Forward(_) => format!(
             "   {} · timeout {} · {}",
-            retry(route.retry.as_ref()),
+            retry(route.retry.as_deref()),
             duration(route.timeout),
             breaker(&route.breakers, snapshot)
         ),

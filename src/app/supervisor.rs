@@ -101,6 +101,8 @@ pub struct Supervisor {
 pub(super) struct Tasks {
     pub(super) discovery: HashMap<Arc<str>, (DiscoveryTask, CancellationToken)>,
     pub(super) namespaces: NamespaceTasks,
+    /// End of the pause after a change of members.
+    pub(super) members_paused_until: Option<tokio::time::Instant>,
     pub(super) identity: Option<(Arc<WorkloadIdentity>, JoinSet<()>)>,
     pub(super) probes: HashMap<(Arc<str>, SocketAddress), (ProbePlan, probe::CheckTarget, CancellationToken)>,
     pub(super) heartbeats: HashMap<Arc<str>, HeartbeatWatch>,
@@ -205,7 +207,7 @@ impl Supervisor {
                         return ended;
                     }
                 }
-                Some(event) = self.inbox.discovery.recv() => self.discovered(event),
+                Some(event) = next_discovery(&mut self.inbox.discovery, self.tasks.members_paused_until) => self.discovered(event),
                 Some(_) = self.inbox.config_files.recv() => {
                     if self.plan.runtime.watch {
                         self.reload_and_log(ReloadTrigger::File);
@@ -407,7 +409,9 @@ impl Supervisor {
     pub(super) fn publish(&self, next: Arc<Snapshot>) {
         let before = self.cell.load();
         let (new, replaced) = (not_shared(&next, &before), not_shared(&before, &next));
-        self.prepare(&new);
+        // A reload can add health checks or discovery to a cluster that is otherwise unchanged.
+        let is_reload = next.generation != before.generation;
+        self.prepare(if is_reload { &next.clusters } else { &new });
         let members = new.iter().flat_map(|cluster| &cluster.endpoints);
         let listed: HashSet<u64> = members.map(|endpoint| endpoint.state.id).collect();
         let leadership: Vec<_> = new
@@ -528,4 +532,15 @@ fn not_shared(snapshot: &Snapshot, other: &Snapshot) -> Vec<Arc<Cluster>> {
         .filter(|cluster| others.next().is_none_or(|other| !Arc::ptr_eq(cluster, other)))
         .cloned()
         .collect()
+}
+
+/// Waits for the next result of discovery, but at least until the pause has ended.
+async fn next_discovery(
+    results: &mut mpsc::Receiver<discovery::DiscoveryEvent>,
+    paused_until: Option<tokio::time::Instant>,
+) -> Option<discovery::DiscoveryEvent> {
+    if let Some(end) = paused_until {
+        tokio::time::sleep_until(end).await;
+    }
+    results.recv().await
 }

@@ -18,7 +18,7 @@ pub struct ActiveBreaker {
     /// Name in logs and events: `route`, or `cluster/NAME`.
     pub name: Arc<str>,
     /// Conditions to open and to close.
-    pub settings: BreakerSettings,
+    pub settings: Arc<BreakerSettings>,
     /// Time to the response above which an attempt counts as slow.
     pub slow: Option<Duration>,
     /// State that outlives the snapshot.
@@ -33,7 +33,7 @@ pub struct BreakerSpec {
     /// Name of the route that has the breaker for itself; `None` when all routes to the cluster share it.
     pub route: Option<Arc<str>>,
     /// Conditions to open and to close.
-    pub settings: BreakerSettings,
+    pub settings: Arc<BreakerSettings>,
     /// Time to the response above which an attempt counts as slow.
     pub slow: Option<Duration>,
 }

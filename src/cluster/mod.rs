@@ -69,8 +69,8 @@ pub use endpoint::{Endpoint, EndpointState};
 pub struct Cluster {
     /// Name in the configuration.
     pub name: Arc<str>,
-    /// Settings.
-    pub settings: ClusterSettings,
+    /// Settings, shared with clusters that have equal ones.
+    pub settings: Arc<ClusterSettings>,
     /// TLS towards endpoints.
     pub tls: Option<Arc<ClientTls>>,
     /// Fingerprint of the connection settings: when it changes, connections made before are not used any more.
@@ -136,7 +136,8 @@ impl Ask<'_> {
 
 impl Cluster {
     /// True if requests may have to wait for a place in this cluster.
-    pub const fn is_limited(&self) -> bool {
+    #[inline]
+    pub fn is_limited(&self) -> bool {
         self.settings.max_in_flight.is_some()
             || self.settings.max_in_flight_per_endpoint.is_some()
             || self.settings.adaptive.is_some()

@@ -23,7 +23,7 @@ pub enum Protocol {
 }
 
 /// Settings of a cluster.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct ClusterSettings {
     /// Protocol towards endpoints.
     pub protocol: Protocol,
@@ -76,7 +76,7 @@ pub struct ClusterSettings {
 }
 
 /// Settings of a limit that follows response times.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub struct AdaptiveLimit {
     /// Enforcing limits refuse requests; others are only reported.
     pub mode: Mode,

@@ -93,7 +93,7 @@ impl World {
                 leadership: None,
                 guards: Arc::default(),
                 name: "app".into(),
-                settings,
+                settings: Arc::new(settings),
                 tls: None,
                 transport: 0,
                 endpoints: Box::new([endpoint]),

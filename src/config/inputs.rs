@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -22,6 +23,16 @@ impl<T: Clone> FirstAnswers<T> {
     pub(crate) fn get(&self, path: &Path, ask: impl FnOnce(&Path) -> T) -> T {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.entry(path.to_owned()).or_insert_with(|| ask(path)).clone()
+    }
+}
+
+impl<T: Hash> Hash for FirstAnswers<T> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .values()
+            .for_each(|answer| answer.hash(state));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reading of a configuration into a [`Document`]: files, includes, and access to the environment and file system.
 
 use std::collections::HashMap;
+use std::hash::{Hash as _, Hasher};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -58,6 +59,11 @@ pub struct ConfigRecording {
 }
 
 impl ConfigRecording {
+    /// Adds the contents of the included files, and of those in `${file:…}`, to a hash.
+    pub fn hash_contents(&self, state: &mut impl Hasher) {
+        self.reader.inputs.contents.hash(state);
+    }
+
     /// Reads the same document again, even if its files have changed or are gone.
     #[must_use]
     pub fn replay(&self) -> Option<Document> {

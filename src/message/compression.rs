@@ -29,7 +29,7 @@ const MAX_ENCODERS: usize = 256;
 static ENCODERS: AtomicUsize = AtomicUsize::new(0);
 
 /// Compression settings of a route.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct CompressionRules {
     /// Media types in lower case, each with at most one `*`.
     pub types: Vec<String>,

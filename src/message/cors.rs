@@ -8,7 +8,7 @@ use http::{Method, Response, StatusCode, Uri};
 use super::list;
 
 /// CORS settings of a route.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct CorsRules {
     /// Origins as [`origin_pattern`] returns them.
     pub origins: Vec<String>,

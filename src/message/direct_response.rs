@@ -14,7 +14,7 @@ use super::reply;
 use super::template::{Template, TemplateValues, UnknownField};
 
 /// Compiled direct response.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct DirectResponse {
     status: StatusCode,
     body: DirectBody,
@@ -22,7 +22,7 @@ pub struct DirectResponse {
     grpc_status: GrpcCode,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 enum DirectBody {
     Fixed(Bytes),
     Filled(Template),

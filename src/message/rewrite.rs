@@ -12,24 +12,37 @@ use super::path::{self, PathError, Spellings};
 use super::template::{Template, TemplateValues, UnknownField};
 
 /// Rewrite of a route.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rewrite {
     path: Option<PathRewrite>,
     host: Option<Template>,
 }
 
 /// Rewrite of the path.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct PathRewrite(RewriteKind);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 enum RewriteKind {
     Prefix(String),
     Whole(String),
     Regex {
-        regex: meta::Regex,
+        regex: RewriteRegex,
         substitution: Box<[Piece]>,
     },
+}
+
+/// A compiled pattern, which is compared by its text.
+#[derive(Clone, Debug)]
+struct RewriteRegex {
+    text: Box<str>,
+    compiled: meta::Regex,
+}
+
+impl PartialEq for RewriteRegex {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +101,7 @@ impl Rewrite {
             RewriteKind::Prefix(new) => replace_prefix(path, matched_prefix.unwrap_or_default(), new),
             RewriteKind::Whole(new) => new.clone(),
             RewriteKind::Regex { regex, substitution } => {
+                let regex = &regex.compiled;
                 match substitute(regex, substitution, &path.with_slashes())
                     .or_else(|| substitute(regex, substitution, path.one))
                 {
@@ -142,6 +156,10 @@ impl PathRewrite {
             .build_from_hir(&hir)
             .map_err(|error| RewriteError::Pattern(format!("too large once compiled: {error}")))?;
         let substitution = cut(substitution, &regex)?.into();
+        let regex = RewriteRegex {
+            text: pattern.into(),
+            compiled: regex,
+        };
         Ok(Self(RewriteKind::Regex { regex, substitution }))
     }
 }

@@ -13,7 +13,7 @@ use super::session::Keyring;
 const SIGNATURE: usize = 12;
 
 /// Sticky settings of a cluster.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct StickyCookie {
     /// Name of the cookie.
     pub name: String,

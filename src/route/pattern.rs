@@ -4,6 +4,8 @@
 //! unbalanced group could escape from that. The engine has no backtracking: matching is linear in the value. Only the automaton
 //! needs a limit, see below.
 
+use std::sync::Arc;
+
 use regex_automata::meta;
 use regex_syntax::hir::{Hir, HirKind, Look};
 
@@ -12,7 +14,10 @@ const ONE: usize = 1 << 20;
 
 /// Regular expression that must match a whole value.
 #[derive(Clone, Debug)]
-pub struct Pattern {
+pub struct Pattern(Arc<CompiledPattern>);
+
+#[derive(Debug)]
+struct CompiledPattern {
     source: String,
     segments: Box<str>,
     hir: Hir,
@@ -39,33 +44,33 @@ impl Pattern {
         let hir = regex_syntax::parse(source).map_err(|error| PatternError::Syntax(error.to_string()))?;
         let hir = Hir::concat(vec![Hir::look(Look::Start), hir, Hir::look(Look::End)]);
         let regex = build(&[&hir], ONE, meta::Config::new())?;
-        Ok(Self {
+        Ok(Self(Arc::new(CompiledPattern {
             source: source.to_owned(),
             segments: first_segments(&hir),
             hir,
             regex,
-        })
+        })))
     }
 
     /// Pattern as written.
     pub fn as_str(&self) -> &str {
-        &self.source
+        &self.0.source
     }
 
     /// Path, in whole segments and without a slash at the end, below which every match lies; often empty.
     pub(super) fn first_segments(&self) -> &str {
-        &self.segments
+        &self.0.segments
     }
 
     /// True if the whole value matches.
     pub fn matches(&self, value: &[u8]) -> bool {
-        self.regex.is_match(value)
+        self.0.regex.is_match(value)
     }
 }
 
 impl PartialEq for Pattern {
     fn eq(&self, other: &Self) -> bool {
-        self.source == other.source
+        self.0.source == other.0.source
     }
 }
 
@@ -95,7 +100,7 @@ fn first_segments(hir: &Hir) -> Box<str> {
 
 /// Compiles one automaton for all patterns, so that a single pass over a path finds all patterns that match.
 pub(super) fn all_at_once(patterns: &[&Pattern]) -> Result<meta::Regex, PatternError> {
-    let hirs: Vec<&Hir> = patterns.iter().map(|pattern| &pattern.hir).collect();
+    let hirs: Vec<&Hir> = patterns.iter().map(|pattern| &pattern.0.hir).collect();
     // MatchKind::All: every pattern is reported, not only the first one.
     let config = meta::Config::new()
         .match_kind(regex_automata::MatchKind::All)

@@ -7,13 +7,13 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Named choices with weights.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct WeightedSplit {
     choices: Box<[WeightedChoice]>,
     total: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 struct WeightedChoice {
     name: u64,
     weight: u32,

@@ -12,6 +12,7 @@ use http::HeaderValue;
 
 use super::Snapshot;
 use super::registry::StateStore;
+use super::unchanged::{Unchanged as _, compare};
 use bellwether_cluster::active_breaker::{ActiveBreaker, BreakerSpec};
 use bellwether_cluster::discovery::DiscoveredEndpoint;
 use bellwether_cluster::group::Leadership;
@@ -25,7 +26,7 @@ pub struct Blueprint {
     /// Name of the cluster.
     pub name: Arc<str>,
     /// Settings.
-    pub settings: ClusterSettings,
+    pub settings: Arc<ClusterSettings>,
     /// Policy of the load balancer.
     pub policy: BalancePolicy,
     /// TLS towards endpoints.
@@ -38,12 +39,17 @@ pub struct Blueprint {
     pub leadership: Option<Arc<Leadership>>,
 }
 
+compare!(Blueprint {
+    equal: name, settings, policy, transport, guards;
+    unchanged: tls, leadership;
+});
+
 impl Blueprint {
     /// Blueprint of an existing cluster.
     pub fn of(cluster: &Cluster) -> Self {
         Self {
             name: Arc::clone(&cluster.name),
-            settings: cluster.settings.clone(),
+            settings: Arc::clone(&cluster.settings),
             policy: cluster.balancer.policy(),
             tls: cluster.tls.clone(),
             transport: cluster.transport,
@@ -54,18 +60,32 @@ impl Blueprint {
 
     /// Builds a cluster with these members. A new endpoint joins at `now` and gets a growing share of the traffic. When
     /// the proxy itself has just started, new endpoints get their full share, because there are no others to take it.
+    ///
+    /// Returns `running` if the new cluster would be the same.
     pub fn assemble(
         &self,
         members: &[DiscoveredEndpoint],
+        running: Option<&Arc<Cluster>>,
         registry: &StateStore,
         now: Moment,
         at_start: bool,
-    ) -> Cluster {
+    ) -> Arc<Cluster> {
         let joined = if at_start { Moment::ZERO } else { now };
         let endpoints: Box<[Endpoint]> = members
             .iter()
             .map(|member| self.endpoint(member, registry, joined))
             .collect();
+        match running {
+            Some(running)
+                if self.is_unchanged(&Self::of(running)) && endpoints.is_unchanged(&running.endpoints) =>
+            {
+                Arc::clone(running)
+            }
+            _ => Arc::new(self.with_endpoints(endpoints, registry)),
+        }
+    }
+
+    fn with_endpoints(&self, endpoints: Box<[Endpoint]>, registry: &StateStore) -> Cluster {
         let specs: Vec<MemberSpec<'_>> = endpoints
             .iter()
             .map(|endpoint| MemberSpec {
@@ -96,7 +116,7 @@ impl Blueprint {
             .map(|settings| state.budget(settings));
         Cluster {
             name: Arc::clone(&self.name),
-            settings: self.settings.clone(),
+            settings: Arc::clone(&self.settings),
             budget,
             tls: self.tls.clone(),
             transport: self.transport,
@@ -164,7 +184,7 @@ impl Blueprint {
         let route = plan.route.as_deref().unwrap_or("");
         ActiveBreaker {
             name: name.into(),
-            settings: plan.settings.clone(),
+            settings: Arc::clone(&plan.settings),
             slow: plan.slow,
             breaker,
             metrics: registry.recorder().breaker(scope, route, &self.name),
@@ -213,7 +233,7 @@ impl Snapshot {
     ) -> Option<Arc<Cluster>> {
         let cluster = self.clusters.get_mut(self.cluster_ids.get(cluster)?.0 as usize)?;
         registry.remember_members(&cluster.name, members);
-        let next = Blueprint::of(cluster).assemble(members, registry, now, false);
-        Some(std::mem::replace(cluster, Arc::new(next)))
+        let next = Blueprint::of(cluster).assemble(members, None, registry, now, false);
+        Some(std::mem::replace(cluster, next))
     }
 }

@@ -110,10 +110,10 @@ impl Capture {
         };
         Arc::new(Cluster {
             name: PASSED.into(),
-            settings: ClusterSettings {
+            settings: Arc::new(ClusterSettings {
                 protocol,
                 ..self.settings.clone()
-            },
+            }),
             tls: None,
             transport: 0,
             endpoints: [endpoint].into(),

@@ -1,12 +1,12 @@
 //! Names of what a reload changes, for the report to the operator and for the event.
 //!
-//! Compiled settings cannot be compared (expressions, closures, TLS), and texts should not be, since a changed comment is
+//! Not all compiled settings can be compared (leaders, logins), and texts should not be, since a changed comment is
 //! no change. So each compilation creates an [`Outline`]: a name and a hash of the effective settings for every listener,
 //! route and cluster.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::hash::{Hash, Hasher as _};
 use std::sync::Arc;
 
 use bellwether_config::Document;
@@ -50,7 +50,7 @@ impl Outline {
 }
 
 fn hash(settings: &impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
     settings.hash(&mut hasher);
     hasher.finish()
 }

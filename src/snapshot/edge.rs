@@ -44,7 +44,7 @@ pub struct AccessRule {
 }
 
 /// Networks from which clients may come; none for all.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct AllowedNetworks(pub Option<Box<[IpNet]>>);
 
 impl AllowedNetworks {
@@ -97,7 +97,7 @@ pub struct LoginService {
 }
 
 /// Statuses at which the direct response of a fallback replaces the body.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct ErrorPage {
     /// Statuses that get the page.
     pub statuses: Box<[RangeInclusive<u16>]>,

@@ -111,11 +111,15 @@ impl StateStore {
     pub fn save(&self, now: Moment) -> SavedState {
         let known = self.known.lock();
         let mut places = HashMap::new();
+        let mut endpoints: HashMap<&str, BTreeMap<_, _>> = HashMap::new();
         #[expect(clippy::iter_over_hash_type, reason = "what is made of it is a map again")]
-        for (cluster, endpoints) in &known.endpoints {
-            for (address, kept) in endpoints {
-                places.insert(kept.value.id, (cluster, address));
-            }
+        for ((cluster, address), kept) in &known.endpoints {
+            places.insert(kept.value.id, (cluster, address));
+            let record = EndpointRecord::of(kept.value.save(now));
+            endpoints
+                .entry(cluster)
+                .or_default()
+                .insert(address.to_string(), record);
         }
         let routes = known.routes.iter().map(|(name, route)| {
             let of_endpoints = route.value.breakers_of_endpoints();
@@ -133,9 +137,6 @@ impl StateStore {
             (Arc::clone(name), record)
         });
         let clusters = known.clusters.iter().map(|(name, cluster)| {
-            let of_cluster = known.endpoints.get(name).into_iter().flatten();
-            let endpoints = of_cluster
-                .map(|(address, kept)| (address.to_string(), EndpointRecord::of(kept.value.save(now))));
             let members = known.members.get(name);
             let [breaker, breaker_of_reads] = saved(cluster.value.breakers.last(), now);
             let record = ClusterRecord {
@@ -145,7 +146,7 @@ impl StateStore {
                     .value
                     .last_budget()
                     .map(|budget| OfBudget(budget.save(now))),
-                endpoints: endpoints.collect(),
+                endpoints: endpoints.remove(&**name).unwrap_or_default(),
                 members: members.map(|members| members.iter().map(OfMember::of).collect()),
                 leaders: cluster
                     .value
@@ -198,7 +199,6 @@ impl StateStore {
         let now = self.now();
         let mut known = self.known.lock();
         for (name, of_cluster) in &memory.clusters {
-            let endpoints = known.endpoints.entry(Arc::clone(name)).or_default();
             for (address, saved) in &of_cluster.endpoints {
                 let Some(address) = address_of(address) else {
                     continue;
@@ -208,16 +208,19 @@ impl StateStore {
                 if let Some(OfBreaker(saved)) = &saved.breaker {
                     restored_counts.breakers += usize::from(saved.state != BreakerState::Closed);
                 }
-                endpoints.entry(address).or_insert_with(|| {
-                    let state = EndpointState::restored(&saved.saved(), then);
-                    KeptRecord::new(Arc::new(state), now)
-                });
+                known
+                    .endpoints
+                    .entry((Arc::clone(name), address))
+                    .or_insert_with(|| {
+                        let state = EndpointState::restored(&saved.saved(), then);
+                        KeptRecord::new(Arc::new(state), now)
+                    });
             }
         }
         for (name, of_route) in &memory.routes {
             for (cluster, address, OfBreaker(saved)) in &of_route.endpoints {
                 let endpoint = address_of(address)
-                    .and_then(|address| known.endpoints.get(cluster)?.get(&address))
+                    .and_then(|address| known.endpoints.get(&(Arc::clone(cluster), address)))
                     .map(|kept| &kept.value);
                 if let (Some(endpoint), Some(route)) = (endpoint, known.routes.get(name)) {
                     restored_counts.breakers += usize::from(saved.state != BreakerState::Closed);

@@ -22,6 +22,7 @@ pub mod step_route;
 pub mod tcp;
 mod traces;
 pub mod transaction;
+mod unchanged;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -71,6 +72,8 @@ pub struct Snapshot {
     pub listeners: Box<[Arc<Listener>]>,
     /// Routes, in the order of the file.
     pub routes: Arc<[Arc<Route>]>,
+    /// Position of each route in the file. Not part of the route, which stays the same when lines are added above it.
+    pub origins: Arc<[Box<str>]>,
     /// Clusters, indexed by [`ClusterId`].
     pub clusters: Box<[Arc<Cluster>]>,
     /// Indices of the clusters, by name.
@@ -119,6 +122,13 @@ impl Snapshot {
     /// Cluster with this name.
     pub fn cluster_named(&self, name: &str) -> Option<&Arc<Cluster>> {
         self.cluster(*self.cluster_ids.get(name)?)
+    }
+
+    /// Position of a route in the file, for messages. Searches all routes.
+    pub fn origin(&self, route: &Route) -> &str {
+        let mut all = self.routes.iter().zip(self.origins.iter());
+        all.find(|(known, _)| std::ptr::eq(&***known, route))
+            .map_or("", |(_, origin)| origin)
     }
 
     /// Listener with this name.

@@ -48,7 +48,7 @@ pub struct RateLimit {
 }
 
 /// Constant parts of the response headers about a limit.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct RateLimitHeaders {
     /// Value of `RateLimit-Policy`; none if the name is not valid in a header.
     policy: Option<HeaderValue>,

@@ -56,7 +56,8 @@ pub struct StateStore {
 
 #[derive(Debug, Default)]
 pub(super) struct KnownState {
-    pub(super) endpoints: HashMap<Arc<str>, HashMap<SocketAddress, KeptRecord<EndpointState>>>,
+    /// Endpoints by cluster and address.
+    pub(super) endpoints: HashMap<(Arc<str>, SocketAddress), KeptRecord<EndpointState>>,
     pub(super) clusters: HashMap<Arc<str>, KeptRecord<ClusterState>>,
     pub(super) routes: HashMap<Arc<str>, KeptRecord<RouteState>>,
     /// Keys of token issuers, by their address.
@@ -166,15 +167,9 @@ impl StateStore {
     ) -> Arc<EndpointState> {
         let now = self.now();
         let mut known = self.known.lock();
-        let of_cluster = known.endpoints.entry(Arc::clone(cluster)).or_default();
-        match of_cluster.get_mut(address) {
-            Some(kept) => kept.take(now),
-            None => {
-                let state = Arc::new(EndpointState::new(joined));
-                of_cluster.insert(address.clone(), KeptRecord::new(Arc::clone(&state), now));
-                state
-            }
-        }
+        let kept = known.endpoints.entry((Arc::clone(cluster), address.clone()));
+        kept.or_insert_with(|| KeptRecord::new(Arc::new(EndpointState::new(joined)), now))
+            .take(now)
     }
 
     /// The record of a cluster.
@@ -320,10 +315,7 @@ impl StateStore {
         let after = self.forget_after;
         let mut known = self.known.lock();
         let known = &mut *known;
-        known.endpoints.retain(|_, of_cluster| {
-            of_cluster.retain(|_, kept| kept.keep(now, after));
-            !of_cluster.is_empty()
-        });
+        known.endpoints.retain(|_, kept| kept.keep(now, after));
         known.clusters.retain(|_, kept| kept.keep(now, after));
         known.issuer_keys.retain(|_, kept| kept.keep(now, after));
         known.routes.retain(|_, kept| kept.keep(now, after));

@@ -34,8 +34,6 @@ use bellwether_telemetry::{FallbackCause, RouteMetrics};
 pub struct Route {
     /// Name in the configuration, or `route-N`.
     pub name: Arc<str>,
-    /// Position in the file, for messages.
-    pub origin: Arc<str>,
     /// Path condition of the route, needed to rewrite the matched prefix.
     pub path: PathMatch,
     /// Forward, redirect, or respond directly.
@@ -62,7 +60,7 @@ pub struct Route {
     /// Time limit for the whole exchange.
     pub max_duration: Option<Duration>,
     /// Rules that tell writes from reads.
-    pub operation: operation::Rules,
+    pub operation: Arc<operation::Rules>,
     /// Consistency of reads in a cluster with a leader.
     pub consistency: bellwether_core::group::ReadPolicy,
     /// Guarantees for sessions in a cluster with a leader, if this route or another one to the same cluster has them.
@@ -70,7 +68,7 @@ pub struct Route {
     /// Replicas that must have a write before the client gets the response; none if the leader's response is enough.
     pub ack: Option<WriteAck>,
     /// Settings of retries; none if they are off.
-    pub retry: Option<Retry>,
+    pub retry: Option<Arc<Retry>>,
     /// Settings of hedging; none if it is off.
     pub hedge: Option<Box<HedgePlan>>,
     /// Rules that classify responses as failures.
@@ -143,7 +141,7 @@ impl Action {
 }
 
 /// Copies of requests whose responses are ignored.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct Mirror {
     /// Cluster that receives the copies.
     pub cluster: ClusterId,
@@ -185,7 +183,7 @@ impl Copies {
 }
 
 /// Settings of hedging: a copy of a slow request goes to another endpoint.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct HedgePlan {
     /// Time before the first copy.
     pub delay: hedge::Delay,
@@ -198,7 +196,7 @@ pub struct HedgePlan {
 }
 
 /// Replacement for responses if a route fails.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct Fallback {
     /// Causes for which the fallback is used.
     pub when: Box<[FallbackCause]>,
@@ -207,7 +205,7 @@ pub struct Fallback {
 }
 
 /// Destination of a fallback.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub enum FallbackTo {
     /// Another cluster.
     Cluster(ClusterId),
@@ -216,7 +214,7 @@ pub enum FallbackTo {
 }
 
 /// Injected faults. Shares are of requests, 0.0 to 1.0.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct Fault {
     /// Delay, and share of the requests that get it.
     pub delay: Option<(Duration, f64)>,
@@ -227,7 +225,7 @@ pub struct Fault {
 }
 
 /// Settings of retries.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Retry {
     /// Rules that decide about a retry.
     pub policy: RetryPolicy,
@@ -240,7 +238,7 @@ pub struct Retry {
 }
 
 /// Methods of requests that may be repeated.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum RetryMethods {
     /// Idempotent methods according to RFC 9110 §9.2.2.
     Idempotent,

@@ -102,7 +102,6 @@ impl StepRoutes {
         };
         Route {
             name: name.into(),
-            origin: Arc::default(),
             path: PathMatch::Any,
             action: Action::Forward(Target::Cluster(ClusterId(0))),
             edge: None,
@@ -116,19 +115,19 @@ impl StepRoutes {
             idle_timeout_stream: None,
             max_duration: Some(timeout + BODY_GRACE),
             // Every step goes to the leader, if there is one.
-            operation: Rules {
+            operation: Arc::new(Rules {
                 fixed: Some(Operation::Write),
                 ..Rules::default()
-            },
+            }),
             consistency: Default::default(),
             session: None,
             ack: None,
-            retry: Some(Retry {
+            retry: Some(Arc::new(Retry {
                 policy,
                 methods: RetryMethods::These(Vec::new()),
                 idempotency_key: IDEMPOTENCY_KEY,
                 max_body: usize::MAX,
-            }),
+            })),
             hedge: None,
             failure_when: self.failure_when.clone(),
             breakers: Breakers::Off,
@@ -154,6 +153,7 @@ impl Snapshot {
             hash: Arc::clone(&self.hash),
             listeners: Box::default(),
             routes: [Arc::new(route)].into(),
+            origins: Arc::default(),
             clusters: cluster.into_iter().cloned().collect(),
             cluster_ids: super::ids_by_name(cluster.iter().map(|cluster| Arc::clone(&cluster.name))),
             overload: self.overload,

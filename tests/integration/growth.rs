@@ -113,3 +113,41 @@ async fn the_shared_authorities_of_the_system_are_read_again_with_a_reload() {
     assert_eq!(refused.json()["outcome"], "refused", "{}", refused.text());
     assert!(refused.text().contains("system"), "{}", refused.text());
 }
+
+#[tokio::test]
+async fn a_reload_applies_changed_files_although_the_configuration_is_the_same() {
+    let config = "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - { match: { path: /page }, direct_response: { body_file: page } }\n  \
+                  - { direct_response: { body: '${file:value}' } }\n";
+    let proxy = Start::new(config)
+        .file("page", "old")
+        .file("value", "old")
+        .start()
+        .await;
+    for name in ["page", "value"] {
+        std::fs::write(proxy.folder().join(name), "new").unwrap();
+        proxy.admin_post("/api/v1/reload", "").await;
+        assert_eq!(get(proxy.web(), &format!("/{name}")).await.text(), "new");
+        assert_eq!(
+            proxy.admin_post("/api/v1/reload", "").await.json()["outcome"],
+            "unchanged"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_that_a_reload_keeps_continues_its_round() {
+    let upstreams = ["a", "b", "c"].map(Upstream::named);
+    let config = |seconds: usize| {
+        with(
+            &format!("    timeout: {seconds}s\n"),
+            "    load_balancing: round_robin\n",
+            &upstreams.each_ref().map(Upstream::address),
+        )
+    };
+    let proxy = proxy(&config(30)).await;
+    for seconds in 31..34 {
+        assert_eq!(get(proxy.web(), "/").await.status, 200);
+        proxy.reload(&config(seconds)).await;
+    }
+    assert_eq!(upstreams.each_ref().map(Upstream::requests), [1, 1, 1]);
+}

@@ -84,7 +84,8 @@ const MOST: usize = 64;
 pub(super) struct Alike {
     /// Time of the first of these failures, which identifies the row: another row begins anew.
     row: Moment,
-    known: [Vec<u64>; MARKS],
+    /// Allocated with the first failure.
+    known: Option<Box<[Vec<u64>; MARKS]>>,
 }
 
 impl Alike {
@@ -101,7 +102,7 @@ impl Alike {
 
     /// Adds a failed call.
     pub(super) fn failed(&mut self, traits: Traits) {
-        for (known, new) in self.known.iter_mut().zip(traits.marks) {
+        for (known, new) in self.known.get_or_insert_default().iter_mut().zip(traits.marks) {
             if is_unlike(known, new) {
                 known.push(new);
             }
@@ -112,7 +113,11 @@ impl Alike {
     /// which a call may pass, because new articles and new callers come all the time and must not use up those of
     /// sections.
     pub(super) fn unlike(&self, traits: Traits) -> [bool; MARKS] {
-        let is_new = |mark: &usize| is_unlike(&self.known[*mark], traits.marks[*mark]);
+        let is_new = |mark: &usize| {
+            self.known
+                .as_ref()
+                .is_none_or(|known| is_unlike(&known[*mark], traits.marks[*mark]))
+        };
         let page = (0..LEVELS).find(is_new);
         std::array::from_fn(|mark| page == Some(mark) || mark == CALLER && is_new(&mark))
     }

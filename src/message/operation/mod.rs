@@ -146,7 +146,7 @@ pub enum AvailableContent<'a> {
 }
 
 /// Rules for the classification of a route's requests.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub struct Rules {
     /// Fixed classification of all requests; `None` uses the other rules.
     pub fixed: Option<Operation>,
@@ -159,7 +159,7 @@ pub struct Rules {
 }
 
 /// Interpretation of the content.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub enum ContentRule {
     /// GraphQL over HTTP, with the ids of persisted documents that only read.
     GraphQl(NameSet),

@@ -31,7 +31,7 @@ pub(super) fn plans(cx: &CompileContext<'_>) -> BreakerPlans {
     let mut plans = BreakerPlans::new();
     let policies = document.effective.policies.iter();
     for (index, (route, policy)) in document.config.routes.iter().zip(policies).enumerate() {
-        let Some(plan) = plan(policy, &route::name(index, route)) else {
+        let Some(plan) = plan(policy, &route::name(index, route), cx) else {
             continue;
         };
         let one = route.cluster.iter().map(|name| name.value.as_str());
@@ -48,7 +48,7 @@ pub(super) fn plans(cx: &CompileContext<'_>) -> BreakerPlans {
 }
 
 /// Breaker that a route requires for each endpoint; none if its breaker has another scope.
-fn plan(policy: &written::Policy, route: &Arc<str>) -> Option<BreakerSpec> {
+fn plan(policy: &written::Policy, route: &Arc<str>, cx: &CompileContext<'_>) -> Option<BreakerSpec> {
     let written = policy.circuit_breaker.value.as_ref()?;
     let route = match written.scope.value {
         written::BreakerScope::Endpoint => None,
@@ -57,13 +57,13 @@ fn plan(policy: &written::Policy, route: &Arc<str>) -> Option<BreakerSpec> {
     };
     Some(BreakerSpec {
         route,
-        settings: breaker::BreakerSettings {
+        settings: cx.shared.breakers.share(breaker::BreakerSettings {
             // An endpoint that hangs gets as few probes as possible, because others can serve.
             probe_timeout: policy.timeout().unwrap_or(SILENCE_OF_ENDPOINT),
             // The slow start of the endpoint takes the place of a ramp.
             ramp: None,
             ..settings(written)
-        },
+        }),
         slow: slow(policy, written),
     })
 }
@@ -82,7 +82,7 @@ pub(super) fn of_route(
     };
     let targets = action.clusters();
     let places = || {
-        let plan = plan(policy, route);
+        let plan = plan(policy, route, cx);
         let places = targets.iter().filter_map(|id| {
             let of_cluster = cx.guards.get(id)?;
             let place = of_cluster.iter().position(|known| Some(known) == plan.as_ref())?;
@@ -92,12 +92,12 @@ pub(super) fn of_route(
     };
     let guards = |subject: BreakerSubject<'_>, breakers: &BreakerPair, has_leader: bool| {
         let now = cx.registry.now();
-        let settings = settings(written);
+        let settings = cx.shared.breakers.share(settings(written));
         let active_breaker = |operation, breaker| {
             let (name, metrics) = subject.report(operation, cx.registry.recorder());
             ActiveBreaker {
                 name: name.into(),
-                settings: settings.clone(),
+                settings: Arc::clone(&settings),
                 slow: slow(policy, written),
                 breaker,
                 metrics,

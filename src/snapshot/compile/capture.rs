@@ -82,7 +82,6 @@ fn own_addresses(config: &Config) -> Box<[Address]> {
 fn route(cluster: ClusterId, cx: &mut CompileContext<'_>) -> Route {
     Route {
         name: PASSED.into(),
-        origin: Arc::default(),
         path: PathMatch::Any,
         action: Action::Forward(Target::Cluster(cluster)),
         rewrite: None,
@@ -99,7 +98,7 @@ fn route(cluster: ClusterId, cx: &mut CompileContext<'_>) -> Route {
         consistency: Default::default(),
         session: None,
         ack: None,
-        retry: Some(retry()),
+        retry: Some(Arc::new(retry())),
         hedge: None,
         failure_when: policy::failure_when(&effective::defaults(&cx.document.config, cx.out)),
         breakers: Breakers::Off,

@@ -26,7 +26,7 @@ use bellwether_route::HashKey;
 /// A cluster and the tasks that it needs.
 pub(super) struct CompiledCluster {
     pub(super) cluster: Arc<Cluster>,
-    pub(super) discovery: Option<DiscoveryTask>,
+    pub(super) discovery: Option<Box<DiscoveryTask>>,
     pub(super) probe: Option<ProbePlan>,
 }
 
@@ -44,6 +44,7 @@ fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_
     let label: Arc<str> = name.value.as_str().into();
     let owner = format!("cluster {label}");
     let settings = settings(name, cluster, cx);
+    let settings = cx.shared.clusters.share(settings);
     let tls = tls::client(&owner, &cluster.tls, alpn(settings.protocol), cx);
     let check = cluster.health_check.value.as_ref();
     let probe = check
@@ -80,15 +81,16 @@ fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_
     } else {
         cx.registry.now()
     };
-    let made = blueprint.assemble(&members, cx.registry, at, cx.at_start);
+    let running = cx.running.and_then(|running| running.cluster_named(&label));
+    let made = blueprint.assemble(&members, running, cx.registry, at, cx.at_start);
     CompiledCluster {
-        cluster: Arc::new(made),
+        cluster: made,
         probe,
         discovery: match source {
-            Sourced::Told(source) => Some(DiscoveryTask {
+            Sourced::Told(source) => Some(Box::new(DiscoveryTask {
                 cluster: label,
                 source,
-            }),
+            })),
             Sourced::Known(_) | Sourced::Nowhere => None,
         },
     }
@@ -310,7 +312,7 @@ enum Sourced {
 
 fn source(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> Sourced {
     if let Some(endpoints) = &cluster.endpoints {
-        let entries: Vec<ConfiguredEndpoint> = endpoints.iter().map(|endpoint| entry(endpoint)).collect();
+        let entries: Vec<ConfiguredEndpoint> = endpoints.iter().map(|endpoint| entry(endpoint, cx)).collect();
         let has_names = entries
             .iter()
             .any(|entry| matches!(entry.place, EndpointLocation::Name { .. }));
@@ -352,7 +354,7 @@ fn source(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> Sourced {
     told.map_or(Sourced::Nowhere, Sourced::Told)
 }
 
-fn entry(endpoint: &written::Endpoint) -> ConfiguredEndpoint {
+fn entry(endpoint: &written::Endpoint, cx: &CompileContext<'_>) -> ConfiguredEndpoint {
     let place = match address(&endpoint.address.value) {
         // For a client, an empty host means this machine.
         Address::Tcp { host, port } if host.is_empty() => {
@@ -376,7 +378,7 @@ fn entry(endpoint: &written::Endpoint) -> ConfiguredEndpoint {
         weight: if is_witness { 0 } else { endpoint.weight.value },
         zone: endpoint.zone.as_ref().map(|zone| zone.value.as_str().into()),
         priority: u8::try_from(endpoint.priority.value).unwrap_or(u8::MAX),
-        labels: Arc::new(labels),
+        labels: cx.shared.labels.share(labels),
     }
 }
 

@@ -164,7 +164,8 @@ fn explain(
     if let Some(route) = found {
         return format!(
             "listener `{name}` gives it to route `{}` ({})",
-            route.name, route.origin
+            route.name,
+            snapshot.origin(route)
         );
     }
     let near = listener.table.nearest(view, 1).into_iter().next();

@@ -26,10 +26,13 @@ mod plan;
 mod policy;
 mod raft;
 mod registries;
+#[cfg(test)]
+mod reload_tests;
 mod replication;
 mod route;
 mod samples;
 mod session;
+mod sharing;
 mod telemetry;
 #[cfg(test)]
 mod tests;
@@ -38,6 +41,7 @@ mod traces;
 mod transaction;
 
 use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hasher as _};
 use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
@@ -75,6 +79,11 @@ struct CompileContext<'a> {
     document: &'a Document,
     registry: &'a StateStore,
     out: &'a mut Diagnostics,
+    /// Snapshot in force, whose unchanged routes and clusters are kept.
+    running: Option<&'a Snapshot>,
+    shared: sharing::SharedSettings,
+    /// Hash of the files that are read on the way.
+    contents: DefaultHasher,
     /// Index of each cluster, by name.
     clusters: HashMap<&'a str, ClusterId>,
     /// TLS contexts whose files are to be watched, collected on the way.
@@ -99,7 +108,40 @@ struct CompileContext<'a> {
     at_start: bool,
 }
 
-impl CompileContext<'_> {
+impl<'a> CompileContext<'a> {
+    fn new(
+        document: &'a Document,
+        registry: &'a StateStore,
+        running: Option<&'a Snapshot>,
+        generation: u64,
+        diagnostics: &'a mut Diagnostics,
+    ) -> Self {
+        let effective = &document.effective;
+        let ids = (0_u32..).map(ClusterId);
+        let clusters = effective.clusters.iter().zip(ids);
+        Self {
+            running,
+            shared: running.map(sharing::SharedSettings::after).unwrap_or_default(),
+            contents: DefaultHasher::new(),
+            document,
+            registry,
+            out: diagnostics,
+            clusters: clusters
+                .map(|((name, _), id)| (name.value.as_str(), id))
+                .collect(),
+            certificates: Vec::new(),
+            guards: breaker::BreakerPlans::new(),
+            fleet: None,
+            identity: None,
+            raft: None,
+            replicated: Vec::new(),
+            sessions: session::SessionPlans::default(),
+            user_files: allow::UserFiles::new(),
+            login_clusters: allow::login_clusters(document),
+            at_start: generation <= 1,
+        }
+    }
+
     fn error(&mut self, code: &'static str, message: impl Into<String>, at: Span, label: impl Into<String>) {
         self.out.push(Diagnostic::error(code, message).at(at, label));
     }
@@ -132,28 +174,31 @@ pub fn compile(
     generation: u64,
     diagnostics: &mut Diagnostics,
 ) -> Option<Compiled> {
+    build(
+        CompileContext::new(document, registry, None, generation, diagnostics),
+        generation,
+    )
+}
+
+/// Compiles the configuration that follows `running`, and keeps its routes and clusters where they are unchanged.
+/// Otherwise like [`compile`].
+pub fn compile_next(
+    document: &Document,
+    registry: &StateStore,
+    running: &Snapshot,
+    diagnostics: &mut Diagnostics,
+) -> Option<Compiled> {
+    let generation = running.generation + 1;
+    build(
+        CompileContext::new(document, registry, Some(running), generation, diagnostics),
+        generation,
+    )
+}
+
+fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     bellwether_net::tls::forget_system_roots();
-    let effective = &document.effective;
-    let ids = (0_u32..).map(ClusterId);
-    let clusters = effective.clusters.iter().zip(ids);
-    let mut cx = CompileContext {
-        document,
-        registry,
-        out: diagnostics,
-        clusters: clusters
-            .map(|((name, _), id)| (name.value.as_str(), id))
-            .collect(),
-        certificates: Vec::new(),
-        guards: breaker::BreakerPlans::new(),
-        fleet: None,
-        identity: None,
-        raft: None,
-        replicated: Vec::new(),
-        sessions: session::SessionPlans::default(),
-        user_files: allow::UserFiles::new(),
-        login_clusters: allow::login_clusters(document),
-        at_start: generation <= 1,
-    };
+    let (document, registry) = (cx.document, cx.registry);
+    document.recording.hash_contents(&mut cx.contents);
     cx.identity = identity::workload(&mut cx);
     cx.guards = breaker::plans(&cx);
     cx.fleet = fleet::store(&mut cx);
@@ -175,7 +220,12 @@ pub fn compile(
             replication: replication::all(&listeners, &mut cx),
             hash: hash(document, &cx.user_files),
             listeners: listeners.into(),
-            routes: routes.into_iter().flatten().map(|route| route.route).collect(),
+            routes: routes
+                .iter()
+                .flatten()
+                .map(|made| Arc::clone(&made.route))
+                .collect(),
+            origins: routes.into_iter().flatten().map(|made| made.origin).collect(),
             clusters: clusters.iter().map(|made| Arc::clone(&made.cluster)).collect(),
             cluster_ids: super::ids_by_name(clusters.iter().map(|made| Arc::clone(&made.cluster.name))),
             overload: overload(document),
@@ -191,7 +241,7 @@ pub fn compile(
         plan: Plan {
             discovery: clusters
                 .iter()
-                .filter_map(|made| made.discovery.clone())
+                .filter_map(|made| made.discovery.as_deref().cloned())
                 .collect(),
             probes: clusters.iter().filter_map(|made| made.probe.clone()).collect(),
             certificates,
@@ -211,13 +261,14 @@ pub fn compile(
                 .filter_map(|source| source.path.clone())
                 .collect(),
             user_files: cx.user_files.into_keys().collect(),
+            contents: cx.contents.finish(),
         },
     };
-    if diagnostics.has_errors() {
+    if cx.out.has_errors() {
         return None;
     }
-    expectations::all(document, &compiled.snapshot, diagnostics);
-    (!diagnostics.has_errors()).then_some(compiled)
+    expectations::all(document, &compiled.snapshot, cx.out);
+    (!cx.out.has_errors()).then_some(compiled)
 }
 
 /// Compiles like [`compile`], but without links to running state: for `bellwether check`. **Blocks** on the files that it

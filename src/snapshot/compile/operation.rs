@@ -10,6 +10,7 @@ use bellwether_message::operation::descriptors::{self, MAX_FILE};
 use bellwether_message::operation::{
     ContentRule, GrpcMethods, Idempotency, JsonField, NameSet, Operation, Rules,
 };
+use std::hash::Hash as _;
 
 /// Compiles the rules, and reports problems with a descriptor set. If the configuration has no rule about content, the
 /// one of the upstream system applies, `by_system`, because it is more exact than the method.
@@ -91,6 +92,7 @@ fn described(file: &Sp<FilePath>, cx: &mut CompileContext<'_>) -> Vec<(String, I
             return Vec::new();
         }
     };
+    bytes.hash(&mut cx.contents);
     match descriptors::methods(&bytes) {
         Ok(methods) => methods,
         Err(why) => {

@@ -44,6 +44,8 @@ pub struct Plan {
     pub files: Vec<PathBuf>,
     /// Files of users, which cause a reload too.
     pub user_files: Vec<PathBuf>,
+    /// Hash of response bodies, descriptor sets and the values of `${file:…}`. Never shown, because these can be secrets.
+    pub contents: u64,
     /// Names and hashes with which the next reload is compared.
     pub outline: Outline,
 }

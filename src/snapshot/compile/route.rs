@@ -1,5 +1,7 @@
 //! Routes: their conditions and actions.
 
+use std::collections::HashMap;
+use std::hash::Hash as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +9,7 @@ use bellwether_core::turn;
 use http::{HeaderName, Method};
 
 use super::{CompileContext, breaker, cluster, edge, operation, policy, session, transaction};
+use crate::unchanged::Unchanged as _;
 use crate::{Action, Fallback, FallbackTo, Mirror, Route, Target};
 use bellwether_config::Sp;
 use bellwether_config::diagnostic::Span;
@@ -32,6 +35,8 @@ const MAX_BODY_FILE: u64 = 1 << 20;
 pub(super) struct CompiledRoute {
     pub(super) route: Arc<Route>,
     pub(super) matches: MatchSettings,
+    /// Position in the file.
+    pub(super) origin: Box<str>,
 }
 
 /// All routes, by index; none for those with errors.
@@ -39,8 +44,18 @@ pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<Option<CompiledRoute>> {
     let document = cx.document;
     let policies = document.effective.policies.iter();
     let routes = document.config.routes.iter().zip(policies).enumerate();
+    let running = cx.running.iter().flat_map(|running| running.routes.iter());
+    let running: HashMap<&str, &Arc<Route>> = running.map(|route| (&*route.name, route)).collect();
     let mut all: Vec<_> = routes
-        .map(|(index, (route, policy))| one(index, route, policy, cx))
+        .map(|(index, (route, policy))| {
+            let mut made = one(index, route, policy, cx)?;
+            if let Some(before) = running.get(&*made.route.name)
+                && Route::is_unchanged(&made.route, before)
+            {
+                made.route = Arc::clone(before);
+            }
+            Some(made)
+        })
         .collect();
     // No listener with a socket has the routes to login services.
     for cluster in cx.login_clusters.clone() {
@@ -67,11 +82,11 @@ pub(super) fn built_in(
     cx: &mut CompileContext<'_>,
 ) -> Option<CompiledRoute> {
     let written = built_in_route(name, at, cx.out)?;
-    let mut route = one(cx.document.config.routes.len(), &written, &written.policy, cx)?.route;
-    let own = Arc::get_mut(&mut route)?;
+    let mut made = one(cx.document.config.routes.len(), &written, &written.policy, cx)?;
+    let own = Arc::get_mut(&mut made.route)?;
     own.path = matches.path.clone();
     own.action = action;
-    Some(CompiledRoute { route, matches })
+    Some(CompiledRoute { matches, ..made })
 }
 
 /// Name of a route, or `route-N`.
@@ -92,16 +107,10 @@ fn one(
     let matches = matches(&route.matches, cx);
     let action = super::replication::action(route, policy, cx).or_else(|| action(&name, route, cx));
     let rewrite = route.rewrite.as_ref().map(|written| rewrite(written, cx));
-    let mirror = route.mirror.as_ref().map(|mirror| {
-        let cluster = cx.cluster(&mirror.cluster)?;
-        Some(Mirror {
-            cluster,
-            share: mirror.percent.fraction(),
-        })
-    });
+    let mirror = route.mirror.as_ref().and_then(|written| mirror(written, cx));
     let request_headers = policy::edits(route.request_headers.as_ref(), cx);
     let response_headers = policy::edits(route.response_headers.as_ref(), cx);
-    let retry = policy::retry(policy, cx);
+    let retry = policy::retry(policy, cx).map(|retry| cx.shared.retries.share(retry));
     let (matches, action) = (matches?, action?);
     let state = cx.registry.route(&name);
     let failure_when = policy::failure_when(policy);
@@ -112,17 +121,17 @@ fn one(
         .and_then(|written| fallback(written, cx));
     let fault = policy::fault(policy, cx);
     let breakers = breaker::of_route(policy, &name, &state, &action, fallback.as_ref(), cx);
+    let operation = operation::rules(&policy.operation, operation::by_system(route, cx), cx);
     let session = cx.sessions.of(index, action.clusters().first().copied());
     let (rate_limits, shared_limits) = policy::rate_limits(policy, &name, &state, cx);
     Some(CompiledRoute {
         route: Arc::new(Route {
-            origin: cx.out.sources.origin(route.span).into(),
             path: matches.path.clone(),
             edge: edge::rules(policy, &action, cx),
             action,
             // An inner none is an error that has been reported.
             rewrite: rewrite.flatten().map(Box::new),
-            mirror: mirror.flatten(),
+            mirror,
             request_headers,
             response_headers,
             timeout: policy.timeout(),
@@ -130,7 +139,7 @@ fn one(
             idle_timeout: chosen(&policy.idle_timeout, Some(turn::IDLE)),
             idle_timeout_stream: chosen(&policy.idle_timeout, Some(turn::IDLE_STREAM)),
             max_duration: policy.max_duration.value,
-            operation: operation::rules(&policy.operation, operation::by_system(route, cx), cx),
+            operation: cx.shared.operations.share(operation),
             consistency: policy::consistency(&policy.consistency),
             session,
             ack: session::ack(policy),
@@ -149,6 +158,14 @@ fn one(
             name,
         }),
         matches,
+        origin: cx.out.sources.origin(route.span).into(),
+    })
+}
+
+fn mirror(written: &written::Mirror, cx: &mut CompileContext<'_>) -> Option<Mirror> {
+    Some(Mirror {
+        cluster: cx.cluster(&written.cluster)?,
+        share: written.percent.fraction(),
     })
 }
 
@@ -265,7 +282,7 @@ fn pattern_of(
     written: &Sp<bellwether_config::units::RegexText>,
     cx: &mut CompileContext<'_>,
 ) -> Option<Pattern> {
-    match Pattern::new(&written.0) {
+    match cx.shared.pattern(&written.0) {
         Ok(pattern) => Some(pattern),
         Err(error) => {
             cx.error(
@@ -397,7 +414,10 @@ fn fallback(written: &WrittenFallback, cx: &mut CompileContext<'_>) -> Option<Fa
 fn direct(written: &Sp<Arc<written::DirectResponse>>, cx: &mut CompileContext<'_>) -> Option<DirectResponse> {
     let content = match (&written.body_file, &written.body) {
         (Some(file), _) => match read(&file.path) {
-            Ok(bytes) => DirectContent::File(bytes.into()),
+            Ok(bytes) => {
+                bytes.hash(&mut cx.contents);
+                DirectContent::File(bytes.into())
+            }
             Err(why) => {
                 cx.error(
                     "E0601",

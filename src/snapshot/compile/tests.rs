@@ -17,14 +17,14 @@ use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
 use bellwether_telemetry::{Recorder, RecorderSettings};
 
-fn registry() -> StateStore {
+pub(super) fn registry() -> StateStore {
     StateStore::new(
         Arc::new(Recorder::new(RecorderSettings::default())),
         Clock::start(),
     )
 }
 
-fn read(text: &str) -> Document {
+pub(super) fn read(text: &str) -> Document {
     let read = ConfigReader::new()
         .with_every_block()
         .read_bytes("bellwether.yaml", text.as_bytes());
@@ -37,7 +37,7 @@ fn try_compile(text: &str, registry: &StateStore, generation: u64) -> Result<Com
     compile(&document, registry, generation, &mut diagnostics).ok_or(diagnostics)
 }
 
-fn compiled(text: &str, registry: &StateStore, generation: u64) -> Compiled {
+pub(super) fn compiled(text: &str, registry: &StateStore, generation: u64) -> Compiled {
     let compiled = try_compile(text, registry, generation);
     compiled.unwrap_or_else(|diagnostics| panic!("{:?}", diagnostics.sorted()))
 }
