@@ -302,13 +302,21 @@ async fn a_client_that_sends_more_after_close_still_gets_its_whole_response() {
 async fn a_connection_is_read_again_after_any_number_of_pipelined_requests() {
     // Some of these numbers use up the budget of the task just before it waits for the next request.
     let proxy = proxy("listeners:\n  web: 127.0.0.1:0\nroutes:\n  - direct_response: { body: ok }\n").await;
-    let mut client = Client::connect(proxy.web()).await;
+    let mut clients = Vec::new();
     for count in 120..135 {
+        let mut client = Client::connect(proxy.web()).await;
+        assert_eq!(client.get("/").await.status, 200);
         client
             .send("GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(count))
             .await;
         for _ in 0..count {
             assert_eq!(client.answer().await.status, 200);
         }
+        clients.push(client);
+    }
+    // Half a second after a response a timer wakes the task, which would hide a lost waker.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    for mut client in clients {
+        assert_eq!(client.get("/").await.status, 200);
     }
 }
