@@ -52,7 +52,7 @@ def main() -> None:
     for function in sorted(passed):
         if function.lines >= arguments.lines:
             print(f"{function.lines:4} {function.file.relative_to(root)}:{function.first} {function.name}")
-    for least in sorted({1, 10, 20, 30, arguments.lines}):
+    for least in sorted({1, 10, 15, 20, 30, arguments.lines}):
         long = [function for function in passed if function.lines >= least]
         files, lines = {function.file for function in long}, sum(function.lines for function in long)
         print(f"at least {least:2} lines: {len(long)} functions in {len(files)} files, {lines} lines together")
