@@ -62,6 +62,9 @@ done
 step "fuzz targets compile"
 cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir target/fuzz
 
+step "models of concurrency"
+RUSTFLAGS="--cfg loom" cargo test --locked -p bellwether-core --lib --target-dir target/loom loom_
+
 step "tests"
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT

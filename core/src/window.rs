@@ -441,7 +441,7 @@ mod loom_tests {
             let thread = loom::thread::spawn(move || add(&other, 17));
             add(&word, 17);
             thread.join().expect("no panic");
-            assert_eq!(read(&word, 17), 2);
+            assert_eq!(read(&word, 17, 1), 2);
         });
     }
 }

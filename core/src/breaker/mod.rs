@@ -581,6 +581,7 @@ mod tests;
 #[cfg(loom)]
 mod loom_tests {
     use super::*;
+    use crate::outcome::{AttemptOutcome, Origin};
 
     fn settings() -> BreakerSettings {
         BreakerSettings {
@@ -629,7 +630,7 @@ mod loom_tests {
                 .verdict;
             let other = Arc::clone(&breaker);
             let thread = loom::thread::spawn(move || {
-                let failure = Outcome::Failure(Origin::Remote);
+                let failure = AttemptOutcome::Failure(Origin::Remote);
                 other.record(
                     &settings(),
                     live.expect("closed"),
