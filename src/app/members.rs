@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::supervisor::{Supervisor, seconds_since_epoch};
 use super::worker::WorkerOrder;
-use bellwether_cluster::discovery::{DiscoveryEvent, QueryResult};
+use bellwether_cluster::Endpoint;
+use bellwether_cluster::discovery::{DiscoveredEndpoint, DiscoveryEvent, QueryResult};
 use bellwether_snapshot::Snapshot;
 use bellwether_telemetry::{DiscoveryResult, EventKind, WorkerId};
 
@@ -28,6 +29,10 @@ impl Supervisor {
         let events: Vec<_> = std::iter::once(first).chain(waiting).take(BATCH).collect();
         let mut changes = ResultsByCluster::new();
         for event in events {
+            // A reload has stopped this source while its result waited. It must not replace the configured endpoints.
+            if !self.tasks.discovery.contains_key(&event.cluster) {
+                continue;
+            }
             // No list of members is skipped: an endpoint that left and came back starts slowly.
             if changes.contains_key(&event.cluster) {
                 self.change_members(&std::mem::take(&mut changes));
@@ -41,6 +46,26 @@ impl Supervisor {
         }
         if !changes.is_empty() {
             self.change_members(&changes);
+        }
+    }
+
+    /// Makes configured endpoints the last known members of clusters that no longer have discovery. If it is switched on
+    /// again, they serve until its first result, and not the endpoints that it found long ago.
+    pub(super) fn remember_configured_members(&self, snapshot: &Snapshot) {
+        let member = |endpoint: &Endpoint| DiscoveredEndpoint {
+            address: endpoint.address.clone(),
+            host: None,
+            weight: endpoint.weight,
+            zone: endpoint.zone.clone(),
+            priority: endpoint.priority,
+            labels: Arc::clone(&endpoint.labels),
+        };
+        for cluster in &snapshot.clusters {
+            let name = &cluster.name;
+            if !self.tasks.discovery.contains_key(name) && self.registry.members(name).is_some() {
+                let members: Vec<_> = cluster.endpoints.iter().map(member).collect();
+                self.registry.remember_members(name, &members);
+            }
         }
     }
 

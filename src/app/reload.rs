@@ -199,6 +199,7 @@ impl Supervisor {
         }
         self.reconcile_identity();
         self.reconcile_discovery();
+        self.remember_configured_members(&snapshot);
         self.reconcile_probes(&snapshot, &|_| true);
         self.reconcile_heartbeats(&snapshot);
         self.reconcile_leaders(&snapshot);

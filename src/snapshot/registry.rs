@@ -62,7 +62,7 @@ pub(super) struct KnownState {
     pub(super) routes: HashMap<Arc<str>, KeptRecord<RouteState>>,
     /// Keys of token issuers, by their address.
     issuer_keys: HashMap<Arc<str>, KeptRecord<JwksCache>>,
-    /// Members from the last response of discovery, for as long as the cluster is known.
+    /// Last known members of the clusters that have or had discovery, for as long as the cluster is known.
     pub(super) members: HashMap<Arc<str>, Arc<[DiscoveredEndpoint]>>,
     /// TLS contexts, the newest last. There are several only while connections from before a reload still use an old one.
     servers: HashMap<Arc<str>, Vec<KeptRecord<ServerTls>>>,
@@ -220,12 +220,12 @@ impl StateStore {
             .take(now)
     }
 
-    /// Members from the last response of discovery.
+    /// Last known members of a cluster that has or had discovery.
     pub fn members(&self, cluster: &str) -> Option<Arc<[DiscoveredEndpoint]>> {
         self.known.lock().members.get(cluster).cloned()
     }
 
-    /// Stores the members from a response of discovery.
+    /// Stores the last known members of a cluster.
     pub fn remember_members(&self, cluster: &Arc<str>, members: &[DiscoveredEndpoint]) {
         let mut known = self.known.lock();
         known.members.insert(Arc::clone(cluster), members.into());

@@ -110,6 +110,67 @@ async fn a_list_over_http_is_followed() {
     answered_by(&proxy, &["a", "b"]).await;
 }
 
+/// Routes `/0`, `/1`, ... with a cluster each, all with these settings.
+fn equal_clusters(count: usize, settings: &str) -> String {
+    let routes = (0..count).map(|n| format!("  - {{ match: {{ path: /{n} }}, cluster: c{n} }}"));
+    let clusters = (0..count).map(|n| format!("  c{n}: {{ {settings} }}"));
+    format!(
+        "listeners:\n  web: 127.0.0.1:0\nroutes:\n{}\nclusters:\n{}\n",
+        routes.collect::<Vec<_>>().join("\n"),
+        clusters.collect::<Vec<_>>().join("\n")
+    )
+}
+
+fn listing(endpoint: &Upstream) -> Upstream {
+    Upstream::answers(200, format!("[\"{}\"]", endpoint.address()).leak())
+}
+
+fn listed_by(registry: &Upstream) -> String {
+    format!(
+        "discovery: {{ http: {{ url: 'http://{}/' }} }}",
+        registry.address()
+    )
+}
+
+#[tokio::test]
+async fn results_of_a_stopped_source_do_not_replace_configured_endpoints() {
+    // Enough for some results to arrive while the second reload compiles.
+    const CLUSTERS: usize = 200;
+    let (found, configured) = (Upstream::named("found"), Upstream::named("configured"));
+    let registry = listing(&found);
+    let fixed = equal_clusters(CLUSTERS, &format!("endpoints: [{}]", configured.address()));
+    let discovered = equal_clusters(CLUSTERS, &listed_by(&registry));
+    let proxy = Start::new(&fixed).start().await;
+    let mut client = Client::connect(proxy.web()).await;
+    for _ in 0..3 {
+        for config in [&discovered, &fixed] {
+            proxy.write(config);
+            assert_eq!(proxy.admin_post("/api/v1/reload", "").await.status, 200);
+        }
+        for n in 0..CLUSTERS {
+            assert_eq!(client.get(&format!("/{n}")).await.text(), "configured");
+        }
+    }
+}
+
+#[tokio::test]
+async fn discovery_that_is_switched_on_again_starts_from_the_configured_endpoints() {
+    let (found, configured) = (Upstream::named("found"), Upstream::named("configured"));
+    let (registry, broken) = (listing(&found), Upstream::answers(500, ""));
+    let proxy = Start::new(&equal_clusters(1, &listed_by(&registry)))
+        .start()
+        .await;
+    let answer = || async { get(proxy.web(), "/0").await.text() };
+    eventually_async("the first result", || async { answer().await == "found" }).await;
+    for settings in [
+        format!("endpoints: [{}]", configured.address()),
+        listed_by(&broken),
+    ] {
+        proxy.reload(&equal_clusters(1, &settings)).await;
+        assert_eq!(answer().await, "configured", "{settings}");
+    }
+}
+
 #[tokio::test]
 async fn a_name_that_changes_its_addresses_is_followed() {
     // One port on two addresses of the loopback network.
