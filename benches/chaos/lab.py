@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""One proxy, three upstreams, one fault: runs it and scores it.
+"""One proxy, its servers, one fault: runs it and scores it.
 
     lab.py UNIT.json        # written by run.py, which also gives this process its namespaces; the result goes beside it
 
@@ -22,9 +22,14 @@ import load
 import network
 import proxies
 import score
-from process import Process, free_ports
+import servers
+import sidecars
+import status
+from process import free_ports
 
-UPSTREAMS = 3
+WARM_UP = 4.0
+#: Ten seconds in which every trace must go, and four to see that it has.
+RECOVERY = 14.0
 
 
 @dataclasses.dataclass
@@ -33,22 +38,17 @@ class Unit:
 
     proxy: str
     fault: str
-    binary: str
-    directory: str
-    lane: int
-    isolated: bool
+    server: str
+    policy: str
+    topology: str
     seed: int
     rate: float
-    warm_up: float
     seconds: float
-    recovery: float
-
-
-@dataclasses.dataclass
-class Upstream:
-    process: Process
-    control: pathlib.Path
-    log: pathlib.Path
+    binary: str
+    directory: str
+    certificates: str
+    lane: int
+    isolated: bool
 
 
 class Lab:
@@ -56,119 +56,110 @@ class Lab:
         self.unit = unit
         self.directory = pathlib.Path(unit.directory)
         self.fault = faults.ALL[unit.fault]()
-        self.upstreams = {}
-        self.proxy = self.network = self.names = None
+        self.servers = {}
+        self.sidecars = []
+        self.proxy = self.network = self.names = self.client = None
 
     async def run(self):
         unit = self.unit
-        # A fourth address, where an upstream may move to.
-        count = UPSTREAMS + 1
-        self.network = network.Isolated(self.directory, count) if unit.isolated else network.Loopback(unit.lane, count)
-        for number in range(1, UPSTREAMS + 1):
-            self.start_upstream(number)
-        for number in range(1, UPSTREAMS + 1):
-            await self.listening(number)
-        servers = self.network.addresses[:UPSTREAMS]
-        if self.fault.needs_names:
-            self.names = await self.network.serve_names(servers)
-        port, admin = free_ports(2)
-        self.proxy = proxies.ALL[unit.proxy](
-            unit.binary, self.directory, servers, self.network.port, port, admin, self.fault.needs_names
-        )
-        # In a thread: the name server answers in this one.
-        await asyncio.to_thread(self.proxy.start)
-        client = load.Client(port)
-        await self.serving(client)
-
-        requests = load.schedule(unit.seed, unit.rate, unit.warm_up + unit.seconds + unit.recovery)
+        await self.build()
+        samples = []
+        is_bellwether = isinstance(self.proxy, proxies.Bellwether)
+        watching = asyncio.create_task(status.watch(self.proxy.setup.admin, samples)) if is_bellwether else None
         start = time.monotonic() + 0.1
-        happening = asyncio.create_task(self.happen(start))
-        await client.drive(requests, start)
-        began, ended = await happening
-        client.close()
+        driving = asyncio.create_task(self.client.drive(load.schedule(unit.seed, unit.rate), start))
+        await asyncio.sleep(start + WARM_UP - time.monotonic())
+        began = time.monotonic()
+        await self.fault.happen(self, unit.seconds)
+        ended = time.monotonic()
+        self.client.until = ended + RECOVERY
+        requests = await driving
+        self.client.close()
+
+        timeline = score.Timeline(start, began, ended, self.client.until)
+        logs = {number: server.record for number, server in self.servers.items()}
+        row = score.score(self.fault, requests, logs, timeline)
+        if watching:
+            watching.cancel()
+            addresses = {number: f"{server.place.address}:{self.endpoint_port}" for number, server in self.servers.items()}
+            row["status"] = status.changes(samples, began, addresses)
         evidence = await asyncio.to_thread(self.proxy.evidence)
         wall = time.time() - time.monotonic()
         for event in evidence.get("events", []):
             event["at"] = round(event["time"] / 1000 - wall - began, 3)
-        logs = {number: upstream.log for number, upstream in self.upstreams.items()}
-        timeline = score.Timeline(start, began, ended, start + unit.warm_up + unit.seconds + unit.recovery)
-        row = score.score(self.fault, requests, logs, timeline, UPSTREAMS)
-        return {"proxy": unit.proxy, "fault": unit.fault, **row, "lacks": self.proxy.lacks, "evidence": evidence}
+        return {**row, "lacks": self.proxy.lacks, "evidence": evidence}
 
-    async def happen(self, start):
-        """The fault in its time; returns when it began and when it was over."""
-        unit = self.unit
-        await self.fault.prepare(self)
-        await asyncio.sleep(start + unit.warm_up - time.monotonic())
-        began = time.monotonic()
-        await self.fault.begin(self)
-        await asyncio.sleep(start + unit.warm_up + unit.seconds - time.monotonic())
-        await self.fault.end(self)
-        return began, time.monotonic()
+    async def build(self):
+        """Starts everything, and waits until the proxy passes requests to every server that is no standby."""
+        unit, fault = self.unit, self.fault
+        # A further address, where a server may move to.
+        count = fault.upstreams + fault.starts_by_name
+        self.network = network.Isolated(self.directory, count) if unit.isolated else network.Loopback(unit.lane, count)
+        await asyncio.gather(*(self.add_server(number) for number in range(1, fault.upstreams + 1)))
+        addresses = [place.address for place in self.network.places[: fault.upstreams]]
+        await fault.prepare(self)
+        if fault.needs_names:
+            self.names = await self.network.serve_names(addresses)
+        port, admin = free_ports(2)
+        setup = proxies.Setup(fault, unit.policy, unit.topology, addresses, self.endpoint_port, port, admin, unit.certificates)
+        self.proxy = proxies.ALL[unit.proxy](unit.binary, self.directory, setup)
+        if fault.logs_to_pipe:
+            self.proxy.log_to_pipe()
+        # In a thread: the name server answers in this one.
+        await asyncio.to_thread(self.proxy.start)
+        if unit.topology == "capture":
+            sidecars.capture_client(unit.binary)
+        self.client = load.Client(sidecars.SERVICE if unit.topology == "capture" else ("127.0.0.1", port), fault.patience)
+        await self.client.reaches(fault.upstreams - fault.standby, self.proxy.process)
 
-    def start_upstream(self, number):
-        control, log = self.directory / f"u{number}.control", self.directory / f"u{number}.events"
-        command = [sys.executable, str(HERE / "upstream.py"), f"u{number}", self.network.addresses[number - 1]]
-        command += [str(self.network.port), str(control), str(log)]
-        control.unlink(missing_ok=True)
-        process = Process([*self.network.inside, *command], self.directory / f"u{number}.log")
-        self.upstreams[number] = Upstream(process, control, log)
+    @property
+    def endpoint_port(self):
+        """The port that the proxy dials."""
+        return self.network.sidecar_port if self.unit.topology == "sidecars" else self.network.port
 
-    async def listening(self, number):
-        """Waits until an upstream serves: its control socket is the last that it opens."""
-        upstream = self.upstreams[number]
-        until = time.monotonic() + 10
-        while not upstream.control.exists():
-            if not upstream.process.alive() or time.monotonic() > until:
-                raise RuntimeError(f"upstream {number} does not serve: {upstream.process.said()}")
-            await asyncio.sleep(0.01)
-
-    async def tell(self, number, fault):
-        reader, writer = await asyncio.open_unix_connection(str(self.upstreams[number].control))
-        writer.write(f"{fault}\n".encode())
-        answer = await asyncio.wait_for(reader.read(), 5)
-        writer.close()
-        if answer != b"ok\n":
-            raise RuntimeError(f"upstream {number} did not become {fault}")
-
-    async def serving(self, client):
-        """Waits until the proxy passes requests to every upstream."""
-        seen, until = set(), time.monotonic() + 15
-        while len(seen) < UPSTREAMS:
-            if not self.proxy.process.alive() or time.monotonic() > until:
-                raise RuntimeError(f"{self.proxy.title} does not serve: {self.proxy.process.said()}")
-            requests = [load.Request(0, "GET", "ready") for _ in range(4)]
-            await client.drive(requests, time.monotonic())
-            seen |= {request.upstream for request in requests if not request.failed}
-            await asyncio.sleep(0.05)
+    async def add_server(self, number):
+        unit, place = self.unit, self.network.places[number - 1]
+        server = servers.ALL[unit.server](f"u{number}", place, self.directory, self.fault.service, self.fault.workers)
+        self.servers[number] = server
+        await server.start()
+        if unit.topology != "direct":
+            path, certificates = server.directory / "sidecar.yaml", pathlib.Path(unit.certificates)
+            sidecar = sidecars.Sidecar(unit.binary, place, self.network.sidecar_port, unit.topology == "capture", certificates, path)
+            self.sidecars.append(sidecar)
+            await sidecar.ready()
 
     def stop(self):
-        if self.proxy and self.proxy.process:
-            self.proxy.process.kill()
-        for upstream in self.upstreams.values():
-            upstream.process.kill()
+        for part in (self.proxy, *self.sidecars, *self.servers.values()):
+            if part and part.process:
+                part.process.kill()
         if self.network:
             self.network.stop()
 
 
 def main(path):
     unit = Unit(**json.loads(pathlib.Path(path).read_text()))
+    os.umask(0o022)
     take_precedence()
     lab = Lab(unit)
     try:
         result = asyncio.run(lab.run())
+    except RuntimeError as problem:
+        sys.exit(" ".join(str(problem).split()))
     finally:
         lab.stop()
+    times = os.times()
+    result["cpu_seconds"] = round(sum(times[:4]), 1)
     done = pathlib.Path(path).with_suffix(".result")
     done.with_suffix(".new").write_text(json.dumps(result))
     os.rename(done.with_suffix(".new"), done)
 
 
 def take_precedence():
-    """All that a lab runs goes before the machine's other work, where that is allowed: the dips that another process
-    causes would look like those of a fault."""
+    """All that a lab runs goes before the machine's other work, where that is allowed and `nice` has not said otherwise: the
+    dips that another process causes would look like those of a fault."""
     try:
-        os.setpriority(os.PRIO_PROCESS, 0, -10)
+        if os.getpriority(os.PRIO_PROCESS, 0) == 0:
+            os.setpriority(os.PRIO_PROCESS, 0, -10)
     except PermissionError:
         pass
 

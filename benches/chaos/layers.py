@@ -2,7 +2,7 @@
 """By how much three layers of the proxy multiply the load of a service that fails every request.
 
     python3 benches/chaos/layers.py                       # builds the release; 2 x 40 seconds
-    python3 benches/chaos/layers.py --bellwether PATH --rate 200 --seconds 30
+    python3 benches/chaos/layers.py --binary PATH --rate 200 --seconds 30
 
 Each layer tries twice more what failed, as far as its budget lets it; breakers are off, or they would stop it at once.
 The control has no budgets.
@@ -121,11 +121,11 @@ async def amplification(binary, budget, arguments, directory):
 
 async def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--bellwether", help="the binary; without it a release is built")
+    parser.add_argument("--binary", "--bellwether", help="the binary; without it a release is built")
     parser.add_argument("--rate", type=float, default=100, help="requests a second (100)")
     parser.add_argument("--seconds", type=float, default=40, help="for so long (40)")
     arguments = parser.parse_args()
-    binary = arguments.bellwether or tools.build(HERE.parent.parent)
+    binary = arguments.binary or tools.build(HERE.parent.parent)
     with tempfile.TemporaryDirectory() as directory:
         for title, budget in [("default budgets", ""), ("no budgets (control)", ", retry_budget: off")]:
             factor = await amplification(str(binary), budget, arguments, pathlib.Path(directory))

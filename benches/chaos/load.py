@@ -7,6 +7,8 @@ idle opens one.
 
 import asyncio
 import dataclasses
+import itertools
+import math
 import random
 import socket
 import time
@@ -33,36 +35,52 @@ class Request:
         return self.outcome != "ok"
 
 
-def schedule(seed, rate, seconds):
-    """Arrivals of many independent users: exponential gaps, the same ones for the same seed."""
-    chance, at, requests = random.Random(seed), 0.0, []
-    while (at := at + chance.expovariate(rate)) < seconds:
-        method = "POST" if chance.random() < POST_SHARE else "GET"
-        requests.append(Request(at, method, f"{method[0]}{len(requests)}"))
-    return requests
+def schedule(seed, rate, post_share=POST_SHARE):
+    """Arrivals of many independent users, without end: exponential gaps, the same ones for the same seed."""
+    chance, at = random.Random(seed), 0.0
+    for number in itertools.count():
+        at += chance.expovariate(rate)
+        method = "POST" if chance.random() < post_share else "GET"
+        yield Request(at, method, f"{method[0]}{number}")
 
 
 class Client:
-    def __init__(self, port):
-        self.port = port
+    def __init__(self, address, patience=PATIENCE):
+        self.address, self.patience = address, patience
+        #: When `drive` stops sending.
+        self.until = math.inf
         self.idle = []
-        self.running = set()
 
     async def drive(self, requests, start):
-        """Sends all of `requests`, whose times count from `start`; returns when each has an outcome."""
-        for request in requests:
-            delay = start + request.at - time.monotonic()
-            if delay > 0:
-                await asyncio.sleep(delay)
-            task = asyncio.create_task(self.send(request, start))
-            self.running.add(task)
-            task.add_done_callback(self.running.discard)
-        if self.running:
-            await asyncio.wait(list(self.running))
+        """Sends `requests`, whose times count from `start`; returns those that were sent, when each has an outcome."""
+        sent = []
+        async with asyncio.TaskGroup() as running:
+            for request in requests:
+                if start + request.at > self.until:
+                    break
+                delay = start + request.at - time.monotonic()
+                if delay > 0:
+                    await asyncio.sleep(delay)
+                running.create_task(self.send(request, start))
+                sent.append(request)
+        return sent
+
+    async def ask(self, requests: list[Request]) -> list[Request]:
+        return await self.drive(requests, time.monotonic())
+
+    async def reaches(self, upstreams: int, proxy) -> None:
+        """Waits until the proxy has passed requests to so many upstreams."""
+        seen, until = set(), time.monotonic() + 30
+        while len(seen) < upstreams:
+            if not proxy.alive() or time.monotonic() > until:
+                raise RuntimeError(f"the proxy reaches {len(seen)} of {upstreams} upstreams: {proxy.said()}")
+            requests = await self.ask([Request(0, "GET", "ready") for _ in range(4)])
+            seen |= {request.upstream for request in requests if not request.failed}
+            await asyncio.sleep(0.05)
 
     async def send(self, request, start):
         request.late = time.monotonic() - start - request.at
-        left = start + request.at + PATIENCE - time.monotonic()
+        left = start + request.at + self.patience - time.monotonic()
         connection = None
         try:
             async with asyncio.timeout(max(left, 0)):
@@ -87,7 +105,7 @@ class Client:
             if not connection.transport.is_closing():
                 return connection
         loop = asyncio.get_running_loop()
-        _, connection = await loop.create_connection(Connection, "127.0.0.1", self.port)
+        _, connection = await loop.create_connection(Connection, *self.address)
         return connection
 
     def close(self):

@@ -1,7 +1,7 @@
 """Where the upstreams live: each behind a virtual cable of its own, so that one can be cut; and a name server.
 
-`Isolated` expects to run in network and mount namespaces that nobody else uses (run.py makes them). All upstreams share
-a further namespace; a cable (a pair of veth devices) with its own subnet leads to each. A cable is cut by giving either
+`Isolated` expects to run in network and mount namespaces that nobody else uses (run.py makes them). Each upstream has
+a further namespace, like a pod; a cable (a pair of veth devices) with its own subnet leads to it. A cable is cut by giving either
 end a wrong hardware address for the other: packets leave, and vanish without a word, in both directions. That needs
 neither a packet filter nor a queueing discipline, which many kernels in containers lack.
 
@@ -16,6 +16,7 @@ import struct
 
 from namespaces import NOWHERE, Namespace, run
 from process import free_ports
+from servers import Place
 
 NAME = "app.chaos.test"
 
@@ -24,29 +25,28 @@ class Isolated:
     can_cut = True
     has_names = True
     port = 8080
+    sidecar_port = 8443
 
     def __init__(self, directory, count):
         run("ip", "link", "set", "lo", "up")
         self.directory = directory
-        self.others = Namespace(directory / "network.log")
-        self.inside = self.others.inside
+        self.places = []
         for number in range(1, count + 1):
-            run("ip", "link", "add", f"near{number}", "type", "veth", "peer", "name", f"far{number}")
-            run("ip", "link", "set", f"far{number}", "netns", str(self.others.pid))
+            pod = Namespace(directory / "network.log")
+            self.places.append(Place(f"10.77.{number}.2", self.port, pod))
+            run("ip", "link", "add", f"near{number}", "up", "type", "veth", "peer", "name", f"far{number}", "netns", str(pod.pid))
             run("ip", "addr", "add", f"10.77.{number}.1/24", "dev", f"near{number}")
-            run("ip", "link", "set", f"near{number}", "up")
-            run(*self.inside, "ip", "addr", "add", f"10.77.{number}.2/24", "dev", f"far{number}")
-            run(*self.inside, "ip", "link", "set", f"far{number}", "up")
-        self.addresses = [f"10.77.{number}.2" for number in range(1, count + 1)]
+            run(*pod.inside, "ip", "addr", "add", f"10.77.{number}.2/24", "dev", f"far{number}")
+            run(*pod.inside, "ip", "link", "set", f"far{number}", "up")
 
     def cut(self, number):
         run("ip", "neigh", "replace", f"10.77.{number}.2", "lladdr", NOWHERE, "nud", "permanent", "dev", f"near{number}")
         far = ["ip", "neigh", "replace", f"10.77.{number}.1", "lladdr", NOWHERE, "nud", "permanent", "dev", f"far{number}"]
-        run(*self.inside, *far)
+        run(*self.places[number - 1].inside, *far)
 
     def mend(self, number):
         run("ip", "neigh", "del", f"10.77.{number}.2", "dev", f"near{number}")
-        run(*self.inside, "ip", "neigh", "del", f"10.77.{number}.1", "dev", f"far{number}")
+        run(*self.places[number - 1].inside, "ip", "neigh", "del", f"10.77.{number}.1", "dev", f"far{number}")
 
     async def serve_names(self, addresses):
         """Answers for `NAME` on 127.0.0.1:53, which the resolver's configuration of this mount namespace names."""
@@ -58,17 +58,17 @@ class Isolated:
         return names
 
     def stop(self):
-        self.others.stop()
+        for place in self.places:
+            place.namespace.stop()
 
 
 class Loopback:
     can_cut = False
     has_names = False
-    inside = ()
 
     def __init__(self, lane, count):
-        self.port = free_ports(1)[0]
-        self.addresses = [f"127.77.{lane}.{number}" for number in range(1, count + 1)]
+        self.port, self.sidecar_port = free_ports(2)
+        self.places = [Place(f"127.77.{lane}.{number}", self.port) for number in range(1, count + 1)]
 
     def stop(self):
         pass
@@ -79,6 +79,8 @@ class Names(asyncio.DatagramProtocol):
 
     def __init__(self, addresses):
         self.addresses = addresses
+        self.delay = 0.0
+        self.queries = 0
 
     def connection_made(self, transport):
         self.transport = transport
@@ -96,4 +98,5 @@ class Names(asyncio.DatagramProtocol):
         records = b"".join(
             b"\xc0\x0c" + struct.pack(">HHIH", 1, 1, 1, 4) + socket.inet_aton(address) for address in answers
         )
-        self.transport.sendto(head + question + records, sender)
+        self.queries += known
+        asyncio.get_running_loop().call_later(self.delay, self.transport.sendto, head + question + records, sender)

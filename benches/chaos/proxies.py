@@ -4,22 +4,75 @@ One brief for all: an application whose answers take some milliseconds and whose
 connection gets half a second, a try one second, a request two further tries on other servers within four seconds;
 GETs may be repeated after any failure, POSTs only if nobody can have seen them. Health checks once a second with half a
 second to answer, two failures in a row count. Whoever fails is set aside for five seconds at first. Beyond that each has
-what it alone can do.
+what it alone can do. Where the application takes longer, a try gets three times as long as that.
+
+Sharp settings cost requests in some faults, such as a short restart. So HAProxy and nginx also run **plain**, with the
+defaults of their manuals and little else, and the better result counts.
 """
 
+import asyncio
+import dataclasses
+import fcntl
 import json
+import os
 import pathlib
+import signal
 import subprocess
 import urllib.request
 
+import sidecars
+from faults import Fault
 from network import NAME
 from process import Process
+from servers import nginx_paths
+
+POLICIES = ("peak_ewma", "round_robin", "least_request")
+
+
+@dataclasses.dataclass
+class Setup:
+    """What a proxy is configured for."""
+
+    fault: Fault
+    policy: str
+    topology: str
+    #: The addresses of the upstreams.
+    servers: list[str]
+    upstream_port: int
+    port: int
+    admin: int
+    certificates: str
+
+    @property
+    def try_ms(self) -> int:
+        return max(1000, round(3000 * self.fault.service))
+
+    def is_standby(self, number: int) -> bool:
+        return self.fault.standby and number == len(self.servers)
+
+
+class Pipe:
+    """A log that goes to a reader, as under a container runtime. It holds one page, so that it is full within a second."""
+
+    def __init__(self, path: pathlib.Path) -> None:
+        self.path = path
+        os.mkfifo(path)
+        # Open for writing too, so that it never reads as ended.
+        self.end = os.open(path, os.O_RDWR | os.O_NONBLOCK)
+        fcntl.fcntl(self.end, fcntl.F_SETPIPE_SZ, 4096)
+        self.read()
+
+    def read(self) -> None:
+        asyncio.get_running_loop().add_reader(self.end, os.read, self.end, 65536)
+
+    def stall(self) -> None:
+        asyncio.get_running_loop().remove_reader(self.end)
 
 
 class Proxy:
     """How the configuration of a proxy reads and how it is started.
 
-    `servers` are the addresses of the upstreams; with `names` they are to be found, and followed, by name.
+    With `names`, the upstreams are to be found, and followed, by name.
     """
 
     name: str
@@ -29,22 +82,42 @@ class Proxy:
     file: str
     #: What could not be configured here, for the report.
     lacks = ""
+    reload_signal = signal.SIGHUP
 
-    def __init__(self, binary, directory, servers, upstream_port, port, admin, names):
-        self.binary, self.servers, self.upstream_port = binary, servers, upstream_port
-        self.port, self.admin, self.names = port, admin, names
+    def __init__(self, binary, directory, setup):
+        self.binary, self.setup = binary, setup
+        self.names = setup.fault.starts_by_name
         self.directory = pathlib.Path(directory) / self.name
         self.directory.mkdir(parents=True)
         self.path = self.directory / self.file
-        self.process = None
+        self.process = self.pipe = None
+
+    @staticmethod
+    def nearest(policy: str) -> str:
+        """The policy that it runs beside this one of Bellwether."""
+        return "round_robin" if policy == "round_robin" else "least_request"
+
+    @staticmethod
+    def takes_part(fault: type[Fault]) -> bool:
+        return True
 
     @property
     def addresses(self):
-        return [f"{server}:{self.upstream_port}" for server in self.servers]
+        return [f"{server}:{self.setup.upstream_port}" for server in self.setup.servers]
+
+    def log_to_pipe(self) -> None:
+        self.pipe = Pipe(self.directory / "pipe")
 
     def start(self):
         self.path.write_text(self.config())
-        self.process = Process(self.command(), self.directory / "log")
+        self.process = Process(self.command(), self.pipe.path if self.pipe else self.directory / "log")
+
+    def reload_by_name(self) -> None:
+        self.names = True
+        new = self.path.with_suffix(".new")
+        new.write_text(self.config())
+        new.rename(self.path)
+        self.process.signal(self.reload_signal)
 
     def evidence(self):
         """What the proxy itself says has happened."""
@@ -53,7 +126,7 @@ class Proxy:
 
 class Bellwether(Proxy):
     name = "bellwether"
-    title = "bellwether"
+    title = "Bellwether, tuned"
     binary_name = "bellwether"
     file = "bellwether.yaml"
 
@@ -61,7 +134,7 @@ class Bellwether(Proxy):
     timeout: 4s
     retry:
       num_retries: 2
-      per_try_timeout: 1s
+      per_try_timeout: PER_TRY
       retry_on: [connect_failure, refused_stream, reset, per_try_timeout, 5xx]"""
     check = "{ path: /healthz, interval: 1s, timeout: 500ms, unhealthy_threshold: 2 }"
     cluster = """
@@ -69,6 +142,10 @@ class Bellwether(Proxy):
     outlier_detection: { consecutive_5xx: 5LATENCY }"""
     #: Compares latencies; a version that does not know it yet is run without.
     latency = ", latency_factor: 3"
+
+    @staticmethod
+    def nearest(policy: str) -> str:
+        return policy
 
     def start(self):
         self.path.write_text(self.config())
@@ -79,41 +156,51 @@ class Bellwether(Proxy):
         super().start()
 
     def config(self):
+        setup = self.setup
         cluster = self.cluster.replace("LATENCY", self.latency)
-        where = f"discovery: {{ dns: {{ name: {NAME}:{self.upstream_port} }} }}"
+        where = f"discovery: {{ dns: {{ name: {NAME}:{setup.upstream_port} }} }}"
         if not self.names:
-            where = f"endpoints: {json.dumps(self.addresses)}"
+            listed = enumerate(self.addresses, 1)
+            where = f"endpoints: {json.dumps([{'address': each, 'priority': 1} if setup.is_standby(n) else each for n, each in listed])}"
+        if check := {"default": self.check, "fast": Bellwether.check, None: None}[setup.fault.check]:
+            cluster += f"\n    health_check: {check}"
         # All users of this bench have one address.
-        limits = "limits: { max_connections_per_ip: off }"
+        profile, listener = "edge", f'address: "127.0.0.1:{setup.port}", limits: {{ max_connections_per_ip: off }}'
+        if setup.topology != "direct":
+            profile, listener = "sidecar", f'address: "127.0.0.1:{setup.port}", direction: outbound'
+            cluster += f"\n    tls: {sidecars.caller_tls(setup.certificates)}"
+        if setup.topology == "capture":
+            listener = f'address: ":{sidecars.OUTBOUND}", direction: outbound, original_destination: true'
         return f"""
+profile: {profile}
 listeners:
-  web: {{ address: "127.0.0.1:{self.port}", {limits} }}
+  web: {{ {listener} }}
 routes:
-  - cluster: app{self.policy}
+  - listeners: web
+    cluster: app{self.policy.replace("PER_TRY", f"{setup.try_ms}ms")}
 clusters:
   app:
-    health_check: {self.check}
+    load_balancing: {setup.policy}
     {where}{cluster}
-telemetry: {{ access_log: off }}
-admin: {{ address: "127.0.0.1:{self.admin}" }}
+{"" if self.pipe else "telemetry: { access_log: off }"}
+admin: {{ address: "127.0.0.1:{setup.admin}" }}
 runtime: {{ worker_threads: 1 }}
 """
 
     def command(self):
-        return [self.binary, "run", "-c", str(self.path)]
+        user = sidecars.AS_PROXY_USER if self.setup.topology == "capture" else []
+        return [*user, self.binary, "run", "-c", str(self.path)]
 
     def evidence(self):
         metrics = self.ask("/metrics").splitlines()
         return {
             "events": json.loads(self.ask("/api/v1/events") or "{}").get("events", []),
-            "endpoints": json.loads(self.ask("/api/v1/clusters/app/endpoints") or "{}").get("endpoints", []),
             "retries": [line for line in metrics if line.startswith("bellwether_retries") and not line.endswith(" 0")],
-            "log": (self.directory / "log").read_text(errors="replace")[-8000:],
         }
 
     def ask(self, path):
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self.admin}{path}", timeout=2) as answer:
+            with urllib.request.urlopen(f"http://127.0.0.1:{self.setup.admin}{path}", timeout=2) as answer:
                 return answer.read().decode()
         except OSError:
             return ""
@@ -123,9 +210,10 @@ class BellwetherDefaults(Bellwether):
     """What somebody gets who writes nothing but where the endpoints are and how to check them."""
 
     name = "bellwether-defaults"
-    title = "bellwether, defaults"
+    title = "Bellwether"
     policy = cluster = ""
     check = "/healthz"
+    start = Proxy.start
 
 
 class HAProxy(Proxy):
@@ -133,11 +221,26 @@ class HAProxy(Proxy):
     title = "HAProxy"
     binary_name = "haproxy"
     file = "haproxy.cfg"
+    reload_signal = signal.SIGUSR2
+
+    def backend(self) -> str:
+        return f"""
+    timeout connect 500ms
+    timeout server {self.setup.try_ms}ms
+    timeout queue 1s
+    timeout check 500ms
+    retries 2
+    option redispatch 1
+    retry-on conn-failure empty-response response-timeout 500 502 503 504
+    default-server check inter 1s fastinter 200ms downinter 1s fall 2 rise 2
+    default-server observe layer7 error-limit 5 on-error mark-down slowstart 10s"""
 
     def config(self):
-        servers = "\n".join(f"    server s{number} {address}" for number, address in enumerate(self.addresses, 1))
+        setup = self.setup
+        servers = "\n".join(f"    server s{n} {each}{' backup' * setup.is_standby(n)}" for n, each in enumerate(self.addresses, 1))
+        log = "log stdout format raw local0\n    option httplog" if self.pipe else ""
         if self.names:
-            servers = f"    server-template s 4 {NAME}:{self.upstream_port} resolvers local init-addr libc,none"
+            servers = f"    server-template s 4 {NAME}:{self.setup.upstream_port} resolvers local init-addr libc,none"
         return f"""
 global
     nbthread 1
@@ -151,30 +254,42 @@ resolvers local
     timeout retry 500ms
 defaults
     mode http
-    timeout connect 500ms
     timeout client 60s
-    timeout server 1s
-    timeout queue 1s
-    timeout check 500ms
     timeout http-request 10s
-    retries 2
-    option redispatch 1
-    retry-on conn-failure empty-response response-timeout 500 502 503 504
     http-reuse safe
 frontend web
-    bind 127.0.0.1:{self.port}
+    bind 127.0.0.1:{setup.port}
+    {log}
     default_backend app
 backend app
-    balance leastconn
+    balance {"roundrobin" if setup.policy == "round_robin" else "leastconn"}
     http-request disable-l7-retry if METH_POST
-    option httpchk GET /healthz
-    default-server check inter 1s fastinter 200ms downinter 1s fall 2 rise 2
-    default-server observe layer7 error-limit 5 on-error mark-down slowstart 10s
+    option httpchk GET /healthz{self.backend()}
 {servers}
 """
 
     def command(self):
-        return [self.binary, "-f", str(self.path), "-db"]
+        return [self.binary, "-f", str(self.path), "-W", "-db"]
+
+
+class PlainHAProxy(HAProxy):
+    """Checks as by default, the timeouts of the manual's example, and retries on another server."""
+
+    name = "haproxy-plain"
+    title = "HAProxy, plain"
+
+    @staticmethod
+    def nearest(policy: str) -> str:
+        return "round_robin"
+
+    def backend(self) -> str:
+        return f"""
+    timeout connect 5s
+    timeout server 50s
+    retries 3
+    option redispatch
+    retry-on all-retryable-errors
+    default-server check{" inter 1s fall 2" if self.setup.fault.check == "fast" else ""}"""
 
 
 class Nginx(Proxy):
@@ -182,43 +297,46 @@ class Nginx(Proxy):
     title = "nginx"
     binary_name = "nginx"
     file = "nginx.conf"
+    failures = " max_fails=3 fail_timeout=5s"
+
+    def tries(self) -> str:
+        return f"""
+      proxy_connect_timeout 500ms;
+      proxy_send_timeout 1s;
+      proxy_read_timeout {self.setup.try_ms}ms;
+      proxy_next_upstream error timeout invalid_header http_500 http_502 http_503 http_504;
+      proxy_next_upstream_tries 3;
+      proxy_next_upstream_timeout 4s;"""
 
     def config(self):
-        servers = "\n".join(f"    server {address} max_fails=3 fail_timeout=5s;" for address in self.addresses)
-        upstream = f"upstream app {{\n    zone app 256k;\n    least_conn;\n{servers}\n    keepalive 64;\n  }}"
+        setup = self.setup
+        listed = enumerate(self.addresses, 1)
+        servers = "\n".join(f"    server {each}{self.failures}{' backup' * setup.is_standby(n)};" for n, each in listed)
+        balance = "" if setup.policy == "round_robin" else "least_conn;"
+        upstream = f"upstream app {{\n    zone app 256k;\n    {balance}\n{servers}\n    keepalive 64;\n  }}"
         target = 'proxy_pass http://app; proxy_http_version 1.1; proxy_set_header Connection "";'
         if self.names:
             # This edition follows a name only where a variable holds it, and then neither counts failures nor keeps
             # connections; it does try the next address.
             upstream = "resolver 127.0.0.1 valid=1s ipv6=off;"
-            target = f"set $app {NAME}; proxy_pass http://$app:{self.upstream_port}; proxy_http_version 1.1;"
+            target = f"set $app {NAME}; proxy_pass http://$app:{self.setup.upstream_port}; proxy_http_version 1.1;"
         return f"""
 daemon off;
-master_process off;
+user root;
 worker_processes 1;
 pid {self.directory}/pid;
 error_log stderr crit;
 events {{ worker_connections 8000; }}
 http {{
-  access_log off;
-  client_body_temp_path {self.directory}/body;
-  proxy_temp_path {self.directory}/proxy;
-  fastcgi_temp_path {self.directory}/f;
-  uwsgi_temp_path {self.directory}/u;
-  scgi_temp_path {self.directory}/s;
+  access_log {"/dev/stdout" if self.pipe else "off"};
+  {nginx_paths(self.directory)}
   keepalive_requests 1000000;
   {upstream}
   server {{
-    listen 127.0.0.1:{self.port} backlog=4096;
+    listen 127.0.0.1:{self.setup.port} backlog=4096;
     location / {{
       {target}
-      proxy_set_header Host $http_host;
-      proxy_connect_timeout 500ms;
-      proxy_send_timeout 1s;
-      proxy_read_timeout 1s;
-      proxy_next_upstream error timeout invalid_header http_500 http_502 http_503 http_504;
-      proxy_next_upstream_tries 3;
-      proxy_next_upstream_timeout 4s;
+      proxy_set_header Host $http_host;{self.tries()}
     }}
   }}
 }}
@@ -228,24 +346,48 @@ http {{
         return [self.binary, "-p", str(self.directory), "-c", str(self.path)]
 
 
+class PlainNginx(Nginx):
+    """The defaults, with kept connections."""
+
+    name = "nginx-plain"
+    title = "nginx, plain"
+    failures = ""
+
+    @staticmethod
+    def nearest(policy: str) -> str:
+        return "round_robin"
+
+    def tries(self) -> str:
+        return ""
+
+
 class Envoy(Proxy):
     name = "envoy"
     title = "Envoy"
     binary_name = "envoy"
     file = "envoy.yaml"
 
+    @staticmethod
+    def nearest(policy: str) -> str:
+        return "least_request"
+
+    @staticmethod
+    def takes_part(fault: type[Fault]) -> bool:
+        """This configuration has no standby, no access log and no way to reload."""
+        return not (fault.standby or fault.logs_to_pipe or fault.needs_names != fault.starts_by_name)
+
     def config(self):
-        servers = [NAME] if self.names else self.servers
+        servers = [NAME] if self.names else self.setup.servers
         endpoints = "".join(
             f"""
-          - endpoint: {{ address: {{ socket_address: {{ address: {server}, port_value: {self.upstream_port} }} }} }}"""
+          - endpoint: {{ address: {{ socket_address: {{ address: {server}, port_value: {self.setup.upstream_port} }} }} }}"""
             for server in servers
         )
         kind = "STRICT_DNS\n    respect_dns_ttl: true\n    dns_lookup_family: V4_ONLY" if self.names else "STATIC"
         predicate = "envoy.retry_host_predicates.previous_hosts"
         retry = f"""
                     num_retries: 2
-                    per_try_timeout: 1s
+                    per_try_timeout: {self.setup.try_ms / 1000}s
                     retry_back_off: {{ base_interval: 0.005s, max_interval: 0.050s }}
                     host_selection_retry_max_attempts: 5
                     retry_host_predicate:
@@ -256,7 +398,7 @@ class Envoy(Proxy):
 static_resources:
   listeners:
   - name: web
-    address: {{ socket_address: {{ address: 127.0.0.1, port_value: {self.port} }} }}
+    address: {{ socket_address: {{ address: 127.0.0.1, port_value: {self.setup.port} }} }}
     filter_chains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -333,4 +475,4 @@ static_resources:
         return [self.binary, "-c", str(self.path), "--log-level", "error", "--concurrency", "1", "--disable-hot-restart"]
 
 
-ALL = {kind.name: kind for kind in (Bellwether, BellwetherDefaults, HAProxy, Nginx, Envoy)}
+ALL = {kind.name: kind for kind in (Bellwether, BellwetherDefaults, HAProxy, PlainHAProxy, Nginx, PlainNginx, Envoy)}

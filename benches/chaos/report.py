@@ -1,34 +1,32 @@
-"""The scoreboard: a table per group of faults for the terminal, one in markdown for docs/benchmarks.md, and the goals that were missed."""
+"""The scoreboard: tables in Markdown for docs/benchmarks.md, the details of each lab, and what is wrong."""
 
+import collections
+
+import status
+import verdict
 from faults import ALL as FAULTS
 from faults import GROUPS
 from proxies import ALL as PROXIES
+from verdict import Comparison, Runs
 
-SUBJECT = "bellwether"
-#: Faults in which no proxy can save a GET: its answer had begun.
-LOST_ANSWERS = {"reset"}
-RECOVERY = 2.0
-#: Which requests are under way when a fault begins is chance; differences up to these say nothing.
-CHANCE_POSTS = 2
-CHANCE_SECONDS = 0.1
+#: A lab whose load was so late (99th percentile, in ms) had too little CPU.
+LATE = 100
 HEADS = ("GETs failed", "POSTs failed", "executed", "twice", "detected", "later", "recovered", "full", "p50", "p99")
 
 
-def tables(results):
-    """One table per group."""
+def details(rows):
+    """One table per group, with a line for each lab."""
     blocks = []
     for group, title in GROUPS.items():
-        rows = [row for row in results["rows"] if FAULTS[row["fault"]].group == group]
-        if not rows:
-            continue
-        lines = [["fault", "proxy", *HEADS]]
-        last = None
-        for row in rows:
-            name = FAULTS[row["fault"]].title if row["fault"] != last else ""
-            last = row["fault"]
-            lines.append([name, PROXIES[row["proxy"]].title, *cells(row)])
-        blocks.append(f"{title}\n\n{aligned(lines)}")
+        lines = [[label(row), *cells(row)] for row in rows if FAULTS[row["fault"]].group == group]
+        if lines:
+            blocks.append(f"{title}\n\n{aligned([['lab', *HEADS], *lines])}")
     return "\n\n".join(blocks)
+
+
+def label(row: dict) -> str:
+    build = f" {row['build'][:6]}" if row["proxy"].startswith("bellwether") else ""
+    return f"{row['fault']} ({row['server']}), {row['proxy']}{build}, {row['policy']}, {row['topology']}, seed {row['seed']}"
 
 
 def cells(row):
@@ -67,83 +65,87 @@ def aligned(lines):
     return "\n".join([texts[0], "-" * len(texts[0]), *texts[1:]])
 
 
-def markdown(results):
-    """Faults down, proxies across: GETs failed / POSTs failed, detected, recovered."""
-    proxies = list(dict.fromkeys(row["proxy"] for row in results["rows"]))
-    found = {(row["fault"], row["proxy"]): row for row in results["rows"]}
-    heads = [f"{PROXIES[proxy].title} {results['versions'].get(PROXIES[proxy].binary_name, '')}".strip() for proxy in proxies]
-    lines = ["| fault, on one of three | " + " | ".join(heads) + " |", "|---|" + "---|" * len(heads)]
-    for fault in dict.fromkeys(row["fault"] for row in results["rows"]):
-        texts = [brief(found.get((fault, proxy))) for proxy in proxies]
-        lines.append(f"| {FAULTS[fault].title} | " + " | ".join(texts) + " |")
-    facts = results["machine"]
-    lines += [
-        "",
-        ("GETs failed / POSTs failed while the fault lasted; detected after; recovered after. "
-        f"POSTs that arrived twice: {duplicates(results, proxies)}. "
-        f"{results['rate']:.0f} requests/s, a fifth POSTs, open loop, faults of {results['seconds']:.0f} s. "
-        f"{facts['processor']}, {facts['cpus']} CPUs, Linux {facts['kernel']}."),
+def markdown(comparisons: list[Comparison], others: list[dict]) -> str:
+    """Faults down: the losses of Bellwether, those of the other proxies, and how fast `status` was."""
+    ours, theirs, statuses = (collections.defaultdict(dict) for _ in range(3))
+    watched = collections.defaultdict(list)
+    for comparison in comparisons:
+        cell = comparison.cell
+        text = losses(comparison.subject)
+        if any(kind in ("peers", "earlier build") for kind, _ in verdict.findings(comparison)):
+            text = f"**{text}**"
+        if comparison.before:
+            text += f" ({losses(comparison.before)})"
+        ours[cell.fault, cell.server][f"{cell.topology}, `{cell.policy}`"] = text
+        watched[cell.fault, cell.server] += [row for row in comparison.subject.rows if "problem" not in row]
+    grouped = collections.defaultdict(list)
+    for row in others:
+        grouped[row["fault"], row["server"], row["proxy"], row["policy"], row["topology"]].append(row)
+    for (fault, server, proxy, policy, topology), rows in grouped.items():
+        where = "" if topology == "direct" else f", {topology}"
+        theirs[fault, server][f"{PROXIES[proxy].title}{where}, {policy.replace('_', ' ')}"] = losses(Runs(proxy, rows))
+    for (fault, server), rows in watched.items():
+        if rows:
+            statuses[fault, server] = status_cells(fault, rows)
+    earlier = " In brackets: the earlier build." if any(comparison.before for comparison in comparisons) else ""
+    parts = [
+        (f"GETs / POSTs lost by Bellwether with its defaults. Bold: more than another, beyond chance.{earlier}", ours),
+        ("GETs / POSTs lost by the other proxies.", {key: dict(sorted(columns.items())) for key, columns in theirs.items()}),
+        ("`status`: the slowest of all policies and topologies.", statuses),
     ]
-    return "\n".join(lines)
+    return "\n\n".join(f"{title}\n\n{table(lines)}" for title, lines in parts if lines)
 
 
-def brief(row):
-    if row is None or row.get("problem"):
-        return "-"
-    return (
-        f"{share(row, 'get')} / {share(row, 'post')}; {moment(row['detected'], 'never')}; "
-        f"{moment(row['recovered'], 'not yet')}"
-    )
+def losses(runs: Runs) -> str:
+    return "-" if runs.problem else f"{runs.lost('get')} / {runs.lost('post')}"
 
 
-def duplicates(results, proxies):
-    counts = {proxy: 0 for proxy in proxies}
-    for row in results["rows"]:
-        counts[row["proxy"]] += row.get("duplicates", 0)
-    return ", ".join(f"{PROXIES[proxy].title} {count}" for proxy, count in counts.items())
+def status_cells(key: str, rows: list[dict]) -> dict[str, str]:
+    fault = FAULTS[key]
+    named = [status.named_after(fault, row) for row in rows]
+    said = [after for after in named if after is not None]
+    clear = [status.clear_after(row) for row in rows]
+    return {
+        "right": f"{sum(not status.errors(fault, row) for row in rows)} of {len(rows)}",
+        "named": f"{len(said)} of {len(rows)}",
+        "named after": moment(max(said, default=None), "-"),
+        "clear after": moment(None if None in clear else max(clear), "not yet"),
+    }
 
 
-def goals(results):
-    """What bellwether should have reached and did not, in words."""
-    missed = []
-    for row in results["rows"]:
-        if row["proxy"] != SUBJECT or row.get("problem"):
-            continue
-        peers = [
-            other
-            for other in results["rows"]
-            if other["fault"] == row["fault"] and not other["proxy"].startswith(SUBJECT) and not other.get("problem")
-        ]
-        missed += [f"{FAULTS[row['fault']].title}: {text}" for text in shortfalls(row, peers)]
-    return missed
+def table(lines: dict[tuple[str, str], dict[str, str]]) -> str:
+    heads = list(dict.fromkeys(head for columns in lines.values() for head in columns))
+    texts = [["fault", "server", *heads], ["---"] * (len(heads) + 2)]
+    texts += [[FAULTS[fault].title, server, *(columns.get(head, "") for head in heads)] for (fault, server), columns in lines.items()]
+    return "\n".join(f"| {' | '.join(text)} |" for text in texts)
 
 
-def shortfalls(row, peers):
-    fault = row["fault"]
-    if row["failed"]["get"] and fault not in LOST_ANSWERS:
-        yield f"{row['failed']['get']} GETs failed; goal 0 ({row['outcomes']})"
-    if row["failed"]["before"] or row["failed"]["after"]:
-        yield f"{row['failed']['before']} failed before the fault and {row['failed']['after']} after it"
-    if fault == "reset" and (row["detected"] is None or row["detected"] > 1.0):
-        yield f"detected after {moment(row['detected'], 'never')}; goal 1 s"
-    if fault == "slow" and not any(event["kind"] == "ejection" for event in row["evidence"].get("events", [])):
-        yield "the slow host was not ejected"
-    if fault.startswith("gray") and row["later"]["returns"] > 1:
-        yield f"it came back {row['later']['returns']} times; goal 1"
-    if row["duplicates"]:
-        yield f"{row['duplicates']} POSTs arrived twice; goal 0"
-    if row["recovered"] is None or row["recovered"] > RECOVERY:
-        yield f"recovered after {moment(row['recovered'], 'not yet')}; goal {RECOVERY:.0f} s"
-    if not peers:
-        return
-    best = min(peer["failed"]["post"] for peer in peers)
-    if row["failed"]["post"] > best:
-        chance = ", a difference of chance" if row["failed"]["post"] <= best + CHANCE_POSTS else ""
-        yield f"{row['failed']['post']} POSTs failed; the best peer has {best}{chance}"
-    best = min(forever(peer["detected"]) for peer in peers)
-    if forever(row["detected"]) > best + CHANCE_SECONDS:
-        yield f"detected after {moment(row['detected'], 'never')}; the best peer after {moment(best, 'never')}"
+def conditions(rows: list[dict], rate: float) -> str:
+    """What was executed twice, and what the figures were measured with."""
+    counts = collections.defaultdict(collections.Counter)
+    for row in rows:
+        counts[f"{PROXIES[row['proxy']].title} {row['version']}"].update(
+            labs=1, posts=row.get("duplicates", 0), gets=row.get("gets_executed_twice", 0), copies=row.get("copies", 0)
+        )
+    lines = ["| proxy | labs | POSTs that arrived twice | GETs executed twice | copies |", "|---|---:|---:|---:|---:|"]
+    lines += [f"| {name} | {each['labs']} | {each['posts']} | {each['gets']} | {each['copies']} |" for name, each in counts.items()]
+    machines = "; ".join(sorted({row["machine"] for row in rows}))
+    return "\n".join([*lines, "", f"{rate:.0f} requests/s unless a fault needs a rate of its own, a fifth POSTs, open loop. {machines}."])
 
 
-def forever(seconds):
-    return float("inf") if seconds is None else seconds
+def is_disturbed(row: dict) -> bool:
+    return row.get("lateness_p99_ms", 0) > LATE or status.saw_busy_machine(row)
+
+
+def wrong(comparisons: list[Comparison]) -> str:
+    """The findings by their kind; empty if there is none."""
+    kinds = collections.defaultdict(lambda: collections.defaultdict(list))
+    for comparison in comparisons:
+        busy = " [busy machine]" if any(map(is_disturbed, comparison.subject.rows)) else ""
+        for kind, text in verdict.findings(comparison):
+            kinds[kind][f"{comparison.cell}{busy}"].append(text)
+    blocks = []
+    for kind, found in kinds.items():
+        lines = [f"- {cell}: {'; '.join(texts)}" for cell, texts in found.items()]
+        blocks.append("\n".join([f"Wrong ({kind}): {len(found)} of {len(comparisons)} cells", *lines]))
+    return "\n\n".join(blocks)

@@ -4,6 +4,8 @@
 and the caller was told otherwise, and a **duplicate** when it arrived whole at upstreams more than once, executed or not:
 the proxy cannot know, so it may not try.
 
+**Lost** are the failed requests of the whole run; `after` are those of them that were sent after the end of the fault.
+
 **Detected** is when trouble ends: from the fault's beginning until the last trouble before the first quiet second, in which
 at most `QUIET` requests are in trouble (a probe is no neglect). Trouble is a request that failed or took much longer than
 before, or one that reached the bad host at all. Nothing to detect is 0: nobody noticed. What comes **later** counts too: a proxy
@@ -17,6 +19,7 @@ import collections
 import dataclasses
 import pathlib
 import statistics
+import time
 
 #: Much longer than before: this much above the median of the warm-up.
 HARMFUL_DELAY = 0.250
@@ -24,6 +27,8 @@ QUIET = 1
 FULL_SHARE = 0.5
 #: Trouble that is closer together belongs to one return; a single request is a probe, no return.
 RETURN_GAP = 0.5
+#: So long after the end of a fault, no trace of it should be left.
+SETTLED = 10.0
 
 
 @dataclasses.dataclass
@@ -36,17 +41,17 @@ class Timeline:
     over: float
 
 
-def score(fault, requests, logs, timeline, upstreams):
+def score(fault, requests, logs, timeline):
     begin, end = timeline.began - timeline.start, timeline.ended - timeline.start
     # One that is under way when the fault begins has its part in it.
     during = [request for request in requests if request.at < end and request.at + request.latency >= begin]
     before = [request for request in requests if request.at + request.latency < begin]
     after = [request for request in requests if request.at >= end]
     arrivals = {number: read(log) for number, log in logs.items()}
-    counts = {what: tally(arrivals, what) for what in ("received", "executed")}
+    counts = {what: tally(arrivals, what) for what in ("received", "executed", "copy")}
     posts = [request for request in requests if request.method == "POST"]
     usual = statistics.median(request.latency for request in before)
-    fair = len(during) / max(end - begin, 1e-9) / upstreams
+    fair = len(during) / max(end - begin, 1e-9) / (fault.upstreams - fault.standby)
 
     trouble = troubles(fault, during, arrivals, timeline, usual)
     detected = first_quiet_second(trouble, timeline.ended - timeline.began)
@@ -54,6 +59,8 @@ def score(fault, requests, logs, timeline, upstreams):
     served = served_after(fault, requests, arrivals, timeline)
     latencies = sorted(request.latency for request in during) or [0.0]
     return {
+        "lasted": round(end - begin, 2),
+        "lost": {"get": failures(requests, "GET"), "post": failures(requests, "POST"), "after": sum(r.failed for r in after)},
         "requests": {"get": count(during, "GET"), "post": count(during, "POST")},
         "failed": {
             "get": failures(during, "GET"),
@@ -65,6 +72,9 @@ def score(fault, requests, logs, timeline, upstreams):
         "outcomes_after": dict(collections.Counter(f"{r.method} {r.outcome}" for r in after if r.failed)),
         "executed_though_failed": sum(1 for r in posts if r.failed and counts["executed"][r.identity]),
         "duplicates": sum(1 for r in posts if counts["received"][r.identity] > 1),
+        "gets_executed_twice": sum(1 for r in requests if r.method == "GET" and counts["executed"][r.identity] > 1),
+        "copies": counts["copy"].total(),
+        "least_share": least_share([r for r in after if r.at >= end + SETTLED], fault.upstreams - fault.standby),
         "detected": rounded(detected),
         "later": {"trouble": len(later), "returns": returns(later)},
         "last_failure": rounded(max((r.at - begin for r in during + after if r.failed), default=None)),
@@ -75,17 +85,24 @@ def score(fault, requests, logs, timeline, upstreams):
         "usual_ms": round(usual * 1000, 1),
         "lateness_p99_ms": round(quantile(sorted(r.late for r in requests), 0.99) * 1000, 1),
         "failures": [[round(r.at - begin, 3), r.method, r.outcome, r.upstream] for r in during + after if r.failed][:200],
-        "trouble": [round(moment, 3) for moment in trouble][:1000],
+        "trouble": [round(moment, 3) for moment in trouble][:200],
     }
 
 
 def read(log):
     """The events of an upstream: (when, what, id)."""
     events = []
+    wall = time.time() - time.monotonic()
     for line in pathlib.Path(log).read_text().splitlines():
         when, what, identity = line.split(" ")
-        events.append((float(when), what, identity))
+        events.append((float(when) - wall, what, identity))
     return events
+
+
+def least_share(requests: list, upstreams: int) -> float:
+    """What the upstream with the fewest of these requests has served, as a part of an even share."""
+    served = sorted(collections.Counter(request.upstream for request in requests if not request.failed).values(), reverse=True)
+    return round(served[upstreams - 1] * upstreams / len(requests), 2) if len(served) >= upstreams else 0.0
 
 
 def tally(arrivals, what):
@@ -118,7 +135,7 @@ def first_quiet_second(trouble, length):
 
 def recovering(fault):
     """The upstreams that should get traffic once all is well; for a move that is where it went."""
-    return (4,) if fault.needs_names else fault.bad
+    return (4,) if fault.starts_by_name else fault.bad
 
 
 def served_after(fault, requests, arrivals, timeline):
@@ -126,7 +143,7 @@ def served_after(fault, requests, arrivals, timeline):
 
     What had piled up in front of a frozen process is no sign of recovery, hence the look at when it was sent.
     """
-    since = timeline.began if fault.needs_names else timeline.ended
+    since = timeline.began if fault.starts_by_name else timeline.ended
     sent = {request.identity: timeline.start + request.at for request in requests}
     served = []
     for number in recovering(fault):

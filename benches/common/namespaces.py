@@ -1,8 +1,10 @@
 """Namespaces of the kernel, in which a bench may do to a network what it likes: nobody else has it, and it ends with its
 last process."""
 
+import ctypes
 import os
 import pathlib
+import socket
 import subprocess
 import time
 
@@ -41,6 +43,17 @@ class Namespace:
         #: What stands before a command that is to run there.
         self.inside = ["nsenter", f"--net=/proc/{self.pid}/ns/net"]
         run(*self.inside, "ip", "link", "set", "lo", "up")
+
+    def socket(self) -> socket.socket:
+        """A TCP socket that belongs to this namespace."""
+        setns = ctypes.CDLL(None).setns
+        with open("/proc/thread-self/ns/net") as own, open(f"/proc/{self.pid}/ns/net") as theirs:
+            if setns(theirs.fileno(), 0) != 0:
+                raise OSError("cannot enter the network namespace")
+            try:
+                return socket.socket()
+            finally:
+                setns(own.fileno(), 0)
 
     def stop(self):
         self.holder.stop()

@@ -34,6 +34,11 @@ class Process:
     def signal(self, number):
         self.child.send_signal(number)
 
+    def signal_group(self, number: int) -> None:
+        """Also to the workers that it has forked."""
+        if self.child.poll() is None:
+            os.killpg(self.pid, number)
+
     def stop(self):
         members = family(self.pid)
         # The second one ends a proxy that would wait for its clients.
@@ -55,14 +60,15 @@ class Process:
     def kill(self):
         """Ends it at once, for processes that hold nothing worth a farewell, or that are frozen and cannot say it."""
         if self.child.poll() is None:
-            self.signal(signal.SIGKILL)
+            self.signal_group(signal.SIGKILL)
             self.child.wait(10)
 
     def alive(self):
         return self.child.poll() is None
 
     def said(self):
-        return pathlib.Path(self.log).read_text(errors="replace")[-2000:]
+        log = pathlib.Path(self.log)
+        return log.read_text(errors="replace")[-2000:] if log.is_file() else ""
 
 
 def family(pid):

@@ -19,6 +19,9 @@ import venv
 PACKAGES = {
     "haproxy": "haproxy",
     "nginx": "nginx",
+    "gunicorn": "gunicorn",
+    "uvicorn": "uvicorn",
+    "node": "nodejs",
     "wrk": "wrk",
     "h2load": "nghttp2-client",
     "nghttpd": "nghttp2-server",
