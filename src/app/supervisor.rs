@@ -228,6 +228,7 @@ impl Supervisor {
                 }
                 _ = sweep.tick() => {
                     self.registry.sweep(self.clock.now());
+                    self.registry.recorder().retire(Instant::now());
                     tokio::spawn(self.remember());
                 }
                 () = due(&mut self.watchdog) => told(systemd::watchdog()),

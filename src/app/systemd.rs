@@ -9,7 +9,12 @@
 //! they are sockets.
 
 use std::env;
+use std::ffi::OsStr;
 use std::io;
+#[cfg(target_os = "linux")]
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use listenfd::ListenFd;
@@ -24,7 +29,7 @@ use bellwether_net::tcp::BoundSocket;
 /// # Errors
 /// The notification could not be sent. This applies to all notifications of this module.
 pub fn ready(status: &str) -> io::Result<()> {
-    sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(&one_line(status))])
+    notify(&[NotifyState::Ready, NotifyState::Status(&one_line(status))])
 }
 
 /// Reports that a new configuration is being read. [`ready`] must follow, even if the configuration was refused.
@@ -33,7 +38,7 @@ pub fn ready(status: &str) -> io::Result<()> {
 /// As [`ready`].
 pub fn reloading() -> io::Result<()> {
     // systemd 253 and newer requires the time, to distinguish this reload from the previous one.
-    sd_notify::notify(&[NotifyState::Reloading, NotifyState::monotonic_usec_now()?])
+    notify(&[NotifyState::Reloading, NotifyState::monotonic_usec_now()?])
 }
 
 /// Reports that the process drains and will exit.
@@ -41,7 +46,7 @@ pub fn reloading() -> io::Result<()> {
 /// # Errors
 /// As [`ready`].
 pub fn stopping(status: &str) -> io::Result<()> {
-    sd_notify::notify(&[NotifyState::Stopping, NotifyState::Status(&one_line(status))])
+    notify(&[NotifyState::Stopping, NotifyState::Status(&one_line(status))])
 }
 
 /// Sets the text that `systemctl status` shows.
@@ -49,7 +54,7 @@ pub fn stopping(status: &str) -> io::Result<()> {
 /// # Errors
 /// As [`ready`].
 pub fn status(status: &str) -> io::Result<()> {
-    sd_notify::notify(&[NotifyState::Status(&one_line(status))])
+    notify(&[NotifyState::Status(&one_line(status))])
 }
 
 /// Reports that another process is the main process now. systemd accepts this only from the current main process.
@@ -57,7 +62,7 @@ pub fn status(status: &str) -> io::Result<()> {
 /// # Errors
 /// As [`ready`].
 pub fn main_pid(pid: u32) -> io::Result<()> {
-    sd_notify::notify(&[NotifyState::MainPid(pid)])
+    notify(&[NotifyState::MainPid(pid)])
 }
 
 /// Reports that the process is alive. To be sent every [`watchdog_interval`], from a place that a hanging proxy would block.
@@ -65,7 +70,7 @@ pub fn main_pid(pid: u32) -> io::Result<()> {
 /// # Errors
 /// As [`ready`].
 pub fn watchdog() -> io::Result<()> {
-    sd_notify::notify(&[NotifyState::Watchdog])
+    notify(&[NotifyState::Watchdog])
 }
 
 /// Interval for [`watchdog`]: half of the time after which systemd takes action, as `sd_watchdog_enabled(3)` recommends.
@@ -73,6 +78,30 @@ pub fn watchdog() -> io::Result<()> {
 pub fn watchdog_interval() -> Option<Duration> {
     let limit = sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero());
     limit.map(|limit| (limit / 2).max(Duration::from_millis(1)))
+}
+
+/// Time limit for a notification, so that a service manager that does not read cannot stop the supervisor.
+const SEND_LIMIT: Duration = Duration::from_millis(500);
+
+/// Sends a notification. The `sd_notify` crate would take the name of an abstract socket for a path.
+fn notify(states: &[NotifyState<'_>]) -> io::Result<()> {
+    let Some(name) = env::var_os("NOTIFY_SOCKET") else {
+        return Ok(());
+    };
+    let message: String = states.iter().map(|state| format!("{state}\n")).collect();
+    let socket = UnixDatagram::unbound()?;
+    socket.set_write_timeout(Some(SEND_LIMIT))?;
+    socket.send_to_addr(message.as_bytes(), &manager_address(&name)?)?;
+    Ok(())
+}
+
+/// Address for a value of `NOTIFY_SOCKET`: a path, or `@` and a name in the abstract namespace (sd_notify(3)).
+fn manager_address(name: &OsStr) -> io::Result<SocketAddr> {
+    match name.as_bytes() {
+        #[cfg(target_os = "linux")]
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
+        _ => SocketAddr::from_pathname(name),
+    }
 }
 
 /// Removes line breaks, which would start another assignment in the notification.
@@ -174,7 +203,7 @@ fn not_listening() -> io::Error {
 mod tests {
     use super::*;
     use std::os::fd::OwnedFd;
-    use std::os::unix::net::{UnixDatagram, UnixListener};
+    use std::os::unix::net::UnixListener;
     use std::process::Command;
 
     /// A command that runs one of the functions below in a process of its own, where the environment may be set.
@@ -256,9 +285,23 @@ mod tests {
     fn notices_reach_the_service_manager() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notify");
-        let manager = UnixDatagram::bind(&path).unwrap();
+        receives_notices(&UnixDatagram::bind(&path).unwrap(), path.as_os_str());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn notices_reach_an_abstract_socket() {
+        let name = format!("bellwether-test-{}", std::process::id());
+        let address = SocketAddr::from_abstract_name(&name).unwrap();
+        receives_notices(
+            &UnixDatagram::bind_addr(&address).unwrap(),
+            format!("@{name}").as_ref(),
+        );
+    }
+
+    fn receives_notices(manager: &UnixDatagram, name: &OsStr) {
         let status = child("sends_notices", r#"exec "$0" "$@" >/dev/null"#)
-            .env("NOTIFY_SOCKET", &path)
+            .env("NOTIFY_SOCKET", name)
             .env("WATCHDOG_USEC", "10000000")
             .status()
             .unwrap();

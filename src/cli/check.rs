@@ -296,10 +296,7 @@ pub fn look(hints: bool) -> Look {
 
 /// Writes to standard error. A failure is ignored, because it cannot be reported.
 pub fn complain(text: &str) {
-    std::io::stderr()
-        .lock()
-        .write_all(text.as_bytes())
-        .unwrap_or_default();
+    bellwether_telemetry::diagnostics::write(text);
 }
 
 /// Writes data to standard output. A closed reader is a failure.

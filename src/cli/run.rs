@@ -110,6 +110,7 @@ pub(super) fn serve(
     greet: impl FnOnce(&RunningProxy, &mpsc::Sender<Signal>) -> String,
     given: Given,
 ) -> ExitCode {
+    let _flush = diagnostics::FlushOnExit;
     let log = compile::log_settings(&document);
     let log = match diagnostics::install(log.level, log.format) {
         Ok(log) => log,

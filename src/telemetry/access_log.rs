@@ -11,8 +11,8 @@
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -104,14 +104,9 @@ impl Sink {
     pub fn open(output: AccessOutput) -> io::Result<Self> {
         let file = match &output {
             AccessOutput::Stdout | AccessOutput::Stderr => None,
-            // Readable for a log collector in the group of the proxy, but not for all users: lines contain addresses.
-            AccessOutput::File(path) => Some(
-                OpenOptions::new()
-                    .append(true)
-                    .create(true)
-                    .mode(0o640)
-                    .open(path)?,
-            ),
+            // Opening a named pipe waits for its reader, so it is left to the thread of the log.
+            AccessOutput::File(path) if path.metadata().is_ok_and(|file| file.file_type().is_fifo()) => None,
+            AccessOutput::File(path) => Some(append_to(path)?),
         };
         Ok(Self { output, file })
     }
@@ -124,7 +119,7 @@ impl Sink {
             }
             (AccessOutput::Stderr, _) => io::stderr().lock().write_all(lines),
             (AccessOutput::File(_), Some(file)) => file.write_all(lines),
-            // The file could not be reopened. Retry with every buffer, because it may have become possible.
+            // The file is not open. Try with every buffer, because it may have become possible.
             (AccessOutput::File(_), None) => {
                 self.reopen()?;
                 self.file.as_mut().map_or(Ok(()), |file| file.write_all(lines))
@@ -133,11 +128,21 @@ impl Sink {
     }
 
     fn reopen(&mut self) -> io::Result<()> {
-        if self.file.take().is_some() || matches!(self.output, AccessOutput::File(_)) {
-            *self = Self::open(self.output.clone())?;
+        if let AccessOutput::File(path) = &self.output {
+            self.file = None;
+            self.file = Some(append_to(path)?);
         }
         Ok(())
     }
+}
+
+fn append_to(path: &Path) -> io::Result<File> {
+    // Readable for a log collector in the group of the proxy, but not for all users: lines contain addresses.
+    OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o640)
+        .open(path)
 }
 
 enum LogMessage {
@@ -329,7 +334,23 @@ fn wants(settings: &AccessSettings, record: &AccessRecord<'_>, rng: &mut Prng) -
 /// Body of the writer thread.
 fn write_out(mut sink: Sink, queue: &Receiver<LogMessage>, shared: &std::sync::Weak<AccessLogState>) {
     let mut failing = false;
-    while let Ok(message) = queue.recv() {
+    let mut reported = 0;
+    loop {
+        let waiting = queue.try_recv();
+        if waiting.is_err()
+            && !failing
+            && let Some(shared) = shared.upgrade()
+        {
+            // The output has caught up.
+            let lost = shared.metrics.lost_log_lines().access;
+            let lines = lost - std::mem::replace(&mut reported, lost);
+            if lines > 0 {
+                tracing::error!(lines, output = ?sink.output, "lines of the access log were lost");
+            }
+        }
+        let Ok(message) = waiting.or_else(|_empty| queue.recv()) else {
+            return;
+        };
         // None at the very end, when the last lines still have to be written.
         let shared = shared.upgrade();
         if let Some(shared) = &shared {
@@ -463,8 +484,7 @@ mod tests {
                 .unwrap()
                 .success()
         );
-        // Open for reading as well, so that opening does not wait; the pipe is never read.
-        let reader = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+        // The pipe has no reader, so it cannot even be opened.
         let (log, recorder) = log(&path, 2);
         let writer = log.writer(W0);
         let total = 20_000;
@@ -475,7 +495,6 @@ mod tests {
         let lost = dropped(&recorder);
         assert!(lost > total / 2, "{lost}");
         assert!(!log.settle(Duration::from_millis(1)));
-        drop(reader);
     }
 
     #[test]

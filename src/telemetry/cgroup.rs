@@ -68,20 +68,28 @@ impl Cgroup {
         found
     }
 
-    /// Used share of the tightest memory limit, without pages that can be dropped. None without a limit.
+    /// Used share of the tightest memory limit, without the caches that the kernel drops when it needs room. None without
+    /// a limit.
+    ///
+    /// Page cache is taken from the kernel's lists of file pages. The rows `file` and `cache` would include tmpfs and shared
+    /// memory, which cannot be dropped.
     pub fn memory(&self) -> Option<f32> {
         let shares = self.memory.iter().filter_map(|(path, version)| {
-            let (limit, used, droppable) = match version {
+            let (limit, used, caches): (_, _, &[&str]) = match version {
                 CgroupVersion::One => (
                     "memory.limit_in_bytes",
                     "memory.usage_in_bytes",
-                    "total_inactive_file",
+                    &["total_inactive_file", "total_active_file"],
                 ),
-                CgroupVersion::Two => ("memory.max", "memory.current", "inactive_file"),
+                CgroupVersion::Two => (
+                    "memory.max",
+                    "memory.current",
+                    &["inactive_file", "active_file", "slab_reclaimable"],
+                ),
             };
             let limit = number(&path.join(limit)).filter(|limit| (1..UNLIMITED).contains(limit))?;
             let used = number(&path.join(used))?;
-            let droppable = row(&path.join("memory.stat"), droppable).unwrap_or(0);
+            let droppable = rows(&path.join("memory.stat"), caches).unwrap_or(0);
             Some(used.saturating_sub(droppable) as f32 / limit as f32)
         });
         shares.max_by(f32::total_cmp)
@@ -92,8 +100,8 @@ impl Cgroup {
         let times = self.cpu.iter().filter_map(|(path, version)| {
             let path = path.join("cpu.stat");
             match version {
-                CgroupVersion::One => row(&path, "throttled_time").map(Duration::from_nanos),
-                CgroupVersion::Two => row(&path, "throttled_usec").map(Duration::from_micros),
+                CgroupVersion::One => rows(&path, &["throttled_time"]).map(Duration::from_nanos),
+                CgroupVersion::Two => rows(&path, &["throttled_usec"]).map(Duration::from_micros),
             }
         });
         times.max()
@@ -104,11 +112,13 @@ fn number(path: &Path) -> Option<u64> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-/// The value of one row of a table of names and numbers.
-fn row(path: &Path, name: &str) -> Option<u64> {
+/// Sum of these rows of a table of names and numbers; none if it has none of them.
+fn rows(path: &Path, names: &[&str]) -> Option<u64> {
     let table = fs::read_to_string(path).ok()?;
-    let mut rows = table.lines().filter_map(|line| line.split_once(' '));
-    rows.find(|(key, _)| *key == name)?.1.trim().parse().ok()
+    let rows = table.lines().filter_map(|line| line.split_once(' '));
+    rows.filter(|(name, _)| names.contains(name))
+        .filter_map(|(_, value)| value.trim().parse().ok())
+        .reduce(u64::saturating_add)
 }
 
 /// Lower bound of the values that mean "no limit" in version 1, where it is the largest page-aligned number.
@@ -159,6 +169,25 @@ mod tests {
         let cgroup = Cgroup::of(own, root.path());
         assert_eq!(cgroup.memory(), Some(0.25));
         assert_eq!(cgroup.throttled(), Some(Duration::from_micros(7)));
+    }
+
+    #[test]
+    fn page_cache_is_not_in_use_but_tmpfs_is() {
+        let root = tempfile::tempdir().unwrap();
+        let two = "anon 100\nfile 850\nshmem 150\ninactive_file 50\nactive_file 650\nslab_reclaimable 50\n";
+        let one = "total_rss 100\ntotal_cache 900\ntotal_shmem 150\ntotal_inactive_file 50\ntotal_active_file 700\n";
+        let files = [
+            ("memory.max", "1000\n"),
+            ("memory.current", "1000\n"),
+            ("memory.stat", two),
+            ("memory/memory.limit_in_bytes", "1000\n"),
+            ("memory/memory.usage_in_bytes", "1000\n"),
+            ("memory/memory.stat", one),
+        ];
+        write(root.path(), &files);
+        for own in ["0::/\n", "4:memory:/\n"] {
+            assert_eq!(Cgroup::of(own, root.path()).memory(), Some(0.25), "{own}");
+        }
     }
 
     #[test]

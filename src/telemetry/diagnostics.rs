@@ -1,16 +1,30 @@
 //! The diagnostic log: messages of the program on standard error.
 //!
 //! Text on a terminal and JSON otherwise, unless the configuration sets a format; the level can be changed at run time.
-//! The log is for the control path: the request path writes nothing above `debug`, because the calling thread does the
-//! writing, and release builds have no `trace` at all.
+//! The calling thread only formats a line and queues it (`stderr`). The log is for the control path: the request path
+//! writes nothing above `debug`, and release builds have no `trace` at all.
 
-use std::io::{self, IsTerminal};
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{self, IsTerminal, Write as _};
+use std::panic::PanicHookInfo;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
-use tracing::subscriber::SetGlobalDefaultError;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
+
+use super::stderr::StderrQueue;
+
+/// Queue for standard error, once the log is installed.
+static STDERR: OnceLock<Arc<StderrQueue>> = OnceLock::new();
+
+/// Time for which the message of a panic is waited for, because the process may abort next.
+const PANIC_FLUSH: Duration = Duration::from_millis(50);
+
+/// Time for which the last lines of the process are waited for.
+const EXIT_FLUSH: Duration = Duration::from_secs(2);
 
 /// Lowest severity of the messages that are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,11 +113,12 @@ impl LogControl {
     }
 }
 
-/// Sends all messages of the program to standard error.
+/// Sends all messages of the program, and those of panics, to standard error through a queue. The caller must hold a
+/// [`FlushOnExit`].
 ///
 /// # Errors
-/// A global subscriber is already installed.
-pub fn install(level: LogLevel, format: LogFormat) -> Result<LogControl, SetGlobalDefaultError> {
+/// A global subscriber is already installed, or the system cannot create a thread.
+pub fn install(level: LogLevel, format: LogFormat) -> io::Result<LogControl> {
     let terminal = io::stderr().is_terminal();
     let format = match format {
         LogFormat::Auto if terminal => LogFormat::Text,
@@ -112,9 +127,51 @@ pub fn install(level: LogLevel, format: LogFormat) -> Result<LogControl, SetGlob
     };
     // Colours only on a terminal, and not if the user has disabled them (https://no-color.org).
     let colours = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let (subscriber, control) = subscriber(level, format, colours, io::stderr);
-    tracing::subscriber::set_global_default(subscriber)?;
+    let queue = StderrQueue::start(io::stderr())?;
+    let (subscriber, control) = subscriber(level, format, colours, Arc::clone(&queue));
+    tracing::subscriber::set_global_default(subscriber).map_err(io::Error::other)?;
+    let queue = STDERR.get_or_init(|| queue);
+    std::panic::set_hook(Box::new(|panic| {
+        queue.push(panic_text(panic).as_bytes());
+        queue.flush(PANIC_FLUSH);
+    }));
     Ok(control)
+}
+
+fn panic_text(panic: &PanicHookInfo<'_>) -> String {
+    let thread = std::thread::current();
+    let text = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
+    let backtrace = Backtrace::capture();
+    match backtrace.status() {
+        BacktraceStatus::Captured => format!("{text}{backtrace}"),
+        _ => text,
+    }
+}
+
+/// Writes text to standard error as it is. Once the log is installed, the text follows its lines and never blocks.
+pub fn write(text: &str) {
+    match STDERR.get() {
+        Some(queue) => queue.push(text.as_bytes()),
+        // A failure cannot be reported.
+        None => io::stderr().write_all(text.as_bytes()).unwrap_or_default(),
+    }
+}
+
+/// Number of lines that standard error did not take.
+pub(crate) fn lost_lines() -> u64 {
+    STDERR.get().map_or(0, |queue| queue.lost_lines())
+}
+
+/// Guard that waits a limited time for the last lines of the process when it is dropped.
+#[derive(Debug)]
+pub struct FlushOnExit;
+
+impl Drop for FlushOnExit {
+    fn drop(&mut self) {
+        if let Some(queue) = STDERR.get() {
+            queue.flush(EXIT_FLUSH);
+        }
+    }
 }
 
 /// Creates a subscriber that writes to `writer`, and the control over its level.
@@ -148,8 +205,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use parking_lot::Mutex;
 
     use super::*;

@@ -997,6 +997,15 @@ pub(crate) struct Seldom {
     pub(crate) violations: Vec<(&'static str, u64)>,
 }
 
+/// Numbers of lines that were lost because their output was too slow or failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LostLogLines {
+    /// Lines of the access log.
+    pub access: u64,
+    /// Lines of the diagnostic log on standard error.
+    pub diagnostic: u64,
+}
+
 /// The configuration in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigInForce {
@@ -1102,6 +1111,14 @@ impl ProcessMetrics {
     pub fn access_log_dropped(&self, worker: WorkerId, lines: u64) {
         let slot = self.cells.at(worker);
         slot.block.access_log_dropped.add(slot.access, lines);
+    }
+
+    /// Lines that the logs have lost since the start.
+    pub fn lost_log_lines(&self) -> LostLogLines {
+        LostLogLines {
+            access: self.cells.sum(|block| &block.access_log_dropped),
+            diagnostic: super::diagnostics::lost_lines(),
+        }
     }
 
     /// Counts a configuration that was read.

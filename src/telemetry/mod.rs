@@ -24,6 +24,7 @@ mod recorder;
 mod sampling;
 mod scrape;
 mod spans;
+mod stderr;
 mod traffic;
 mod transactions;
 mod vitals;
@@ -40,7 +41,8 @@ pub use diagnostics::{LogControl, LogFormat, LogLevel};
 pub use events::{EVENTS_KEPT, Event, EventDetails, EventKind, Events};
 pub use handles::{
     AttemptEnd, BreakerMetrics, BreakerSeen, ClusterMetrics, ConfigInForce, EndpointMetrics, IsShown,
-    LeaderSeen, ListenerMetrics, ProcessMetrics, RateMetrics, RequestEnd, RouteMetrics, TcpMetrics,
+    LeaderSeen, ListenerMetrics, LostLogLines, ProcessMetrics, RateMetrics, RequestEnd, RouteMetrics,
+    TcpMetrics,
 };
 pub use labels::*;
 pub use otlp::{OtlpSpan, SpanKind};

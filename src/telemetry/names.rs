@@ -346,6 +346,8 @@ register! {
             "Times an endpoint above max_endpoints was folded into endpoint=\"other\"";
         ACCESS_LOG_DROPPED = Counter "bellwether_access_log_dropped_total" Count []
             "Access log lines lost because they could not be written fast enough, or at all";
+        DIAGNOSTIC_LOG_DROPPED = Counter "bellwether_diagnostic_log_dropped_total" Count []
+            "Lines for standard error lost because they could not be written fast enough, or at all";
         SPANS = Counter "bellwether_spans_total" Count ["result"]
             "Spans of traced requests; all but the exported ones are lost";
         INVARIANT_VIOLATIONS = Counter "bellwether_invariant_violations_total" Count ["site"]

@@ -10,6 +10,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,20 +96,37 @@ pub struct Recorder {
 /// A handle, and the time since which it has been unused.
 #[derive(Debug)]
 struct KnownHandle<H> {
-    handle: Arc<H>,
+    handle: Arc<Registered<H>>,
     unused_since: Option<Instant>,
+}
+
+/// The recorder's own reference to a handle. Scrapes share it, so that they do not count as users of the handle.
+#[derive(Debug)]
+struct Registered<H>(Arc<H>);
+
+impl<H> Deref for Registered<H> {
+    type Target = H;
+
+    fn deref(&self) -> &H {
+        &self.0
+    }
 }
 
 impl<H> KnownHandle<H> {
     fn new(handle: Arc<H>) -> Self {
         Self {
-            handle,
+            handle: Arc::new(Registered(handle)),
             unused_since: None,
         }
     }
 
+    /// The handle, for a user that keeps its series alive.
+    fn share(&self) -> Arc<H> {
+        Arc::clone(&self.handle.0)
+    }
+
     fn is_unused(&self) -> bool {
-        Arc::strong_count(&self.handle) == 1
+        Arc::strong_count(&self.handle.0) == 1
     }
 
     /// Updates the time since which the handle has been unused; false if that is too long ago.
@@ -151,7 +169,7 @@ struct KnownMetrics {
 /// Returns the handle of `name`, and creates it if it is missing.
 fn find<H>(named: &mut ByName<H>, name: &str, make: impl FnOnce(Arc<str>) -> H) -> Arc<H> {
     if let Some(entry) = named.get(name) {
-        return Arc::clone(&entry.handle);
+        return entry.share();
     }
     let name: Arc<str> = name.into();
     let handle = Arc::new(make(Arc::clone(&name)));
@@ -167,7 +185,7 @@ fn count_in_use<H>(named: &ByName<H>) -> usize {
 }
 
 /// Handles in the order of their keys, which is that of a scrape.
-fn handles<K: Ord, H>(named: &ByKey<K, KnownHandle<H>>) -> Vec<Arc<H>> {
+fn handles<K: Ord, H>(named: &ByKey<K, KnownHandle<H>>) -> Vec<Arc<Registered<H>>> {
     sorted(named).map(|entry| Arc::clone(&entry.handle)).collect()
 }
 
@@ -180,11 +198,11 @@ fn sorted<K: Ord, V>(map: &ByKey<K, V>) -> impl Iterator<Item = &V> {
 /// Handles whose number grows with the routes and clusters, copied for one scrape.
 struct RoutingHandles {
     zeros: Zeros,
-    routes: Vec<Arc<RouteMetrics>>,
-    clusters: Vec<Arc<ClusterMetrics>>,
-    breakers: Vec<Arc<BreakerMetrics>>,
-    rates: Vec<Arc<RateMetrics>>,
-    endpoints: Vec<Arc<EndpointMetrics>>,
+    routes: Vec<Arc<Registered<RouteMetrics>>>,
+    clusters: Vec<Arc<Registered<ClusterMetrics>>>,
+    breakers: Vec<Arc<Registered<BreakerMetrics>>>,
+    rates: Vec<Arc<Registered<RateMetrics>>>,
+    endpoints: Vec<Arc<Registered<EndpointMetrics>>>,
 }
 
 impl RoutingHandles {
@@ -265,9 +283,8 @@ impl Recorder {
     }
 
     /// Changes the settings that a reload may change. Workers and buckets may not change, because cells are created for
-    /// them. To be called with every reload, since it also drops unused handles, even if there are no scrapes.
+    /// them.
     pub fn reconfigure(&self, labels: Vec<(String, String)>, max_endpoints: usize, zeros: Zeros) {
-        self.retire(Instant::now());
         let mut known = self.known.lock();
         known.labels = labels;
         known.max_endpoints = max_endpoints;
@@ -331,7 +348,7 @@ impl Recorder {
                 let (route, cluster) = (Arc::clone(route), Arc::clone(cluster));
                 KnownHandle::new(Arc::new(BreakerMetrics::new(scope, route, cluster, &self.layout)))
             });
-        Arc::clone(&entry.handle)
+        entry.share()
     }
 
     /// Handle of a rate limit of this route.
@@ -344,7 +361,7 @@ impl Recorder {
                 let (route, policy) = (Arc::clone(route), Arc::clone(policy));
                 KnownHandle::new(Arc::new(RateMetrics::new(route, policy, &self.layout)))
             });
-        Arc::clone(&entry.handle)
+        entry.share()
     }
 
     /// Handle of this endpoint, or the shared one if the cluster already has `max_endpoints` handles.
@@ -354,7 +371,7 @@ impl Recorder {
         let cluster: Arc<str> = cluster.into();
         let named = known.endpoints.entry(Arc::clone(&cluster)).or_default();
         if let Some(entry) = named.get(endpoint) {
-            return Arc::clone(&entry.handle);
+            return entry.share();
         }
         let fits = |named: &ByName<EndpointMetrics>| {
             named.len() - usize::from(named.contains_key(OTHER)) < known.max_endpoints
@@ -411,7 +428,7 @@ impl Recorder {
         scrape.finish()
     }
 
-    /// Drops handles that have been unused for too long. Called by every scrape and every reload.
+    /// Drops handles that have been unused for too long. Called by every scrape, and at intervals.
     pub fn retire(&self, now: Instant) {
         let mut known = self.known.lock();
         known.listeners.retain(|_, entry| entry.keep(now));
@@ -650,6 +667,24 @@ mod tests {
         assert!(!shown());
         assert!(recorder.render().contains("route=\"held\""));
         drop(held);
+    }
+
+    #[test]
+    fn a_scrape_that_is_under_way_does_not_keep_series_alive() {
+        let recorder = recorder();
+        drop((
+            recorder.route("gone"),
+            recorder.cluster("gone"),
+            recorder.endpoint("gone", "a:1"),
+        ));
+        let start = Instant::now();
+        recorder.retire(start);
+        let scrape = RoutingHandles::of(&recorder.known.lock());
+        recorder.retire(start + KEEP_UNUSED / 2);
+        drop(scrape);
+        assert!(recorder.render().contains("\"gone\""));
+        recorder.retire(start + KEEP_UNUSED);
+        assert!(!recorder.render().contains("\"gone\""));
     }
 
     #[test]

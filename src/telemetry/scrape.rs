@@ -481,11 +481,9 @@ impl Scrape {
             }
         }
         self.load(process);
-        self.counter(
-            names::ACCESS_LOG_DROPPED,
-            &[],
-            cells.sum(|b| &b.access_log_dropped),
-        );
+        let lost = process.lost_log_lines();
+        self.counter(names::ACCESS_LOG_DROPPED, &[], lost.access);
+        self.counter(names::DIAGNOSTIC_LOG_DROPPED, &[], lost.diagnostic);
         for result in [HeartbeatResult::Unknown, HeartbeatResult::Rejected] {
             let count = cells.sum(|b| &b.heartbeats[result.index()]);
             self.counter(names::HEARTBEATS, &["none", result.word()], count);
