@@ -12,6 +12,10 @@
 //! clearly below where it began, by 5 points of memory and descriptors or by half of the lag (lag is noisier than a
 //! gauge).
 //!
+//! Shedding frees what is short. A refused request or a missing retry frees no descriptor, so a shortage of descriptors
+//! closes idle connections ([`OverloadGuard::surplus`]), and otherwise only limits what holds or opens connections
+//! ([`Danger::connection_level`]).
+//!
 //! Invariant: critical and high requests are never shed by a level, only by a full limit; whatever a level
 //! forbids, every higher one forbids too.
 
@@ -238,17 +242,15 @@ impl ProcessSample {
             .fold(first, |worst, next| if next.1 > worst.1 { next } else { worst })
     }
 
-    /// Progress of the worst resource from `High` to `Critical`, 0.0 to 1.0.
+    /// Progress of memory or lag from `High` to `Critical`, 0.0 to 1.0.
     fn pressure(&self) -> f64 {
         let [_, high, critical] = &THRESHOLDS;
         let part = |value: f64, low: f64, high: f64| ((value - low) / (high - low)).clamp(0.0, 1.0);
-        part(self.memory, high.memory, critical.memory)
-            .max(part(
-                self.lag.as_secs_f64(),
-                high.lag.as_secs_f64(),
-                critical.lag.as_secs_f64(),
-            ))
-            .max(part(self.descriptors, high.descriptors, critical.descriptors))
+        part(self.memory, high.memory, critical.memory).max(part(
+            self.lag.as_secs_f64(),
+            high.lag.as_secs_f64(),
+            critical.lag.as_secs_f64(),
+        ))
     }
 }
 
@@ -278,21 +280,23 @@ impl OverloadCause {
 /// Level over time: one per process, owned by the task that measures.
 #[derive(Debug, Clone, Default)]
 pub struct OverloadGuard {
-    level: OverloadLevel,
-    since: Moment,
+    /// Level of all resources.
+    overall: HeldLevel,
+    /// Level of memory and lag alone.
+    work: HeldLevel,
     pressure: f64,
+    surplus: f64,
 }
 
-impl OverloadGuard {
-    /// A guard that has seen no danger.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
+/// A level that rises at once and falls late.
+#[derive(Debug, Clone, Default)]
+struct HeldLevel {
+    level: OverloadLevel,
+    since: Moment,
+}
 
-    /// Processes a sample. Returns the change of the level, if there is one.
-    pub fn observe(&mut self, sample: &ProcessSample, now: Moment) -> Option<LevelChange> {
-        self.pressure = sample.pressure();
+impl HeldLevel {
+    fn observe(&mut self, sample: &ProcessSample, now: Moment) -> Option<LevelChange> {
         let (cause, reached) = sample.worst(0.0, 1.0);
         let next = if reached > self.level {
             reached
@@ -318,12 +322,50 @@ impl OverloadGuard {
         self.since = now;
         Some(change)
     }
+}
+
+impl OverloadGuard {
+    /// A guard that has seen no danger.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Processes a sample. Returns the change of the level of all resources, if there is one.
+    pub fn observe(&mut self, sample: &ProcessSample, now: Moment) -> Option<LevelChange> {
+        self.pressure = sample.pressure();
+        let short = THRESHOLDS[0].descriptors;
+        let begins = if self.surplus > 0.0 {
+            short - HYSTERESIS
+        } else {
+            short
+        };
+        self.surplus = if sample.descriptors >= begins {
+            sample.descriptors - (short - 2.0 * HYSTERESIS)
+        } else {
+            0.0
+        };
+        let work = ProcessSample {
+            descriptors: 0.0,
+            ..*sample
+        };
+        self.work.observe(&work, now);
+        self.overall.observe(sample, now)
+    }
+
+    /// Share of the limit of descriptors that closing idle connections should free now: enough for the level to fall to
+    /// normal, with room to spare.
+    #[must_use]
+    pub const fn surplus(&self) -> f64 {
+        self.surplus
+    }
 
     /// Present state, for [`Overload::post`].
     #[must_use]
     pub fn danger(&self) -> Danger {
         Danger {
-            level: self.level,
+            level: self.work.level.min(self.overall.level),
+            connection_level: self.overall.level,
             pressure: (self.pressure * 255.0) as u8,
         }
     }
@@ -343,8 +385,11 @@ pub struct LevelChange {
 /// A level, and the distance to the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Danger {
-    /// Present level.
+    /// Level of memory and lag, which decides about requests.
     pub level: OverloadLevel,
+    /// Level of all resources including descriptors, which decides about connections: accepting them, keeping them, and
+    /// opening further ones for hedges and mirrors.
+    pub connection_level: OverloadLevel,
     /// Progress from high to critical, 0 to 255.
     pressure: u8,
 }
@@ -379,23 +424,27 @@ impl Overload {
 
     /// Publishes the danger to all workers.
     pub fn post(&self, danger: Danger) {
-        let word = (danger.level as u32) << 8 | u32::from(danger.pressure);
+        let word =
+            (danger.connection_level as u32) << 16 | (danger.level as u32) << 8 | u32::from(danger.pressure);
         // Ordering: Relaxed; one word, and a worker that reads it late sheds late.
         self.0.store(word, Ordering::Relaxed);
     }
 
     /// Danger that was published last.
     #[must_use]
+    #[inline]
     pub fn danger(&self) -> Danger {
         // Ordering: Relaxed, as above.
         let word = self.0.load(Ordering::Relaxed);
+        let level = |bits: u32| match bits & 3 {
+            0 => OverloadLevel::Normal,
+            1 => OverloadLevel::Elevated,
+            2 => OverloadLevel::High,
+            _ => OverloadLevel::Critical,
+        };
         Danger {
-            level: match word >> 8 {
-                0 => OverloadLevel::Normal,
-                1 => OverloadLevel::Elevated,
-                2 => OverloadLevel::High,
-                _ => OverloadLevel::Critical,
-            },
+            level: level(word >> 8),
+            connection_level: level(word >> 16),
             pressure: (word & 0xff) as u8,
         }
     }
@@ -442,6 +491,10 @@ const HYSTERESIS: f64 = 0.05;
 /// Least time before a level falls.
 pub const DWELL: Duration = Duration::from_secs(1);
 
+/// Time without use after which a connection may be closed to free its descriptor. Before, its next request is likely to
+/// be under way.
+pub const IDLE_ENOUGH: Duration = Duration::from_millis(500);
+
 /// Largest replay buffer from level elevated on, in bytes.
 const REPLAY_IN_NEED: u64 = 16 * 1024;
 
@@ -483,13 +536,17 @@ mod tests {
     fn level_of(sample: ProcessSample) -> OverloadLevel {
         let mut guard = OverloadGuard::new();
         guard.observe(&sample, at(0));
-        guard.danger().level
+        guard.danger().connection_level
     }
 
     fn dangers() -> impl Iterator<Item = Danger> {
-        OverloadLevel::ALL
-            .into_iter()
-            .flat_map(|level| [0, 128, 255].map(|pressure| Danger { level, pressure }))
+        OverloadLevel::ALL.into_iter().flat_map(|level| {
+            [0, 128, 255].map(|pressure| Danger {
+                level,
+                connection_level: level.max(OverloadLevel::Elevated),
+                pressure,
+            })
+        })
     }
 
     #[test]
@@ -663,6 +720,28 @@ mod tests {
     }
 
     #[test]
+    fn a_shortage_of_descriptors_refuses_no_request() {
+        let mut guard = OverloadGuard::new();
+        guard.observe(&descriptors(1.0), at(0));
+        let danger = guard.danger();
+        assert_eq!(danger.level, OverloadLevel::Normal);
+        assert!(danger.admits(Priority::Low, &mut Prng::new(1)));
+        assert!(!danger.connection_level.allows_accepting());
+    }
+
+    #[test]
+    fn idle_connections_are_closed_until_the_level_can_fall() {
+        let mut guard = OverloadGuard::new();
+        let percents = [0.79, 0.98, 0.76, 0.74, 0.79].map(|share| {
+            guard.observe(&descriptors(share), at(0));
+            (guard.surplus() * 100.0).round()
+        });
+        assert_eq!(percents, [0.0, 28.0, 6.0, 0.0, 0.0]);
+        guard.observe(&memory(1.0), at(0));
+        assert_eq!(guard.surplus(), 0.0);
+    }
+
+    #[test]
     fn what_was_posted_is_read() {
         let overload = Overload::new();
         assert_eq!(overload.danger(), Danger::default());
@@ -687,7 +766,7 @@ mod tests {
                     prop_assert!(change.to > change.from || now.since(entered) >= DWELL);
                     entered = now;
                 }
-                prop_assert!(guard.danger().level >= level_of(sample));
+                prop_assert!(guard.danger().connection_level >= level_of(sample));
             }
         }
 

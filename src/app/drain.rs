@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::supervisor::{ProcessEnd, Signal, Supervisor, due, told};
 use super::systemd;
 use super::upgrade::{Handover, NotReplaced};
-use super::worker::WorkerOrder;
+use super::worker::{Handle, WorkerOrder};
 use bellwether_admin::OperatorCommand;
 use bellwether_snapshot::Direction;
 use bellwether_telemetry::{DrainState, EventDetails, EventKind};
@@ -69,6 +69,7 @@ impl Supervisor {
             // The new process must not continue to serve if the service is to end.
             replacement.abort();
         }
+        self.pending_reload = None;
         told(systemd::stopping("draining"));
         tracing::info!(?min, ?max, "draining");
         let (quiet, ends) = (Instant::now() + min, Instant::now() + min + max);
@@ -253,9 +254,13 @@ impl Supervisor {
     }
 
     async fn stop_workers(&mut self) {
-        for worker in &self.workers {
+        let stop = |worker: &Handle| {
             let (done, stopped) = oneshot::channel();
             worker.send(WorkerOrder::Stop { done });
+            stopped
+        };
+        let stopping: Vec<_> = self.workers.iter().map(stop).collect();
+        for stopped in stopping {
             // A worker that has panicked has stopped too.
             drop(tokio::time::timeout(OBEDIENCE, stopped).await);
         }

@@ -101,6 +101,15 @@ impl IdentityKeeper {
     }
 }
 
+/// Fetches one SVID ahead of the task. A failure is left to the task, which repeats and logs it.
+pub(super) async fn fetch_first(identity: Arc<WorkloadIdentity>) {
+    if let Ok(mut stream) = Box::pin(SvidStream::open(identity.socket())).await
+        && let Ok(svid) = stream.next().await
+    {
+        identity.set(Some(Arc::new(svid)));
+    }
+}
+
 async fn within<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, AgentError>>,

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::supervisor::{Supervisor, seconds_since_epoch};
 use super::worker::WorkerOrder;
-use bellwether_cluster::Endpoint;
 use bellwether_cluster::discovery::{DiscoveredEndpoint, DiscoveryEvent, QueryResult};
+use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_snapshot::Snapshot;
 use bellwether_telemetry::{DiscoveryResult, EventKind, WorkerId};
 
@@ -52,19 +52,10 @@ impl Supervisor {
     /// Makes configured endpoints the last known members of clusters that no longer have discovery. If it is switched on
     /// again, they serve until its first result, and not the endpoints that it found long ago.
     pub(super) fn remember_configured_members(&self, snapshot: &Snapshot) {
-        let member = |endpoint: &Endpoint| DiscoveredEndpoint {
-            address: endpoint.address.clone(),
-            host: None,
-            weight: endpoint.weight,
-            zone: endpoint.zone.clone(),
-            priority: endpoint.priority,
-            labels: Arc::clone(&endpoint.labels),
-        };
         for cluster in &snapshot.clusters {
             let name = &cluster.name;
             if !self.tasks.discovery.contains_key(name) && self.registry.members(name).is_some() {
-                let members: Vec<_> = cluster.endpoints.iter().map(member).collect();
-                self.registry.remember_members(name, &members);
+                self.registry.remember_members(name, &members_of(cluster));
             }
         }
     }
@@ -131,4 +122,17 @@ impl Supervisor {
             }
         }
     }
+}
+
+/// Members of a cluster whose endpoints are configured by address.
+pub(super) fn members_of(cluster: &Cluster) -> Vec<DiscoveredEndpoint> {
+    let member = |endpoint: &Endpoint| DiscoveredEndpoint {
+        address: endpoint.address.clone(),
+        host: None,
+        weight: endpoint.weight,
+        zone: endpoint.zone.clone(),
+        priority: endpoint.priority,
+        labels: Arc::clone(&endpoint.labels),
+    };
+    cluster.endpoints.iter().map(member).collect()
 }

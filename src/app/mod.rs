@@ -10,12 +10,14 @@ mod copies;
 mod drain;
 mod elections;
 mod epochs;
+mod file_events;
 mod handover_state;
 mod heartbeats;
 mod identity;
 mod leaders;
 mod members;
 mod namespaces;
+mod pending_reload;
 mod pressure;
 mod registries;
 mod reload;
@@ -217,6 +219,7 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
         serving_operators: Vec::new(),
         successor: options.successor,
         replacement: None,
+        pending_reload: None,
         signalled: false,
         epochs: opened.epochs,
         voter: opened.voter,
@@ -358,6 +361,7 @@ fn watch_pressure(supervisor: &Supervisor, recorder: &Recorder, overload: Arc<Ov
         events: Arc::clone(&supervisor.events),
         metrics: recorder.process(),
         overload,
+        workers: supervisor.workers.iter().map(worker::Handle::sender).collect(),
     };
     tokio::spawn(sampler.run());
     tokio::spawn(admin::monitor(

@@ -33,7 +33,25 @@ impl NamespaceTasks {
     ) {
         let wanted = shared_watches(plan);
         self.0.retain(|(running, _)| wanted.contains(running));
-        for watch in wanted {
+        let missing = self.start_missing(plan, registry, events, rng);
+        self.adopt(missing);
+    }
+
+    /// Takes over watches that were started for the next plan.
+    pub(super) fn adopt(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
+    /// Starts the watches of a plan that are not running here.
+    pub(super) fn start_missing(
+        &self,
+        plan: &[DiscoveryTask],
+        registry: &StateStore,
+        events: &mpsc::Sender<DiscoveryEvent>,
+        rng: &mut Prng,
+    ) -> Self {
+        let mut started = Vec::new();
+        for watch in shared_watches(plan) {
             if self.0.iter().any(|(running, _)| *running == watch) {
                 continue;
             }
@@ -48,8 +66,9 @@ impl NamespaceTasks {
                 events.clone(),
                 rng.next_u64(),
             ));
-            self.0.push((watch, task));
+            started.push((watch, task));
         }
+        Self(started)
     }
 }
 

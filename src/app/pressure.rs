@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::self_health::{MemoryState, SelfMeasurements};
-use bellwether_core::shed::{Danger, Overload, OverloadGuard, ProcessSample};
+use bellwether_core::shed::{Danger, Overload, OverloadGuard, OverloadLevel, ProcessSample};
 use bellwether_core::status::Notice;
 use bellwether_core::{Mode, Moment};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::worker::WorkerOrder;
 use bellwether_admin::AdminContext;
 use bellwether_net::clock::Clock;
 use bellwether_snapshot::Snapshot;
@@ -33,6 +35,7 @@ pub(super) struct Sampler {
     pub(super) events: Arc<Events>,
     pub(super) metrics: Arc<ProcessMetrics>,
     pub(super) overload: Arc<Overload>,
+    pub(super) workers: Vec<mpsc::UnboundedSender<WorkerOrder>>,
 }
 
 /// Measurements of the current second.
@@ -65,11 +68,12 @@ impl Sampler {
             lags[lags.len() - 1] = late;
             second.looks += 1;
             let before = self.vitals.reading();
+            let descriptors = Descriptors::read();
             let mut reading = VitalSigns {
                 lag: own.max(second.lag),
                 throttled: before.throttled,
                 memory: cgroup.memory().unwrap_or(0.0),
-                descriptors: Descriptors::read().map_or(0.0, |descriptors| descriptors.share()),
+                descriptors: descriptors.map_or(0.0, |descriptors| descriptors.share()),
             };
             if second.looks >= LOOKS {
                 let withheld = cgroup.throttled();
@@ -88,6 +92,20 @@ impl Sampler {
             // A single delay can be a coincidence, but delays in all measurements of a second mean too much work.
             let lag = lags.iter().min().copied().unwrap_or_default();
             self.guard(&mut guard, &reading, lag, now);
+            if let Some(max) = descriptors.and_then(|descriptors| descriptors.max) {
+                self.close_idle(guard.surplus() * max as f64);
+            }
+        }
+    }
+
+    /// Lets the workers close about this many idle connections, if the guard is enforced.
+    fn close_idle(&self, count: f64) {
+        let each = (count / self.workers.len() as f64).ceil() as usize;
+        if each > 0 && self.overload.danger().connection_level > OverloadLevel::Normal {
+            for worker in &self.workers {
+                // A worker that has ended has no connections.
+                drop(worker.send(WorkerOrder::CloseIdle(each)));
+            }
         }
     }
 
@@ -109,25 +127,32 @@ impl Sampler {
                 (settings.mode, sample)
             }
         };
+        let before = guard.danger();
         let change = guard.observe(&sample, now);
+        let danger = guard.danger();
         self.overload.post(match mode {
-            Mode::Enforce => guard.danger(),
+            Mode::Enforce => danger,
             Mode::Observe => Danger::default(),
         });
-        let Some(change) = change else { return };
-        self.metrics.set_overload(change.to);
+        if change.is_none() && danger.level == before.level {
+            return;
+        }
         let evidence = format!(
             "memory {:.0} %, descriptors {:.0} %, loops {} ms late",
             sample.memory * 100.0,
             sample.descriptors * 100.0,
             sample.lag.as_millis(),
         );
+        let level = danger.connection_level;
         let notice = Notice::Overload {
-            level: change.to,
+            level,
             is_enforced: mode.enforces(),
-            evidence: format!("The level became {} at {evidence}.", change.to.name()),
+            refuses_requests: danger.level >= OverloadLevel::High,
+            evidence: format!("The level became {} at {evidence}.", level.name()),
         };
         self.admin.kept.status.report("overload", Some(notice));
+        let Some(change) = change else { return };
+        self.metrics.set_overload(change.to);
         tracing::warn!(
             evidence,
             cause = change.cause.name(),

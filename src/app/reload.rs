@@ -1,8 +1,8 @@
 //! Application of a configuration, at the start and at every change of the file.
 //!
-//! The order is: read, compile, open new sockets. Only if all of that has succeeded, the snapshot is published, workers
-//! accept from the new sockets and stop accepting from the old ones, and tasks are started and stopped where they differ.
-//! An error before the publication changes nothing.
+//! The order is: read, compile, wait for new sources of discovery (`pending_reload`), open new sockets.
+//! Only if all of that has succeeded, the snapshot is published, workers accept from the new sockets and stop accepting from
+//! the old ones, and tasks are started and stopped where they differ. An error before the publication changes nothing.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::PathBuf;
@@ -10,125 +10,200 @@ use std::sync::Arc;
 
 use bellwether_core::group::GroupEvent;
 use bellwether_core::status::Notice;
-use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::checks::{self, Checker};
 use super::copies::{self, NewQueues};
 use super::heartbeats::Watcher;
 use super::leaders::LeaderKeeper;
+use super::pending_reload::{NewSources, PendingReload, ReloadRequests};
 use super::sockets::{Fresh, Sockets};
 use super::supervisor::{HeartbeatWatch, Supervisor, told};
 use super::watch::{FileWatch, WatchOptions};
 use super::worker::WorkerOrder;
 use super::{report, scratch, systemd};
 use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
-use bellwether_cluster::discovery::{self, Task};
+use bellwether_cluster::discovery::{self, DiscoveryEvent, Task};
 use bellwether_cluster::probe;
 use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics};
 use bellwether_net::tcp;
-use bellwether_snapshot::compile::{self, Certificates, Compiled, Plan};
+use bellwether_snapshot::compile::{self, Certificates, Compiled, DiscoveryTask, Plan};
 use bellwether_snapshot::{Listener, Snapshot, diff};
 use bellwether_telemetry::{EventKind, Recorder, ReloadResult, ReloadTrigger};
 
+/// A valid configuration that differs from the one in force.
+struct NextConfig {
+    document: Document,
+    compiled: Compiled,
+    diagnostics: Diagnostics,
+    changes: Vec<String>,
+}
+
 impl Supervisor {
-    pub(super) fn reload_and_log(&mut self, trigger: ReloadTrigger) {
-        told(systemd::reloading());
-        let report = self.reload(trigger, false);
-        told(systemd::ready(&self.status_line()));
-        match report.outcome {
-            ReloadOutcome::Applied => {}
-            ReloadOutcome::Refused => {
-                tracing::error!(
-                    "reload refused, generation {} stays in force\n{}",
-                    report.generation,
-                    report.text
-                );
-            }
-            ReloadOutcome::Unchanged | ReloadOutcome::Valid => {
-                tracing::info!(generation = report.generation, "nothing to reload");
-            }
+    /// Reads the configuration, and applies it now or when its new sources have answered. It takes the place of a reload that
+    /// is still waiting.
+    pub(super) fn reload(&mut self, trigger: ReloadTrigger, answer: Option<oneshot::Sender<ReloadReport>>) {
+        if answer.is_none() {
+            told(systemd::reloading());
         }
+        let (mut requests, waiting) = match self.pending_reload.take() {
+            Some(pending) => (pending.requests, Some(pending.sources)),
+            None => (ReloadRequests::new(trigger), None),
+        };
+        requests.add(answer);
+        let report = match tokio::task::block_in_place(|| self.read_and_compile()) {
+            Ok(next) => match self.start_new_sources(&next.compiled.plan, waiting) {
+                Some(sources) => {
+                    self.pending_reload = Some(PendingReload {
+                        document: next.document,
+                        requests,
+                        sources,
+                    });
+                    return;
+                }
+                None => tokio::task::block_in_place(|| self.put_in_force(next, None, requests.trigger)),
+            },
+            Err(report) => *report,
+        };
+        self.conclude_reload(requests, &report);
     }
 
-    pub(super) fn reload(&mut self, trigger: ReloadTrigger, dry_run: bool) -> ReloadReport {
-        let current = self.cell.load();
-        let report = tokio::task::block_in_place(|| self.try_reload(&current, trigger, dry_run));
-        tokio::spawn(scratch::release());
-        if report.outcome == ReloadOutcome::Applied && !report.text.is_empty() {
-            tracing::warn!("the configuration has warnings\n{}", report.text);
-        }
-        let result = match report.outcome {
-            ReloadOutcome::Applied => ReloadResult::Applied,
-            ReloadOutcome::Unchanged => ReloadResult::Unchanged,
-            ReloadOutcome::Refused => ReloadResult::Rejected,
-            ReloadOutcome::Valid => return report,
+    /// Applies the reload that has waited for its sources.
+    pub(super) fn resume_reload(&mut self) {
+        let Some(pending) = self.pending_reload.take() else {
+            return;
         };
-        if !dry_run {
-            self.report_reload(&report);
-            self.registry
-                .recorder()
-                .process()
-                .config_reloaded(result, trigger);
-        }
+        // Compiled again, because the members of other clusters may have changed meanwhile.
+        let report = tokio::task::block_in_place(|| match self.compile(pending.document) {
+            Ok(next) => self.put_in_force(next, Some(pending.sources), pending.requests.trigger),
+            Err(report) => *report,
+        });
+        self.conclude_reload(pending.requests, &report);
+    }
+
+    /// Result that a reload would have.
+    pub(super) fn dry_run(&mut self) -> ReloadReport {
+        let report = match tokio::task::block_in_place(|| self.read_and_compile()) {
+            Ok(next) => self.reload_report(ReloadOutcome::Valid, next.changes, &next.diagnostics),
+            Err(report) => *report,
+        };
+        tokio::spawn(scratch::release());
         report
     }
 
-    fn try_reload(&mut self, current: &Arc<Snapshot>, trigger: ReloadTrigger, dry_run: bool) -> ReloadReport {
-        let refused = |diagnostics: &Diagnostics| {
-            report::report(
-                ReloadOutcome::Refused,
-                current.generation,
-                Vec::new(),
-                diagnostics,
-            )
+    fn conclude_reload(&mut self, requests: ReloadRequests, report: &ReloadReport) {
+        tokio::spawn(scratch::release());
+        let generation = report.generation;
+        let result = match report.outcome {
+            ReloadOutcome::Applied => ReloadResult::Applied,
+            ReloadOutcome::Unchanged | ReloadOutcome::Valid => ReloadResult::Unchanged,
+            ReloadOutcome::Refused => ReloadResult::Rejected,
         };
-        let document = match scratch::on_own_heap(&mut self.load) {
-            Ok(document) => document,
-            Err(diagnostics) => return refused(&diagnostics),
-        };
+        if result == ReloadResult::Applied && !report.text.is_empty() {
+            tracing::warn!("the configuration has warnings\n{}", report.text);
+        }
+        self.report_reload(report);
+        let metrics = self.registry.recorder().process();
+        metrics.config_reloaded(result, requests.trigger);
+        if requests.is_unattended {
+            told(systemd::ready(&self.status_line()));
+            if result == ReloadResult::Rejected {
+                tracing::error!(
+                    "reload refused, generation {generation} stays in force\n{}",
+                    report.text
+                );
+            } else if result == ReloadResult::Unchanged {
+                tracing::info!(generation, "nothing to reload");
+            }
+        }
+        for answer in requests.answers {
+            drop(answer.send(report.clone()));
+        }
+    }
+
+    fn reload_report(
+        &self,
+        outcome: ReloadOutcome,
+        changes: Vec<String>,
+        diagnostics: &Diagnostics,
+    ) -> ReloadReport {
+        report::report(outcome, self.cell.load().generation, changes, diagnostics)
+    }
+
+    fn refusal(&self, diagnostics: &Diagnostics) -> ReloadReport {
+        self.reload_report(ReloadOutcome::Refused, Vec::new(), diagnostics)
+    }
+
+    fn read_and_compile(&mut self) -> Result<NextConfig, Box<ReloadReport>> {
+        match scratch::on_own_heap(&mut self.load) {
+            Ok(document) => self.compile(document),
+            Err(diagnostics) => Err(Box::new(self.refusal(&diagnostics))),
+        }
+    }
+
+    /// Compiles a configuration. The error is the report of one that is refused or unchanged.
+    fn compile(&self, document: Document) -> Result<NextConfig, Box<ReloadReport>> {
+        let current = self.cell.load();
         let mut diagnostics = document.diagnostics.clone();
         compile::check_restart_only(&self.plan, &document, &mut diagnostics);
-        let (registry, generation) = (&self.registry, current.generation + 1);
+        let registry = &self.registry;
         let compiled =
-            scratch::on_own_heap(|| compile::compile_next(&document, registry, current, &mut diagnostics));
+            scratch::on_own_heap(|| compile::compile_next(&document, registry, &current, &mut diagnostics));
         if let Some(compiled) = &compiled {
-            compile::check_same_store(current, &compiled.snapshot, &document, &mut diagnostics);
-            copies::check_same_folders(current, &compiled.snapshot, &document, &mut diagnostics);
+            compile::check_same_store(&current, &compiled.snapshot, &document, &mut diagnostics);
+            copies::check_same_folders(&current, &compiled.snapshot, &document, &mut diagnostics);
         }
         let Some(compiled) = compiled.filter(|_| !diagnostics.has_errors()) else {
-            return refused(&diagnostics);
+            return Err(Box::new(self.refusal(&diagnostics)));
         };
         if compiled.snapshot.hash == current.hash && compiled.plan.contents == self.plan.contents {
-            return report::report(
+            return Err(Box::new(self.reload_report(
                 ReloadOutcome::Unchanged,
-                current.generation,
                 Vec::new(),
                 &diagnostics,
-            );
+            )));
         }
-        let changes: Vec<String> = diff::between(&self.plan.outline, &compiled.plan.outline)
-            .to_string()
-            .lines()
-            .map(str::to_owned)
-            .collect();
-        if dry_run {
-            return report::report(ReloadOutcome::Valid, current.generation, changes, &diagnostics);
-        }
+        let changes = diff::between(&self.plan.outline, &compiled.plan.outline).to_string();
+        Ok(NextConfig {
+            document,
+            compiled,
+            diagnostics,
+            changes: changes.lines().map(str::to_owned).collect(),
+        })
+    }
+
+    /// Opens what a configuration needs, and applies it if that succeeds.
+    fn put_in_force(
+        &mut self,
+        next: NextConfig,
+        sources: Option<NewSources>,
+        trigger: ReloadTrigger,
+    ) -> ReloadReport {
+        let NextConfig {
+            document,
+            mut compiled,
+            mut diagnostics,
+            changes,
+        } = next;
         let Some(queues) = NewQueues::open(&compiled.snapshot, &document, &mut diagnostics) else {
-            return refused(&diagnostics);
+            return self.refusal(&diagnostics);
         };
         let Some(fresh) = self.bind(&compiled.snapshot.listeners, &document, &mut diagnostics) else {
-            return refused(&diagnostics);
+            return self.refusal(&diagnostics);
         };
 
+        if let Some(sources) = sources {
+            self.adopt_sources(sources, &mut compiled.snapshot);
+        }
+        let generation = compiled.snapshot.generation;
         self.admin.config.store(Arc::new(ConfigText::of(&document)));
         self.apply(compiled, fresh);
         queues.start(&self.workers);
         self.publish_facts(trigger, &changes);
         tracing::info!(generation, changes = changes.join("; "), "reloaded");
-        report::report(ReloadOutcome::Applied, generation, changes, &diagnostics)
+        self.reload_report(ReloadOutcome::Applied, changes, &diagnostics)
     }
 
     /// Opens sockets for listeners that have none. If one fails, all new ones are closed.
@@ -221,47 +296,50 @@ impl Supervisor {
         self.tasks
             .namespaces
             .reconcile(&wanted, &self.registry, &self.outbox.discovery, &mut self.rng);
-        self.tasks.discovery.retain(|cluster, (running, cancel)| {
-            let keep = by_cluster.get(cluster).is_some_and(|task| *task == running);
-            if !keep {
-                cancel.cancel();
-            }
-            keep
-        });
+        self.tasks
+            .discovery
+            .retain(|cluster, (running, _)| by_cluster.get(cluster).is_some_and(|task| *task == running));
         self.tasks
             .undiscovered
             .retain(|cluster, _| by_cluster.contains_key(cluster));
         for task in wanted {
-            if self.tasks.discovery.contains_key(&task.cluster) {
-                continue;
+            let cluster = Arc::clone(&task.cluster);
+            if self.registry.members(&cluster).is_none() {
+                let what = format!("cluster {cluster}: first discovery answer");
+                let awaited = Readiness::wait_for(&self.admin.readiness, what);
+                self.tasks.undiscovered.insert(Arc::clone(&cluster), awaited);
             }
-            let cancel = CancellationToken::new();
-            let changes = || {
-                let paths: Vec<PathBuf> = task.source.watched().cloned().into_iter().collect();
-                let watch = FileWatch::new(paths, self.watch_options());
-                let (changes, work) = watch.run(cancel.clone());
-                tokio::spawn(work);
-                changes
-            };
-            let source = task.source.source(&self.resolver, changes);
+            if !self.tasks.discovery.contains_key(&cluster) {
+                let stop = self.start_source(&task, watch_options(&self.plan), self.outbox.discovery.clone());
+                self.tasks.discovery.insert(cluster, (task, stop));
+            }
+        }
+    }
+
+    /// Starts the source of a cluster, unless it shares the task of a Kubernetes namespace.
+    pub(super) fn start_source(
+        &mut self,
+        task: &DiscoveryTask,
+        options: WatchOptions,
+        events: mpsc::Sender<DiscoveryEvent>,
+    ) -> DropGuard {
+        let cancel = CancellationToken::new();
+        let changes = || {
+            let watch = FileWatch::new(task.source.watched().cloned(), options);
+            let (changes, work) = watch.run(cancel.clone());
+            tokio::spawn(work);
+            changes
+        };
+        if let Some(source) = task.source.source(&self.resolver, changes) {
             let run = Task {
                 cluster: Arc::clone(&task.cluster),
-                events: self.outbox.discovery.clone(),
+                events,
                 seed: self.rng.next_u64(),
                 cancel: cancel.clone(),
             };
-            if let Some(source) = source {
-                tokio::spawn(discovery::run(source, run));
-            }
-            if self.registry.members(&task.cluster).is_none() {
-                let what = format!("cluster {}: first discovery answer", task.cluster);
-                let awaited = Readiness::wait_for(&self.admin.readiness, what);
-                self.tasks.undiscovered.insert(Arc::clone(&task.cluster), awaited);
-            }
-            self.tasks
-                .discovery
-                .insert(Arc::clone(&task.cluster), (task, cancel));
+            tokio::spawn(discovery::run(source, run));
         }
+        cancel.drop_guard()
     }
 
     /// Starts and stops the health checks of the clusters whose names are selected.
@@ -417,15 +495,8 @@ impl Supervisor {
         }
     }
 
-    fn watch_options(&self) -> WatchOptions {
-        WatchOptions {
-            settle: self.plan.runtime.debounce,
-            ..WatchOptions::default()
-        }
-    }
-
     fn reconcile_watches(&mut self) {
-        let options = self.watch_options();
+        let options = watch_options(&self.plan);
         let files: BTreeSet<PathBuf> = if self.plan.runtime.watch {
             self.plan
                 .files
@@ -490,6 +561,13 @@ impl Supervisor {
             }
         }
         self.publish_certificates();
+    }
+}
+
+pub(super) fn watch_options(plan: &Plan) -> WatchOptions {
+    WatchOptions {
+        settle: plan.runtime.debounce,
+        ..WatchOptions::default()
     }
 }
 

@@ -16,7 +16,7 @@ use bellwether_core::status::words::one_line;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::{Instant, Interval};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::acme::AcmeTask;
@@ -25,6 +25,7 @@ use super::control_cx::ControlContext;
 use super::drain::Leaving;
 use super::epochs::Epochs;
 use super::namespaces::NamespaceTasks;
+use super::pending_reload::{self, PendingReload};
 use super::sockets::{Fresh, Sockets};
 use super::systemd;
 use super::test_connects;
@@ -84,6 +85,8 @@ pub struct Supervisor {
     pub(super) successor: Successor,
     /// Running handover to a new process, if there is one.
     pub(super) replacement: Option<AbortHandle>,
+    /// Reload that waits for its new sources, if there is one.
+    pub(super) pending_reload: Option<PendingReload>,
     /// True after the first signal to stop. A second one ends the process at once.
     pub(super) signalled: bool,
     /// Stored epochs; none if they are not kept after the process ends.
@@ -99,7 +102,7 @@ pub struct Supervisor {
 /// Background tasks, by their keys.
 #[derive(Default)]
 pub(super) struct Tasks {
-    pub(super) discovery: HashMap<Arc<str>, (DiscoveryTask, CancellationToken)>,
+    pub(super) discovery: HashMap<Arc<str>, (DiscoveryTask, DropGuard)>,
     pub(super) namespaces: NamespaceTasks,
     /// End of the pause after a change of members.
     pub(super) members_paused_until: Option<tokio::time::Instant>,
@@ -193,7 +196,7 @@ impl Supervisor {
                         self.signalled = true;
                         return self.drain(Leaving::by_signal(number)).await;
                     }
-                    Signal::Reload => self.reload_and_log(ReloadTrigger::Signal),
+                    Signal::Reload => self.reload(ReloadTrigger::Signal, None),
                     Signal::Reopen => self.log.reopen(),
                     Signal::Upgrade => self.replace(),
                 },
@@ -210,9 +213,10 @@ impl Supervisor {
                 Some(event) = next_discovery(&mut self.inbox.discovery, self.tasks.members_paused_until) => self.discovered(event),
                 Some(_) = self.inbox.config_files.recv() => {
                     if self.plan.runtime.watch {
-                        self.reload_and_log(ReloadTrigger::File);
+                        self.reload(ReloadTrigger::File, None);
                     }
                 }
+                () = pending_reload::is_due(&mut self.pending_reload) => self.resume_reload(),
                 Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
                 () = issued.notified() => self.publish_certificates(),
                 _ = second.tick() => {
@@ -259,10 +263,10 @@ impl Supervisor {
 
     async fn command(&mut self, command: OperatorCommand) -> Option<ProcessEnd> {
         match command {
-            OperatorCommand::Reload { dry_run, answer } => {
-                let report = self.reload(ReloadTrigger::Admin, dry_run);
-                drop(answer.send(report));
-            }
+            OperatorCommand::Reload { dry_run, answer } => match dry_run {
+                true => drop(answer.send(self.dry_run())),
+                false => self.reload(ReloadTrigger::Admin, Some(answer)),
+            },
             OperatorCommand::Drain { answer } => {
                 self.announce(&[Direction::Inbound]).await;
                 self.admin.readiness.set_draining(true);

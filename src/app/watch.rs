@@ -1,12 +1,11 @@
 //! File watcher: reports which files of a set have new content, once per change, and only when they are complete.
 //!
-//! Used for the configuration, certificates and file discovery. Directories are watched, not files: a ConfigMap is
-//! replaced by renaming `..data`, editors write a new file and rename it, and a file may not exist yet. So every event in
-//! a directory can be relevant, but only starts a check. A check reads all files, waits for [`WatchOptions::settle`], reads
-//! them again, and repeats that until two readings are equal. Files that differ from the last report are then reported.
+//! Used for the configuration, certificates and file discovery. An event of the kernel (`file_events`) only starts a check.
+//! A check reads all files, waits for [`WatchOptions::settle`], reads them again, and repeats that until two readings are
+//! equal. Files that differ from the last report are then reported.
 //!
 //! Invariants: equal content is never reported. A file that is missing, unreadable or empty is never reported, because it
-//! is probably being changed, or was damaged by accident. A directory with many events causes at most one reading per
+//! is probably being changed, or was damaged by accident. A file with many events causes at most one reading per
 //! `settle`, and one without events is read every [`WatchOptions::rescan`], in case the events of the kernel do not arrive
 //! (network file systems, no watches left).
 
@@ -15,15 +14,14 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use notify::{RecursiveMode, Watcher as _};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
 use xxhash_rust::xxh3::Xxh3;
+
+use super::file_events::FileEvents;
 
 /// Time settings of a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +47,7 @@ pub type FileChanges = mpsc::Receiver<BTreeSet<PathBuf>>;
 /// File watcher. Dropping it ends the watch.
 #[derive(Debug)]
 pub struct FileWatch {
-    looks: Looks,
+    events: FileEvents,
     files: WatchedFiles,
     options: WatchOptions,
 }
@@ -59,11 +57,11 @@ impl FileWatch {
     /// *after* this call to miss no change. Blocks while the files are read.
     pub fn new(paths: impl IntoIterator<Item = PathBuf>, options: WatchOptions) -> Self {
         let paths: BTreeSet<PathBuf> = paths.into_iter().collect();
-        let mut looks = Looks::new();
-        looks.follow(&paths);
+        let mut events = FileEvents::default();
+        events.follow(&paths);
         let files = WatchedFiles::new(Prints::read(&paths));
         Self {
-            looks,
+            events,
             files,
             options,
         }
@@ -91,25 +89,25 @@ impl FileWatch {
 
     async fn work(self, changes: mpsc::Sender<BTreeSet<PathBuf>>) {
         let Self {
-            mut looks,
+            mut events,
             mut files,
             options,
         } = self;
         loop {
             // If there is no event in time, the files are read anyway.
-            let _event_or_time = timeout_at(Instant::now() + options.rescan, looks.asked.notified())
+            let _event_or_time = timeout_at(Instant::now() + options.rescan, events.next())
                 .await
                 .is_ok();
             let changed = loop {
                 let look = tokio::task::spawn_blocking(move || {
-                    looks.follow(&files.paths());
+                    events.follow(&files.paths());
                     let mut prints = Prints::read(&files.paths());
                     prints.mark_empty(&files.may_be_empty);
-                    (looks, files, prints)
+                    (events, files, prints)
                 });
                 let prints;
                 // The closure only reads files, and fails only if the runtime is shutting down.
-                (looks, files, prints) = match look.await {
+                (events, files, prints) = match look.await {
                     Ok(look) => look,
                     Err(_shut_down) => return,
                 };
@@ -121,7 +119,7 @@ impl FileWatch {
             if !changed.is_empty() && changes.send(changed).await.is_err() {
                 return;
             }
-            // A log in the same directory causes an event with every line. Events during this pause are not lost.
+            // Limits the readings of a file that is written all the time. Events during this pause are not lost.
             tokio::time::sleep(options.settle).await;
         }
     }
@@ -233,132 +231,6 @@ fn print(path: &Path) -> io::Result<Option<u128>> {
 
 /// Maximum number of bytes that are read of a file.
 const MAX_BYTES: usize = 16 << 20;
-
-/// Watches of the kernel on directories, and the notification that they trigger.
-#[derive(Debug)]
-struct Looks {
-    asked: Arc<Notify>,
-    watcher: Option<notify::RecommendedWatcher>,
-    /// Watched directories with device and inode, because another directory can replace one at the same path.
-    watched: BTreeMap<PathBuf, (u64, u64)>,
-    /// True if the failure of a watch has been logged, so that it is logged only once.
-    warned: bool,
-}
-
-impl Looks {
-    fn new() -> Self {
-        let asked = Arc::new(Notify::new());
-        let bell = asked.clone();
-        // A single pending notification is enough for any number of events, so this cannot grow.
-        let watcher = notify::recommended_watcher(move |event: notify::Result<notify::Event>| {
-            // Reading causes events too, and the watcher itself reads the files.
-            if event.is_ok_and(|event| event.kind.is_access()) {
-                return;
-            }
-            bell.notify_one();
-        });
-        let mut looks = Self {
-            asked,
-            watcher: None,
-            watched: BTreeMap::new(),
-            warned: false,
-        };
-        match watcher {
-            Ok(watcher) => looks.watcher = Some(watcher),
-            Err(error) => looks.warn(&error),
-        }
-        looks
-    }
-
-    /// Watches the directories that determine the content of `paths`. They change when a symbolic link is replaced.
-    fn follow(&mut self, paths: &BTreeSet<PathBuf>) {
-        // A directory that was created before its parent was watched has caused no event, so this repeats until nothing
-        // is new.
-        for _ in 0..MAX_LINKS {
-            let wanted = wanted(paths);
-            if wanted == self.watched {
-                return;
-            }
-            self.adopt(wanted);
-        }
-    }
-
-    fn adopt(&mut self, wanted: BTreeMap<PathBuf, (u64, u64)>) {
-        let mut trouble = None;
-        if let Some(watcher) = &mut self.watcher {
-            for (directory, inode) in &self.watched {
-                if wanted.get(directory) != Some(inode) {
-                    // Fails if the directory and its watch are already gone.
-                    let _gone = watcher.unwatch(directory).is_err();
-                }
-            }
-            for (directory, inode) in &wanted {
-                if self.watched.get(directory) != Some(inode)
-                    && let Err(error) = watcher.watch(directory, RecursiveMode::NonRecursive)
-                {
-                    trouble = Some(error);
-                }
-            }
-        }
-        self.watched = wanted;
-        if let Some(error) = trouble {
-            self.warn(&error);
-        }
-    }
-
-    fn warn(&mut self, error: &notify::Error) {
-        if !self.warned {
-            self.warned = true;
-            warn!(%error, "cannot watch for file changes; files are polled instead");
-        }
-    }
-}
-
-/// Existing directories that must be watched for `paths`, with device and inode.
-fn wanted(paths: &BTreeSet<PathBuf>) -> BTreeMap<PathBuf, (u64, u64)> {
-    let directories = paths.iter().flat_map(|path| directories(path));
-    directories
-        .filter_map(|directory| {
-            let metadata = fs::metadata(&directory).ok()?;
-            Some((directory, (metadata.dev(), metadata.ino())))
-        })
-        .collect()
-}
-
-/// Directories in which a change to `path` is visible: the one that contains it, and those that contain the targets of
-/// its symbolic links. If a directory does not exist, the nearest existing one above it.
-fn directories(path: &Path) -> Vec<PathBuf> {
-    let mut directories = Vec::new();
-    let mut next = Some(path.to_path_buf());
-    for _ in 0..MAX_LINKS {
-        let Some(path) = next.take() else { break };
-        let parent = match path.parent() {
-            Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-            Some(parent) => parent,
-            None => break,
-        };
-        let existing = parent
-            .ancestors()
-            .find(|above| above.is_dir())
-            .unwrap_or_else(|| Path::new("."));
-        directories.push(existing.to_path_buf());
-        if let Ok(target) = fs::read_link(&path) {
-            next = Some(parent.join(target));
-        }
-    }
-    // This covers a symbolic link in the middle of the path, such as `..data`.
-    if let Ok(real) = fs::canonicalize(path)
-        && let Some(parent) = real.parent()
-    {
-        directories.push(parent.to_path_buf());
-    }
-    directories.sort();
-    directories.dedup();
-    directories
-}
-
-/// Maximum number of consecutive symbolic links, as in the kernel.
-const MAX_LINKS: usize = 40;
 
 #[cfg(test)]
 mod tests {
@@ -559,6 +431,42 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_swapped_link_to_a_directory_on_the_way_is_seen() {
+        let mut scene = Scene::new(|directory| {
+            for release in ["1", "2"] {
+                fs::create_dir_all(directory.join("releases").join(release)).unwrap();
+                fs::write(directory.join("releases").join(release).join("file"), release).unwrap();
+            }
+            symlink("1", directory.join("releases/current")).unwrap();
+            symlink("releases/1/../current/file", directory.join("file")).unwrap();
+        })
+        .await;
+        symlink("2", scene.path("releases/next")).unwrap();
+        fs::rename(scene.path("releases/next"), scene.path("releases/current")).unwrap();
+        scene.expect_once().await;
+    }
+
+    #[tokio::test]
+    async fn a_directory_that_is_removed_and_made_again_is_still_watched() {
+        let mut scene = Scene::new(|directory| symlink("sub/file", directory.join("file")).unwrap()).await;
+        for content in ["one", "two", "three"] {
+            fs::create_dir(scene.path("sub")).unwrap();
+            scene.expect_nothing_more().await;
+            fs::write(scene.path("sub/file"), content).unwrap();
+            scene.expect_once().await;
+            fs::remove_dir_all(scene.path("sub")).unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn the_end_of_one_watch_does_not_end_another_of_the_same_file() {
+        let mut scene = Scene::new(hello).await;
+        drop(FileWatch::new([scene.path("file")], WatchOptions::default()));
+        fs::write(scene.path("file"), "world").unwrap();
+        scene.expect_once().await;
+    }
+
+    #[tokio::test]
     async fn a_file_in_a_directory_created_later_is_sent() {
         let directory = TempDir::new().unwrap();
         let path = directory.path().join("a/b/file");
@@ -582,11 +490,12 @@ mod tests {
             settle: Duration::from_millis(5),
             rescan: Duration::from_millis(20),
         };
-        let mut watch = FileWatch::new([path.clone()], options);
-        watch.looks.watcher = None;
-        let (mut changes, work) = watch.run(CancellationToken::new());
+        // A write through a hard link in another directory causes no event in this one.
+        let elsewhere = TempDir::new().unwrap();
+        fs::hard_link(&path, elsewhere.path().join("link")).unwrap();
+        let (mut changes, work) = FileWatch::new([path.clone()], options).run(CancellationToken::new());
         tokio::spawn(work);
-        fs::write(&path, "world").unwrap();
+        fs::write(elsewhere.path().join("link"), "world").unwrap();
         assert_eq!(changes.recv().await.unwrap(), BTreeSet::from([path]));
     }
 }

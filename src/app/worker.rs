@@ -87,6 +87,8 @@ pub enum WorkerOrder {
     },
     /// Close idle connections to endpoints that are not in the current snapshot.
     Sweep,
+    /// Close up to this many idle connections, because descriptors are short.
+    CloseIdle(usize),
     /// Continue a transaction from the store.
     Resume(Box<OwnedTransaction>),
     /// Deliver the copied writes of a cluster.
@@ -146,8 +148,8 @@ impl Handle {
 /// Number of wake-ups after which the access log of a worker is handed over.
 const FLUSH: u32 = 5;
 
-/// Maximum number of turns that remaining connections get at the end.
-const TURNS: u32 = 10_000;
+/// Time that remaining connections get at the end for their close frames and log lines.
+const CUT_OFF: Duration = Duration::from_millis(500);
 
 /// Starts `count` workers.
 ///
@@ -319,6 +321,7 @@ impl Orders {
                 WorkerOrder::Resume(owned) => resume_transaction(&self.worker, *owned),
                 WorkerOrder::Deliver(queue, file, inbox) => deliver_copies(&self.worker, queue, file, inbox),
                 WorkerOrder::Sweep => self.sweep(),
+                WorkerOrder::CloseIdle(count) => self.close_idle(count),
                 WorkerOrder::Stop { done } => {
                     self.cut_off().await;
                     self.worker.log.flush();
@@ -386,17 +389,23 @@ impl Orders {
         self.listeners.insert(key, running);
     }
 
-    /// Cuts the remaining connections, and lets them write their log lines.
+    /// Cuts the remaining connections, and lets them send close frames and write their log lines.
     async fn cut_off(&self) {
         let cut_off = &self.worker.cut_off;
         cut_off.begin();
-        // Each turn runs some of the tasks. Any that are left are dropped with the runtime.
-        for _ in 0..TURNS {
-            if cut_off.members() == 0 {
-                return;
-            }
-            tokio::task::yield_now().await;
+        // Any that are left are dropped with the runtime.
+        let end = tokio::time::Instant::now() + CUT_OFF;
+        while cut_off.members() > 0 && tokio::time::Instant::now() < end {
+            tokio::time::sleep(Duration::from_millis(2)).await;
         }
+    }
+
+    /// Closes idle connections: first those to endpoints, which no client notices.
+    fn close_idle(&self, count: usize) {
+        let left = count - self.worker.pools.close_idle(count);
+        let listeners = self.listeners.values();
+        let listeners: Vec<&Drain> = listeners.map(|running| &*running.accepting.drain).collect();
+        Drain::evict_idle(&listeners, left, self.worker.tools.wheel.now());
     }
 
     /// Connects to the store of the current snapshot, before the first request needs it.

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::shed::OverloadLevel;
+use bellwether_core::shed::{IDLE_ENOUGH, OverloadLevel};
 use bellwether_core::{Moment, idle};
 use tokio::sync::{Notify, oneshot};
 
@@ -275,6 +275,28 @@ impl Pools {
             .pools
             .borrow_mut()
             .retain(|key, _| known(key.endpoint, key.transport));
+    }
+
+    /// Closes up to `count` connections that have not been used for a moment, to free their descriptors. Returns their number.
+    pub fn close_idle(&self, count: usize) -> usize {
+        let now = self.inner.tools.wheel.now();
+        let mut closed = 0;
+        let mut close = |guard: &mut OpenConnection, used: Moment| {
+            let closes = closed < count && now.since(used) >= IDLE_ENOUGH;
+            if closes {
+                guard.reason = CloseReason::Idle;
+                closed += 1;
+            }
+            closes
+        };
+        for pool in self.inner.pools.borrow().values() {
+            let (mut idle, mut shared) = (pool.idle.borrow_mut(), pool.shared.borrow_mut());
+            idle.retain_mut(|entry| !close(&mut entry.guard, entry.since));
+            shared.retain(|entry| {
+                entry.connection.active() > 0 || !close(&mut entry.guard.borrow_mut(), entry.used)
+            });
+        }
+        closed
     }
 
     /// Number of idle and shared connections, for inspection.

@@ -672,7 +672,7 @@ impl<'a> Forwarding<'a> {
 
     /// Sends copies of an answered request to the mirror, and to an endpoint that is out.
     fn send_copies(&self, cx: &RequestCx) {
-        if cx.is_probe() || !cx.worker.tools.level().allows_mirrors() {
+        if cx.is_probe() || !cx.worker.tools.connection_level().allows_mirrors() {
             return;
         }
         let request = self.head.upstream();

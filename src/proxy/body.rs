@@ -294,7 +294,7 @@ impl Body {
             } else {
                 route.idle_timeout_stream
             };
-            let level = cx.worker.tools.level();
+            let level = cx.worker.tools.connection_level();
             streaming.idle = idle.map(|idle| level.idle_timeout(idle));
             streaming.ends = route.max_duration.map(|most| (cx.started.plus(most), most));
         }

@@ -167,7 +167,7 @@ pub(super) fn is_covered(
         && is_covered
         && request.upgrade.is_none()
         && cx.replay.is_complete()
-        && cx.worker.tools.level().allows_hedges()
+        && cx.worker.tools.connection_level().allows_hedges()
 }
 
 /// Picks an endpoint for a copy, other than those in `asked`.

@@ -319,7 +319,7 @@ impl Service for Frontend {
             if let Some(mut edits) = edits {
                 edits.apply(&mut reply);
             }
-            let level = worker.tools.level();
+            let level = worker.tools.connection_level();
             if level >= OverloadLevel::High && !level.keeps_alive(&mut worker.rng.borrow_mut()) {
                 // HTTP/1.1 then closes the connection; HTTP/2 has no such header and drops it.
                 let close = HeaderValue::from_static("close");

@@ -124,7 +124,7 @@ impl RequestCx {
         let (listener, crowd) = (&self.view.listener, &self.view.crowd);
         let cluster = self.cluster.and_then(|id| self.view.snapshot.cluster(id));
         PlacesInUse {
-            level: self.worker.tools.level(),
+            level: self.worker.tools.connection_level(),
             of_listener: (crowd.connections(), listener.max_connections),
             of_client: (crowd.of_client(self.view.client), listener.max_connections_per_ip),
             is_full: self.seats.route.as_ref().is_some_and(RouteSeat::is_last)

@@ -3,12 +3,11 @@
 //! A tunnel opens only after the endpoint has agreed (101 in HTTP/1.1, 200 to an extended CONNECT in HTTP/2). Until then
 //! the request is like any other. WebSocket is translated between the two protocols (RFC 8441).
 
-use std::task::Context;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bellwether_core::{Phase, Reason};
-use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, Version, header};
 
 use super::attempt_guard::AttemptGuard;
@@ -23,7 +22,7 @@ use bellwether_message::hygiene::WEBSOCKET;
 use bellwether_net::wheel::Wheel;
 use bellwether_wire::tunnel::{self, Carried, TunnelDecision, TunnelEnd, TunnelObserver};
 use bellwether_wire::websocket::{self, Frames};
-use bellwether_wire::{Reply, ResponseParts, Tunnel};
+use bellwether_wire::{DrainMember, Reply, ResponseParts, Tunnel};
 
 /// An upgrade that is translated between the protocols of client and endpoint.
 #[derive(Debug)]
@@ -109,37 +108,91 @@ pub(super) fn is_accepted(cx: &RequestCx, head: &ResponseParts) -> bool {
     }
 }
 
-/// Ends an upgraded connection when its leader no longer leads, because later writes would be lost.
-struct Writes {
+/// Ends an upgraded connection when its leader no longer leads, because later writes would be lost, and when a drain has
+/// run out of time.
+struct UpgradeObserver {
     lease: Option<Box<LeaseGuard>>,
+    /// Held until the close frames are sent, because the worker waits for that.
+    cut_off: DrainMember,
     wheel: Wheel,
-    /// Frames of the endpoint, if it speaks WebSocket.
-    frames: Option<Frames>,
+    /// Frames of both directions, if the protocol is WebSocket.
+    frames: Option<WebSocketFrames>,
+    /// Task that waits for the end of a frame before it ends the tunnel.
+    ending: Option<Waker>,
+    /// Reason why the observer has ended the tunnel.
+    reason: Option<Reason>,
 }
 
-impl Writes {
-    /// Close frame that asks the client to reconnect, if one can be sent now.
-    fn last_words(&self) -> Option<Bytes> {
-        let frames = self.frames.as_ref()?;
-        frames
-            .is_between()
-            .then(|| websocket::close(websocket::SERVICE_RESTART))
+#[derive(Default)]
+struct WebSocketFrames {
+    to_client: Frames,
+    to_endpoint: Frames,
+}
+
+impl UpgradeObserver {
+    /// Sends a close frame to each side that can take one. A former leader gets nothing any more.
+    async fn close(&self, mut client: Tunnel, endpoint: Tunnel, mask: [u8; 4]) {
+        let (Some(frames), Some(reason)) = (&self.frames, self.reason) else {
+            return;
+        };
+        let (code, endpoint) = match reason {
+            Reason::Draining => (websocket::GOING_AWAY, Some(endpoint)),
+            _ => {
+                drop(endpoint);
+                (websocket::SERVICE_RESTART, None)
+            }
+        };
+        let to_client = async {
+            if frames.to_client.may_close() {
+                client.farewell(websocket::close(code), &self.wheel).await;
+            }
+        };
+        let to_endpoint = async {
+            if let Some(mut endpoint) = endpoint.filter(|_| frames.to_endpoint.may_close()) {
+                endpoint
+                    .farewell(websocket::masked_close(code, mask), &self.wheel)
+                    .await;
+            }
+        };
+        tokio::join!(to_client, to_endpoint);
     }
 }
 
-impl TunnelObserver for Writes {
+impl TunnelObserver for UpgradeObserver {
     fn wish(&mut self, task: &mut Context<'_>) -> TunnelDecision {
-        match &self.lease {
-            Some(lease) if lease.poll_ended(self.wheel.now(), task) => TunnelDecision::End,
-            _ => TunnelDecision::GoOn,
+        if self
+            .lease
+            .as_ref()
+            .is_some_and(|lease| lease.poll_ended(self.wheel.now(), task))
+        {
+            self.reason = Some(Reason::LeaderChanged);
+        } else if self.cut_off.poll_draining(task) {
+            match &self.frames {
+                Some(frames) if !frames.to_client.is_between() => self.ending = Some(task.waker().clone()),
+                _ => self.reason = Some(Reason::Draining),
+            }
+        }
+        match self.reason {
+            Some(_) => TunnelDecision::End,
+            None => TunnelDecision::GoOn,
         }
     }
 
-    fn moved(&mut self, _carried: Carried) {}
+    fn moved(&mut self, _carried: Carried) {
+        if let Some(task) = self.ending.take() {
+            task.wake();
+        }
+    }
 
     fn said(&mut self, bytes: &[u8]) {
         if let Some(frames) = &mut self.frames {
-            frames.pass(bytes);
+            frames.to_client.pass(bytes);
+        }
+    }
+
+    fn client_said(&mut self, bytes: &[u8]) {
+        if let Some(frames) = &mut self.frames {
+            frames.to_endpoint.pass(bytes);
         }
     }
 }
@@ -156,32 +209,34 @@ pub(super) fn reply(
     cx.phase.set(Phase::Upgrade);
     guard.switched();
     cx.time.timer.clear();
-    let is_followed = cx.lease.is_some() && protocol.as_bytes().eq_ignore_ascii_case(b"websocket");
+    let is_websocket = protocol.as_bytes().eq_ignore_ascii_case(b"websocket");
     let start = Box::new(move |mut client: Tunnel| -> bellwether_wire::LocalFuture<()> {
         Box::pin(async move {
             let Some((mut endpoint, _counted)) = exchange.into_tunnel() else {
                 return;
             };
             let wheel = cx.worker.tools.wheel.clone();
-            let mut writes = Writes {
+            let mut observer = UpgradeObserver {
                 lease: cx.lease.take(),
+                cut_off: cx.worker.cut_off.join(),
                 wheel: wheel.clone(),
-                frames: is_followed.then(Frames::default),
+                frames: is_websocket.then(WebSocketFrames::default),
+                ending: None,
+                reason: None,
             };
-            let (carried, ended) = tunnel::copy(&mut client, &mut endpoint, &wheel, idle, &mut writes).await;
+            let (carried, ended) =
+                tunnel::copy(&mut client, &mut endpoint, &wheel, idle, &mut observer).await;
             cx.record.bytes_out = carried.down;
-            drop(endpoint);
-            if ended == TunnelEnd::Told
-                && let Some(words) = writes.last_words()
-            {
-                client.farewell(words, &wheel).await;
-            }
-            match ended {
-                TunnelEnd::Idle => cx.end(Reason::StreamIdle),
-                TunnelEnd::Told => cx.end(Reason::LeaderChanged),
-                TunnelEnd::Finished | TunnelEnd::Broken(_) => cx.complete(),
+            match (observer.reason, ended) {
+                (Some(reason), _) => cx.end(reason),
+                (None, TunnelEnd::Idle) => cx.end(Reason::StreamIdle),
+                (None, _) => cx.complete(),
             }
             guard.succeed();
+            let [a, b, c, d, ..] = cx.worker.rng.borrow_mut().next_u64().to_be_bytes();
+            // Logged now, because the worker may not wait until the peers have closed.
+            drop(cx);
+            Box::pin(observer.close(client, endpoint, [a, b, c, d])).await;
         })
     });
     Reply {

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use bellwether_core::Prng;
+use bellwether_core::{Moment, Prng};
 use bytes::BytesMut;
 
 use super::refusal::{ConnectionRefusal, ConnectionStep, RefusalCause};
@@ -142,7 +142,8 @@ async fn begin(
         (Some(http1), Some(_), None) => {
             // The client may be idle before its first byte, so the keep-alive timeout applies.
             timer.set(wheel.now().plus(http1.keep_alive));
-            let Some(Ok((sniffed, first))) = within(&timer, sniff(io)).await else {
+            let sniffing = unless_evicted(drain, wheel.recent(), sniff(io));
+            let Some(Some(Ok((sniffed, first)))) = within(&timer, sniffing).await else {
                 return Ok(Rest::Nothing);
             };
             io = sniffed;
@@ -293,6 +294,24 @@ async fn sniff(mut io: Io) -> io::Result<(Io, First)> {
         }
     };
     Ok((io.prefixed(seen.freeze()), first))
+}
+
+/// Result of the future, or `None` if the idle connection has to give up its descriptor first.
+async fn unless_evicted<F: Future>(drain: &Rc<Drain>, idle_since: Moment, future: F) -> Option<F::Output> {
+    let member = drain.join();
+    let mut future = std::pin::pin!(future);
+    poll_fn(|cx| {
+        if let Poll::Ready(output) = future.as_mut().poll(cx) {
+            return Poll::Ready(Some(output));
+        }
+        // Only for the waker: a drain still serves the first request.
+        member.poll_draining(cx);
+        match member.is_evicted(idle_since) {
+            true => Poll::Ready(None),
+            false => Poll::Pending,
+        }
+    })
+    .await
 }
 
 /// Result of the future, or `None` if the timer expired first.

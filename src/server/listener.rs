@@ -131,7 +131,7 @@ impl Accepting {
     /// kernel's queue.
     async fn until_affordable(&self, stop: &DrainMember) {
         let tools = &self.worker.tools;
-        while !tools.level().allows_accepting() {
+        while !tools.connection_level().allows_accepting() {
             let mut pause = std::pin::pin!(tools.wheel.sleep_until(tools.wheel.now().plus(LOOK_AGAIN)));
             let stopped = poll_fn(|cx| match pause.as_mut().poll(cx) {
                 Poll::Ready(()) => Poll::Ready(false),

@@ -5,6 +5,8 @@
 
 use std::fs;
 
+use rustix::io::Errno;
+
 /// Resource usage at one point in time, from `/proc/self`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ProcessUsage {
@@ -54,11 +56,16 @@ impl Descriptors {
     /// Reads the current number. Since Linux 6.2 it is the size of `/proc/self/fd`; before, they are counted one by one.
     pub fn read() -> Option<Self> {
         let folder = "/proc/self/fd";
+        let max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let open = match fs::metadata(folder).ok()?.len() {
-            0 => (fs::read_dir(folder).ok()?.count() as u64).saturating_sub(1),
+            0 => match fs::read_dir(folder) {
+                Ok(entries) => (entries.count() as u64).saturating_sub(1),
+                // Counting needs a descriptor itself.
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::MFILE) => max?,
+                Err(_) => return None,
+            },
             known => known,
         };
-        let max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         Some(Self { open, max })
     }
 

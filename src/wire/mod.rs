@@ -23,7 +23,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bellwether_core::shed::{Overload, OverloadLevel};
+use bellwether_core::Moment;
+use bellwether_core::shed::{IDLE_ENOUGH, Overload, OverloadLevel};
 pub use bellwether_net::splice::Spliced;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode};
@@ -311,9 +312,16 @@ impl Toolbox {
         }
     }
 
-    /// Present overload level.
+    /// Present overload level for requests, by memory and lag.
+    #[inline]
     pub fn level(&self) -> OverloadLevel {
         self.overload.danger().level
+    }
+
+    /// Present overload level for what holds or opens connections, by descriptors too.
+    #[inline]
+    pub fn connection_level(&self) -> OverloadLevel {
+        self.overload.danger().connection_level
     }
 }
 
@@ -335,7 +343,7 @@ impl Default for DateCache {
 
 impl DateCache {
     /// Present value; formatted again when `now` is in another second than the last call.
-    pub fn get(&self, now: bellwether_core::Moment) -> HeaderValue {
+    pub fn get(&self, now: Moment) -> HeaderValue {
         let second = now.as_nanos() / 1_000_000_000 + 1;
         if self.second.replace(second) != second {
             let text = httpdate::fmt_http_date(std::time::SystemTime::now());
@@ -351,6 +359,8 @@ impl DateCache {
 ///
 /// HTTP/1.1 can only end in good order after a response with `connection: close`, so its responses have it from the announcement
 /// on, before anything is closed. HTTP/2 can announce the end at any time (GOAWAY), and does so when draining begins.
+///
+/// Single idle connections can be told to end too, to free their descriptors ([`Drain::evict_idle`]).
 #[derive(Debug, Default)]
 pub struct Drain {
     stage: Cell<DrainStage>,
@@ -369,8 +379,23 @@ enum DrainStage {
 
 #[derive(Debug, Default)]
 struct DrainWakers {
-    wakers: Vec<Option<Waker>>,
+    slots: Vec<DrainSlot>,
     free: Vec<usize>,
+}
+
+#[derive(Debug, Default)]
+struct DrainSlot {
+    waker: Option<Waker>,
+    usage: ConnectionUsage,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum ConnectionUsage {
+    #[default]
+    Busy,
+    IdleSince(Moment),
+    /// Told to end, but still open.
+    Evicted,
 }
 
 impl Drain {
@@ -382,7 +407,7 @@ impl Drain {
     /// Number of connections that have joined and not ended.
     pub fn members(&self) -> usize {
         let members = self.members.borrow();
-        members.wakers.len() - members.free.len()
+        members.slots.len() - members.free.len()
     }
 
     /// Makes every HTTP/1.1 response the last one of its connection. Idle connections stay open.
@@ -402,14 +427,37 @@ impl Drain {
     /// Starts draining and wakes every waiting connection.
     pub fn begin(&self) {
         self.stage.set(DrainStage::Ending);
-        for waker in self
-            .members
-            .borrow_mut()
-            .wakers
-            .iter_mut()
-            .filter_map(Option::take)
-        {
+        let slots = &mut self.members.borrow_mut().slots;
+        for waker in slots.iter_mut().filter_map(|slot| slot.waker.take()) {
             waker.wake();
+        }
+    }
+
+    /// Tells up to `count` connections of these listeners to end, those that have been idle longest. Connections that were
+    /// told before and are still closing count too.
+    pub fn evict_idle(listeners: &[&Self], mut count: usize, now: Moment) {
+        let mut idle = Vec::new();
+        for listener in listeners {
+            for (key, slot) in listener.members.borrow().slots.iter().enumerate() {
+                match slot.usage {
+                    ConnectionUsage::IdleSince(since) if now.since(since) >= IDLE_ENOUGH => {
+                        idle.push((since, listener, key));
+                    }
+                    ConnectionUsage::Evicted => count = count.saturating_sub(1),
+                    ConnectionUsage::IdleSince(_) | ConnectionUsage::Busy => {}
+                }
+            }
+        }
+        if count < idle.len() {
+            idle.select_nth_unstable_by_key(count, |(since, ..)| *since);
+            idle.truncate(count);
+        }
+        for (_, listener, key) in idle {
+            let slot = &mut listener.members.borrow_mut().slots[key];
+            slot.usage = ConnectionUsage::Evicted;
+            if let Some(waker) = &slot.waker {
+                waker.wake_by_ref();
+            }
         }
     }
 
@@ -417,8 +465,8 @@ impl Drain {
     pub fn join(self: &Rc<Self>) -> DrainMember {
         let mut members = self.members.borrow_mut();
         let key = members.free.pop().unwrap_or_else(|| {
-            members.wakers.push(None);
-            members.wakers.len() - 1
+            members.slots.push(DrainSlot::default());
+            members.slots.len() - 1
         });
         drop(members);
         DrainMember {
@@ -445,9 +493,25 @@ impl DrainMember {
             return true;
         }
         if !self.registered.replace(true) {
-            self.drain.members.borrow_mut().wakers[self.key] = Some(cx.waker().clone());
+            self.drain.members.borrow_mut().slots[self.key].waker = Some(cx.waker().clone());
         }
         false
+    }
+
+    /// Reports that the connection has had no request since then, and returns true if it should end to free its descriptor.
+    /// The task that has called [`Self::poll_draining`] is woken for that.
+    pub fn is_evicted(&self, idle_since: Moment) -> bool {
+        let usage = &mut self.drain.members.borrow_mut().slots[self.key].usage;
+        if *usage == ConnectionUsage::Evicted {
+            return true;
+        }
+        *usage = ConnectionUsage::IdleSince(idle_since);
+        false
+    }
+
+    /// Reports that the connection has a request again.
+    pub fn mark_busy(&self) {
+        self.drain.members.borrow_mut().slots[self.key].usage = ConnectionUsage::Busy;
     }
 
     /// True if the next response should be the last one of its connection, for protocols that cannot announce the end in another
@@ -460,7 +524,39 @@ impl DrainMember {
 impl Drop for DrainMember {
     fn drop(&mut self) {
         let mut members = self.drain.members.borrow_mut();
-        members.wakers[self.key] = None;
+        members.slots[self.key] = DrainSlot::default();
         members.free.push(self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_connections_that_have_been_idle_longest_are_evicted_and_no_others() {
+        let at = |millis| Moment::ZERO.plus(Duration::from_millis(millis));
+        let (web, api) = (Rc::<Drain>::default(), Rc::<Drain>::default());
+        let idle = [
+            (web.join(), 300),
+            (api.join(), 100),
+            (web.join(), 200),
+            (api.join(), 900),
+        ];
+        let evicted = || {
+            idle.each_ref()
+                .map(|(member, since)| member.is_evicted(at(*since)))
+        };
+        assert_eq!(evicted(), [false; 4]);
+        let busy = web.join();
+        busy.is_evicted(at(0));
+        busy.mark_busy();
+        for _ in 0..2 {
+            Drain::evict_idle(&[&web, &api], 2, at(1000));
+            assert_eq!(evicted(), [false, true, true, false]);
+        }
+        Drain::evict_idle(&[&web, &api], 100, at(1000));
+        assert_eq!(evicted(), [true, true, true, false]);
+        assert!(!busy.is_evicted(at(1000)));
     }
 }

@@ -187,6 +187,9 @@ pub trait TunnelObserver {
 
     /// Called with the endpoint's bytes before they are sent to the client.
     fn said(&mut self, _bytes: &[u8]) {}
+
+    /// Called with the client's bytes before they are sent to the endpoint.
+    fn client_said(&mut self, _bytes: &[u8]) {}
 }
 
 /// Observer that does nothing.
@@ -237,7 +240,9 @@ pub async fn copy(
             return Poll::Ready(TunnelEnd::Told);
         }
         let before = carried;
-        let first = poll_direction(cx, client, endpoint, &mut up, &mut carried.up, |_| {});
+        let first = poll_direction(cx, client, endpoint, &mut up, &mut carried.up, |bytes| {
+            watch.client_said(bytes);
+        });
         let second = poll_direction(cx, endpoint, client, &mut down, &mut carried.down, |bytes| {
             watch.said(bytes);
         });

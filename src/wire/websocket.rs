@@ -4,6 +4,9 @@
 
 use bytes::Bytes;
 
+/// Close code for a peer that is shutting down (§7.4.1).
+pub const GOING_AWAY: u16 = 1001;
+
 /// Close code for a service that restarts; clients should reconnect (1012 in IANA's registry).
 pub const SERVICE_RESTART: u16 = 1012;
 
@@ -15,10 +18,15 @@ pub struct Frames {
     had: usize,
     /// Number of payload bytes that are still to come.
     left: u64,
+    /// True once a close frame has passed, after which no other may be sent.
+    is_closed: bool,
 }
 
 /// Greatest length of a frame header: two bytes, a length of 8 and a mask of 4.
 const MOST_HEAD: usize = 14;
+
+/// Opcode of a close frame.
+const CLOSE: u8 = 8;
 
 impl Frames {
     /// Processes the next bytes.
@@ -34,6 +42,7 @@ impl Frames {
             self.had += 1;
             bytes = rest;
             if let Some(length) = self.length() {
+                self.is_closed |= self.head[0] & 0x0f == CLOSE;
                 (self.had, self.left) = (0, length);
             }
         }
@@ -42,6 +51,11 @@ impl Frames {
     /// True between two frames, and before the first one.
     pub const fn is_between(&self) -> bool {
         self.had == 0 && self.left == 0
+    }
+
+    /// True if a close frame can be added now.
+    pub const fn may_close(&self) -> bool {
+        self.is_between() && !self.is_closed
     }
 
     /// Length of the payload, once the frame header is complete.
@@ -76,6 +90,13 @@ pub fn close(code: u16) -> Bytes {
     Bytes::copy_from_slice(&[0x88, 2, high, low])
 }
 
+/// Creates a client's close frame, which is masked with a random key (§5.3).
+pub fn masked_close(code: u16, key: [u8; 4]) -> Bytes {
+    let [high, low] = code.to_be_bytes();
+    let [a, b, c, d] = key;
+    Bytes::copy_from_slice(&[0x88, 0x82, a, b, c, d, high ^ a, low ^ b])
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -98,6 +119,17 @@ mod tests {
         }
         frame.resize(frame.len() + if is_masked { 4 } else { 0 } + length, 0xff);
         frame
+    }
+
+    #[test]
+    fn nothing_follows_a_close_frame() {
+        for last in [close(GOING_AWAY), masked_close(GOING_AWAY, [1, 2, 3, 4])] {
+            let mut followed = Frames::default();
+            followed.pass(&frame(3, false));
+            assert!(followed.may_close());
+            followed.pass(&last);
+            assert!(followed.is_between() && !followed.may_close());
+        }
     }
 
     proptest! {

@@ -4,11 +4,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::support::client::{Client, get};
 use crate::support::dns::{NameServer, Says};
 use crate::support::load::Load;
-use crate::support::proxy::{Proxy, Start};
+use crate::support::proxy::{Proxy, Start, to};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async};
 
@@ -169,6 +170,109 @@ async fn discovery_that_is_switched_on_again_starts_from_the_configured_endpoint
         proxy.reload(&equal_clusters(1, &settings)).await;
         assert_eq!(answer().await, "configured", "{settings}");
     }
+}
+
+/// A registry that lists the endpoint once the sender says true.
+fn held_listing(endpoint: &Upstream) -> (Upstream, watch::Sender<bool>) {
+    let list = format!("[\"{}\"]", endpoint.address());
+    let (release, released) = watch::channel(false);
+    let registry = Upstream::each(move |mut peer| {
+        let (list, mut released) = (list.clone(), released.clone());
+        async move {
+            while let Some(request) = peer.request().await? {
+                drop(released.wait_for(|released| *released).await);
+                peer.answer(&request, 200, "", list.as_bytes()).await?;
+            }
+            Ok(())
+        }
+    });
+    (registry, release)
+}
+
+#[tokio::test]
+async fn the_old_configuration_serves_until_a_new_cluster_has_its_endpoints() {
+    let (old, new) = (Upstream::named("old"), Upstream::named("new"));
+    let (registry, release) = held_listing(&new);
+    let proxy = Start::new(&to(&[old.address()])).start().await;
+    let load = Load::get(proxy.web(), 2);
+    proxy.write(&only_cluster("next", &listed_by(&registry)));
+    eventually("the new source is asked", || registry.requests() > 0).await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "old");
+    let dry_run = proxy.admin_post("/api/v1/reload", r#"{"dry_run": true}"#).await;
+    assert_eq!(dry_run.status, 200, "the supervisor takes commands meanwhile");
+    release.send_replace(true);
+    answered_by(&proxy, &["new"]).await;
+    load.stop_without_failure().await;
+}
+
+#[tokio::test]
+async fn a_reload_is_answered_when_its_names_and_files_are_read() {
+    let (old, new) = (Upstream::named("old"), Upstream::named("new"));
+    let start =
+        Start::new(&to(&[old.address()])).file("endpoints.yaml", &format!("[\"{}\"]\n", new.address()));
+    let proxy = start.start().await;
+    let load = Load::get(proxy.web(), 4);
+    let by_name = format!("endpoints: [\"localhost:{}\"]", old.address().port());
+    for (name, settings, expected) in [
+        ("listed", "discovery: { file: { path: endpoints.yaml } }", "new"),
+        ("named", &by_name, "old"),
+    ] {
+        proxy.write(&only_cluster(name, settings));
+        assert_eq!(proxy.admin_post("/api/v1/reload", "").await.status, 200);
+        assert_eq!(get(proxy.web(), "/").await.text(), expected);
+    }
+    load.stop_without_failure().await;
+}
+
+#[tokio::test]
+async fn a_silent_source_delays_a_reload_only_for_a_while_and_empties_no_cluster() {
+    let (old, new) = (Upstream::named("old"), Upstream::named("new"));
+    let (registry, release) = held_listing(&new);
+    let proxy = Start::new(&to(&[old.address()])).start().await;
+    proxy.reload(&only_cluster("app", &listed_by(&registry))).await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "old");
+    release.send_replace(true);
+    answered_by(&proxy, &["new"]).await;
+}
+
+#[tokio::test]
+async fn a_reload_that_waits_is_replaced_by_the_next_one() {
+    let [old, listed, last] = ["old", "listed", "last"].map(Upstream::named);
+    let (registry, release) = held_listing(&listed);
+    let proxy = Start::new(&to(&[old.address()])).start().await;
+    proxy.write(&only_cluster("app", &listed_by(&registry)));
+    eventually("the new source is asked", || registry.requests() > 0).await;
+    proxy.write(&to(&[last.address()]));
+    assert_eq!(proxy.admin_post("/api/v1/reload", "").await.status, 200);
+    release.send_replace(true);
+    eventually("the abandoned source has stopped", || registry.open() == 0).await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "last");
+}
+
+#[tokio::test]
+async fn the_files_of_all_clusters_share_one_watcher() {
+    const CLUSTERS: usize = 50;
+    let (a, b) = (Upstream::named("a"), Upstream::named("b"));
+    let config = equal_clusters(CLUSTERS, "discovery: { file: { path: endpoints.yaml } }");
+    let start = Start::new(&config).file("endpoints.yaml", &format!("[\"{}\"]\n", a.address()));
+    let proxy = start.start().await;
+    let list = format!("[\"{}\"]\n", b.address());
+    std::fs::write(proxy.folder().join("endpoints.yaml"), list).expect("a writable folder");
+    for n in 0..CLUSTERS {
+        let path = format!("/{n}");
+        eventually_async("the change is seen", || async {
+            get(proxy.web(), &path).await.text() == "b"
+        })
+        .await;
+    }
+    assert_eq!(proxy.threads("notify"), 1);
+}
+
+/// A configuration that sends everything to one cluster.
+fn only_cluster(name: &str, settings: &str) -> String {
+    format!(
+        "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: {name}\nclusters:\n  {name}: {{ {settings} }}\n"
+    )
 }
 
 #[tokio::test]

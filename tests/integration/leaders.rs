@@ -32,6 +32,18 @@ async fn writes_go_to_the_leader_and_reads_to_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn writes_wait_for_the_leader_of_a_cluster_that_a_reload_brings() {
+    let members = three();
+    members[1].leads(7);
+    let before = Upstream::named("before");
+    let proxy = proxy(&crate::support::proxy::to(&[before.address()])).await;
+    let load = Load::post(proxy.web(), 4);
+    proxy.reload(&config(&members, "", "")).await;
+    assert_eq!(write(&proxy, "first").await.text(), "b");
+    load.stop_without_failure().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_preference_of_a_cluster_places_the_reads_that_a_route_leaves_open() {
     let members = three();
     members[1].leads(7);

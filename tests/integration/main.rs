@@ -64,6 +64,7 @@ mod replication;
 mod retries;
 mod routing;
 mod sessions;
+mod shortages;
 mod smuggling;
 mod spiffe;
 mod status;

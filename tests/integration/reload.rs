@@ -19,7 +19,7 @@ fn turn(number: usize, upstreams: &[&Upstream]) -> String {
         &timeout,
         &format!("    connect_timeout: {}ms\n", 900 + number % 5),
         &endpoints,
-    ) + "runtime:\n  worker_threads: 2\n  reload: { watch: false }\n"
+    ) + "runtime:\n  overload: off\n  worker_threads: 2\n  reload: { watch: false }\n"
 }
 
 async fn reload_by_command(proxy: &Proxy) {
@@ -98,7 +98,7 @@ async fn scenario_38_a_hundred_reloads_change_nothing_that_was_learned() {
              retry: off\n    circuit_breaker: off\n  - cluster: app\n    timeout: {}s\nclusters:\n  broken:\n    \
              endpoints: [{}]\n  flaky:\n    endpoints: [{}, {}]\n    load_balancing: round_robin\n    connect_timeout: {}ms\n    \
              outlier_detection: {{ rehearsals: false, base_ejection_time: 100s, max_ejection_time: 200s }}\n  app:\n    endpoints: [{}]\n\
-             runtime:\n  worker_threads: 2\n  reload: {{ watch: false }}\n",
+             runtime:\n  overload: off\n  worker_threads: 2\n  reload: {{ watch: false }}\n",
             20 + number % 7,
             20 + number % 5,
             broken.address(),

@@ -99,7 +99,7 @@ struct Workload {
     proxy: Proxy,
     issues: watch::Sender<Issue>,
     _agent: JoinSet<()>,
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
 }
 
 impl Workload {
@@ -121,7 +121,7 @@ impl Workload {
             proxy,
             issues,
             _agent: task,
-            _folder: folder,
+            folder,
         }
     }
 
@@ -165,6 +165,21 @@ async fn pair(authority: &mut Authority) -> (Upstream, Workload, Workload) {
         server,
         Workload::start(&config, Ok(svid(authority, ID))).await,
     )
+}
+
+#[tokio::test]
+async fn a_reload_that_turns_mutual_tls_on_waits_for_the_first_svid() {
+    let mut authority = Authority::new("prod");
+    let (app, server, other) = pair(&mut authority).await;
+    let caller = proxy(&with("", "", &[app.address()])).await;
+    let load = Load::post(caller.web(), 4);
+    let cluster = format!("    {TLS}\n    connect_timeout: 20s\n");
+    let config = with("    retry: off\n", &cluster, &[server.proxy.web()]);
+    let socket = other.folder.path().join("agent.sock");
+    let identity = format!("identity: {{ spiffe: 'unix://{}' }}\n", socket.display());
+    caller.reload(&(config + &identity)).await;
+    load.more(20).await;
+    load.stop_without_failure().await;
 }
 
 #[tokio::test]

@@ -81,6 +81,60 @@ async fn a_web_socket_speaks_both_ways() {
     assert_eq!(line["status"], 101, "{line}");
 }
 
+const SHORT_DRAIN: &str = "runtime: { overload: off, worker_threads: 2, drain: { min: 1ms, max: 100ms } }\n";
+
+#[tokio::test]
+async fn a_drain_tells_both_sides_that_the_proxy_is_going_away() {
+    let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+    let upstream = Upstream::each(move |peer| {
+        let tell = tell.clone();
+        async move {
+            let accepted = tokio_tungstenite::accept_async(peer.reader.io).await;
+            let mut socket = accepted.map_err(std::io::Error::other)?;
+            socket
+                .send(Message::text("hello"))
+                .await
+                .map_err(std::io::Error::other)?;
+            tell.send(socket.next().await).map_err(std::io::Error::other)
+        }
+    });
+    let proxy = proxy(&(to(&[upstream.address()]) + SHORT_DRAIN)).await;
+    let connecting = tokio_tungstenite::connect_async(format!("ws://{}/", proxy.web()));
+    let (mut socket, _) = soon("an upgrade", connecting).await.expect("an upgrade");
+    assert!(matches!(
+        soon("a greeting", socket.next()).await,
+        Some(Ok(Message::Text(_)))
+    ));
+    proxy.signal(rustix::process::Signal::TERM);
+    let at_client = soon("a close frame", socket.next()).await;
+    let at_endpoint = soon("a close frame", told.recv()).await.flatten();
+    for last in [at_client, at_endpoint] {
+        let Some(Ok(Message::Close(Some(frame)))) = last else {
+            panic!("{last:?}")
+        };
+        assert_eq!(u16::from(frame.code), 1001);
+    }
+    proxy.logged(|line| line["reason"] == "draining").await;
+}
+
+#[tokio::test]
+async fn a_drain_puts_no_close_frame_into_another_frame() {
+    const HALF: &[u8] = b"\x81\x0ahello";
+    let upstream = Upstream::each(|mut peer| async move {
+        if peer.request().await?.is_some() {
+            peer.send(&[ACCEPT, HALF].concat()).await?;
+            peer.reader.rest().await?;
+        }
+        Ok(())
+    });
+    let proxy = proxy(&(to(&[upstream.address()]) + SHORT_DRAIN)).await;
+    let mut client = Client::connect(proxy.web()).await;
+    client.send(request("GET", "/", ASK, b"")).await;
+    assert_eq!(client.answer().await.status, 101);
+    proxy.signal(rustix::process::Signal::TERM);
+    assert_eq!(client.until_closed().await, HALF);
+}
+
 /// After the 101: reads to the end, then sends what it got and how it ended.
 fn answers_after_the_end() -> Upstream {
     Upstream::each(|mut peer| async move {

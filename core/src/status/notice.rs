@@ -39,6 +39,7 @@ pub enum Notice {
     Overload {
         level: OverloadLevel,
         is_enforced: bool,
+        refuses_requests: bool,
         evidence: String,
     },
     /// The process distrusts its own measurements; `throttled` is the share of time without the CPU.
@@ -113,8 +114,9 @@ impl Notice {
             Self::Overload {
                 level,
                 is_enforced,
+                refuses_requests,
                 evidence,
-            } => overload(*level, *is_enforced)?.why(evidence),
+            } => overload(*level, *is_enforced, *refuses_requests)?.why(evidence),
             Self::Unwell { lag, throttled } => slow_machine(*lag, *throttled),
             Self::NotReady { condition } => not_ready(condition),
             Self::StuckTransactions { route, count } => stuck(route, *count),
@@ -233,7 +235,7 @@ fn connection_limit(listener: &str, key: &str, refused: u64) -> Finding {
     .you("The log names a client. Raise the limit if the traffic is legitimate.")
 }
 
-fn overload(level: OverloadLevel, is_enforced: bool) -> Option<Finding> {
+fn overload(level: OverloadLevel, is_enforced: bool, refuses_requests: bool) -> Option<Finding> {
     let (impact, does) = match level {
         OverloadLevel::Normal => return None,
         _ if !is_enforced => (
@@ -243,6 +245,11 @@ fn overload(level: OverloadLevel, is_enforced: bool) -> Option<Finding> {
         OverloadLevel::Elevated => (
             Impact::Covered,
             "Gives up extra work, such as hedges and mirrors.",
+        ),
+        OverloadLevel::High if !refuses_requests => (Impact::Covered, "Closes idle connections."),
+        OverloadLevel::Critical if !refuses_requests => (
+            Impact::Refusing,
+            "Closes idle connections, and accepts no new ones.",
         ),
         OverloadLevel::High => (Impact::Refusing, "Refuses requests, those of low priority first."),
         OverloadLevel::Critical => (Impact::Refusing, "Refuses requests, and accepts no connections."),

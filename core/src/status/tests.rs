@@ -143,6 +143,7 @@ fn conditions_that_are_normal_begin_no_problem() {
     let overload = |level| Notice::Overload {
         level,
         is_enforced: true,
+        refuses_requests: true,
         evidence: String::new(),
     };
     let unwell = |millis| Notice::Unwell {

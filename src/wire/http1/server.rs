@@ -164,7 +164,7 @@ enum Wait {
     Nothing,
     /// Waiting for the first byte, shortly after a response.
     Awake,
-    /// Waiting for the first byte, until the keep-alive timeout.
+    /// Waiting for the first byte, until the keep-alive timeout or a shortage of descriptors.
     Asleep,
     /// Waiting for the first byte of a last request, while draining.
     Draining,
@@ -247,6 +247,9 @@ impl Http1ServerConnection {
                     Poll::Ready(Ok(0)) if begun => return Poll::Ready(NextRequest::Gone),
                     Poll::Ready(Ok(0)) => return Poll::Ready(NextRequest::Close),
                     Poll::Ready(Ok(_)) => {
+                        if wait == Wait::Asleep {
+                            self.drain.mark_busy();
+                        }
                         fresh = true;
                         continue;
                     }
@@ -269,6 +272,9 @@ impl Http1ServerConnection {
                 if wait != Wait::Head && wait != Wait::Draining && self.drain.poll_draining(cx) {
                     wait = Wait::Draining;
                     shared.timer.set(wheel.now().plus(DRAIN_GRACE));
+                }
+                if wait == Wait::Asleep && self.drain.is_evicted(wheel.recent().minus(IDLE_AFTER)) {
+                    return Poll::Ready(NextRequest::Close);
                 }
                 if shared.timer.poll_expired(cx).is_ready() {
                     match wait {
@@ -300,7 +306,10 @@ impl Http1ServerConnection {
     /// Time at which a connection is closed that has now been idle for [`IDLE_AFTER`].
     fn idle_until(&self) -> Moment {
         let now = self.tools.wheel.now();
-        let keep_alive = self.tools.level().idle_timeout(self.settings.keep_alive);
+        let keep_alive = self
+            .tools
+            .connection_level()
+            .idle_timeout(self.settings.keep_alive);
         let until = now.plus(keep_alive.saturating_sub(IDLE_AFTER));
         // A connection past its age is closed by the next response; if no request comes, it is closed here.
         self.old_at.map_or(until, |old| old.max(now).min(until))

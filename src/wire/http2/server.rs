@@ -231,6 +231,7 @@ impl<S: Service> ServedConnection<S> {
         loop {
             match self.connection.poll_accept(cx) {
                 Poll::Ready(Some(Ok((request, respond)))) => {
+                    member.mark_busy();
                     self.accept(request, respond);
                     continue;
                 }
@@ -257,7 +258,9 @@ impl<S: Service> ServedConnection<S> {
             }
             // At the critical level clients are disconnected, because their connections hold the resources that the process is
             // short of.
-            let leaves = member.poll_draining(cx) || shared.tools.level().resets_streams();
+            let leaves = member.poll_draining(cx)
+                || shared.tools.level().resets_streams()
+                || (shared.active.get() == 0 && member.is_evicted(shared.idle_since.get()));
             if matches!(self.course, Course::Serving) && leaves {
                 self.leave(self.shared.tools.wheel.now());
                 continue;
@@ -345,7 +348,7 @@ impl<S: Service> ServedConnection<S> {
             Course::Leaving { .. } => self.timer.set(now.plus(GOAWAY_GRACE)),
             Course::Serving => {
                 let keep_alive = self.shared.settings.keep_alive;
-                let keep_alive = self.shared.tools.level().idle_timeout(keep_alive);
+                let keep_alive = self.shared.tools.connection_level().idle_timeout(keep_alive);
                 let old = self.old_at.is_some_and(|old| now >= old);
                 if old || (idle && now >= idle_since.plus(keep_alive)) {
                     self.leave(now);

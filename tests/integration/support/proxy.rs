@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
 use super::client::{self, Answer, Client};
 use super::eventually;
@@ -54,6 +54,8 @@ struct Written {
     stdout: Vec<String>,
     stderr: Vec<String>,
     ended: usize,
+    /// True while the pipes are not read.
+    is_stalled: bool,
 }
 
 /// A process that has ended.
@@ -263,6 +265,9 @@ impl Output {
             for line in BufReader::new(pipe).lines() {
                 let Ok(line) = line else { break };
                 lines(&mut written.lock()).push(line);
+                while written.lock().is_stalled {
+                    std::thread::sleep(BEAT);
+                }
             }
             written.lock().ended += 1;
         });
@@ -330,6 +335,19 @@ impl Proxy {
 
     pub(crate) fn stdout(&self) -> String {
         self.output.stdout()
+    }
+
+    /// Stops reading standard output and standard error, or goes on.
+    pub(crate) fn stall_output(&self, is_stalled: bool) {
+        self.output.0.lock().is_stalled = is_stalled;
+    }
+
+    /// True if the process has ended, whether or not its output was read.
+    pub(crate) fn has_ended(&mut self) -> bool {
+        let Process::Child(child) = &mut self.process else {
+            panic!("only a process that we started can be asked whether it ended")
+        };
+        child.try_wait().expect("our child").is_some()
     }
 
     pub(crate) fn folder(&self) -> &Path {
@@ -417,6 +435,23 @@ impl Proxy {
         kib * 1024
     }
 
+    /// Number of threads whose name begins like this.
+    pub(crate) fn threads(&self, name: &str) -> usize {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).expect("a process");
+        let names =
+            threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+        names.filter(|known| known.starts_with(name)).count()
+    }
+
+    /// Sets the limit of open descriptors of the running process.
+    pub(crate) fn limit_descriptors(&self, limit: usize) {
+        let limit = Rlimit {
+            current: Some(limit as u64),
+            maximum: Some(limit as u64),
+        };
+        prlimit(Some(pid(self.pid())), Resource::Nofile, limit).expect("our child");
+    }
+
     /// Open descriptors.
     pub(crate) fn descriptors(&self) -> usize {
         std::fs::read_dir(format!("/proc/{}/fd", self.pid()))
@@ -497,6 +532,7 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
+        self.stall_output(false);
         // Fails only on a process that has ended.
         match &mut self.process {
             Process::Child(child) => {

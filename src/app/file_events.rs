@@ -1,0 +1,223 @@
+//! Events of the kernel about files, from one watcher for the whole process.
+//!
+//! Directories are watched, not files: a ConfigMap is replaced by renaming `..data`, editors write a new file and rename it,
+//! and a file may not exist yet. A subscriber is woken only for the directory entries that its paths depend on, so thousands
+//! of files can share a directory.
+//!
+//! Invariant: the watcher's thread takes only `SUBSCRIBERS`, and that is never held during a call to the watcher, which waits
+//! for its thread.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use notify::{RecommendedWatcher, RecursiveMode, Watcher as _};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Maximum number of symbolic links in a path, as in the kernel.
+const MAX_LINKS: usize = 40;
+
+static DIRECTORIES: Mutex<WatchedDirectories> = Mutex::new(WatchedDirectories {
+    watcher: None,
+    users: BTreeMap::new(),
+    has_warned: false,
+});
+
+/// Subscribers by directory entry.
+static SUBSCRIBERS: Mutex<BTreeMap<PathBuf, Vec<Arc<Notify>>>> = Mutex::new(BTreeMap::new());
+
+/// Subscription to the events about a set of files. Dropping it ends the watches that no other one needs.
+#[derive(Debug, Default)]
+pub(super) struct FileEvents {
+    /// A single pending notification is enough for any number of events, so this cannot grow.
+    pending: Arc<Notify>,
+    entries: BTreeSet<PathBuf>,
+}
+
+impl FileEvents {
+    /// Waits for an event since the last call.
+    pub(super) async fn next(&self) {
+        self.pending.notified().await;
+    }
+
+    /// Subscribes to what determines the content of `paths` now. To be called again after each event, because links and
+    /// directories can be replaced. Blocks on the file system.
+    pub(super) fn follow(&mut self, paths: &BTreeSet<PathBuf>) {
+        let wanted = || paths.iter().flat_map(|path| entries(path)).collect();
+        self.subscribe(wanted());
+        // A directory that was created before its parent was watched has caused no event.
+        for _ in 0..MAX_LINKS {
+            let wanted = wanted();
+            if wanted == self.entries {
+                return;
+            }
+            self.subscribe(wanted);
+        }
+    }
+
+    fn subscribe(&mut self, wanted: BTreeSet<PathBuf>) {
+        let mut subscribers = SUBSCRIBERS.lock();
+        for entry in wanted.difference(&self.entries) {
+            subscribers
+                .entry(entry.clone())
+                .or_default()
+                .push(Arc::clone(&self.pending));
+        }
+        for entry in self.entries.difference(&wanted) {
+            if let Some(all) = subscribers.get_mut(entry) {
+                all.retain(|other| !Arc::ptr_eq(other, &self.pending));
+                if all.is_empty() {
+                    subscribers.remove(entry);
+                }
+            }
+        }
+        drop(subscribers);
+        let mut directories = DIRECTORIES.lock();
+        for directory in parents(&wanted) {
+            directories.acquire(directory);
+        }
+        for directory in parents(&self.entries) {
+            directories.release(directory);
+        }
+        self.entries = wanted;
+    }
+}
+
+impl Drop for FileEvents {
+    fn drop(&mut self) {
+        self.subscribe(BTreeSet::new());
+    }
+}
+
+/// The watcher, and the number of subscriptions to each directory.
+struct WatchedDirectories {
+    watcher: Option<RecommendedWatcher>,
+    users: BTreeMap<PathBuf, usize>,
+    has_warned: bool,
+}
+
+impl WatchedDirectories {
+    fn acquire(&mut self, directory: &Path) {
+        *self.users.entry(directory.to_owned()).or_default() += 1;
+        // Also for a known path, because another directory may have taken its place.
+        if let Err(error) = self.watch(directory)
+            && directory.exists()
+            && !std::mem::replace(&mut self.has_warned, true)
+        {
+            tracing::warn!(%error, "cannot watch for file changes; files are polled instead");
+        }
+    }
+
+    fn watch(&mut self, directory: &Path) -> notify::Result<()> {
+        let watcher = match &mut self.watcher {
+            Some(watcher) => watcher,
+            none => none.insert(notify::recommended_watcher(wake_subscribers)?),
+        };
+        watcher.watch(directory, RecursiveMode::NonRecursive)
+    }
+
+    fn release(&mut self, directory: &Path) {
+        let Some(users) = self.users.get_mut(directory) else {
+            return;
+        };
+        *users -= 1;
+        if *users == 0 {
+            self.users.remove(directory);
+            if let Some(watcher) = &mut self.watcher {
+                // Fails if the directory and its watch are already gone.
+                drop(watcher.unwatch(directory));
+            }
+        }
+    }
+}
+
+fn wake_subscribers(event: notify::Result<notify::Event>) {
+    let paths = match event {
+        // Reading causes events too, and subscribers read the files.
+        Ok(event) if event.kind.is_access() => return,
+        Ok(event) if !event.paths.is_empty() => event.paths,
+        // Events were lost, so any file may have changed.
+        Ok(_) | Err(_) => vec![PathBuf::from("/")],
+    };
+    let subscribers = SUBSCRIBERS.lock();
+    for path in paths {
+        // An event about a directory concerns everything below it.
+        let below = subscribers.range(path.clone()..);
+        let below = below.take_while(|(entry, _)| entry.starts_with(&path));
+        for subscriber in below.flat_map(|(_, all)| all) {
+            subscriber.notify_one();
+        }
+    }
+}
+
+fn parents(entries: &BTreeSet<PathBuf>) -> BTreeSet<&Path> {
+    entries.iter().filter_map(|entry| entry.parent()).collect()
+}
+
+/// Directory entries on which the content of `path` depends: each symbolic link on the way, and the file itself or the first
+/// part of its path that is missing. Their directories are named without links, so that each has one name.
+fn entries(path: &Path) -> Vec<PathBuf> {
+    let mut entries = Vec::new();
+    let mut reached = PathBuf::new();
+    let mut rest = std::path::absolute(path).unwrap_or_default();
+    while entries.len() < MAX_LINKS {
+        let mut parts = rest.components();
+        let Some(part) = parts.next() else { break };
+        rest = match part {
+            Component::CurDir => parts.as_path().to_owned(),
+            Component::ParentDir => {
+                reached.pop();
+                parts.as_path().to_owned()
+            }
+            Component::Prefix(_) | Component::RootDir | Component::Normal(_) => {
+                reached.push(part);
+                match fs::read_link(&reached) {
+                    Ok(target) => {
+                        entries.push(reached.clone());
+                        reached.pop();
+                        target.join(parts.as_path())
+                    }
+                    Err(_) if reached.is_dir() => parts.as_path().to_owned(),
+                    Err(_) => break,
+                }
+            }
+        };
+    }
+    entries.push(reached);
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_change_wakes_only_the_subscribers_of_its_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let [quiet, changed] = ["file", "file2"].map(|name| {
+            let mut events = FileEvents::default();
+            events.follow(&[directory.path().join(name)].into());
+            events
+        });
+        fs::write(directory.path().join("file2"), "new").unwrap();
+        changed.next().await;
+        assert!(
+            tokio::time::timeout(Duration::from_millis(20), quiet.next())
+                .await
+                .is_err()
+        );
+    }
+
+    #[test]
+    fn a_circle_of_links_ends() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().canonicalize().unwrap().join("link");
+        symlink("link", &path).unwrap();
+        assert!(entries(&path).contains(&path));
+    }
+}

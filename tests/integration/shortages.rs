@@ -1,0 +1,218 @@
+//! The proxy's own shortages: logs that nobody reads, and too few descriptors.
+
+use rustix::process::Signal;
+
+use crate::support::client::{Client, get, request};
+use crate::support::h2::H2;
+use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::upstream::Upstream;
+use crate::support::{eventually, eventually_async, soon};
+
+/// A proxy that has both logs in pipes that are not read.
+async fn with_stalled_logs(upstream: &Upstream) -> Proxy {
+    let config = to(&[upstream.address()]) + "telemetry:\n  access_log: { output: stdout }\n";
+    let proxy = proxy(&config).await;
+    proxy.stall_output(true);
+    proxy
+}
+
+/// Sends requests whose lines in the access log are more than a pipe holds.
+async fn flood_access_log(proxy: &Proxy) {
+    let long = "x".repeat(2000);
+    let (path, fields) = (
+        format!("/{long}"),
+        format!("user-agent: {long}\r\nreferer: {long}\r\n"),
+    );
+    let mut client = Client::connect(proxy.web()).await;
+    for _ in 0..100 {
+        assert_eq!(client.ask("GET", &path, &fields, b"").await.status, 200);
+    }
+}
+
+/// Causes a line in the diagnostic log that is more than a pipe holds: a refused reload, with the name of a missing file.
+async fn flood_diagnostic_log(proxy: &Proxy) {
+    let before = proxy.reloads("rejected").await;
+    let route = format!(
+        "direct_response: {{ body_file: {}, status: 200 }}",
+        "k".repeat(300_000)
+    );
+    proxy.write(&format!("listeners:\n  web: 127.0.0.1:0\nroutes:\n  - {route}\n"));
+    proxy.signal(Signal::HUP);
+    eventually_async("the reload is refused", || async {
+        proxy.reloads("rejected").await > before
+    })
+    .await;
+}
+
+/// Floods a log until this counter shows lost lines.
+async fn overflow(proxy: &Proxy, counter: &str, flood: impl AsyncFn(&Proxy)) {
+    for _ in 0..50 {
+        flood(proxy).await;
+        if proxy.metrics().await.sum(counter, &[]) > 0.0 {
+            return;
+        }
+    }
+    panic!("{counter} stays 0");
+}
+
+#[tokio::test]
+async fn a_stalled_reader_of_standard_error_costs_lines_and_is_told_so_when_it_returns() {
+    let upstream = Upstream::named("a");
+    let proxy = with_stalled_logs(&upstream).await;
+    overflow(
+        &proxy,
+        "bellwether_diagnostic_log_dropped_total",
+        flood_diagnostic_log,
+    )
+    .await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "a");
+    assert_eq!(proxy.admin_get("/livez").await.status, 200);
+    proxy.stall_output(false);
+    eventually("the loss is logged", || {
+        proxy.stderr().contains("lines of this log were lost")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn lost_lines_of_the_access_log_are_reported_when_its_reader_returns() {
+    let upstream = Upstream::named("a");
+    let proxy = with_stalled_logs(&upstream).await;
+    overflow(&proxy, "bellwether_access_log_dropped_total", flood_access_log).await;
+    proxy.stall_output(false);
+    eventually("the loss is logged", || {
+        proxy.stderr().contains("lines of the access log were lost")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_stalled_reader_does_not_keep_the_process_from_ending() {
+    let upstream = Upstream::named("a");
+    let mut proxy = with_stalled_logs(&upstream).await;
+    flood_access_log(&proxy).await;
+    flood_diagnostic_log(&proxy).await;
+    proxy.signal(Signal::TERM);
+    eventually("the process ends", || proxy.has_ended()).await;
+    proxy.stall_output(false);
+    assert_eq!(proxy.finished().await.status.code(), Some(0));
+}
+
+/// Number of connections that use up the descriptors.
+const CROWD: usize = 60;
+
+/// A proxy with the overload guard. No timeout ends an idle connection, and the lag of a busy machine refuses no request.
+async fn guarded(upstream: &Upstream) -> Proxy {
+    let pool = "    connection_pool: { idle_timeout: 1h }\n";
+    let config = with("    priority: high\n", pool, &[upstream.address()]);
+    proxy(&(config + "runtime: { worker_threads: 2 }\n")).await
+}
+
+/// Leaves the proxy no descriptor, and expects it to make room for a new client.
+async fn makes_room(proxy: &Proxy) {
+    let before = proxy.descriptors();
+    assert!(before > CROWD);
+    proxy.limit_descriptors(before);
+    eventually("idle connections are closed", || {
+        proxy.descriptors() < before * 4 / 5
+    })
+    .await;
+    assert_eq!(get(proxy.web(), "/").await.status, 200);
+}
+
+#[tokio::test]
+async fn idle_http_1_clients_make_room() {
+    let upstream = Upstream::named("a");
+    let proxy = guarded(&upstream).await;
+    let mut idle = Vec::new();
+    while proxy.descriptors() < 2 * CROWD {
+        let mut client = Client::connect(proxy.web()).await;
+        assert_eq!(client.get("/").await.status, 200);
+        idle.push(client);
+    }
+    makes_room(&proxy).await;
+}
+
+#[tokio::test]
+async fn idle_http_2_clients_make_room_after_a_goaway() {
+    let upstream = Upstream::named("a");
+    let proxy = guarded(&upstream).await;
+    let mut idle = Vec::new();
+    while proxy.descriptors() < 2 * CROWD {
+        let mut client = H2::connect(proxy.web()).await;
+        assert_eq!(client.get("/").await.status, 200);
+        idle.push(client);
+    }
+    makes_room(&proxy).await;
+    soon("GOAWAY", idle.remove(0).ended()).await.expect("a clean end");
+}
+
+#[tokio::test]
+async fn clients_that_never_sent_a_byte_make_room() {
+    let upstream = Upstream::named("a");
+    let proxy = guarded(&upstream).await;
+    let mut idle = Vec::new();
+    for _ in 0..CROWD {
+        idle.push(Client::connect(proxy.web()).await);
+    }
+    eventually_async("all are accepted", || async {
+        proxy
+            .metrics()
+            .await
+            .sum("bellwether_downstream_connections", &[])
+            == CROWD as f64
+    })
+    .await;
+    makes_room(&proxy).await;
+}
+
+#[tokio::test]
+async fn idle_connections_to_endpoints_make_room() {
+    let upstream = Upstream::named("a");
+    let proxy = guarded(&upstream).await;
+    // Each unfinished upload holds a connection to the endpoint.
+    let mut clients = Vec::new();
+    for _ in 0..CROWD {
+        let mut client = Client::connect(proxy.web()).await;
+        client.send("POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n").await;
+        clients.push(client);
+    }
+    eventually("all are connected", || upstream.open() == CROWD).await;
+    for mut client in clients {
+        client.send("0\r\n\r\n").await;
+        assert_eq!(client.answer().await.status, 200);
+    }
+    eventually_async("the clients have left", || async {
+        proxy
+            .metrics()
+            .await
+            .sum("bellwether_downstream_connections", &[])
+            == 0.0
+    })
+    .await;
+    makes_room(&proxy).await;
+}
+
+#[tokio::test]
+async fn a_request_that_has_begun_is_served_while_descriptors_are_short() {
+    let config = "listeners:\n  web: { address: '127.0.0.1:0', timeouts: { headers: 5m } }\nroutes:\n  - \
+                  direct_response: { status: 200 }\nruntime: { worker_threads: 1 }\n";
+    let proxy = proxy(config).await;
+    let whole = request("GET", "/", "", b"");
+    let (begin, end) = whole.split_at(10);
+    let mut clients = Vec::new();
+    for _ in 0..CROWD {
+        let mut client = Client::connect(proxy.web()).await;
+        assert_eq!(client.get("/").await.status, 200);
+        client.send(begin).await;
+        clients.push(client);
+    }
+    proxy.limit_descriptors(proxy.descriptors());
+    eventually("the shortage is critical", || {
+        proxy.stderr().contains("overload: critical")
+    })
+    .await;
+    let first = &mut clients[0];
+    first.send(end).await;
+    assert_eq!(first.answer().await.status, 200);
+}
