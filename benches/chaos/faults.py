@@ -7,6 +7,7 @@ application fails while its process looks well, operators do their work, and the
 import asyncio
 import enum
 import signal
+import time
 
 import load
 from servers import SERVICE
@@ -62,6 +63,9 @@ class Fault:
 
     async def prepare(self, lab):
         """What takes a moment and changes nothing yet."""
+
+    async def right_moment(self, lab):
+        """Waits, under load, for the moment at which it begins."""
 
     async def happen(self, lab, seconds):
         await self.begin(lab)
@@ -227,8 +231,16 @@ class Limited(Fault):
 class Unready(Fault):
     """The usual graceful stop. The server waits twice as long as the checks need, and then takes no more care."""
 
-    key, title, group = "unready", "fails its check, stops 4 s later", "operation"
-    told, check, service = "unready", "fast", 0.3
+    key, title, group = "unready", "one of two fails its check, and stops 4 s later", "operation"
+    upstreams, service, rate = 2, 1.0, 100
+    told, check = "unready", "fast"
+
+    async def right_moment(self, lab):
+        """The worst one: just after a check has passed. A proxy without checks is waited for in vain."""
+        record, until = lab.servers[1].record, time.monotonic() + 8
+        checks = record.read_bytes().count(b" check ")
+        while record.read_bytes().count(b" check ") == checks and time.monotonic() < until:
+            await asyncio.sleep(0.05)
 
     async def happen(self, lab, seconds):
         server = lab.servers[1]

@@ -69,6 +69,7 @@ class Lab:
         start = time.monotonic() + 0.1
         driving = asyncio.create_task(self.client.drive(load.schedule(unit.seed, unit.rate), start))
         await asyncio.sleep(start + WARM_UP - time.monotonic())
+        await self.fault.right_moment(self)
         began = time.monotonic()
         await self.fault.happen(self, unit.seconds)
         ended = time.monotonic()
@@ -107,6 +108,7 @@ class Lab:
             self.proxy.log_to_pipe()
         # In a thread: the name server answers in this one.
         await asyncio.to_thread(self.proxy.start)
+        await asyncio.to_thread(self.proxy.wait_until_ready)
         if unit.topology == "capture":
             sidecars.capture_client(unit.binary)
         self.client = load.Client(sidecars.SERVICE if unit.topology == "capture" else ("127.0.0.1", port), fault.patience)

@@ -18,6 +18,7 @@ import os
 import pathlib
 import signal
 import subprocess
+import time
 import urllib.request
 
 import sidecars
@@ -112,6 +113,9 @@ class Proxy:
         self.path.write_text(self.config())
         self.process = Process(self.command(), self.pipe.path if self.pipe else self.directory / "log")
 
+    def wait_until_ready(self) -> None:
+        """Where requests that come too early would be remembered."""
+
     def reload_by_name(self) -> None:
         self.names = True
         new = self.path.with_suffix(".new")
@@ -190,6 +194,13 @@ runtime: {{ worker_threads: 1 }}
     def command(self):
         user = sidecars.AS_PROXY_USER if self.setup.topology == "capture" else []
         return [*user, self.binary, "run", "-c", str(self.path)]
+
+    def wait_until_ready(self) -> None:
+        until = time.monotonic() + 30
+        while not self.ask("/readyz"):
+            if not self.process.alive() or time.monotonic() > until:
+                raise RuntimeError(f"{self.title} does not become ready: {self.process.said()}")
+            time.sleep(0.05)
 
     def evidence(self):
         metrics = self.ask("/metrics").splitlines()

@@ -5,7 +5,7 @@
 The application misbehaves while its state directory has a file with the name of a fault. It writes one line per event
 to its record, at once, so that the line survives `kill -9`: the wall clock, what happened, and the ID of the request.
 `received`: the request has arrived whole. `executed`: the work is done, whether or not anybody still waits for it.
-`copy`: a proxy sent it as a copy that nobody waits for.
+`copy`: a proxy sent it as a copy that nobody waits for. `check`: a health check (nginx leaves these out).
 """
 
 import asyncio

@@ -37,12 +37,13 @@ function work(response, fault, note) {
 
 function serve(request, response) {
   const [fault] = fs.readdirSync(state);
+  const note = (what) => fs.writeSync(record, `${Date.now() / 1000} ${what} ${request.headers["x-request"] ?? "-"}\n`);
   if (request.url === "/healthz") {
+    note("check");
     if (fault !== "stall") respond(response, fault === "unready" ? 503 : 200, "ok");
     return;
   }
   const isCopy = "x-bellwether-copy" in request.headers;
-  const note = (what) => fs.writeSync(record, `${Date.now() / 1000} ${what} ${request.headers["x-request"] ?? "-"}\n`);
   note(isCopy ? "copy" : "received");
   if (fault === "stall" || fault === "hang") return;
   setTimeout(work, fault === "slow" ? 800 : service, response, fault, isCopy ? () => {} : note);

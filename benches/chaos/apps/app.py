@@ -22,6 +22,7 @@ class Exchange:
         self.identity, self.is_copy = identity, is_copy
         self.status, self.delay, self.fields, self.is_work = 200, 0.0, [], False
         if path == "/healthz":
+            self.note("check")
             self.status = 503 if "unready" in faults else 200
             return
         self.note("copy" if is_copy else "received")
