@@ -15,7 +15,7 @@ use bellwether_admin::{AdminContext, ReloadOutcome, ReloadReport};
 use bellwether_cluster::discovery::DiscoveryEvent;
 
 /// Interval at which the configuration files are compared with those of the last reload.
-const COMPARE: Duration = Duration::from_secs(10);
+const COMPARE: Duration = Duration::from_secs(4);
 /// Key of the notice about the configuration.
 const CONFIG: &str = "config";
 

@@ -139,6 +139,7 @@ fn report(args: &StatusArgs, overview: &Value) -> String {
             Some("refusing") => '■',
             Some("waiting") => '◆',
             Some("recovering") => '◐',
+            Some("rejecting") => '◇',
             Some("covered") => '▲',
             _ => '○',
         };
@@ -173,7 +174,7 @@ fn details(out: &mut String, overview: &Value) {
     for (name, route) in members(&overview["routes"]) {
         _ = writeln!(out, "route {}   {}", one_line(name), traffic(&route["traffic"]));
         for (id, breaker) in members(&route["breakers"]) {
-            _ = writeln!(out, "  breaker {} is {}", one_line(id), text(&breaker["state"]));
+            _ = writeln!(out, "  breaker {} is {}", one_line(id), words(&breaker["state"]));
         }
     }
     unlisted(out, &overview["counts"]["routes"], &overview["routes"]);
@@ -188,7 +189,7 @@ fn details(out: &mut String, overview: &Value) {
         for (address, endpoint) in members(&cluster["endpoints"]) {
             let mut columns = vec![
                 format!("{:<21}", one_line(address)),
-                format!("{:<9}", text(&endpoint["state"])),
+                format!("{:<9}", words(&endpoint["state"])),
                 text(&endpoint["labels"]["name"]),
                 text(&endpoint["role"]),
                 traffic(&endpoint["traffic"]),
@@ -249,6 +250,11 @@ fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 /// Text of a value, without characters that could control the terminal.
 pub(crate) fn text(value: &Value) -> String {
     one_line(value.as_str().unwrap_or_default())
+}
+
+/// A state of the API as ordinary words.
+fn words(value: &Value) -> String {
+    text(value).replace('_', " ")
 }
 
 /// Time between two dates in milliseconds.

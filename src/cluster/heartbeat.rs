@@ -162,11 +162,7 @@ impl Cluster {
             Liveness::Dead if !self.may_go(index, settings) => (Opinion::Degraded, reason::HEARTBEAT_KEPT),
             Liveness::Dead => (Opinion::Down, reason::HEARTBEAT_LOST),
         };
-        let evidence = format!(
-            "phi {:.1}, silent for {:.1} s",
-            suspicion.phi,
-            suspicion.silence.as_secs_f64()
-        );
+        let evidence = format!("silent for {:.1} s", suspicion.silence.as_secs_f64());
         let said = SourceOpinion {
             source: OpinionSource::Heartbeat,
             opinion,

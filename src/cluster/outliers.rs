@@ -468,7 +468,7 @@ impl Cluster {
                 "would_be_ejected",
                 until(&ejected, event_cx.now),
             ),
-            EjectionDecision::Withheld(why) => (EjectionResult::from(why), "kept", why.name().to_owned()),
+            EjectionDecision::Withheld(why) => (EjectionResult::from(why), "kept", why.words().to_owned()),
         };
         self.metrics
             .ejected(event_cx.worker, Detector::from(&finding), result);

@@ -191,8 +191,9 @@ impl Streaming {
     }
 
     /// Stops the idle timeout until the next wait for the endpoint. The longest duration stays.
-    fn stop_waiting(&mut self, request: &RequestCx) {
+    fn stop_waiting(&mut self, request: &mut RequestCx) {
         if std::mem::take(&mut self.waiting) {
+            request.record.paused_since = None;
             match self.ends {
                 Some((ends, _)) => request.time.timer.set(ends),
                 None => request.time.timer.clear(),
@@ -237,7 +238,10 @@ impl Streaming {
         }
         let wheel = &request.worker.tools.wheel;
         if let Some(idle) = self.idle.filter(|_| !self.waiting) {
-            let until = wheel.now().plus(idle);
+            let now = wheel.now();
+            let has_length = !request.is_grpc && self.exchange.size_hint().exact().is_some();
+            request.record.paused_since = has_length.then_some(now);
+            let until = now.plus(idle);
             let until = self.ends.map_or(until, |(ends, _)| ends.min(until));
             request.time.timer.set(until);
             self.waiting = true;
@@ -500,7 +504,7 @@ impl Content for Body {
     }
 
     fn poll_overdue(&mut self, task: &mut Context<'_>) -> Poll<()> {
-        match (&mut self.kind, &self.cx) {
+        match (&mut self.kind, &mut self.cx) {
             (BodyKind::Compressed(compressed), _) => compressed.inner.poll_overdue(task),
             (BodyKind::Upstream(streaming), Some(request)) if let Some((_, most)) = streaming.ends => {
                 streaming.stop_waiting(request);

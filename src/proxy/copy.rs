@@ -168,11 +168,16 @@ pub(super) fn mirror(view: &ConnectionView, cx: &RequestCx, route: &Route, reque
             guard: None,
         };
         let entered = cluster.enter(&ask, now, &mut worker.rng.borrow_mut());
-        let Ok((_seat, picked)) = entered else { return };
+        let Ok((_seat, picked)) = entered else {
+            return cluster.metrics.mirror_lost();
+        };
         let Picked {
             index, seat: _place, ..
         } = picked;
-        copied.send(&worker, &cluster, index, None, TIMEOUT).await;
+        let result = copied.send(&worker, &cluster, index, None, TIMEOUT).await;
+        if !matches!(result, CopyResult::Succeeded(_)) {
+            cluster.metrics.mirror_lost();
+        }
     });
 }
 

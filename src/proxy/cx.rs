@@ -182,6 +182,10 @@ pub(super) struct RequestRecord {
     pub(super) upstream: Duration,
     /// The response has been passed on completely.
     pub(super) is_complete: bool,
+    /// The response is the proxy's error for `reason`, and no fallback.
+    pub(super) is_error: bool,
+    /// Start of the present wait for the rest of a response that has declared its length.
+    pub(super) paused_since: Option<Moment>,
 }
 
 /// Durations of one attempt.

@@ -43,6 +43,7 @@ mod leader;
 mod leader_headers;
 mod leader_lease;
 mod leader_refusal;
+mod lost;
 mod operation;
 mod record;
 mod refusal;
@@ -354,6 +355,7 @@ impl Service for Frontend {
 /// Ends a request with the error response for its reason.
 fn refused(view: &ConnectionView, mut cx: Box<RequestCx>, reason: Reason, headers: &Headers) -> Reply<Body> {
     cx.end(reason);
+    cx.record.is_error = true;
     let format = cx.refusal.format.unwrap_or_else(|| reply::format(headers));
     let mut response = cx.refusal(view, reason, format);
     if reason == Reason::ClientTimeout {

@@ -91,7 +91,7 @@ impl RequestCx {
         }
     }
 
-    fn metrics(&self) -> &RouteMetrics {
+    pub(super) fn metrics(&self) -> &RouteMetrics {
         match self.route(&self.view) {
             Some(route) => &route.metrics,
             None => &self.view.snapshot.unrouted,
@@ -99,7 +99,7 @@ impl RequestCx {
     }
 
     /// Outcome of the request for the metrics of its route.
-    fn outcome(&self) -> AttemptOutcome {
+    pub(super) fn outcome(&self) -> AttemptOutcome {
         let fault = self.record.reason.map(Reason::fault);
         match (fault, self.record.status, self.record.grpc_status) {
             (Some(TerminatedBy::Client | TerminatedBy::Admin), ..) | (Some(_), 1..500, _) => {
@@ -198,6 +198,9 @@ impl Drop for RequestCx {
         self.report_to_breaker(now);
         if let Some(routed_to) = self.routed_to.take() {
             self.count_routed(routed_to);
+        }
+        if let Some(reason) = self.record.reason {
+            self.count_for_status(reason, now);
         }
         let metrics = self.metrics();
         if self.route.is_none() {

@@ -92,6 +92,11 @@ impl ConnectionRefusal {
                 .handshake_failed(worker.id, error.failure.as_str());
         }
         listener.metrics.connection_rejected(worker.id, reason);
+        if let Some(kind) = self.cause.kind() {
+            listener
+                .metrics
+                .client_refused(kind, reason, || self.cause.explain(listener));
+        }
         self.write(reason.word(), listener, shared, worker.tools.wheel.now());
     }
 

@@ -355,10 +355,10 @@ impl CodeCells {
         }
     }
 
-    /// Adds the failures to `total`, by status; 0 stands for none or an invalid one.
-    pub(crate) fn failures(&self, total: &mut std::collections::BTreeMap<u16, u64>) {
+    /// Adds the counts of an outcome other than success to `total`, by status; 0 stands for none or an invalid one.
+    pub(crate) fn statuses(&self, outcome: OutcomeLabel, total: &mut std::collections::BTreeMap<u16, u64>) {
         if let Some(others) = self.others.get() {
-            others.failures(total);
+            others.statuses(outcome, total);
         }
     }
 
@@ -406,8 +406,8 @@ impl CodePages {
         }
     }
 
-    fn failures(&self, total: &mut std::collections::BTreeMap<u16, u64>) {
-        let outcome = OutcomeLabel::Failure.index();
+    fn statuses(&self, outcome: OutcomeLabel, total: &mut std::collections::BTreeMap<u16, u64>) {
+        let outcome = outcome.index();
         let pages = (1..).zip(&self.pages[outcome]);
         let known = pages.filter_map(|(class, page)| Some((class * 100..).zip(page.get()?.iter())));
         let cells = known

@@ -18,6 +18,9 @@ impl EventDetails {
         let known = match self.kind {
             EventKind::Problem => return one_line(evidence),
             EventKind::Breaker => return one_line(&self.of_breaker()),
+            EventKind::Ejection if to == "correlated_failure" => {
+                Some(format!("No endpoint of {subject} is ejected"))
+            }
             EventKind::Ejection | EventKind::Health => self.of_endpoint(),
             EventKind::Leader => self.of_leader(),
             EventKind::Discovery => Some(format!("{subject} now has {to}, before {from}")),
@@ -40,7 +43,7 @@ impl EventDetails {
             } else {
                 format!(", {}", self.reason.replace('_', " "))
             };
-            format!("{subject}: {} {to}{reason}", self.kind.name())
+            format!("{subject}: {} {}{reason}", self.kind.name(), to.replace('_', " "))
         });
         one_line(&match evidence.is_empty() {
             true => format!("{change}."),

@@ -16,6 +16,7 @@ use bellwether_core::adaptive::Readings;
 use bellwether_core::breaker::{BreakerState, CHANGES, Permit, Transition};
 use bellwether_core::retry::{RetryTrigger, RetryVeto};
 use bellwether_core::shed::{OverloadLevel, Priority};
+use bellwether_core::status::Loss;
 use bellwether_core::window::WindowCounts;
 use bellwether_core::{Mode, Reason};
 
@@ -28,9 +29,11 @@ use super::labels::{
     ReadResult, ReloadResult, ReloadTrigger, RetryResult, ServedBy, SessionToken, ShedReason, ShedScope,
     Side, TlsResult, UpstreamFailure,
 };
+use super::sampling::ListenerRefusals;
 use super::spans::SpanQueue;
 use super::traffic::TrafficWindow;
 use super::transactions::TransactionMetrics;
+use super::unanswered::Unanswered;
 
 /// Result of a request, for [`RouteMetrics::request_ended`].
 #[derive(Clone, Copy, Debug)]
@@ -65,8 +68,8 @@ pub struct AttemptEnd {
 pub struct ListenerMetrics {
     pub(crate) name: Arc<str>,
     pub(crate) cells: Sharded<ListenerBlock>,
-    /// Recent refusals by the limit of the listener, and by that per address.
-    pub(crate) over_limits: [TrafficWindow; 2],
+    /// Refused connections by cause, for the status.
+    pub(crate) refused: parking_lot::Mutex<ListenerRefusals>,
 }
 
 #[derive(Debug)]
@@ -93,7 +96,7 @@ impl ListenerMetrics {
         Self {
             name,
             cells: Sharded::new(layout),
-            over_limits: Default::default(),
+            refused: parking_lot::Mutex::default(),
         }
     }
 
@@ -141,6 +144,8 @@ impl ListenerMetrics {
 pub struct TcpMetrics {
     pub(crate) listener: Arc<str>,
     pub(crate) cells: Sharded<TcpBlock>,
+    /// Connections that have ended in the last seconds.
+    pub recent: TrafficWindow,
 }
 
 #[derive(Debug)]
@@ -166,6 +171,7 @@ impl TcpMetrics {
         Self {
             listener,
             cells: Sharded::new(layout),
+            recent: TrafficWindow::default(),
         }
     }
 
@@ -188,6 +194,8 @@ pub struct RouteMetrics {
     pub(crate) policies: Sharded<PolicyBlock>,
     /// Requests of the last seconds.
     pub recent: TrafficWindow,
+    /// Requests that clients gave up.
+    pub unanswered: Unanswered,
     /// Consistency level of reads as an index into [`ConsistencyLabel`] plus 1; 0 without a cluster that has a leader.
     pub(crate) consistency: AtomicU64,
 }
@@ -219,6 +227,10 @@ impl CellBlock for RouteBlock {
 #[derive(Debug)]
 pub(crate) struct PolicyBlock {
     pub(crate) rejections: [Cell64; Reason::ALL.len()],
+    /// Requests with the outcome `failure` that the proxy ended, for the status.
+    pub(crate) failed: [Cell64; Reason::ALL.len()],
+    /// Requests with another outcome that have failed for their users, for the status.
+    pub(crate) lost: [Cell64; Loss::COUNT],
     pub(crate) retries: [[Cell64; RetryResult::COUNT]; RetryTrigger::COUNT],
     pub(crate) vetoes: [Cell64; RetryVeto::COUNT],
     pub(crate) deadlines: [Cell64; DeadlineStage::COUNT],
@@ -232,6 +244,8 @@ impl CellBlock for PolicyBlock {
     fn empty(_: &Layout) -> Self {
         Self {
             rejections: std::array::from_fn(|_| Cell64::default()),
+            failed: std::array::from_fn(|_| Cell64::default()),
+            lost: std::array::from_fn(|_| Cell64::default()),
             retries: Default::default(),
             vetoes: Default::default(),
             deadlines: Default::default(),
@@ -250,6 +264,7 @@ impl RouteMetrics {
             cells: Sharded::new(layout),
             policies: Sharded::new(layout),
             consistency: AtomicU64::new(0),
+            unanswered: Unanswered::default(),
             recent: TrafficWindow::default(),
         }
     }
@@ -501,6 +516,10 @@ pub struct ClusterMetrics {
     pub(crate) cells: Sharded<ClusterBlock>,
     pub(crate) leadership: Sharded<LeaderBlock>,
     pub(crate) health: Sharded<HealthBlock>,
+    /// Requests that clients gave up.
+    pub unanswered: Unanswered,
+    /// Mirrored requests that got no response, for the status.
+    pub(crate) mirrors_lost: AtomicU64,
     /// Late writes, if the proxy copies writes to every endpoint.
     pub copies: parking_lot::Mutex<super::CopyMetrics>,
     /// Number of endpoints per state, as set by [`ClusterMetrics::set_endpoints`].
@@ -638,6 +657,8 @@ impl ClusterMetrics {
             leadership: Sharded::new(layout),
             health: Sharded::new(layout),
             endpoints: Default::default(),
+            unanswered: Unanswered::default(),
+            mirrors_lost: AtomicU64::new(0),
             copies: parking_lot::Mutex::default(),
             discovered: AtomicBool::new(false),
             last_discovery: AtomicU64::new(0),
@@ -886,6 +907,8 @@ pub struct EndpointMetrics {
     pub(crate) cells: Sharded<EndpointBlock>,
     /// Attempts of the last seconds.
     pub recent: TrafficWindow,
+    /// Requests that clients gave up.
+    pub unanswered: Unanswered,
     pub(crate) up: AtomicBool,
     /// Weight, as bits of an `f64`.
     pub(crate) weight: AtomicU64,
@@ -921,6 +944,7 @@ impl EndpointMetrics {
             folded,
             cells: Sharded::new(layout),
             recent: TrafficWindow::default(),
+            unanswered: Unanswered::default(),
             up: AtomicBool::new(true),
             weight: AtomicU64::new(1_f64.to_bits()),
             latency: AtomicU64::new(0_f64.to_bits()),

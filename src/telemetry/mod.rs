@@ -27,6 +27,7 @@ mod spans;
 mod stderr;
 mod traffic;
 mod transactions;
+mod unanswered;
 mod vitals;
 mod zeros;
 
@@ -48,8 +49,10 @@ pub use labels::*;
 pub use otlp::{OtlpSpan, SpanKind};
 pub use process::{Descriptors, ProcessUsage};
 pub use recorder::{BuildInfo, Recorder, RecorderSettings};
+pub use sampling::RecentRefusals;
 pub use spans::{SpanBatch, SpanQueue};
 pub use traffic::{RecentCounts, TRAFFIC_SAMPLES, TrafficSum, TrafficWindow};
 pub use transactions::TransactionMetrics;
+pub use unanswered::Unanswered;
 pub use vitals::{SAMPLE, VitalSigns, Vitals, WORKER_HEARTBEAT};
 pub use zeros::Zeros;

@@ -1,15 +1,51 @@
 //! Readings of the metric handles for the status of the proxy, which needs them every second and without a scrape.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
-use bellwether_core::{Reason, TerminatedBy};
+use bellwether_core::Reason;
+use bellwether_core::status::{Dropped, Loss, Tally, is_failure, is_rejection};
 
-use super::cells::Cell64;
-use super::handles::{EndpointMetrics, ListenerMetrics, ProcessMetrics, RouteMetrics};
-use super::labels::{ConnectionRejection, Label, OutcomeLabel};
-use super::traffic::{RecentCounts, SampledCounter, TrafficSum, TrafficWindow};
+use super::cells::{Cell64, WorkerId};
+use super::handles::{
+    ClusterMetrics, EndpointMetrics, ListenerMetrics, ProcessMetrics, RouteMetrics, TcpMetrics,
+};
+use super::labels::{ConnectionRejection, Label, OutcomeLabel, SpanResult};
+use super::traffic::{RecentCounts, SampledCounter, TrafficSum};
+
+/// Refused connections of a listener by cause, and all its connections.
+#[derive(Debug, Default)]
+pub(crate) struct ListenerRefusals {
+    causes: BTreeMap<&'static str, (RecentRefusals, Tally)>,
+    accepted: Tally,
+}
+
+/// Connections that a listener has refused for one cause.
+#[derive(Debug, Clone)]
+pub struct RecentRefusals {
+    /// Word for the cause.
+    pub kind: &'static str,
+    /// Reason in the metrics.
+    pub reason: ConnectionRejection,
+    /// The cause in the words of the log.
+    pub why: String,
+    /// Number of connections.
+    pub count: u64,
+}
 
 impl RouteMetrics {
+    /// Counts the reason of a request whose outcome is a failure, before [`RouteMetrics::request_ended`].
+    pub fn request_failed(&self, worker: WorkerId, reason: Reason) {
+        let slot = self.policies.at(worker);
+        slot.block.failed[reason.index()].add(slot.access, 1);
+    }
+
+    /// Counts a request that has failed for its user and has another outcome, before [`RouteMetrics::request_ended`].
+    pub fn request_lost(&self, worker: WorkerId, loss: Loss) {
+        let slot = self.policies.at(worker);
+        slot.block.lost[loss.index()].add(slot.access, 1);
+    }
+
     /// Moves the window on by one sample, and adds the new requests to `all`.
     pub fn sample(&self, all: &mut TrafficSum) -> RecentCounts {
         let requests = self.cells.blocks().map(|block| block.duration.count()).sum();
@@ -21,26 +57,84 @@ impl RouteMetrics {
                 for (index, count) in (0..).zip(self.cells.histogram(|block| &block.ttfb).buckets) {
                     report(SampledCounter::Bucket(index), count);
                 }
-                let mut statuses = BTreeMap::new();
-                self.cells
-                    .blocks()
-                    .for_each(|block| block.requests.failures(&mut statuses));
-                if statuses.is_empty() {
-                    return;
-                }
-                for (status, count) in statuses {
+                for (status, count) in self.statuses(OutcomeLabel::Failure) {
                     report(SampledCounter::Failed(status), count);
                 }
-                for reason in Reason::ALL.iter().filter(|reason| reason.status() >= 500) {
-                    if !matches!(reason.fault(), TerminatedBy::Client | TerminatedBy::Admin) {
-                        report(
-                            SampledCounter::Rejected(*reason),
-                            self.policies.sum(|block| &block.rejections[reason.index()]),
-                        );
+                report(
+                    SampledCounter::Pushback,
+                    self.statuses(OutcomeLabel::Pushback).values().sum(),
+                );
+                if !self.policies.is_used() {
+                    return;
+                }
+                for reason in Reason::ALL.iter().copied() {
+                    let index = reason.index();
+                    report(
+                        SampledCounter::FailedFor(reason),
+                        self.policies.sum(|block| &block.failed[index]),
+                    );
+                    if is_rejection(reason) {
+                        let count = self.policies.sum(|block| &block.rejections[index]);
+                        report(SampledCounter::Rejected(reason), count);
                     }
+                }
+                for loss in Loss::all() {
+                    report(
+                        SampledCounter::Lost(loss),
+                        self.policies.sum(|block| &block.lost[loss.index()]),
+                    );
                 }
             },
         )
+    }
+
+    fn statuses(&self, outcome: OutcomeLabel) -> BTreeMap<u16, u64> {
+        let mut statuses = BTreeMap::new();
+        for block in self.cells.blocks() {
+            block.requests.statuses(outcome, &mut statuses);
+        }
+        statuses
+    }
+}
+
+impl TcpMetrics {
+    /// Moves the window on by one sample. A connection has failed if it got no endpoint; a later reset may be intended.
+    pub fn sample(&self) -> RecentCounts {
+        let connections = self.cells.blocks().map(|block| block.duration.count()).sum();
+        self.recent.sample(
+            connections,
+            |_, _| {},
+            |report| {
+                report(SampledCounter::Requests, connections);
+                for reason in Reason::ALL.iter().copied() {
+                    let counter = match reason {
+                        Reason::UpstreamReset | Reason::LeaderChanged => continue,
+                        _ if is_failure(reason) => SampledCounter::Lost(Loss::Ended(reason)),
+                        _ if is_rejection(reason) => SampledCounter::Rejected(reason),
+                        _ => continue,
+                    };
+                    report(counter, self.cells.sum(|block| &block.ended[reason.index()]));
+                }
+            },
+        )
+    }
+}
+
+// Ordering: Relaxed throughout; lone values.
+impl ClusterMetrics {
+    /// Counts a mirrored request that got no response.
+    pub fn mirror_lost(&self) {
+        self.mirrors_lost.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Number of mirrored requests that got no response.
+    pub fn mirrors_lost(&self) -> u64 {
+        self.mirrors_lost.load(Ordering::Relaxed)
+    }
+
+    /// True if so few endpoints are available that their health is ignored.
+    pub fn is_in_panic(&self) -> bool {
+        self.panic.load(Ordering::Relaxed)
     }
 }
 
@@ -80,24 +174,42 @@ impl EndpointMetrics {
 }
 
 impl ListenerMetrics {
-    /// Takes a sample, and returns the connections in the window that each limit has refused, by its key.
-    pub fn sample(&self) -> [(&'static str, u32); 2] {
-        let refused = |window: &TrafficWindow, reason: ConnectionRejection| {
-            let total = self.cells.sum(|block| &block.rejected[reason.index()]);
-            window
-                .sample(total, |_, _| {}, |report| report(SampledCounter::Requests, total))
-                .requests
-        };
-        [
-            (
-                "max_connections",
-                refused(&self.over_limits[0], ConnectionRejection::Limit),
-            ),
-            (
-                "max_connections_per_ip",
-                refused(&self.over_limits[1], ConnectionRejection::LimitPerIp),
-            ),
-        ]
+    /// Counts a connection that was refused for a cause which has a remedy.
+    pub fn client_refused(
+        &self,
+        kind: &'static str,
+        reason: ConnectionRejection,
+        why: impl FnOnce() -> String,
+    ) {
+        let mut refused = self.refused.lock();
+        let (known, _) = refused.causes.entry(kind).or_insert_with(|| {
+            let first = RecentRefusals {
+                kind,
+                reason,
+                why: String::new(),
+                count: 0,
+            };
+            (first, Tally::default())
+        });
+        known.count += 1;
+        if known.why.is_empty() {
+            known.why = why();
+        }
+    }
+
+    /// Takes a sample, and returns the new connections of the last seconds, and the refusals among them.
+    pub fn sample(&self) -> (u64, Vec<RecentRefusals>) {
+        let mut refused = self.refused.lock();
+        let accepted = refused.accepted.observe(self.cells.sum(|block| &block.accepted));
+        let mut recent = Vec::new();
+        for (all, tally) in refused.causes.values_mut() {
+            match tally.observe(all.count) {
+                // The next incident brings its own details.
+                0 => all.why.clear(),
+                count => recent.push(RecentRefusals { count, ..all.clone() }),
+            }
+        }
+        (accepted, recent)
     }
 
     /// Refused connections since the start, by reason.
@@ -127,6 +239,28 @@ impl ListenerMetrics {
 }
 
 impl ProcessMetrics {
+    /// Numbers of the things that were dropped since the start.
+    pub fn dropped(&self) -> Vec<(Dropped, u64)> {
+        let lost = SpanResult::ALL
+            .iter()
+            .filter(|result| **result != SpanResult::Exported);
+        let bugs = self.seldom.lock().violations.iter().map(|(_, count)| count).sum();
+        let lines = self.lost_log_lines();
+        vec![
+            (Dropped::AccessLog, lines.access),
+            (Dropped::Log, lines.diagnostic),
+            (
+                Dropped::Spans,
+                lost.map(|result| self.spans.counted(*result)).sum(),
+            ),
+            (
+                Dropped::TransactionResults,
+                self.transactions.counts.lock().evicted,
+            ),
+            (Dropped::ByBug, bugs),
+        ]
+    }
+
     /// True if this proxy votes, and is not part of a working majority.
     pub fn lacks_quorum(&self) -> bool {
         *self.voter_up.lock() == Some(false)

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bellwether_core::Reason;
-use bellwether_core::status::FailureCounts;
+use bellwether_core::status::{FailureCounts, GRPC_ERROR, Loss, NO_RESPONSE, PRESENT};
 use parking_lot::Mutex;
 
 use super::cells::Bounds;
@@ -33,6 +33,12 @@ pub struct RecentCounts {
     pub failed: u32,
     /// Failures in the latest sample.
     pub newly_failed: u32,
+    /// Samples since the last one with a failure; meaningful only if `failed` is not 0.
+    pub failed_ago: u8,
+    /// Requests that were rejected in the samples that count as the present.
+    pub rejected: u32,
+    /// True if the latest sample has a request that got a response.
+    pub has_responded: bool,
     /// Requests since the last sample with a failure.
     pub successes_in_row: u32,
     /// Failures since the last sample with a success.
@@ -62,7 +68,14 @@ pub(crate) enum SampledCounter {
     Bucket(u8),
     /// Failures with this status; 0 without one.
     Failed(u16),
+    /// Those of them that the proxy ended.
+    FailedFor(Reason),
+    /// Further failures, which have no status that says so.
+    Lost(Loss),
+    /// Requests that a rule of the proxy has rejected.
     Rejected(Reason),
+    /// Responses in which the service asked for fewer requests.
+    Pushback,
 }
 
 impl Default for TrafficSum {
@@ -105,12 +118,12 @@ impl TrafficSum {
     pub(crate) fn add(&mut self, counter: SampledCounter, count: u32) {
         match counter {
             SampledCounter::Requests => self.requests += u64::from(count),
-            SampledCounter::Failed(_) => self.failed += u64::from(count),
+            SampledCounter::Failed(_) | SampledCounter::Lost(_) => self.failed += u64::from(count),
             SampledCounter::Bucket(index) => {
                 let sum = &mut self.buckets[usize::from(index)];
                 *sum = sum.saturating_add(count);
             }
-            SampledCounter::Rejected(_) => {}
+            SampledCounter::FailedFor(_) | SampledCounter::Rejected(_) | SampledCounter::Pushback => {}
         }
     }
 }
@@ -137,21 +150,36 @@ impl TrafficWindow {
         let (mut statuses, mut failures) = (BTreeMap::<u16, i64>::new(), FailureCounts::new());
         self.each(|counter, count| match counter {
             SampledCounter::Failed(status) => *statuses.entry(status).or_default() += i64::from(count),
-            SampledCounter::Rejected(reason) => {
+            SampledCounter::Lost(loss) => {
+                *failures.entry(loss.name().to_owned()).or_default() += u64::from(count)
+            }
+            SampledCounter::FailedFor(reason) => {
                 *statuses.entry(reason.status()).or_default() -= i64::from(count);
                 *failures.entry(reason.name().to_owned()).or_default() += u64::from(count);
             }
-            SampledCounter::Requests | SampledCounter::Bucket(_) => {}
+            SampledCounter::Requests
+            | SampledCounter::Bucket(_)
+            | SampledCounter::Rejected(_)
+            | SampledCounter::Pushback => {}
         });
         for (status, count) in statuses.into_iter().filter(|(_, count)| *count > 0) {
             let kind = match status {
-                0 => "no_response".to_owned(),
-                200 => "grpc_error".to_owned(),
+                0 => NO_RESPONSE.to_owned(),
+                200 => GRPC_ERROR.to_owned(),
                 status => status.to_string(),
             };
             failures.insert(kind, count.unsigned_abs());
         }
         failures
+    }
+
+    /// Rejections of the present: by reason word, and under 429 those of the service.
+    pub fn rejections(&self) -> FailureCounts {
+        let mut rejections = FailureCounts::new();
+        for (kind, count) in self.0.lock().iter().flat_map(|sampled| sampled.rejections()) {
+            *rejections.entry(kind.to_owned()).or_default() += u64::from(count);
+        }
+        rejections
     }
 
     fn each(&self, mut visit: impl FnMut(SampledCounter, u32)) {
@@ -208,13 +236,33 @@ impl SampledCounters {
         change
     }
 
+    fn rejections(&self) -> impl Iterator<Item = (&'static str, u32)> {
+        let changes = self.changes.iter();
+        let present = changes.filter(|(sample, ..)| self.sample.wrapping_sub(*sample) < PRESENT);
+        present.filter_map(|(_, counter, count)| match counter {
+            SampledCounter::Rejected(reason) => Some((reason.name(), *count)),
+            SampledCounter::Pushback => Some(("429", *count)),
+            _ => None,
+        })
+    }
+
     fn recount(&mut self) {
+        let (mut failed_ago, mut has_responded) = (0, false);
         let (mut requests, mut failed) = ([0_u32; 2], [0_u32; 2]);
         for (sample, counter, count) in &self.changes {
             let sums = match counter {
                 SampledCounter::Requests => &mut requests,
-                SampledCounter::Failed(_) => &mut failed,
-                SampledCounter::Bucket(_) | SampledCounter::Rejected(_) => continue,
+                SampledCounter::Failed(_) | SampledCounter::Lost(_) => {
+                    failed_ago = self.sample.wrapping_sub(*sample);
+                    &mut failed
+                }
+                SampledCounter::Bucket(_) => {
+                    has_responded |= *sample == self.sample;
+                    continue;
+                }
+                SampledCounter::FailedFor(_) | SampledCounter::Rejected(_) | SampledCounter::Pushback => {
+                    continue;
+                }
             };
             sums[usize::from(*sample == self.sample)] += count;
         }
@@ -225,6 +273,9 @@ impl SampledCounters {
             requests: (earlier + new).max(failed_earlier + newly_failed),
             failed: failed_earlier + newly_failed,
             newly_failed,
+            failed_ago,
+            rejected: self.rejections().map(|(_, count)| count).sum(),
+            has_responded,
             successes_in_row: if newly_failed > 0 {
                 0
             } else {
@@ -295,7 +346,7 @@ mod tests {
         for millis in [7, 7, 7, 400] {
             end(&route, worker, 503, millis);
         }
-        route.request_rejected(worker, Reason::BreakerOpen);
+        route.request_failed(worker, Reason::BreakerOpen);
         route.sample(&mut TrafficSum::default());
         assert_eq!(
             format!("{:?}", route.recent.failures()),

@@ -68,6 +68,7 @@ mod shortages;
 mod smuggling;
 mod spiffe;
 mod status;
+mod status_incidents;
 mod streaming;
 mod strong;
 mod support;

@@ -202,6 +202,13 @@ impl Load {
         self.in_flight.load(Ordering::Relaxed)
     }
 
+    /// Number of attempts that wait for the head of a response.
+    #[must_use]
+    pub fn waiting(&self) -> u32 {
+        // Ordering: Relaxed; for display.
+        self.waiting.load(Ordering::Relaxed)
+    }
+
     /// Number of all attempts so far.
     #[must_use]
     pub fn picks(&self) -> u64 {

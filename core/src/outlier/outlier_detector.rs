@@ -118,6 +118,17 @@ impl Withheld {
         }
     }
 
+    /// Description for people.
+    #[must_use]
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::Cap => "as many are out as `max_ejection_percent` allows",
+            Self::LastAvailable => "no other endpoint is available",
+            Self::Correlated => "too many endpoints fail together",
+            Self::SelfHealth => "the proxy is too slow to judge",
+        }
+    }
+
     pub(super) const fn code(self) -> u32 {
         match self {
             Self::Cap => 1,

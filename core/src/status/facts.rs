@@ -3,18 +3,29 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::silence::Hang;
 use crate::breaker::BreakerReport;
 use crate::group::GroupPhase;
 use crate::moment::Moment;
 
-/// Numbers of failed requests, by the status of the service or the reason word of the proxy.
+/// Seconds for which an event counts as the present. With the second that it may take to be seen and the time that a
+/// problem needs to settle, the last trace is gone after ten.
+pub const PRESENT: u8 = 7;
+/// Key of failures by a gRPC status of the service.
+pub const GRPC_ERROR: &str = "grpc_error";
+/// Key of failures without a valid status.
+pub const NO_RESPONSE: &str = "no_response";
+
+/// Numbers of failed requests, by the status of the service, the reason word of the proxy, or the name of a loss.
 pub type FailureCounts = BTreeMap<String, u64>;
 
-/// State of a route.
+/// State of a route, or of a TCP listener, whose connections count as requests.
 #[derive(Debug, Clone, Default)]
 pub struct RouteFacts {
     /// Name of the route.
     pub name: String,
+    /// True for a TCP listener, whose name is `listener NAME`.
+    pub is_listener: bool,
     /// Cluster to which its failures are attributed; none if it does not forward.
     pub cluster: Option<String>,
     /// Requests of the last ten seconds.
@@ -25,12 +36,30 @@ pub struct RouteFacts {
     pub failures: FailureCounts,
     /// Failures since the previous judgement.
     pub newly_failed: u64,
+    /// Seconds since the last failure.
+    pub failed_ago: u8,
     /// Requests since the last second with a failure.
     pub successes_in_row: u64,
     /// True if a fallback serves the requests that a breaker refuses.
     pub has_fallback: bool,
     /// Breaker that refuses requests because of failures.
     pub breaker: Option<BreakerFacts>,
+}
+
+impl RouteFacts {
+    /// True if requests fail at present.
+    #[must_use]
+    pub const fn fails(&self) -> bool {
+        self.failed > 0 && self.failed_ago < PRESENT
+    }
+
+    /// Name with its kind.
+    pub(super) fn subject(&self) -> String {
+        match self.is_listener {
+            true => self.name.clone(),
+            false => format!("route {}", self.name),
+        }
+    }
 }
 
 /// State of a circuit breaker that has opened.
@@ -63,6 +92,12 @@ pub struct ClusterFacts {
     pub requests: u64,
     /// Requests that wait because of a concurrency limit.
     pub queued: u32,
+    /// Set if none of its endpoints responds.
+    pub hang: Option<Hang>,
+    /// True if only endpoints of a lower priority work.
+    pub uses_standby: bool,
+    /// True if so few endpoints are available that the panic settings apply.
+    pub is_in_panic: bool,
     /// Leadership, unless a leader takes writes.
     pub leader: Option<LeaderFacts>,
 }
@@ -76,6 +111,8 @@ pub struct EndpointFacts {
     pub trouble: String,
     /// True if the trouble is a failed TLS handshake.
     pub fails_tls: bool,
+    /// True if it hangs.
+    pub hangs: bool,
     /// True if the failures are old, and no attempt has confirmed or ended them.
     pub is_unconfirmed: bool,
     /// Time since which the endpoint is out of service; none if it still gets requests.

@@ -12,6 +12,8 @@ pub enum Impact {
     Waiting,
     /// Users got errors until a moment ago, or fewer and fewer do.
     Recovering,
+    /// Rules turn many clients away, which may be intended.
+    Rejecting,
     /// The proxy makes up for the problem.
     Covered,
     /// Users will be affected if nothing is done.
@@ -26,6 +28,7 @@ impl Impact {
             Self::Refusing => "refusing",
             Self::Waiting => "waiting",
             Self::Recovering => "recovering",
+            Self::Rejecting => "rejecting",
             Self::Covered => "covered",
             Self::Later => "later",
         }
@@ -38,6 +41,7 @@ impl Impact {
             Self::Refusing => "users get errors",
             Self::Waiting => "users wait",
             Self::Recovering => "getting better",
+            Self::Rejecting => "some clients are turned away",
             Self::Covered => "users notice nothing",
             Self::Later => "no effect yet",
         }

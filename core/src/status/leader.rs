@@ -14,7 +14,7 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
             "Refuses writes with 503, so that none reaches the wrong endpoint.".to_owned(),
         ),
         (_, Some(most)) => (
-            match routes.iter().any(|route| route.failed > 0) {
+            match routes.iter().any(|route| route.fails()) {
                 true => Impact::Refusing,
                 false => Impact::Waiting,
             },

@@ -3,16 +3,23 @@
 //! [`judge`] is the only place that decides this. The log, `bellwether status`, systemd's status line and the web page
 //! print its sentences. A [`ProblemJournal`] follows the results over time, and decides about the lines of the log.
 //!
+//! Users are said to get errors only if some did in the last [`PRESENT`] seconds, or if a source that does not depend on
+//! requests says that they would.
+//!
 //! To add a cause, add a variant of [`Notice`] with its sentences. An endpoint that a source takes out of service needs
 //! nothing: the evidence of that source is shown.
 
 mod acme;
+mod dropped;
 mod facts;
 mod finding;
 mod journal;
 mod leader;
+mod loss;
 mod notice;
+mod rejected;
 mod service;
+mod silence;
 #[cfg(all(test, not(loom)))]
 mod tests;
 pub mod words;
@@ -20,10 +27,17 @@ pub mod words;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use acme::DueCertificate;
-pub use facts::{BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, LeaderFacts, RouteFacts};
+pub use dropped::{Dropped, Tally};
+pub use facts::{
+    BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, GRPC_ERROR, LeaderFacts, NO_RESPONSE, PRESENT,
+    RouteFacts,
+};
 pub use finding::{Finding, Impact};
 pub use journal::{JournalLine, OpenProblem, ProblemJournal};
+pub use loss::{Loss, is_failure, is_rejection};
 pub use notice::Notice;
+pub use rejected::{RejectedConnections, RejectedRequests};
+pub use silence::{Activity, Hang, SilenceWatch};
 
 /// State of a proxy at one moment. Routes and clusters without any trouble may be left out.
 #[derive(Debug, Default)]
@@ -79,7 +93,18 @@ pub fn judge(facts: &StatusFacts) -> Vec<Finding> {
 pub fn headline(problems: &[&OpenProblem]) -> String {
     match problems.first() {
         None => "All is well".to_owned(),
-        Some(first) if first.finding.impact.hurts() => first.finding.title.clone(),
+        Some(first) if first.finding.impact <= Impact::Rejecting => first.finding.title.clone(),
         Some(_) => "Users are not affected".to_owned(),
     }
+}
+
+/// Like [`headline`], but one that agrees with the figures of the last ten seconds, which are shown beside it.
+#[must_use]
+pub fn headline_beside(problems: &[&OpenProblem], requests: u64, failed: u64) -> String {
+    let is_told = problems.first().is_some_and(|first| first.finding.impact.hurts());
+    if is_told || failed == 0 || failed * 100 < requests {
+        return headline(problems);
+    }
+    let requests = words::counted(requests.max(failed), "request");
+    format!("{failed} of {requests} failed in the last 10 s")
 }

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use super::acme::DueCertificate;
+use super::dropped::Dropped;
+use super::facts::PRESENT;
 use super::finding::{Finding, Impact};
+use super::rejected::{RejectedConnections, RejectedRequests};
 use super::words::{counted, span};
 use crate::moment::Moment;
 use crate::shed::OverloadLevel;
@@ -29,12 +32,18 @@ pub enum Notice {
     CertificateDue(DueCertificate),
     /// A changed certificate file could not be loaded.
     CertificateRefused { owner: String, error: String },
-    /// A listener has refused connections in the last ten seconds, because of the limit with this key.
+    /// A listener has refused connections in the last seconds, because of the limit with this key.
     ConnectionLimit {
         listener: String,
         key: &'static str,
         refused: u64,
     },
+    /// A listener has closed connections for another cause.
+    RejectedConnections(RejectedConnections),
+    /// Rules have rejected requests.
+    RejectedRequests(RejectedRequests),
+    /// So many things were dropped in the last seconds.
+    Dropped { what: Dropped, count: u64 },
     /// The overload guard is at this level.
     Overload {
         level: OverloadLevel,
@@ -111,6 +120,9 @@ impl Notice {
                 key,
                 refused,
             } => connection_limit(listener, key, *refused),
+            Self::RejectedConnections(rejected) => rejected.finding()?,
+            Self::RejectedRequests(rejected) => rejected.finding()?,
+            Self::Dropped { what, count } => (*count > 0).then(|| what.finding(*count))?,
             Self::Overload {
                 level,
                 is_enforced,
@@ -228,7 +240,7 @@ fn connection_limit(listener: &str, key: &str, refused: u64) -> Finding {
         title,
     )
     .why(format!(
-        "{} exceeded `{key}` in the last 10 s.",
+        "{} exceeded `{key}` in the last {PRESENT} s.",
         counted(refused, "connection")
     ))
     .does("Closes connections above the limit, and serves the others.")

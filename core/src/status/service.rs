@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use super::facts::{BreakerFacts, ClusterFacts, FailureCounts, RouteFacts};
+use super::facts::{BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, RouteFacts};
 use super::finding::{Finding, Impact};
+use super::loss::{FailureKind, Loss};
+use super::silence;
 use super::words::{counted, listed, span};
 use crate::breaker::BreakerState;
 use crate::reason::{Reason, TerminatedBy};
@@ -16,25 +18,39 @@ const LEAST_FAILURES: u64 = 3;
 const BEGINS_AT: u64 = 5;
 /// Share below which that problem ends. The gap keeps a constant share from beginning it again and again.
 const ENDS_AT: u64 = 1;
+/// Seconds without a failure after which a route that succeeds again has no problem.
+const RECOVERS_IN: u8 = 3;
 /// Time after which a test request that was not sent is reported.
 const OVERDUE: Duration = Duration::from_secs(60);
 
 /// Problem that the requests to a cluster have. Its cause can change while it lasts.
 pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
     let name = &*cluster.name;
-    let finding = breaker_open(cluster, routes)
-        .or_else(|| down(cluster, routes))
+    let (breaker, idle_breaker) = match breaker_open(cluster, routes) {
+        Some(finding) if finding.impact == Impact::Later => (None, Some(finding)),
+        found => (found, None),
+    };
+    let (down, unconfirmed) = match down(cluster, routes) {
+        Some(finding) if finding.impact == Impact::Later => (None, Some(finding)),
+        found => (found, None),
+    };
+    // What happens now comes before what may still be so.
+    let finding = breaker
+        .or_else(|| silence::judge(cluster, routes))
+        .or(down)
         .or_else(|| {
             failing(name, &troubles(cluster), routes, cluster.requests)
                 .filter(|finding| finding.may_begin || cluster.queued == 0)
         })
-        .or_else(|| queued(cluster))?;
+        .or_else(|| queued(cluster))
+        .or(unconfirmed)
+        .or(idle_breaker)?;
     Some(with_damage(finding, format!("service/{name}"), routes).command(&["status", name]))
 }
 
 /// Problem of a route that forwards to no cluster.
 pub(super) fn of_route(route: &RouteFacts) -> Option<Finding> {
-    let finding = failing(&format!("route {}", route.name), "", &[route], route.requests)?;
+    let finding = failing(&route.subject(), "", &[route], route.requests)?;
     Some(with_damage(finding, format!("route/{}", route.name), &[route]))
 }
 
@@ -60,10 +76,20 @@ fn breaker_open(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Findin
     let (_, first) = open
         .iter()
         .min_by_key(|(_, breaker)| (recovers(breaker), breaker.since))?;
+    let has_failures = routes.iter().any(|route| route.fails());
+    let has_fallback = open.iter().all(|(route, _)| route.has_fallback);
+    let is_in_use = has_failures || has_fallback && open.iter().any(|(route, _)| route.requests > 0);
     if recovers(first) {
         let share = first.report.share * 100.0;
         let does = format!("Lets {share:.0} % of the requests pass, and more as they succeed.");
-        return Some(recovering(name).why("Test requests have succeeded.").does(does));
+        return has_failures.then(|| recovering(name).why("Test requests have succeeded.").does(does));
+    }
+    if !is_in_use {
+        let why = format!(
+            "There are no recent requests. Failures have opened circuit breaker {}.",
+            first.id
+        );
+        return Some(may_be_down(name).why(why));
     }
     let title = match (cluster.troubled.len() == cluster.endpoints, &*open) {
         (true, _) => format!("{name} is down"),
@@ -78,10 +104,9 @@ fn breaker_open(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Findin
             kinds(&first.failures)
         ),
     };
-    let has_fallback = open.iter().all(|(route, _)| route.has_fallback);
     let is_noticed = routes
         .iter()
-        .any(|route| route.failed > 0 && route.successes_in_row == 0);
+        .any(|route| route.fails() && route.successes_in_row == 0);
     let response = if has_fallback {
         "Serves the fallback"
     } else {
@@ -109,7 +134,7 @@ fn breaker_open(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Findin
 
 fn down(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
     let name = &*cluster.name;
-    let has_failures = routes.iter().any(|route| route.failed > 0);
+    let has_failures = routes.iter().any(|route| route.fails());
     let impact = Impact::refusing_if(cluster.is_needed || has_failures);
     if cluster.endpoints == 0 {
         return Some(
@@ -123,16 +148,18 @@ fn down(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
         return None;
     }
     if cluster.troubled.iter().any(|endpoint| endpoint.is_unconfirmed) && !has_failures {
-        return Some(
-            Finding::new("down", name, Impact::Later, format!("{name} may still be down"))
-                .why(format!(
-                    "There are no recent requests. Last seen: {}",
-                    troubles(cluster)
-                ))
-                .does("Learns more from the next request.")
-                .you("Send a request to find out."),
-        );
+        let why = format!("There are no recent requests. Last seen: {}", troubles(cluster));
+        return Some(may_be_down(name).why(why));
     }
+    // Attempts fail and no request has yet: they are retried, or wait for an endpoint.
+    let is_tried = cluster
+        .troubled
+        .iter()
+        .any(|endpoint| endpoint.out_since.is_none());
+    let impact = match cluster.is_needed && is_tried && !has_failures {
+        true => Impact::Waiting,
+        false => impact,
+    };
     let finding = match cluster.troubled.iter().all(|endpoint| endpoint.fails_tls) {
         true => Finding::new("tls_failed", name, impact, format!("TLS to {name} fails")),
         false => Finding::new("down", name, impact, format!("{name} is down")),
@@ -141,56 +168,92 @@ fn down(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
     Some(finding.why(troubles(cluster)).does(does).you(advice(cluster)))
 }
 
+fn may_be_down(name: &str) -> Finding {
+    Finding::new("down", name, Impact::Later, format!("{name} may still be down"))
+        .does("Learns more from the next request.")
+        .you("Send a request to find out.")
+}
+
 fn failing(name: &str, troubles: &str, routes: &[&RouteFacts], all_requests: u64) -> Option<Finding> {
-    let reaches =
-        |route: &RouteFacts, percent| route.failed > 0 && route.failed * 100 >= route.requests * percent;
-    let routes: Vec<_> = routes.iter().filter(|route| reaches(route, ENDS_AT)).collect();
+    let is_over =
+        |route: &RouteFacts| !route.fails() || has_recovered(route) && route.failed_ago >= RECOVERS_IN;
+    let counts = |route: &RouteFacts| !is_over(route) && route.failed * 100 >= route.requests * ENDS_AT;
+    let routes: Vec<_> = routes.iter().filter(|route| counts(route)).collect();
     let mut failures = FailureCounts::new();
     for (kind, count) in routes.iter().flat_map(|route| &route.failures) {
         *failures.entry(kind.clone()).or_default() += count;
     }
-    let (most, _) = failures.iter().max_by_key(|(_, count)| **count)?;
+    let most = FailureKind::of(most_frequent(&failures)?);
+    let failed = routes.iter().map(|route| route.failed).sum::<u64>();
+    let is_tcp = routes.iter().all(|route| route.is_listener);
+    let (noun, title) = match is_tcp {
+        true => ("connection", format!("Connections to {name} fail")),
+        false => ("request", format!("Requests to {name} fail")),
+    };
     let why = format!(
-        "{} of {} failed in the last 10 s ({}), on route {}. {troubles}",
-        routes.iter().map(|route| route.failed).sum::<u64>(),
-        counted(routes.iter().map(|route| route.requests).sum(), "request"),
+        "{failed} of {} failed in the last 10 s ({}), on {}. {troubles}",
+        counted(routes.iter().map(|route| route.requests).sum(), noun),
         kinds(&failures),
-        listed(routes.iter().map(|route| route.name.clone()), ", ")
+        listed(routes.iter().map(|route| route.subject()), ", ")
     );
     // Failures by an open breaker are history here, because the breakers are closed.
-    if most == Reason::BreakerOpen.name() || routes.iter().all(|route| has_recovered(route)) {
+    if most == FailureKind::Lost(Loss::Ended(Reason::BreakerOpen))
+        || routes.iter().all(|route| has_recovered(route))
+    {
         let finding = recovering(name).why(why).does("Forwards all requests again.");
         return Some(Finding {
             may_begin: false,
             ..finding
         });
     }
-    let reason = Reason::ALL.iter().find(|reason| reason.name() == most);
-    let does = match reason {
-        Some(reason) => format!("Responds with {}: \"{}\".", reason.status(), reason.title()),
-        None => "Passes on the errors that retries do not avoid.".to_owned(),
-    };
-    let you = match reason.map(|reason| reason.fault()) {
-        None => format!("Look at the log of {name}: the errors come from the service."),
-        Some(TerminatedBy::Upstream) => {
-            format!("Check that {name} runs and can be reached from this machine.")
+    let does = match most {
+        _ if is_tcp => "Resets these connections.".to_owned(),
+        FailureKind::Lost(Loss::Ended(reason)) => {
+            format!(
+                "Responds with {}, and the reason `{}`.",
+                reason.status(),
+                reason.name()
+            )
         }
-        Some(TerminatedBy::Timeout) => format!("Find out why {name} is slow, or raise the timeout."),
-        Some(_) => format!("The proxy refuses these requests itself. Look for {most} in the access log."),
+        FailureKind::Lost(Loss::GaveUp) => "Keeps each request open until its timeout.".to_owned(),
+        FailureKind::Lost(Loss::Stalled | Loss::BrokenOff) => {
+            "Cannot retry a request whose response has begun.".to_owned()
+        }
+        FailureKind::Status(_) | FailureKind::Grpc => {
+            "Passes on the errors that retries do not avoid.".to_owned()
+        }
     };
-    let mut finding = Finding::new(
-        REQUESTS_FAIL,
-        name,
-        Impact::Refusing,
-        format!("Requests to {name} fail"),
-    );
+    let mut finding = Finding::new(REQUESTS_FAIL, name, Impact::Refusing, title);
     let is_much = |failed, requests| failed >= LEAST_FAILURES && failed * 100 >= requests * BEGINS_AT;
-    // Failures can be spread over so many routes that none has enough of its own.
-    let is_widespread = is_much(routes.iter().map(|route| route.failed).sum(), all_requests);
+    // Failures can be spread over so many routes that none has enough of its own, or be most of a few requests.
+    let is_widespread = is_much(failed, all_requests) || failed * 2 > all_requests;
     finding.may_begin = routes
         .iter()
         .any(|route| route.newly_failed > 0 && (is_widespread || is_much(route.failed, route.requests)));
-    Some(finding.why(why).does(does).you(you))
+    Some(finding.why(why).does(does).you(advice_against(most, name)))
+}
+
+fn advice_against(kind: FailureKind<'_>, name: &str) -> String {
+    let reason = match kind {
+        FailureKind::Status(_) | FailureKind::Grpc => {
+            return format!("Look at the log of {name}: the errors come from the service.");
+        }
+        FailureKind::Lost(Loss::GaveUp | Loss::Stalled) => return format!("Find out where {name} hangs."),
+        FailureKind::Lost(Loss::BrokenOff) => return format!("Look for crashes and restarts of {name}."),
+        FailureKind::Lost(Loss::Ended(reason)) => reason,
+    };
+    match (reason, reason.fault()) {
+        (Reason::Overflow | Reason::QueueFull | Reason::QueueTimeout, _) => {
+            format!("Add endpoints, or raise the concurrency limit if {name} can take more.")
+        }
+        (Reason::FaultInjected, _) => "Remove `fault` from the route when the test is over.".to_owned(),
+        (Reason::AuthUnavailable, _) => "Check the login service, or the issuer of the tokens.".to_owned(),
+        (Reason::ConnectTimeout, _) | (_, TerminatedBy::Upstream) => {
+            format!("Check that {name} runs and can be reached from this machine.")
+        }
+        (_, TerminatedBy::Timeout) => format!("Find out why {name} is slow, or raise the timeout."),
+        _ => "The proxy refuses these requests itself. The access log has the details.".to_owned(),
+    }
 }
 
 /// True if five of the latest requests would have failed at the former share, or the later half has succeeded.
@@ -232,7 +295,10 @@ fn queued(cluster: &ClusterFacts) -> Option<Finding> {
 
 /// Problem of endpoints whose requests the others take.
 pub(super) fn endpoints_out(cluster: &ClusterFacts) -> Option<Finding> {
-    let (name, troubled) = (&*cluster.name, &cluster.troubled);
+    let name = &*cluster.name;
+    // An old failure of an endpoint that is in service says nothing about the present.
+    let is_present = |endpoint: &&EndpointFacts| endpoint.out_since.is_some() || !endpoint.is_unconfirmed;
+    let troubled: Vec<&EndpointFacts> = cluster.troubled.iter().filter(is_present).collect();
     let due_for = troubled.iter().map(|endpoint| endpoint.test_due_for).max()?;
     let until = troubled.iter().filter_map(|endpoint| endpoint.next_test).min();
     let verb = if troubled.len() == 1 { "is" } else { "are" };
@@ -241,17 +307,33 @@ pub(super) fn endpoints_out(cluster: &ClusterFacts) -> Option<Finding> {
     } else {
         "failing"
     };
+    let standby = if cluster.uses_standby {
+        " runs on its standby"
+    } else {
+        ""
+    };
     let title = format!(
-        "{name}: {} of {} {verb} {state}",
+        "{name}{standby}: {} of {} {verb} {state}",
         troubled.len(),
         counted(cluster.endpoints as u64, "endpoint")
     );
     let does = match (cluster.endpoints.saturating_sub(troubled.len()), until) {
+        _ if cluster.is_in_panic => {
+            "Is in panic mode: too few endpoints are left to rely on their health.".to_owned()
+        }
         (0, _) => "Uses these endpoints anyway, because there are no others.".to_owned(),
         (others, Some(_)) => format!("Relies on the other {others}. Sends a test request {{until}}."),
         (others, None) => format!("Relies on the other {others}, and watches for a recovery."),
     };
-    let mut finding = Finding::new("endpoints_out", name, Impact::Covered, title)
+    let holds_requests = |endpoint: &&EndpointFacts| endpoint.hangs && endpoint.out_since.is_none();
+    let (impact, does) = match troubled.iter().any(holds_requests) {
+        true => (
+            Impact::Waiting,
+            "Still sends requests there, which wait for their timeout.".to_owned(),
+        ),
+        false => (Impact::Covered, does),
+    };
+    let mut finding = Finding::new("endpoints_out", name, impact, title)
         .why(troubles(cluster))
         .does(does)
         .you(advice(cluster))
@@ -305,12 +387,19 @@ fn advice(cluster: &ClusterFacts) -> String {
     }
 }
 
+pub(super) fn most_frequent(failures: &FailureCounts) -> Option<&str> {
+    let (kind, _) = failures.iter().max_by_key(|(_, count)| **count)?;
+    Some(kind)
+}
+
 /// The most frequent kinds of failures.
-fn kinds(failures: &FailureCounts) -> String {
+pub(super) fn kinds(failures: &FailureCounts) -> String {
     let mut kinds: Vec<_> = failures.iter().collect();
     kinds.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
     listed(
-        kinds.iter().map(|(kind, count)| format!("{count} with {kind}")),
+        kinds
+            .iter()
+            .map(|(kind, count)| format!("{count} {}", FailureKind::of(kind).words())),
         ", ",
     )
 }

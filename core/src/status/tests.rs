@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use super::*;
+use crate::breaker::BreakerState::{HalfOpen, Open, Recovering};
 use crate::group::GroupPhase;
 use crate::shed::OverloadLevel;
-use crate::{Moment, Prng};
+use crate::{Moment, Prng, Reason};
 
 /// A journal that is fed once a second.
 #[derive(Default)]
@@ -263,6 +264,120 @@ fn failed_checks_hurt_only_if_requests_depend_on_them() {
         first(|app| (app.endpoints, app.troubled[0].test_due_for) = (3, Duration::from_secs(60))),
         ("test_overdue", Impact::Covered)
     );
+}
+
+#[test]
+fn users_get_errors_only_while_they_do() {
+    let breaker = |state| BreakerFacts {
+        id: "api".to_owned(),
+        report: crate::breaker::BreakerReport {
+            state,
+            cause: None,
+            until: Moment::ZERO,
+            counts: crate::window::WindowCounts::default(),
+            row: (0, Duration::ZERO),
+            shut_for: Duration::ZERO,
+            openings: 1,
+            probes: 0,
+            share: 0.0,
+        },
+        since: Moment::ZERO,
+        failures: FailureCounts::new(),
+    };
+    for state in [None, Some(Open), Some(HalfOpen), Some(Recovering)] {
+        let mut facts = app(0, 50);
+        facts.routes[0].breaker = state.map(breaker);
+        let hurts = |facts: &StatusFacts| judge(facts).iter().any(|finding| finding.impact.hurts());
+        assert!(hurts(&facts), "{state:?}");
+        (facts.routes[0].newly_failed, facts.routes[0].failed_ago) = (0, PRESENT);
+        assert!(!hurts(&facts), "{state:?}");
+    }
+}
+
+#[test]
+fn successes_end_a_problem_sooner_than_silence() {
+    let mut facts = app(0, 50);
+    (facts.routes[0].newly_failed, facts.routes[0].failed_ago) = (0, 3);
+    assert_eq!(judge(&facts).len(), 1);
+    facts.routes[0].successes_in_row = 30;
+    assert_eq!(judge(&facts), []);
+}
+
+#[test]
+fn the_headline_agrees_with_the_figures() {
+    let mut facts = app(0, 2);
+    assert!(Run::default().lasts(1, &facts).causes().is_empty());
+    assert_eq!(
+        headline_beside(&[], 100, 2),
+        "2 of 100 requests failed in the last 10 s"
+    );
+    assert_eq!(headline_beside(&[], 1000, 2), "All is well");
+    (facts.clusters[0].requests, facts.routes[0].requests) = (2, 2);
+    assert_eq!(Run::default().lasts(1, &facts).causes(), ["requests_fail"]);
+}
+
+#[test]
+fn every_reason_is_a_failure_or_a_rejection_and_is_told_in_words() {
+    for reason in Reason::ALL.iter().copied() {
+        let is_harmless = matches!(reason, Reason::ClientClosed | Reason::Draining);
+        let kinds = [
+            Loss::of_error(reason).is_some(),
+            is_rejection(reason),
+            is_harmless,
+        ];
+        assert_eq!(kinds.iter().filter(|is| **is).count(), 1, "{reason:?}");
+    }
+    for loss in Loss::all() {
+        let mut facts = app(0, 50);
+        facts.routes[0].failures = [(loss.name().to_owned(), 50)].into();
+        let why = &judge(&facts)[0].why;
+        assert!(!why.contains('_'), "{why}");
+    }
+}
+
+#[test]
+fn a_stream_may_pause_and_a_response_with_a_length_may_not() {
+    let long = Some(Duration::from_secs(3));
+    for reason in [Reason::ClientClosed, Reason::StreamIdle, Reason::MaxDuration] {
+        assert_eq!(Loss::of_response(reason, None), None);
+        assert_eq!(Loss::of_response(reason, long), Some(Loss::Stalled));
+    }
+    assert_eq!(
+        Loss::of_response(Reason::ClientClosed, Some(Duration::ZERO)),
+        None
+    );
+    assert_eq!(Loss::of_response(Reason::ClientTimeout, long), None);
+    assert_eq!(
+        Loss::of_response(Reason::UpstreamReset, None),
+        Some(Loss::BrokenOff)
+    );
+}
+
+#[test]
+fn rejected_connections_are_an_alarm_only_if_users_are_locked_out() {
+    let impact = |is_mismatch, rejected| {
+        let notice = Notice::RejectedConnections(RejectedConnections {
+            listener: "web".to_owned(),
+            kind: "kind",
+            why: String::new(),
+            is_mismatch,
+            rejected,
+            connections: 100,
+        });
+        let finding = notice.finding().filter(|finding| finding.may_begin);
+        finding.map(|finding| finding.impact)
+    };
+    assert_eq!(impact(true, 10), None);
+    assert_eq!(impact(true, 50), Some(Impact::Rejecting));
+    assert_eq!(impact(false, 100), Some(Impact::Rejecting));
+    assert_eq!(impact(true, 100), Some(Impact::Refusing));
+}
+
+#[test]
+fn a_tally_forgets_what_is_no_longer_the_present() {
+    let mut tally = Tally::default();
+    let seen: Vec<u64> = (0..10).map(|_| tally.observe(3)).collect();
+    assert_eq!(seen, [3, 3, 3, 3, 3, 3, 3, 0, 0, 0]);
 }
 
 #[test]

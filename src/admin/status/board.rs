@@ -6,10 +6,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_core::Moment;
 use bellwether_core::status::words::counted;
-use bellwether_core::status::{FailureCounts, Impact, Notice, ProblemJournal, headline};
+use bellwether_core::status::{Dropped, FailureCounts, Impact, Notice, ProblemJournal, Tally, headline};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::hangs::Hangs;
 use bellwether_telemetry::TrafficSum;
 
 /// Status of the proxy. No worker uses it.
@@ -40,6 +41,9 @@ pub(super) struct BoardState {
     pub(super) openings: BTreeMap<Arc<str>, (Moment, FailureCounts)>,
     /// Endpoints with trouble, by their IDs.
     pub(super) troubles: BTreeMap<u64, EndpointTrouble>,
+    pub(super) hangs: Hangs,
+    /// Recent values of the counters of dropped things.
+    pub(super) dropped: BTreeMap<Dropped, Tally>,
     /// Conditions of readiness, and since when each is missing.
     pub(super) awaited: BTreeMap<String, Moment>,
     /// Overview of this second, once a client has asked for it.

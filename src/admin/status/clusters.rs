@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bellwether_core::Moment;
-use bellwether_core::arbiter::{Opinion, OpinionSource};
+use bellwether_core::arbiter::{Ground, Opinion, OpinionSource};
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::group::GroupPhase;
-use bellwether_core::status::{ClusterFacts, EndpointFacts, LeaderFacts};
+use bellwether_core::status::{ClusterFacts, EndpointFacts, Hang, LeaderFacts, PRESENT};
 
 use super::board::{BoardState, EndpointTrouble};
 use crate::leaders;
@@ -22,7 +22,7 @@ pub(super) const STARTING: Duration = Duration::from_secs(5);
 /// Number of failures in a row from which an endpoint in service counts as failing.
 const FAILING: u32 = 3;
 /// Time for which a failure says something about an endpoint that gets no requests.
-const RECENT: Duration = Duration::from_secs(30);
+const RECENT: Duration = Duration::from_secs(PRESENT as u64);
 
 /// Use of a cluster by routes, and its recent attempts.
 #[derive(Debug, Default)]
@@ -36,6 +36,7 @@ pub(super) struct ClusterUsage {
     /// Longest row of failures at an endpoint.
     pub(super) failures_in_row: u32,
     attempts: u64,
+    has_late_heartbeat: bool,
 }
 
 /// Samples all endpoints. The result has the indices of the clusters.
@@ -46,18 +47,13 @@ pub(super) fn sample(snapshot: &Snapshot) -> Vec<ClusterUsage> {
         for endpoint in &cluster.endpoints {
             let counts = endpoint.metrics.sample();
             usage.usable += usize::from(endpoint.is_usable() && !is_shut(endpoint));
+            usage.has_late_heartbeat |=
+                endpoint.state.availability().opinion_of(OpinionSource::Heartbeat) == Opinion::Degraded;
             usage.attempts += u64::from(counts.requests);
             usage.failed += u64::from(counts.failed);
             usage.failures_in_row = usage.failures_in_row.max(counts.failures_in_row);
         }
         all.push(usage);
-    }
-    for tcp in snapshot
-        .listeners
-        .iter()
-        .filter_map(|listener| listener.tcp.as_ref())
-    {
-        all[tcp.cluster.0 as usize].is_needed = true;
     }
     all
 }
@@ -73,7 +69,8 @@ pub(super) fn gather(
     for (cluster, usage) in snapshot.clusters.iter().zip(usage) {
         let (leader, queued) = (leader(cluster, now), cluster.state.gate().waiting());
         let is_whole = usage.usable == cluster.endpoints.len().max(1) && usage.failures_in_row < FAILING;
-        let is_well = is_whole && leader.is_none() && queued == 0;
+        let is_silent = usage.has_late_heartbeat || state.hangs.affect(cluster);
+        let is_well = is_whole && !is_silent && leader.is_none() && queued == 0;
         if !usage.has_failing_route && (is_well || is_starting(cluster, state)) {
             continue;
         }
@@ -82,15 +79,24 @@ pub(super) fn gather(
             is_needed: usage.is_needed,
             requests: usage.requests,
             queued,
+            hang: state.hangs.of_cluster(cluster),
+            is_in_panic: cluster.metrics.is_in_panic(),
             leader,
             ..ClusterFacts::default()
         };
-        for endpoint in cluster.endpoints.iter().filter(|endpoint| !is_drained(endpoint)) {
+        let mut working_priority = None;
+        let listed = || cluster.endpoints.iter().filter(|endpoint| !is_drained(endpoint));
+        for endpoint in listed() {
             facts.endpoints += 1;
             let counts = endpoint.metrics.recent.counts();
-            let is_used = endpoint.is_usable() || cluster.asks_all();
-            facts.succeeds |= is_used && counts.requests > 0 && counts.successes_in_row > 0;
-            let Some(mut troubled) = trouble(endpoint, usage, now) else {
+            let has_answered = endpoint.state.last_response.answered_within(RECENT, now);
+            facts.succeeds |= has_answered && counts.successes_in_row > 0 && is_used(cluster, endpoint, now);
+            let Some(mut troubled) = trouble(endpoint, usage, state.hangs.of_endpoint(endpoint), now) else {
+                working_priority = Some(
+                    endpoint
+                        .priority
+                        .min(working_priority.unwrap_or(endpoint.priority)),
+                );
                 continue;
             };
             let before = known.get(&endpoint.state.id);
@@ -101,16 +107,19 @@ pub(super) fn gather(
                 .then(|| before.and_then(|before| before.due_since).unwrap_or(now));
             troubled.test_due_for = now.since(due_since.unwrap_or(now));
             let (what, out_since) = (troubled.trouble.clone(), troubled.out_since);
-            state.troubles.insert(
-                endpoint.state.id,
-                EndpointTrouble {
-                    what,
-                    out_since,
-                    due_since,
-                },
-            );
+            if out_since.is_some() || !troubled.is_unconfirmed || usage.has_open_breaker {
+                state.troubles.insert(
+                    endpoint.state.id,
+                    EndpointTrouble {
+                        what,
+                        out_since,
+                        due_since,
+                    },
+                );
+            }
             facts.troubled.push(troubled);
         }
+        facts.uses_standby = working_priority > listed().map(|endpoint| endpoint.priority).min();
         all.push(facts);
     }
     all
@@ -134,6 +143,54 @@ fn is_drained(endpoint: &Endpoint) -> bool {
             .any(|source| availability.is_drained_by(source))
 }
 
+/// True if the endpoint is in service, or has responded since it was taken out: as a last resort, or in panic.
+fn is_used(cluster: &Cluster, endpoint: &Endpoint, now: Moment) -> bool {
+    endpoint.is_usable()
+        || cluster.metrics.is_in_panic()
+        || objection(endpoint).is_some_and(|(_, ground)| {
+            endpoint
+                .state
+                .last_response
+                .answered_within(now.since(ground.since), now)
+        })
+}
+
+/// The first source that keeps the endpoint out of service.
+fn objection(endpoint: &Endpoint) -> Option<(OpinionSource, Ground)> {
+    let mut grounds = endpoint.state.arbiter.grounds().into_iter();
+    grounds.find(|(_, ground)| matches!(ground.opinion, Opinion::Down | Opinion::Draining))
+}
+
+/// The opinion of a source, in words that can follow the address of the endpoint.
+fn in_words(source: OpinionSource, ground: &Ground) -> String {
+    let words = match source {
+        OpinionSource::Check if ground.reason == reason::CHECK_PENDING => {
+            return "has not passed its first health check yet".to_owned();
+        }
+        OpinionSource::Agent if ground.opinion == Opinion::Draining => {
+            return "reports that it is shutting down".to_owned();
+        }
+        OpinionSource::Agent => return "reports that it cannot serve".to_owned(),
+        OpinionSource::Breaker => return "has an open circuit breaker".to_owned(),
+        OpinionSource::Discovery => return "is no longer listed".to_owned(),
+        OpinionSource::Admin => "was taken out by an operator",
+        OpinionSource::Check => "does not pass its health check",
+        OpinionSource::Heartbeat => "misses its heartbeats",
+        OpinionSource::Ejection => "is ejected",
+    };
+    match &*ground.evidence {
+        "" => words.to_owned(),
+        evidence => format!("{words} ({evidence})"),
+    }
+}
+
+/// Missing heartbeats of an endpoint that stays in service all the same.
+fn ignored_heartbeats(endpoint: &Endpoint) -> Option<String> {
+    let mut grounds = endpoint.state.arbiter.grounds().into_iter();
+    let (source, ground) = grounds.find(|(_, ground)| ground.reason == reason::HEARTBEAT_KEPT)?;
+    Some(in_words(source, &ground))
+}
+
 /// True if failures have opened a breaker of the endpoint.
 fn is_shut(endpoint: &Endpoint) -> bool {
     let mut enforced = endpoint
@@ -152,19 +209,24 @@ fn standing_failure(endpoint: &Endpoint, now: Moment) -> Option<DescribedFailure
     (failure.at >= state.arbiter.entered() && !has_connected).then_some(failure)
 }
 
-fn trouble(endpoint: &Endpoint, usage: &ClusterUsage, now: Moment) -> Option<EndpointFacts> {
-    let in_row = endpoint.metrics.recent.counts().failures_in_row;
+fn trouble(
+    endpoint: &Endpoint,
+    usage: &ClusterUsage,
+    hang: Option<Hang>,
+    now: Moment,
+) -> Option<EndpointFacts> {
+    let counts = endpoint.metrics.recent.counts();
     let failure = standing_failure(endpoint, now);
     let fails_tls = failure
         .as_ref()
         .is_some_and(|failure| failure.kind == UpstreamFailure::Tls);
-    let is_old = failure
-        .as_ref()
-        .is_some_and(|failure| now.since(failure.at) >= RECENT);
-    let (trouble, out_since) = if !endpoint.is_usable() {
-        let mut grounds = endpoint.state.arbiter.grounds().into_iter();
-        let (source, ground) =
-            grounds.find(|(_, ground)| matches!(ground.opinion, Opinion::Down | Opinion::Draining))?;
+    let is_old = hang.is_none()
+        && failure
+            .as_ref()
+            .is_none_or(|failure| now.since(failure.at) >= RECENT);
+    // Only requests can confirm what requests have found. Checks and heartbeats go on without them.
+    let (trouble, out_since, is_unconfirmed) = if !endpoint.is_usable() {
+        let (source, ground) = objection(endpoint)?;
         if ground.reason == reason::CHECK_PENDING && now.since(ground.since) < STARTING {
             return None;
         }
@@ -172,38 +234,42 @@ fn trouble(endpoint: &Endpoint, usage: &ClusterUsage, now: Moment) -> Option<End
             (OpinionSource::Ejection, Some(failure)) if ground.since.since(failure.at) < STARTING => {
                 failure.what
             }
-            (OpinionSource::Ejection, _) => format!("is ejected ({})", ground.evidence),
-            (OpinionSource::Check, _) => format!("does not pass its health check ({})", ground.evidence),
-            _ => format!(
-                "is {} ({}: {})",
-                ground.opinion.name(),
-                ground.reason,
-                ground.evidence
-            ),
+            _ => in_words(source, &ground),
         };
-        (trouble, Some(ground.since))
+        let is_unconfirmed = match source {
+            OpinionSource::Ejection | OpinionSource::Breaker => is_old && now.since(ground.since) >= RECENT,
+            _ => ground.opinion == Opinion::Draining,
+        };
+        (trouble, Some(ground.since), is_unconfirmed)
     } else if is_shut(endpoint) {
-        (
-            failure.map_or_else(
-                || "has an open circuit breaker".to_owned(),
-                |failure| failure.what,
-            ),
-            Some(now),
-        )
+        let trouble = failure.map_or_else(
+            || "has an open circuit breaker".to_owned(),
+            |failure| failure.what,
+        );
+        (trouble, Some(now), is_old)
+    } else if let Some(trouble) = hang
+        .map(|hang| hang.words())
+        .or_else(|| ignored_heartbeats(endpoint))
+    {
+        (trouble, None, false)
     } else {
-        // Behind an open breaker, there are no attempts that could confirm the failure.
-        let holds = match usage.has_open_breaker {
-            true => endpoint.metrics.recent.counts().successes_in_row == 0,
-            false => in_row >= FAILING,
+        let failure = failure?;
+        // Behind an open breaker, there are no attempts that could confirm the failure. A failed connection needs no
+        // confirmation, because it does not depend on the request.
+        let is_unreachable = usage.has_failing_route && (fails_tls || kind_of(failure.kind).is_unconnected());
+        let holds = match usage.has_open_breaker || is_unreachable {
+            true => counts.successes_in_row == 0,
+            false => counts.failures_in_row >= FAILING,
         };
-        (failure.filter(|_| holds)?.what, None)
+        (holds.then_some(failure.what)?, None, is_old)
     };
     let awaits_probe = endpoint.state.availability().awaits_probe();
     Some(EndpointFacts {
         address: endpoint.label.to_string(),
         trouble,
         fails_tls,
-        is_unconfirmed: is_old && out_since.is_none(),
+        hangs: hang.is_some(),
+        is_unconfirmed,
         out_since,
         next_test: endpoint.state.ejection.view(now).until.filter(|_| awaits_probe),
         test_due_for: Duration::ZERO,

@@ -5,6 +5,7 @@
 
 pub(super) mod board;
 mod clusters;
+mod hangs;
 pub(super) mod monitor;
 mod notices;
 mod overview;

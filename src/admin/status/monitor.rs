@@ -46,6 +46,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
         ..StatusFacts::default()
     };
     let mut usage = clusters::sample(&snapshot);
+    state.hangs.look(&snapshot, now);
     let traffic = routes::gather(&context.kept.status, &snapshot, state, &mut usage, &mut facts);
     facts.clusters = clusters::gather(&snapshot, state, &usage);
     let lines = state.journal.observe(judge(&facts), &facts.routes, now);

@@ -2,30 +2,20 @@
 
 use std::time::Duration;
 
-use bellwether_core::status::{DueCertificate, Notice};
+use bellwether_core::status::{Dropped, DueCertificate, Notice, RejectedConnections};
 
 use super::board::BoardState;
 use super::clusters::STARTING;
 use crate::context::AdminContext;
-use bellwether_net::tls::{AcmeCertificates, CertificateFacts};
-use bellwether_snapshot::Snapshot;
+use bellwether_net::tls::{AcmeCertificates, CertificateFacts, HandshakeFailure};
+use bellwether_snapshot::{Listener, Snapshot};
+use bellwether_telemetry::ConnectionRejection;
 
 pub(super) fn gather(context: &AdminContext, snapshot: &Snapshot, state: &mut BoardState) -> Vec<Notice> {
     let mut notices: Vec<Notice> = context.kept.status.notices.lock().values().cloned().collect();
     of_process(context, snapshot, state, &mut notices);
     for listener in &snapshot.listeners {
-        for (key, refused) in listener
-            .metrics
-            .sample()
-            .into_iter()
-            .filter(|(_, refused)| *refused > 0)
-        {
-            notices.push(Notice::ConnectionLimit {
-                listener: listener.name.to_string(),
-                key,
-                refused: refused.into(),
-            });
-        }
+        of_refusals(listener, &mut notices);
         if let Some(tls) = &listener.tls {
             if let Some(acme) = tls.acme() {
                 of_acme(&acme, state, &mut notices);
@@ -42,6 +32,7 @@ pub(super) fn gather(context: &AdminContext, snapshot: &Snapshot, state: &mut Bo
         notices.extend(identity.and_then(|facts| expiring(&facts, "cluster", &cluster.name, state)));
     }
     of_copies(snapshot, state, &mut notices);
+    of_dropped(context, snapshot, state, &mut notices);
     let overrides = context.kept.overrides.entries.lock();
     notices.extend(
         overrides
@@ -96,6 +87,63 @@ fn of_process(
     notices.extend(late.map(|(condition, _)| Notice::NotReady {
         condition: condition.clone(),
     }));
+}
+
+fn of_refusals(listener: &Listener, notices: &mut Vec<Notice>) {
+    /// Failed handshakes that are about certificates.
+    const MISMATCHES: [HandshakeFailure; 6] = [
+        HandshakeFailure::Expired,
+        HandshakeFailure::UnknownIssuer,
+        HandshakeFailure::Revoked,
+        HandshakeFailure::NameNotAllowed,
+        HandshakeFailure::BadCertificate,
+        HandshakeFailure::RefusedByPeer,
+    ];
+    let (connections, refusals) = listener.metrics.sample();
+    for refusals in refusals {
+        let listener = listener.name.to_string();
+        let limit = |listener, key| Notice::ConnectionLimit {
+            listener,
+            key,
+            refused: refusals.count,
+        };
+        notices.push(match refusals.reason {
+            ConnectionRejection::Limit => limit(listener, "max_connections"),
+            ConnectionRejection::LimitPerIp => limit(listener, "max_connections_per_ip"),
+            // Browsers open connections that they never use.
+            ConnectionRejection::Timeout => continue,
+            reason => Notice::RejectedConnections(RejectedConnections {
+                listener,
+                kind: refusals.kind,
+                is_mismatch: matches!(
+                    reason,
+                    ConnectionRejection::ProxyProtocol | ConnectionRejection::Loop
+                ) || MISMATCHES.iter().any(|failure| failure.as_str() == refusals.kind),
+                why: refusals.why,
+                rejected: refusals.count,
+                connections,
+            }),
+        });
+    }
+}
+
+fn of_dropped(
+    context: &AdminContext,
+    snapshot: &Snapshot,
+    state: &mut BoardState,
+    notices: &mut Vec<Notice>,
+) {
+    let mirrors = snapshot.clusters.iter().filter_map(|cluster| {
+        let total = cluster.metrics.mirrors_lost();
+        (total > 0).then(|| (Dropped::Mirrored(cluster.name.to_string()), total))
+    });
+    let mut known = std::mem::take(&mut state.dropped);
+    for (what, total) in context.recorder.process().dropped().into_iter().chain(mirrors) {
+        let mut tally = known.remove(&what).unwrap_or_default();
+        let count = tally.observe(total);
+        state.dropped.insert(what.clone(), tally);
+        notices.push(Notice::Dropped { what, count });
+    }
 }
 
 fn of_copies(snapshot: &Snapshot, state: &BoardState, notices: &mut Vec<Notice>) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bellwether_core::Moment;
 use bellwether_core::breaker::BreakerState;
-use bellwether_core::status::{Impact, OpenProblem, headline};
+use bellwether_core::status::{Impact, OpenProblem, headline_beside};
 use serde_json::{Map, Value, json};
 
 use super::board::BoardState;
@@ -113,9 +113,9 @@ impl OverviewBuilder<'_> {
             "verdict": match problems.first().map(|problem| problem.finding.impact) {
                 Some(Impact::Refusing) => "failing",
                 Some(Impact::Waiting | Impact::Recovering) => "degraded",
-                Some(Impact::Covered | Impact::Later) | None => "fine",
+                Some(Impact::Rejecting | Impact::Covered | Impact::Later) | None => "fine",
             },
-            "headline": headline(&problems),
+            "headline": headline_beside(&problems, total.requests, total.failed),
             "proxy": {
                 "version": self.context.build.version,
                 "started": self.context.started_millis(),
@@ -192,6 +192,13 @@ impl OverviewBuilder<'_> {
             failed,
         }: &OpenProblem,
     ) -> Value {
+        // TCP listeners are among the routes of a finding.
+        let is_route = |name: &&String| self.snapshot.routes.iter().any(|route| *route.name == ***name);
+        let only_route = finding
+            .routes
+            .first()
+            .filter(|_| finding.routes.len() == 1)
+            .filter(is_route);
         json!({
             "order": order,
             "cause": finding.cause,
@@ -205,7 +212,7 @@ impl OverviewBuilder<'_> {
             "command": finding.command,
             "until": finding.until.map(|until| self.state.date(until)),
             "cluster": finding.cluster,
-            "route": finding.route.as_ref().or(finding.routes.first().filter(|_| finding.routes.len() == 1)),
+            "route": finding.route.as_ref().or(only_route),
             "endpoint": finding.endpoint,
             "failed": failed,
         })

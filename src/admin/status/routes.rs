@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bellwether_core::Reason;
 use bellwether_core::breaker::BreakerState;
-use bellwether_core::status::{BreakerFacts, Notice, RouteFacts, StatusFacts};
+use bellwether_core::status::{BreakerFacts, Notice, RejectedRequests, RouteFacts, StatusFacts};
 
 use super::board::{BoardState, StatusBoard};
 use super::clusters::ClusterUsage;
 use bellwether_snapshot::{Action, ActiveBreaker, Breakers, Route, Snapshot};
-use bellwether_telemetry::{FallbackCause, RecentCounts, TrafficSum};
+use bellwether_telemetry::{FallbackCause, RecentCounts, TrafficSum, TrafficWindow};
 
 /// Samples all routes, adds the facts of those with trouble, and returns the traffic since the previous call.
 pub(super) fn gather(
@@ -20,12 +20,22 @@ pub(super) fn gather(
     usage: &mut [ClusterUsage],
     facts: &mut StatusFacts,
 ) -> TrafficSum {
-    let (mut traffic, mut own) = (sample_unrouted(snapshot), TrafficSum::default());
+    let (mut traffic, mut own) = (sample_unrouted(snapshot, state, facts), TrafficSum::default());
     let mut shut: BTreeMap<&str, (&ActiveBreaker, Vec<&Route>)> = BTreeMap::new();
     for route in snapshot.routes.iter() {
         // Questions to a login service are no requests of users.
         let is_own = route.name.starts_with("forward_auth/");
         let counts = route.metrics.sample(if is_own { &mut own } else { &mut traffic });
+        state.hangs.look_at_route(route, counts, state.now);
+        if counts.rejected > 0 && !is_own {
+            let subject = format!("Route {}", route.name);
+            facts.notices.push(rejected(
+                Some(route),
+                subject,
+                &route.metrics.recent,
+                counts.requests.into(),
+            ));
+        }
         for id in route.action.clusters() {
             usage[id.0 as usize].is_needed |= route.fallback.is_none();
             usage[id.0 as usize].requests += u64::from(counts.requests);
@@ -54,6 +64,7 @@ pub(super) fn gather(
         });
         facts.routes.push(route_facts(route, cluster, counts, open));
     }
+    of_tcp_listeners(snapshot, usage, facts);
     state.openings.retain(|name, _| shut.contains_key(&**name));
     board.reasons.lock().retain(|_, (_, until)| *until > state.now);
     let orders = shut
@@ -67,14 +78,56 @@ pub(super) fn gather(
 }
 
 /// Samples the requests without a route, including captured ones, for which all listeners share a handle.
-fn sample_unrouted(snapshot: &Snapshot) -> TrafficSum {
+fn sample_unrouted(snapshot: &Snapshot, state: &BoardState, facts: &mut StatusFacts) -> TrafficSum {
     let mut traffic = TrafficSum::default();
-    snapshot.unrouted.sample(&mut traffic);
+    if snapshot.unrouted.sample(&mut traffic).rejected > 0 {
+        let requests = state.samples.iter().map(|(_, sample)| sample.requests).sum();
+        let subject = "The proxy".to_owned();
+        facts
+            .notices
+            .push(rejected(None, subject, &snapshot.unrouted.recent, requests));
+    }
     let mut listeners = snapshot.listeners.iter();
     if let Some(passed) = listeners.find_map(|listener| listener.capture.as_ref()?.unrouted.as_ref()) {
         passed[0].metrics.sample(&mut traffic);
     }
     traffic
+}
+
+fn of_tcp_listeners(snapshot: &Snapshot, usage: &mut [ClusterUsage], facts: &mut StatusFacts) {
+    for listener in &snapshot.listeners {
+        let Some(tcp) = &listener.tcp else { continue };
+        let (index, counts) = (tcp.cluster.0 as usize, tcp.metrics.sample());
+        usage[index].is_needed = true;
+        usage[index].requests += u64::from(counts.requests);
+        if counts.rejected > 0 {
+            let subject = format!("Listener {}", listener.name);
+            facts.notices.push(rejected(
+                None,
+                subject,
+                &tcp.metrics.recent,
+                counts.requests.into(),
+            ));
+        }
+        if counts.failed > 0 {
+            usage[index].has_failing_route = true;
+            facts.routes.push(RouteFacts {
+                name: format!("listener {}", listener.name),
+                is_listener: true,
+                cluster: Some(snapshot.clusters[index].name.to_string()),
+                ..failures(&tcp.metrics.recent, counts)
+            });
+        }
+    }
+}
+
+fn rejected(route: Option<&Route>, subject: String, recent: &TrafficWindow, requests: u64) -> Notice {
+    Notice::RejectedRequests(RejectedRequests {
+        route: route.map(|route| route.name.to_string()),
+        subject,
+        rejected: recent.rejections(),
+        requests,
+    })
 }
 
 fn endpoint_breakers(snapshot: &Snapshot) -> impl Iterator<Item = &ActiveBreaker> {
@@ -96,13 +149,21 @@ fn route_facts(
     RouteFacts {
         name: route.name.to_string(),
         cluster,
-        requests: counts.requests.into(),
-        failed: counts.failed.into(),
-        failures: route.metrics.recent.failures(),
-        newly_failed: counts.newly_failed.into(),
-        successes_in_row: counts.successes_in_row.into(),
         has_fallback: has_fallback(route),
         breaker,
+        ..failures(&route.metrics.recent, counts)
+    }
+}
+
+fn failures(recent: &TrafficWindow, counts: RecentCounts) -> RouteFacts {
+    RouteFacts {
+        requests: counts.requests.into(),
+        failed: counts.failed.into(),
+        failures: recent.failures(),
+        newly_failed: counts.newly_failed.into(),
+        failed_ago: counts.failed_ago,
+        successes_in_row: counts.successes_in_row.into(),
+        ..RouteFacts::default()
     }
 }
 

@@ -1,0 +1,117 @@
+//! Clients that are turned away: by a rule of a route, by a 429 of the service, or before their first request.
+//!
+//! A rule that works and one that is wrong look the same from here, and so do a scanner and a user. So these are named
+//! when they are frequent, and are an alarm only if hardly any client of a listener can agree with it on a connection.
+
+use super::facts::{FailureCounts, PRESENT};
+use super::finding::{Finding, Impact};
+use super::loss::{FailureKind, Loss};
+use super::service::{kinds, most_frequent};
+use super::words::counted;
+use crate::reason::Reason;
+
+/// Least number of rejections, and their least share in percent, with which a problem begins.
+const LEAST: u64 = 5;
+const BEGINS_AT: u64 = 15;
+/// Share below which it ends.
+const ENDS_AT: u64 = 5;
+/// Share of a listener's connections from which a mismatch locks its users out.
+const LOCKS_OUT: u64 = 90;
+
+/// Recent rejections of a route or a TCP listener.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RejectedRequests {
+    /// Name of the route; none for a listener, and for requests without a route.
+    pub route: Option<String>,
+    /// The rejecting part in words: `Route api`.
+    pub subject: String,
+    /// Rejections by status or reason word.
+    pub rejected: FailureCounts,
+    /// Number of requests that they are compared with.
+    pub requests: u64,
+}
+
+/// Connections that a listener has recently closed for one cause, before their first request.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RejectedConnections {
+    /// Name of the listener.
+    pub listener: String,
+    /// Word for the cause.
+    pub kind: &'static str,
+    /// The cause in a sentence, without a full stop.
+    pub why: String,
+    /// True if real clients fail in this way when the two sides are set up differently, and scanners do not.
+    pub is_mismatch: bool,
+    /// Number of these connections.
+    pub rejected: u64,
+    /// Number of all new connections.
+    pub connections: u64,
+}
+
+fn if_frequent(finding: Finding, rejected: u64, of: u64) -> Option<Finding> {
+    (rejected > 0 && rejected * 100 >= of * ENDS_AT).then_some(Finding {
+        may_begin: rejected >= LEAST && rejected * 100 >= of * BEGINS_AT,
+        ..finding
+    })
+}
+
+impl RejectedRequests {
+    pub(super) fn finding(&self) -> Option<Finding> {
+        let (subject, rejected) = (&self.subject, self.rejected.values().sum());
+        let (does, you) = match FailureKind::of(most_frequent(&self.rejected)?) {
+            FailureKind::Lost(Loss::Ended(Reason::RateLimited)) => (
+                "Responds with 429 above the rate limit.".to_owned(),
+                "Raise `rate_limit` if the traffic is legitimate.".to_owned(),
+            ),
+            FailureKind::Lost(Loss::Ended(reason)) => (
+                "Refuses these requests, and serves the others.".to_owned(),
+                format!(
+                    "If that is not intended, look for `{}` in the access log, and check the configuration.",
+                    reason.name()
+                ),
+            ),
+            _ => (
+                "Passes on the responses in which the service asks for fewer requests.".to_owned(),
+                "If that is not intended, check the rate limits of the service.".to_owned(),
+            ),
+        };
+        let title = format!("{subject} rejects requests");
+        let mut finding = Finding::new("requests_rejected", subject, Impact::Rejecting, title)
+            .why(format!(
+                "{} rejected in the last {PRESENT} s ({}).",
+                counted(rejected, "request"),
+                kinds(&self.rejected)
+            ))
+            .does(does)
+            .you(you);
+        finding.id = format!("rejected/{}", self.route.as_ref().unwrap_or(subject));
+        finding.route.clone_from(&self.route);
+        if_frequent(finding, rejected, self.requests)
+    }
+}
+
+impl RejectedConnections {
+    pub(super) fn finding(&self) -> Option<Finding> {
+        let Self {
+            listener,
+            kind,
+            rejected,
+            connections,
+            ..
+        } = self;
+        let impact = match self.is_mismatch && rejected * 100 >= connections * LOCKS_OUT {
+            true => Impact::Refusing,
+            false => Impact::Rejecting,
+        };
+        let title = format!("Clients cannot connect to listener {listener}");
+        let finding = Finding::new("connections_rejected", &format!("{listener}/{kind}"), impact, title)
+            .why(format!(
+                "{rejected} of {} failed in the last {PRESENT} s: {}.",
+                counted(*connections.max(rejected), "new connection"),
+                self.why
+            ))
+            .does("Closes these connections, and serves the others.")
+            .you("The log names a client. If it is a legitimate one, correct its settings or those of the listener.");
+        if_frequent(finding, *rejected, *connections)
+    }
+}
