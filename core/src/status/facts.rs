@@ -77,6 +77,10 @@ pub struct BreakerFacts {
 
 /// State of a cluster.
 #[derive(Debug, Clone, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "facts that are true or not on their own"
+)]
 pub struct ClusterFacts {
     /// Name of the cluster.
     pub name: String,

@@ -26,6 +26,10 @@ const RECENT: Duration = Duration::from_secs(PRESENT as u64);
 
 /// Use of a cluster by routes, and its recent attempts.
 #[derive(Debug, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "facts that are true or not on their own"
+)]
 pub(super) struct ClusterUsage {
     pub(super) is_needed: bool,
     pub(super) has_failing_route: bool,
