@@ -565,11 +565,7 @@ async fn rarely_checking(services: &[Service], redis: &Redis, elect: &str) -> Pr
 async fn a_failover_does_not_depend_on_the_interval_of_health_checks() {
     let (redis, services) = (Redis::start().await, services());
     let proxy = rarely_checking(&services, &redis, "elect: 5s").await;
-    services[0].upstream.stop();
-    eventually("the port is closed", || {
-        std::net::TcpStream::connect(services[0].address()).is_err()
-    })
-    .await;
+    services[0].upstream.stopped().await;
     assert_eq!(write(&proxy).await.text(), "b");
 }
 
@@ -577,11 +573,7 @@ async fn a_failover_does_not_depend_on_the_interval_of_health_checks() {
 async fn a_leader_that_restarts_within_its_lease_gets_the_waiting_writes() {
     let (redis, services) = (Redis::start().await, services());
     let proxy = rarely_checking(&services, &redis, "elect: 10m").await;
-    services[0].upstream.stop();
-    eventually("the port is closed", || {
-        std::net::TcpStream::connect(services[0].address()).is_err()
-    })
-    .await;
+    services[0].upstream.stopped().await;
     let restart = async {
         eventually_async("the write waits", || async {
             group(&proxy).await["hold"]["waiting"] == 1

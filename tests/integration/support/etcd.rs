@@ -1,6 +1,6 @@
 //! A cluster of etcd as Debian ships it: one member or three on ports that the kernel chose, each a process of its own.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -9,7 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::client::{Answer, Client, ask};
-use super::eventually_async;
+use super::soon;
+use super::upstream::Refusing;
 
 /// One member or three.
 pub(crate) struct Etcd {
@@ -17,6 +18,8 @@ pub(crate) struct Etcd {
     /// Who begins it together.
     all: String,
     folder: tempfile::TempDir,
+    /// No other test gets the ports before a member has started, or after it was killed.
+    _reserved: Vec<Refusing>,
 }
 
 struct Member {
@@ -39,15 +42,8 @@ impl Etcd {
 
     async fn of(count: usize) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
-        // Free when they were chosen, and nobody else is asked for ports in that moment.
-        let sockets: Vec<TcpListener> = (0..2 * count)
-            .map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"))
-            .collect();
-        let ports: Vec<SocketAddr> = sockets
-            .iter()
-            .map(|socket| socket.local_addr().expect("bound"))
-            .collect();
-        drop(sockets);
+        let reserved: Vec<Refusing> = (0..2 * count).map(|_| Refusing::reserve()).collect();
+        let ports: Vec<SocketAddr> = reserved.iter().map(Refusing::address).collect();
         let all: Vec<String> = (0..count)
             .map(|at| format!("m{at}=http://{}", ports[count + at]))
             .collect();
@@ -64,7 +60,12 @@ impl Etcd {
                 }
             })
             .collect();
-        let etcd = Self { members, all, folder };
+        let etcd = Self {
+            members,
+            all,
+            folder,
+            _reserved: reserved,
+        };
         etcd.next_leader().await;
         etcd
     }
@@ -105,8 +106,15 @@ impl Etcd {
 
     /// The same, once one does.
     pub(crate) async fn next_leader(&self) -> usize {
-        eventually_async("etcd has a leader", || async { self.leader().await.is_some() }).await;
-        self.leader().await.expect("it has just had one")
+        let waiting = async {
+            loop {
+                if let Some(leader) = self.leader().await {
+                    return leader;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        soon("a leader of etcd", waiting).await
     }
 
     /// Sends a signal to a member.
@@ -149,6 +157,8 @@ fn run(name: &str, client: SocketAddr, peer: SocketAddr, all: &str, folder: &Pat
             &peer,
         ])
         .args(["--initial-cluster", all, "--initial-cluster-state", "new"])
+        // A busy disk would delay heartbeats, and start elections that no test has asked for.
+        .arg("--unsafe-no-fsync")
         .args(["--logger", "zap", "--log-level", "error"])
         .stdin(Stdio::null())
         .stdout(Stdio::null())

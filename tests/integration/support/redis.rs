@@ -1,13 +1,15 @@
 //! Redis as Debian ships it.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::eventually;
+use super::upstream::Refusing;
 
 /// A running server, on a socket file: nobody has to find a free port for it.
 pub(crate) struct Redis {
@@ -99,10 +101,13 @@ fn spawn(folder: &tempfile::TempDir, options: &[String]) -> Child {
         .expect("this test needs redis: apt-get install redis-server")
 }
 
-/// An address that was free a moment ago, and nobody else is asked for one in that moment.
+/// An address for a server that is told its port. It stays reserved until the tests end.
 pub(crate) fn free() -> SocketAddr {
-    let socket = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    socket.local_addr().expect("bound")
+    static RESERVED: Mutex<Vec<Refusing>> = Mutex::new(Vec::new());
+    let reserved = Refusing::reserve();
+    let address = reserved.address();
+    RESERVED.lock().push(reserved);
+    address
 }
 
 impl Drop for Redis {

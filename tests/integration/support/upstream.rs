@@ -25,8 +25,8 @@ pub(crate) struct Upstream {
     address: SocketAddr,
     log: Arc<Log>,
     stop: watch::Sender<bool>,
-    /// Keeps the kernel from giving the port to another test after [`Upstream::stop`].
-    reserved: Option<Refusing>,
+    /// Keeps the kernel from giving the port to another test after [`Upstream::stop`]. The proxy goes on asking there.
+    _reserved: Refusing,
 }
 
 #[derive(Debug, Default)]
@@ -68,12 +68,8 @@ impl Upstream {
         F: Future<Output = io::Result<()>> + Send + 'static,
         B: Fn(Peer) -> F + Send + Sync + 'static,
     {
-        let reserved = Self::refuses();
-        reserved.socket.set_reuse_address(true).expect("a socket");
-        let socket = std::net::TcpListener::bind(reserved.address).expect("the reserved port");
-        let mut upstream = Self::on(socket, behaviour);
-        upstream.reserved = Some(reserved);
-        upstream
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        Self::on(socket, behaviour)
     }
 
     /// The same on a given socket.
@@ -87,6 +83,7 @@ impl Upstream {
         let queue = socket2::SockRef::from(&socket).listen(4096);
         queue.expect("it listens already");
         let address = socket.local_addr().expect("bound");
+        let reserved = Refusing::beside(&socket);
         let log = Arc::<Log>::default();
         let (stop, stopped) = watch::channel(false);
         background().spawn(accept(socket, Arc::clone(&log), stopped, Arc::new(behaviour)));
@@ -94,7 +91,7 @@ impl Upstream {
             address,
             log,
             stop,
-            reserved: None,
+            _reserved: reserved,
         }
     }
 
@@ -299,6 +296,31 @@ pub(crate) struct Refusing {
 }
 
 impl Refusing {
+    /// A free port that the kernel gives to nobody else, while a server that is told its number can listen there.
+    pub(crate) fn reserve() -> Self {
+        let reserved = Upstream::refuses();
+        reserved.socket.set_reuse_address(true).expect("a socket");
+        reserved
+    }
+
+    /// Reserves the port of a listener in the same way, for the time after it has closed.
+    fn beside(listener: &std::net::TcpListener) -> Self {
+        let address = listener.local_addr().expect("bound");
+        let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::STREAM, None)
+            .expect("a socket");
+        let share = |is_shared| {
+            socket2::SockRef::from(listener)
+                .set_reuse_port(is_shared)
+                .expect("a socket");
+            socket.set_reuse_port(is_shared).expect("a socket");
+        };
+        socket.set_reuse_address(true).expect("a socket");
+        share(true);
+        socket.bind(&address.into()).expect("the port of the listener");
+        share(false);
+        Self { address, socket }
+    }
+
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
