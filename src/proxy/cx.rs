@@ -119,6 +119,16 @@ pub(super) struct BreakerCall {
     pub(super) asked_to_wait: Option<Duration>,
 }
 
+impl BreakerCall {
+    /// A call that has reached no cluster yet.
+    pub(super) const NOT_ASKED: Self = Self {
+        permit: None,
+        verdict: VerdictAt::Head,
+        ending: Ending::NotAsked,
+        asked_to_wait: None,
+    };
+}
+
 /// Point at which the breaker gets its result.
 #[derive(Debug, Default)]
 pub(super) enum VerdictAt {
@@ -245,12 +255,7 @@ impl RequestCx {
                 client_deadline: None,
                 obeys_client: false,
             },
-            breaker: BreakerCall {
-                permit: None,
-                verdict: VerdictAt::Head,
-                ending: Ending::NotAsked,
-                asked_to_wait: None,
-            },
+            breaker: BreakerCall::NOT_ASKED,
             cluster: None,
             endpoint: None,
             routed_to: None,

@@ -12,7 +12,7 @@ use bellwether_core::{Moment, Reason};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 
-use super::cx::RequestCx;
+use super::cx::{BreakerCall, RefusalDetails, RequestCx};
 use super::enter::Entered;
 use super::repeat::may_be_sent_twice;
 use super::response_head::ClientResponse;
@@ -86,12 +86,19 @@ fn start_over(cx: &mut RequestCx, reason: Reason, began: Moment) {
         cx.count_routed(routed_to);
     }
     cx.record.reason = None;
-    cx.refusal.retry_after = None;
+    cx.breaker = BreakerCall::NOT_ASKED;
+    // Only what is known about the request itself outlasts the first cluster.
+    cx.refusal = RefusalDetails {
+        format: cx.refusal.format,
+        outcome: cx.refusal.outcome,
+        ..RefusalDetails::default()
+    };
     cx.seats.cluster = None;
     cx.endpoint = None;
     cx.is_fallback = true;
     cx.began = began;
     cx.time.timer.clear();
+    cx.time.reached.set(None);
 }
 
 /// True if the request can be sent to the fallback.

@@ -683,6 +683,22 @@ async fn an_open_breaker_and_a_full_cluster_are_reasons_to_fall_back() {
 }
 
 #[tokio::test]
+async fn the_cluster_of_a_fallback_is_not_blamed_for_the_failure_of_the_first() {
+    let (bad, spare) = (Upstream::answers(500, "bad"), Upstream::stalls());
+    let route = "    retry: off\n    circuit_breaker: { scope: cluster, min_requests: 1 }\n";
+    let proxy = proxy(&falling_back(route, "", bad.address(), spare.address())).await;
+    let mut client = Client::connect(proxy.web()).await;
+    client.send(request("GET", "/left", "", b"")).await;
+    eventually("the fallback has the request", || spare.requests() == 1).await;
+    drop(client);
+    proxy.logged(|line| line["path"] == "/left").await;
+    let breakers = proxy.admin_get("/api/v1/breakers/cluster/app").await.json();
+    assert_eq!(breakers["state"], "open", "{breakers}");
+    let breakers = proxy.admin_get("/api/v1/breakers/cluster/spare").await.json();
+    assert_eq!(breakers["state"], "closed", "{breakers}");
+}
+
+#[tokio::test]
 async fn a_fallback_gets_the_time_that_the_first_cluster_has_used_up() {
     let (slow, spare) = (Upstream::stalls(), Upstream::answers(200, "spare"));
     let config = falling_back("    timeout: 200ms\n", "", slow.address(), spare.address());
