@@ -1,4 +1,4 @@
-# Three etcd members over the HTTP/JSON API: the path tells reads from writes, not the method.
+# Three etcd members for etcdctl (gRPC) and the HTTP/JSON API on one port: the path tells reads from writes, not the method.
 listeners:
   etcd: 127.0.0.1:2379
 
@@ -24,8 +24,12 @@ routes:
     retry: off
     idle_timeout: off
 
+  - name: grpc-read
+    match: { path: [/etcdserverpb.KV/Range, /etcdserverpb.Watch/Watch] }
+    cluster: etcd
+    operation: read
+
   - name: rest
-    match: { path_prefix: /v3 }
     cluster: etcd
 
 clusters:
@@ -40,5 +44,6 @@ clusters:
     #     path: /v3/maintenance/status
     #     body: "{}"
     #     leader_when: { json: /leader, equals_json: /header/member_id }
+    #     reserved_when: { json: /isLearner }
     #     epoch: /raftTerm
     #     position: /header/revision

@@ -191,12 +191,17 @@ clusters:
         headers: { accept: application/json }
         leader_when: { json: /state, in: [leader, primary] }
         replica_when: { json: /state, equals: follower }
+        reserved_when: { json: /learner }
+        idle_when: { json: /state, equals: candidate }
         epoch: [/term, /epoch]
         cluster_id: /cluster
         fresh_when: { json: /quorum, equals: true }
         position: /applied_index
+        settled_when: { json: /pending, is_unset: true }
         timeline: /history
         lag_ms: [/lag, "header:x-lag-ms"]
+        last_contact: /registry_seen
+        alone_when: { json: /paused }
       heartbeat: true
       from_responses:
         redirect: true
@@ -206,6 +211,7 @@ clusters:
         grpc_status: failed_precondition
         grpc_contains: [not leader, no leader]
         body_contains: '"error":"not the leader"'
+        error_contains: '"no leader to forward to"'
         behind_status: 412
         fly_replay: false
       interval: 500ms

@@ -102,6 +102,8 @@ async fn ask(
     let is_alive = match outcome {
         CheckOutcome::Pass | CheckOutcome::Unexpected(_) => true,
         CheckOutcome::Refused(_) | CheckOutcome::Broken(_) | CheckOutcome::Timeout => false,
+        // Nobody was asked, so the endpoint stays as it is.
+        CheckOutcome::Shortage(_) => state.availability().is_available(),
     };
     (state.id, is_alive)
 }

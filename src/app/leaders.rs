@@ -302,7 +302,9 @@ impl LeaderKeeper {
             Err(CheckOutcome::Timeout) => LeaderProbe::Timeout,
             // The response is not valid gRPC.
             Err(CheckOutcome::Unexpected(_)) => LeaderProbe::Unreadable,
-            Err(CheckOutcome::Pass | CheckOutcome::Broken(_)) => LeaderProbe::Broken,
+            Err(CheckOutcome::Pass | CheckOutcome::Broken(_) | CheckOutcome::Shortage(_)) => {
+                LeaderProbe::Broken
+            }
         };
         let view = &leadership.group.snapshot().view;
         let is_replica = view.leader_at(now).is_some_and(|leader| leader.member != member);

@@ -14,6 +14,7 @@ use bellwether_net::tls::{Alpn, HandshakeError, HandshakeFailure, TlsInfo};
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Io, PeerInfo, Proxied, proxy_protocol, tcp};
 use bellwether_telemetry::{ConnectResult, TlsResult, UpstreamFailure, WorkerId};
+use bellwether_wire::http2::client::PrefaceReply;
 use bellwether_wire::{http1, http2};
 
 /// A connection that was just opened.
@@ -29,6 +30,9 @@ pub enum ConnectError {
     /// The kernel or the peer refused.
     #[error("connect: {0}")]
     Failed(#[source] io::Error),
+    /// The proxy is out of descriptors, ports or memory.
+    #[error("the proxy is out of descriptors, ports or memory: {0}")]
+    Shortage(#[source] io::Error),
     /// No connection within the connect timeout.
     #[error("no connection within the connect timeout")]
     Timeout,
@@ -58,7 +62,7 @@ impl ConnectError {
             Self::Timeout => ConnectResult::Timeout,
             Self::Tls(_) => ConnectResult::Tls,
             Self::Protocol(_) => ConnectResult::Protocol,
-            Self::Limit => ConnectResult::Error,
+            Self::Shortage(_) | Self::Limit => ConnectResult::Error,
         }
     }
 
@@ -69,6 +73,7 @@ impl ConnectError {
             Self::Timeout => Reason::ConnectTimeout,
             Self::Tls(_) => Reason::TlsFailed,
             Self::Protocol(_) => Reason::UpstreamProtocol,
+            Self::Shortage(_) => Reason::Overload,
             Self::Limit => Reason::Overflow,
         }
     }
@@ -83,7 +88,7 @@ impl ConnectError {
             Self::Timeout => Some(UpstreamFailure::ConnectTimeout),
             Self::Tls(_) => Some(UpstreamFailure::Tls),
             Self::Protocol(_) => Some(UpstreamFailure::Protocol),
-            Self::Limit => None,
+            Self::Shortage(_) | Self::Limit => None,
         }
     }
 }
@@ -186,13 +191,13 @@ async fn dial(cluster: &Cluster, endpoint: &Endpoint, client: Option<&PeerInfo>)
             ..tcp::Keepalive::default()
         }),
     };
-    let mut io = tcp::connect(&endpoint.address, &options)
-        .await
-        .map_err(ConnectError::Failed)?;
+    let failed = |error| match tcp::is_shortage(&error, &endpoint.address) {
+        true => ConnectError::Shortage(error),
+        false => ConnectError::Failed(error),
+    };
+    let mut io = tcp::connect(&endpoint.address, &options).await.map_err(failed)?;
     if let Some(version) = cluster.settings.proxy_protocol {
-        announce(&mut io, version, client)
-            .await
-            .map_err(ConnectError::Failed)?;
+        announce(&mut io, version, client).await.map_err(failed)?;
     }
     Ok(io)
 }
@@ -210,20 +215,26 @@ async fn handshakes(
         let secured = match speaks {
             Speaks::Preferred => tls.connect(io, &endpoint.host).await,
             Speaks::Http1 => tls.connect_http1(io, &endpoint.host).await,
+            Speaks::Http2 => tls.connect_http2(io, &endpoint.host).await,
         };
         cluster.metrics.tls_handshake(worker, tls_result(&secured));
         let (secured, info) = secured.map_err(|error| match speaks {
             Speaks::Preferred => ConnectError::Tls(error),
-            Speaks::Http1 => ConnectError::Protocol(error.source.to_string().into()),
+            Speaks::Http2 if error.failure != HandshakeFailure::Alpn => ConnectError::Tls(error),
+            Speaks::Http1 | Speaks::Http2 => ConnectError::Protocol(error.source.to_string().into()),
         })?;
         io = secured;
         protocol = match (speaks, protocol, info.alpn) {
-            (Speaks::Preferred, Protocol::Auto, Some(Alpn::Http2)) => Protocol::Http2,
+            (Speaks::Preferred, Protocol::Auto, Some(Alpn::Http2))
+            | (Speaks::Http2, _, Some(Alpn::Http2)) => Protocol::Http2,
+            (Speaks::Http2, ..) => return Err(ConnectError::Protocol("no HTTP/2".into())),
             (_, Protocol::Auto, _) | (Speaks::Http1, _, Some(Alpn::Http1)) => Protocol::Http1,
             // Without ALPN the endpoint has not confirmed HTTP/1.1, and the configuration says HTTP/2.
             (Speaks::Http1, Protocol::Http2, _) => return Err(ConnectError::Protocol("no HTTP/1.1".into())),
             (_, fixed, _) => fixed,
         };
+    } else if speaks == Speaks::Http2 {
+        return try_http2(io, endpoint).await;
     }
     match protocol {
         Protocol::Http2 => http2::client::handshake(io)
@@ -231,6 +242,22 @@ async fn handshakes(
             .map(Opened::Http2)
             .map_err(|error| ConnectError::Protocol(error.to_string().into())),
         Protocol::Auto | Protocol::Http1 => Ok(Opened::Http1(http1::client::Http1Connection::new(io))),
+    }
+}
+
+/// Opens an HTTP/2 connection without TLS to an endpoint that may not speak it.
+async fn try_http2(io: Io, endpoint: &Endpoint) -> Result<Opened, ConnectError> {
+    let support = &endpoint.state.http2;
+    match http2::client::try_handshake(io).await {
+        PrefaceReply::Http2(connection) => {
+            support.confirm();
+            Ok(Opened::Http2(connection))
+        }
+        // Some servers refuse HTTP/2 like this, but one that has spoken it before is going down.
+        PrefaceReply::Closed if support.is_confirmed() => {
+            Err(ConnectError::Failed(io::ErrorKind::ConnectionReset.into()))
+        }
+        PrefaceReply::Closed | PrefaceReply::Other => Err(ConnectError::Protocol("no HTTP/2".into())),
     }
 }
 
@@ -284,6 +311,8 @@ pub(super) enum Speaks {
     Preferred,
     /// HTTP/1.1, whatever the endpoint prefers.
     Http1,
+    /// HTTP/2, whatever the endpoint prefers. The endpoint confirms it before a request is sent.
+    Http2,
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 
 use super::active_breaker::ActiveBreaker;
+use super::http2_support::Http2Support;
 use super::last_failure::LastFailure;
 use super::liveness::Watched;
 use bellwether_net::SocketAddress;
@@ -124,6 +125,8 @@ pub struct EndpointState {
     pub(super) tls_told_again: Mutex<Moment>,
     /// True if the endpoint prefers HTTP/2 but accepts upgrades over HTTP/1.1 only.
     upgrades_over_http1: AtomicBool,
+    /// Support of HTTP/2, for gRPC calls.
+    pub(super) http2: Http2Support,
     /// True if the endpoint leaves `Expect: 100-continue` unanswered.
     ignores_expect: AtomicBool,
 }
@@ -217,6 +220,7 @@ impl EndpointState {
             idle: IdleLimit::new(),
             tls_told_again: Mutex::default(),
             upgrades_over_http1: AtomicBool::new(false),
+            http2: Http2Support::default(),
             ignores_expect: AtomicBool::new(false),
         }
     }

@@ -57,8 +57,33 @@ impl Checkout {
     /// Finds an open connection, as nearly all requests do.
     #[inline]
     pub fn idle(pools: &Pools, cluster: &Cluster, index: usize, client: Option<&PeerInfo>) -> Option<Self> {
+        Self::idle_that_speaks(Speaks::Preferred, pools, cluster, index, client)
+    }
+
+    /// Finds an open connection for a gRPC call.
+    pub fn idle_for_grpc(
+        pools: &Pools,
+        cluster: &Cluster,
+        index: usize,
+        client: Option<&PeerInfo>,
+    ) -> Option<Self> {
+        let speaks = match cluster.settings.protocol {
+            Protocol::Auto => Speaks::Http2,
+            Protocol::Http1 | Protocol::Http2 => Speaks::Preferred,
+        };
+        Self::idle_that_speaks(speaks, pools, cluster, index, client)
+    }
+
+    #[inline]
+    fn idle_that_speaks(
+        speaks: Speaks,
+        pools: &Pools,
+        cluster: &Cluster,
+        index: usize,
+        client: Option<&PeerInfo>,
+    ) -> Option<Self> {
         let lease = pools
-            .of(cluster, &cluster.endpoints[index], client, Speaks::Preferred)
+            .of(cluster, &cluster.endpoints[index], client, speaks)
             .reuse()?;
         Some(Self {
             lease,
@@ -78,6 +103,31 @@ impl Checkout {
         client: Option<&Rc<PeerInfo>>,
     ) -> Result<Self, ConnectError> {
         Self::that_speaks(Speaks::Preferred, pools, cluster, index, freshness, client).await
+    }
+
+    /// Finds or opens a connection for a gRPC call.
+    ///
+    /// With `protocol: auto` that is HTTP/2, also without TLS. Some servers take gRPC over HTTP/1.1 and know no HTTP/2; they get
+    /// the connection that any other request gets.
+    ///
+    /// # Errors
+    /// The reason why no connection could be opened.
+    pub async fn for_grpc(
+        pools: &Pools,
+        cluster: &Arc<Cluster>,
+        index: usize,
+        freshness: Freshness,
+        client: Option<&Rc<PeerInfo>>,
+    ) -> Result<Self, ConnectError> {
+        let open = |speaks| Self::that_speaks(speaks, pools, cluster, index, freshness, client);
+        let support = &cluster.endpoints[index].state.http2;
+        if cluster.settings.protocol == Protocol::Auto && !support.is_refused(pools.now()) {
+            match open(Speaks::Http2).await {
+                Err(ConnectError::Protocol(_)) => support.refused(pools.now()),
+                opened => return opened,
+            }
+        }
+        open(Speaks::Preferred).await
     }
 
     /// Finds or opens a connection for an upgrade to `protocol`.

@@ -16,6 +16,7 @@ pub mod gate;
 pub mod group;
 pub mod health;
 pub mod heartbeat;
+mod http2_support;
 pub mod http_client;
 pub mod jwks;
 pub mod kubernetes;

@@ -218,6 +218,10 @@ impl Pools {
         }
     }
 
+    pub(super) fn now(&self) -> Moment {
+        self.inner.tools.wheel.recent()
+    }
+
     /// Returns the pool of an endpoint, with the settings of the present snapshot.
     pub(super) fn of(
         &self,
@@ -533,7 +537,7 @@ impl Pool {
     fn may_share(&self, cluster: &Cluster) -> bool {
         match (self.speaks, cluster.settings.protocol) {
             (Speaks::Http1, _) | (_, Protocol::Http1) => false,
-            (Speaks::Preferred, Protocol::Http2) => true,
+            (Speaks::Http2, _) | (Speaks::Preferred, Protocol::Http2) => true,
             (Speaks::Preferred, Protocol::Auto) => cluster.tls.is_some(),
         }
     }
@@ -568,6 +572,7 @@ impl Pool {
                 entry.used = now;
             } else if now.since(entry.used)
                 >= level.idle_timeout(self.idle_timeout.get().unwrap_or(IDLE_HTTP2))
+                || entry.guard.borrow().endpoint.is_room_wanted()
             {
                 entry.guard.borrow_mut().reason = CloseReason::Idle;
                 return false;

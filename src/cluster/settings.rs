@@ -14,7 +14,7 @@ use bellwether_route::HashKey;
 /// Protocol spoken to endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Protocol {
-    /// The protocol that ALPN selects over TLS, HTTP/1.1 otherwise.
+    /// The protocol that ALPN selects over TLS, HTTP/1.1 otherwise; for gRPC calls HTTP/2, if the endpoint speaks it.
     Auto,
     /// HTTP/1.1.
     Http1,

@@ -65,7 +65,7 @@ object! {
         load_balancing: Sp<LoadBalancing> = "peak_ewma";
         /// keeps each client at one endpoint, with a cookie
         sticky: Sp<Option<Arc<Sticky>>> = "off";
-        /// auto: ALPN with tls, else http1; gRPC needs http2
+        /// auto: what ALPN selects with tls, else http1; gRPC calls get HTTP/2 from endpoints that speak it
         protocol: Sp<UpstreamProtocol> = "auto";
         /// `true` = verify with system roots, name = host
         tls: Sp<Option<Arc<ClusterTls>>> = "off";

@@ -150,10 +150,10 @@ object! {
         max_wait: Sp<Duration> = "10s";
         /// number of waiting requests
         max_requests: Sp<u32> = "1000" in (1, 1_000_000);
-        /// size of all waiting requests together
+        /// size of what is kept of all waiting bodies together
         max_bytes: Sp<Size> = "16MiB";
-        /// larger bodies are refused at once
-        max_body: Sp<Size> = "64KiB";
+        /// larger bodies are refused. Without it any body waits: the proxy keeps up to 64 KiB, and the rest stays with the client
+        max_body: Option<Sp<Size>> = none;
         /// requests stop waiting when a failover takes longer
         max_failover: Sp<Option<Duration>> = "20s";
         /// failovers that begin sooner after the last one are a series; requests wait for the first three only
@@ -180,6 +180,10 @@ object! {
         leader_when: Option<Sp<Many<Condition>>> = none as "{status: \"200-299\"}";
         /// condition for replicas
         replica_when: Option<Sp<Many<Condition>>> = none as "answered, 2xx, and not leader";
+        /// a replica gets no reads if one entry is met; it still counts for `ack`
+        reserved_when: Option<Sp<Many<Condition>>> = none;
+        /// a member that is neither leader nor replica has given up its claim to lead if one entry is met; other answers count as none
+        idle_when: Option<Sp<Many<Condition>>> = none as "the answer has the values that `leader_when` reads";
         /// JSON pointer(s) or `header:NAME`, first present wins; grows with every election; believed only from nodes that claim to lead
         epoch: Option<Sp<Many<Pointer>>> = none;
         /// members with a different value are ignored
@@ -188,10 +192,16 @@ object! {
         fresh_when: Option<Sp<Condition>> = none;
         /// replication position
         position: Option<Sp<Many<Pointer>>> = none;
+        /// the position of a replica counts only if this is met: for systems that report it before the data can be read
+        settled_when: Option<Sp<Condition>> = none;
         /// identifies the history of the data, if replicas can lose writes: changes when a replica is promoted
         timeline: Option<Sp<Many<Pointer>>> = none;
         /// replication lag in milliseconds, if there are no positions
         lag_ms: Option<Sp<Many<Pointer>>> = none;
+        /// when the member last heard from its registry, in seconds since 1970; compared with `Date`, and `max_age` counts from then
+        last_contact: Option<Sp<Many<Pointer>>> = none;
+        /// the leader goes on without its registry if one entry is met, so `last_contact` is ignored
+        alone_when: Option<Sp<Many<Condition>>> = none;
     }
 }
 
@@ -213,6 +223,10 @@ object! {
         /// condition for replicas
         replica_when: Option<Sp<Many<Condition>>> = none as "answered, and not leader";
         /// as in `http`
+        reserved_when: Option<Sp<Many<Condition>>> = none;
+        /// as in `http`
+        idle_when: Option<Sp<Many<Condition>>> = none;
+        /// as in `http`
         epoch: Option<Sp<Many<Pointer>>> = none;
         /// as in `http`
         cluster_id: Option<Sp<Many<Pointer>>> = none;
@@ -220,6 +234,8 @@ object! {
         fresh_when: Option<Sp<Condition>> = none;
         /// as in `http`
         position: Option<Sp<Many<Pointer>>> = none;
+        /// as in `http`
+        settled_when: Option<Sp<Condition>> = none;
         /// as in `http`
         timeline: Option<Sp<Many<Pointer>>> = none;
         /// as in `http`
@@ -244,6 +260,8 @@ object! {
         equals_json: Option<Sp<Pointer>> = none;
         /// the value is the host of this endpoint; ports are ignored
         equals_self: Option<Sp<bool>> = none;
+        /// the value is missing, null, false, 0 or empty; without any comparison it must be none of these
+        is_unset: Option<Sp<bool>> = none;
         /// with equals, in or matches
         header: Option<Sp<HeaderName>> = none;
     }
@@ -329,9 +347,11 @@ object! {
         /// gRPC statuses that are a refusal, such as `failed_precondition`; with `grpc_contains` both must match
         grpc_status: Option<Sp<Many<GrpcStatus>>> = none;
         /// texts in the message or details of a failed gRPC call that make it a refusal
-        grpc_contains: Option<Sp<Many<String>>> = none;
+        grpc_contains: Option<Sp<Many<String>>> = none as "`etcd`: its error";
         /// texts that make a response a refusal, whatever its status, if its body has at most 4 KiB; clients must not be able to place them there
         body_contains: Option<Sp<Many<String>>> = none as "`webdis`: its error";
+        /// the same, for statuses from 500 on only
+        error_contains: Option<Sp<Many<String>>> = none as "`etcd`, `vault`: their errors";
         /// statuses with which a replica refuses a read because it lacks what the client has seen; the read goes to the leader
         behind_status: Option<Sp<Many<StatusRange>>> = none as "`vault`: 412";
         /// `fly-replay` is a refusal, unless it names another app

@@ -206,6 +206,34 @@ impl Replay {
         self.complete().filter(|all| all.len() <= most)
     }
 
+    /// Reads one more piece ahead and keeps it for the attempts, whatever the limit. Returns the number of bytes that are kept.
+    /// Never returns if more than `most` are kept already, if nothing more will come, or if the client waits to be asked.
+    ///
+    /// # Errors
+    /// The reason why the content failed.
+    pub async fn read_ahead(&self, most: u64) -> Result<u64, ContentFailure> {
+        let wants_more = |source: &&Rc<RefCell<ReplaySource>>| {
+            let source = source.borrow();
+            !source.finished && !source.outgrown && source.received <= most && !source.body.awaits_continue()
+        };
+        let Some(source) = self.source.as_ref().filter(wants_more) else {
+            return std::future::pending().await;
+        };
+        let mut reader = ReplayUpload {
+            source: self.source.clone(),
+            next: usize::MAX,
+            trailers_sent: false,
+        };
+        std::future::poll_fn(|task| {
+            let keep = std::mem::replace(&mut source.borrow_mut().keep, usize::MAX);
+            let polled = Pin::new(&mut reader).poll_frame(task);
+            source.borrow_mut().keep = keep;
+            polled.map(drop)
+        })
+        .await;
+        self.failure().map_or_else(|| Ok(self.received()), Err)
+    }
+
     /// Reason why the client's content failed, if it did.
     pub fn failure(&self) -> Option<ContentFailure> {
         self.source.as_ref().and_then(|source| source.borrow().failed)

@@ -8,7 +8,7 @@
 use std::fmt;
 use std::fs;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener as StdTcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener as StdTcpListener, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener as StdUnixListener, UnixStream as StdUnixStream};
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -132,6 +133,28 @@ pub async fn connect(address: &SocketAddress, options: &ConnectOptions) -> io::R
         }
         SocketAddress::Unix(path) => Ok(UnixStream::connect(path).await?.into()),
     }
+}
+
+/// True if [`connect`] failed because this process or its machine is out of descriptors, ports or memory, which says nothing
+/// about the peer.
+pub fn is_shortage(error: &io::Error, peer: &SocketAddress) -> bool {
+    match Errno::from_io_error(error) {
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM) => true,
+        // Also the error for a peer that no local address can reach, such as `::1` where IPv6 is off.
+        Some(Errno::ADDRNOTAVAIL) => peer.ip().is_some_and(has_source_address),
+        _ => false,
+    }
+}
+
+/// True if the kernel has a local address from which to reach `peer`. Connecting a UDP socket sends nothing.
+fn has_source_address(peer: SocketAddr) -> bool {
+    let any = match peer {
+        SocketAddr::V4(_) => SocketAddr::from(([0; 4], 0)),
+        SocketAddr::V6(_) => SocketAddr::from(([0_u8; 16], 0)),
+    };
+    UdpSocket::bind(any)
+        .and_then(|socket| socket.connect(peer))
+        .is_ok()
 }
 
 /// Listening socket that belongs to no runtime yet; it can be sent to the worker that will accept from it.
@@ -539,6 +562,23 @@ mod tests {
 
     fn local(port: u16) -> SocketAddress {
         SocketAddr::from(([127, 0, 0, 1], port)).into()
+    }
+
+    #[test]
+    fn a_shortage_is_told_from_a_failure_of_the_peer() {
+        for errno in [
+            Errno::MFILE,
+            Errno::NFILE,
+            Errno::NOBUFS,
+            Errno::NOMEM,
+            Errno::ADDRNOTAVAIL,
+        ] {
+            assert!(is_shortage(&errno.into(), &local(1)), "{errno}");
+        }
+        assert!(!is_shortage(&Errno::CONNREFUSED.into(), &local(1)));
+        // Without a zone no local address reaches it.
+        let link_local: SocketAddr = "[fe80::1]:1".parse().unwrap();
+        assert!(!is_shortage(&Errno::ADDRNOTAVAIL.into(), &link_local.into()));
     }
 
     fn port(bound: &BoundSocket) -> u16 {

@@ -212,7 +212,10 @@ fn idle_connection(
         return None;
     }
     let client = call.cluster.settings.proxy_protocol.map(|_| &*cx.peer);
-    Checkout::idle(&cx.worker.pools, call.cluster, index, client)
+    match cx.is_grpc {
+        true => Checkout::idle_for_grpc(&cx.worker.pools, call.cluster, index, client),
+        false => Checkout::idle(&cx.worker.pools, call.cluster, index, client),
+    }
 }
 
 /// Waits for a connection to the endpoint, unless a time limit is reached.
@@ -232,6 +235,16 @@ async fn check_out(
         .then(|| Rc::clone(&cx.peer));
     let checkout = async {
         match call.request.upgrade {
+            None if cx.is_grpc => {
+                Box::pin(Checkout::for_grpc(
+                    pools,
+                    cluster,
+                    index,
+                    freshness,
+                    client.as_ref(),
+                ))
+                .await
+            }
             None => Checkout::open(pools, cluster, index, freshness, client.as_ref()).await,
             Some(protocol) => {
                 let client = client.as_ref();

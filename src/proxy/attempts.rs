@@ -573,6 +573,7 @@ impl<'a> Forwarding<'a> {
         };
         if let Some(group_request) = &mut self.group_request
             && trigger == RetryTrigger::Connect
+            && failed.ending != Ending::NotAsked
         {
             group_request.unreachable(cx, self.cluster, index, self.sent_at);
         }

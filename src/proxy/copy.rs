@@ -102,9 +102,11 @@ impl Copied {
         when: Option<&FailureWhen>,
     ) -> Option<CopyResult> {
         let started = worker.tools.wheel.recent();
-        let checkout = Checkout::open(&worker.pools, cluster, index, Freshness::Any, None)
-            .await
-            .ok()?;
+        let checkout = match grpc::is_grpc(&self.headers) {
+            true => Checkout::for_grpc(&worker.pools, cluster, index, Freshness::Any, None).await,
+            false => Checkout::open(&worker.pools, cluster, index, Freshness::Any, None).await,
+        };
+        let checkout = checkout.ok()?;
         let outgoing = OutgoingRequest {
             method: &self.method,
             target: self.target.as_bytes(),

@@ -28,6 +28,7 @@ use bellwether_cluster::group::queue::{LeaderQueue, Pass};
 use bellwether_cluster::group::sessions::{SessionTerms, Store};
 use bellwether_cluster::group::{GroupSnapshot, Leadership, question};
 use bellwether_headers::{HeaderFlags, Headers};
+use bellwether_message::operation::may_return_bare_value;
 use bellwether_message::session;
 use bellwether_net::wheel::Wheel;
 use bellwether_route::combined_hash;
@@ -58,6 +59,10 @@ pub(super) struct GroupRequest {
     pub(super) is_reset: bool,
     /// The client asked for linearizable reads, which this cluster cannot guarantee.
     pub(super) is_short: bool,
+    /// A response that looks like an error of Redis may be a stored value.
+    pub(super) may_return_value: bool,
+    /// The present response is either a refusal or such a value.
+    pub(super) is_ambiguous: bool,
     /// The right to a response of the leader instead of a replica's.
     fallback: Option<Spent>,
     /// The right to go to the leader after waiting for it.
@@ -92,12 +97,7 @@ impl GroupRequest {
             has_waited: false,
             is_degraded: false,
         });
-        let content = match cx.replay.is_empty() {
-            true => Some(0),
-            false => headers
-                .get(header::CONTENT_LENGTH)
-                .and_then(|length| length.as_str()?.parse().ok()),
-        };
+        let content = body_size(cx, headers);
         let has_ours = entered.seen.any(HeaderFlags::OURS);
         let mut tokens = session::take(headers, has_ours, &cluster.name);
         let mut policy = leadership.policy(&route.consistency);
@@ -130,6 +130,8 @@ impl GroupRequest {
         let position_in = route.session.as_ref().and_then(|terms| terms.position.clone());
         let position_in = position_in.or_else(|| leadership.answers.clone());
         policy.verifiable = position_in.is_some();
+        let may_return_value = leadership.refusals.reads_redis_errors
+            && may_return_bare_value(&cx.method, target, cx.replay.complete().as_deref());
         let now = cx.worker.tools.wheel.now();
         let deadline = time_limit.map_or(Moment::FAR_FUTURE, |limit| cx.began.plus(limit));
         Ok(Some(Self {
@@ -142,6 +144,8 @@ impl GroupRequest {
             probes: Set::new(),
             is_reset: false,
             is_short,
+            may_return_value,
+            is_ambiguous: false,
             fallback: None,
             pass: None,
         }))
@@ -285,23 +289,29 @@ impl GroupRequest {
         }
         cx.phase.set(Phase::Queue);
         self.pass = None;
-        let waited =
-            LeaderQueue::wait(queue, limits, self.content, self.routing.leader_deadline, wheel).await;
+        let until = self.routing.leader_deadline;
+        let waited = LeaderQueue::wait(queue, limits, self.content, &cx.replay, until, wheel).await;
         let result = waited
             .as_ref()
             .map_or_else(|why| (*why).into(), |_| LeaderWait::Sent);
         let length = wheel.now().since(now);
         cluster.metrics.leader_awaited(worker.id, result, length);
+        if let Some(failure) = cx.replay.failure() {
+            return Err(failure.reason());
+        }
+        let is_whole = self
+            .content
+            .map_or_else(|| cx.replay.is_complete(), |size| size <= limits.max_body);
         match waited {
-            Ok(pass) => {
-                self.pass = pass;
-                Ok(())
-            }
+            // The response to a stream or a long upload may take any time, and the others must not wait for it.
+            Ok(Some(pass)) if !is_whole => pass.skip(),
+            Ok(pass) => self.pass = pass,
             Err(why) => {
                 cx.refusal.detail = Some(format!("held for a leader: {}", why.name()).into());
-                Err(refuse(cx, snapshot, reason, wheel.now()))
+                return Err(refuse(cx, snapshot, reason, wheel.now()));
             }
         }
+        Ok(())
     }
 
     /// True if an attempt at this endpoint may still be sent. Call it right before sending.
@@ -355,6 +365,14 @@ impl GroupRequest {
     pub(super) fn mark_reset(&mut self, cx: &RequestCx, cluster: &Cluster) {
         cluster.metrics.session_token(cx.worker.id, SessionToken::Lost);
         self.is_reset = true;
+    }
+}
+
+/// Size of the request's body, if it is known.
+fn body_size(cx: &RequestCx, headers: &Headers) -> Option<u64> {
+    match cx.replay.is_empty() {
+        true => Some(0),
+        false => headers.get(header::CONTENT_LENGTH)?.as_str()?.parse().ok(),
     }
 }
 

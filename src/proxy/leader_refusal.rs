@@ -34,7 +34,7 @@ impl GroupRequest {
 
     /// Reads a refusal for which another member is asked; none if the response goes to the client.
     pub(super) async fn refusal(
-        &self,
+        &mut self,
         cx: &RequestCx,
         route: &Route,
         cluster: &Cluster,
@@ -55,7 +55,12 @@ impl GroupRequest {
             content: content.as_deref().unwrap_or_default(),
             trailers: rest.first_trailers(),
         };
-        let refusal = refusals.read(answer, index, &cluster.endpoints)?;
+        let looks_read_only = refusals.looks_read_only(answer.content);
+        self.is_ambiguous = looks_read_only && self.may_return_value;
+        let refusal = match looks_read_only && !self.may_return_value {
+            true => MemberRefusal::NotLeader(None),
+            false => refusals.read(answer, index, &cluster.endpoints)?,
+        };
         let now = cx.worker.tools.wheel.now();
         let is_followed = match refusal {
             MemberRefusal::NotLeader(_) => {

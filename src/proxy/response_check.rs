@@ -89,6 +89,10 @@ impl GroupRequest {
         leader: Leader,
         response: &mut UpstreamResponse,
     ) -> ResponseCheck {
+        // A member that still leads has not refused. With any other it stays open, so this is neither repeated nor a success.
+        if self.is_ambiguous && !self.still_leads(cx, &leader).await {
+            return ResponseCheck::Fail(Reason::LeaderChanged, Some(WriteOutcome::Unknown));
+        }
         if let Some(lost) = self.lost_with(&leader) {
             return lost;
         }
@@ -130,6 +134,13 @@ impl GroupRequest {
             }
         }
         ResponseCheck::Pass
+    }
+
+    /// Asks the leader for its state once more; true if it responds, and still leads.
+    async fn still_leads(&self, cx: &RequestCx, leader: &Leader) -> bool {
+        let has_responded = self.ask_position(cx, leader.member).await.is_some();
+        let view = &self.leadership.group.snapshot().view;
+        has_responded && view.is_led_by(leader, cx.worker.tools.wheel.now())
     }
 
     /// Fails a write that a former leader has acknowledged: what only that one has is lost.

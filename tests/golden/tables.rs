@@ -271,7 +271,8 @@ fn every_job_of_another_proxy_is_answered_with_yaml_that_compiles() {
 const UNSEEN: &[&str] = &[
     // Valid or effective only with a second key, or with a value that is not among the samples.
     "cluster.tls.cert", "cluster.tls.key", "condition.equals", "condition.equals_json", "condition.equals_self",
-    "condition.in", "condition.matches", "consistency.max_staleness", "consistency.session", "fleet.raft.address",
+    "condition.in", "condition.is_unset", "condition.matches",
+    "consistency.max_staleness", "consistency.session", "fleet.raft.address",
     "fleet.raft.file", "fleet.raft.name", "fleet.raft.peers", "leader.elect", "leader.etcd_key.password",
     "leader.etcd_key.user", "leader.grpc.request", "leader.password", "leader.redis_lease.user", "leader.static",
     "leader.user", "operation.grpc.descriptor_set", "rewrite.regex.pattern", "route.split_key",

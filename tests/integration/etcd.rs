@@ -111,7 +111,7 @@ async fn the_leader_of_etcd_is_found_and_written_to() {
     let address = proxy.listener("web");
     let answer = put(address, "name", "bellwether").await;
     assert_eq!(answer.status, 200, "{answer:?}");
-    let leads = etcd.addresses()[etcd.leader().await.expect("a leader")].to_string();
+    let leads = etcd.addresses()[etcd.next_leader().await].to_string();
     assert_eq!(leader(&proxy).await, Some(leads.clone()));
     // Reads are answered by the others.
     eventually_async("a follower has it", || async {
@@ -127,13 +127,59 @@ async fn the_leader_of_etcd_is_found_and_written_to() {
     assert_eq!(get(proxy.listener("web"), "/version").await.status, 200);
 }
 
+/// Output of `etcdctl` through the proxy.
+async fn etcdctl(proxy: &Proxy, arguments: &[&str]) -> String {
+    let mut command = std::process::Command::new("etcdctl");
+    command
+        .env("ETCDCTL_API", "3")
+        .arg(format!("--endpoints={}", proxy.web()))
+        .args(["--dial-timeout=30s", "--command-timeout=30s"])
+        .args(arguments);
+    let output = tokio::task::spawn_blocking(move || command.output())
+        .await
+        .expect("no panic");
+    let output = output.expect("this test needs etcdctl: apt-get install etcd-client");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcdctl_shares_a_port_with_the_json_gateway_and_its_writes_are_held() {
+    let etcd = Etcd::alone().await;
+    let proxy = in_front_of(&etcd).await;
+    assert_eq!(put(proxy.web(), "by", "json").await.status, 200);
+    assert_eq!(etcdctl(&proxy, &["get", "by"]).await, "by\njson");
+
+    let paused = proxy
+        .admin_post("/api/v1/leaders/etcd/pause", r#"{"max":"50s"}"#)
+        .await;
+    assert_eq!(paused.status, 200, "{paused:?}");
+    let resume = async {
+        eventually_async("the write waits", || async {
+            proxy.admin_get("/api/v1/leaders/etcd").await.json()["hold"]["waiting"] == 1
+        })
+        .await;
+        proxy.admin_post("/api/v1/leaders/etcd/resume", "").await;
+    };
+    let (said, ()) = tokio::join!(etcdctl(&proxy, &["put", "by", "grpc"]), resume);
+    assert_eq!(said, "OK");
+    assert_eq!(
+        value(&range(proxy.web(), "by", false).await).as_deref(),
+        Some("grpc")
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_survive_the_death_of_the_leader_of_etcd() {
     let etcd = Etcd::start().await;
     let proxy = in_front_of(&etcd).await;
     let writers = Writers::start(&proxy, 4);
     writers.more(40).await;
-    let dies = etcd.leader().await.expect("a leader");
+    let dies = etcd.next_leader().await;
     etcd.signal(dies, Signal::KILL);
     // Beyond what was under way.
     writers.more(60).await;
@@ -150,7 +196,7 @@ async fn leadership_01_a_leader_of_etcd_that_wakes_up_gets_no_writes() {
     let proxy = in_front_of(&etcd).await;
     let writers = Writers::start(&proxy, 4);
     writers.more(40).await;
-    let sleeps = etcd.leader().await.expect("a leader");
+    let sleeps = etcd.next_leader().await;
     let slept = etcd.addresses()[sleeps].to_string();
     etcd.signal(sleeps, Signal::STOP);
     eventually_async("another one leads", || async {
@@ -345,7 +391,7 @@ async fn history(level: &str, are_serializable: bool) -> History {
     let (first, second) = (reading_at(&etcd, level).await, reading_at(&etcd, level).await);
     let clients = Clients::start(&[&first, &second], are_serializable);
     clients.more(300).await;
-    let sleeps = etcd.leader().await.expect("a leader");
+    let sleeps = etcd.next_leader().await;
     etcd.signal(sleeps, Signal::STOP);
     let slept = etcd.addresses()[sleeps].to_string();
     eventually_async("another one leads", || async {
@@ -355,7 +401,7 @@ async fn history(level: &str, are_serializable: bool) -> History {
     clients.more(100).await;
     etcd.signal(sleeps, Signal::CONT);
     clients.more(300).await;
-    let dies = etcd.leader().await.expect("a leader");
+    let dies = etcd.next_leader().await;
     etcd.signal(dies, Signal::KILL);
     clients.more(300).await;
     clients.stop().await

@@ -3,14 +3,16 @@
 
 use bytes::Bytes;
 use http::Request as HttpRequest;
+use tokio::io::AsyncReadExt;
 use tokio_stream::StreamExt;
 use tonic::{Code, Request};
 
 use crate::support::grpc::{GrpcClient, GrpcUpstream, all, say};
 use crate::support::h2::{H2, H2Upstream, collect};
-use crate::support::proxy::{Proxy, proxy, with};
+use crate::support::pki::Authority;
+use crate::support::proxy::{Proxy, proxy, to, with};
 use crate::support::upstream::Upstream;
-use crate::support::{eventually, soon};
+use crate::support::{eventually, soon, tls};
 
 const HTTP2: &str = "    protocol: http2\n";
 
@@ -407,4 +409,76 @@ async fn http_2_has_no_switch_of_protocols() {
     crate::support::client::get(proxy.web(), "/")
         .await
         .is_refusal(502, "upstream_protocol");
+}
+
+#[tokio::test]
+async fn calls_need_no_protocol_in_the_configuration() {
+    let upstream = GrpcUpstream::start();
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let mut client = GrpcClient::connect(proxy.web()).await;
+    for number in 0..3 {
+        let answer = client.one("/test.Echo/One", Request::new(say("", number))).await;
+        assert_eq!(answer.expect("a success").into_inner().number, number);
+    }
+    assert_eq!(upstream.calls(), 3);
+}
+
+#[tokio::test]
+async fn calls_get_http_2_from_a_server_that_prefers_http_1() {
+    let mut authority = Authority::new("ca");
+    let identity = authority.issue("server", &["app.internal"]);
+    let server = tls::server(&identity, None, &["http/1.1", "h2"]);
+    let upstream = H2Upstream::with_tls(Some(server), crate::support::h2::echo);
+    let cluster = format!(
+        "    tls: {{ server_name: app.internal, ca: {} }}\n",
+        authority.ca().display()
+    );
+    let proxy = proxy(&with("", &cluster, &[upstream.address()])).await;
+    let mut client = H2::connect(proxy.web()).await;
+    client.ask(post("application/grpc")).await;
+    assert_eq!((upstream.connections(), upstream.requests()), (1, 1));
+}
+
+fn post(content_type: &str) -> HttpRequest<&'static [u8]> {
+    let request = HttpRequest::post("http://test.example/a.B/C").header("content-type", content_type);
+    request.body(&b"\0\0\0\0\0"[..]).expect("a request")
+}
+
+/// A server of HTTP/1.1 that sends these bytes in reply to the preface of HTTP/2, and closes.
+fn without_http_2(reply: &'static str) -> Upstream {
+    Upstream::each(move |mut peer| async move {
+        let mut start = [0; 3];
+        peer.reader.io.peek(&mut start).await?;
+        if &start == b"PRI" {
+            peer.reader.io.read_exact(&mut [0; 24]).await?;
+            return peer.send(reply.as_bytes()).await;
+        }
+        while let Some(request) = peer.request().await? {
+            peer.answer(&request, 200, "grpc-status: 0\r\n", b"over HTTP/1.1")
+                .await?;
+        }
+        Ok(())
+    })
+}
+
+#[tokio::test]
+async fn a_server_without_http_2_gets_each_call_once_over_http_1() {
+    for reply in ["HTTP/1.1 505 No\r\n\r\n", ""] {
+        let upstream = without_http_2(reply);
+        let proxy = proxy(&with("    retry: off\n", "", &[upstream.address()])).await;
+        let mut client = H2::connect(proxy.web()).await;
+        for _ in 0..3 {
+            assert_eq!(client.ask(post("application/grpc")).await.text(), "over HTTP/1.1");
+        }
+        assert_eq!((upstream.requests(), upstream.connections()), (3, 2), "{reply}");
+    }
+}
+
+#[tokio::test]
+async fn grpc_web_stays_with_http_1() {
+    let upstream = without_http_2("");
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let mut client = H2::connect(proxy.web()).await;
+    assert_eq!(client.ask(post("application/grpc-web+proto")).await.status, 200);
+    assert_eq!(upstream.connections(), 1);
 }

@@ -42,6 +42,7 @@ mod h1;
 mod h2;
 mod health;
 mod health_http2;
+mod hold;
 mod hostile;
 mod hygiene;
 mod kubernetes;

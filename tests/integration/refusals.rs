@@ -50,6 +50,14 @@ impl Member {
                         peer.answer(&request, 200, "", status.as_bytes()).await?;
                         continue;
                     }
+                    if request.target == "/ROLE" {
+                        let role = match act.leads {
+                            Some(_) => r#"{"ROLE":["master",7,[]]}"#,
+                            None => r#"{"ROLE":["slave","10.0.0.1",6379,"connected",7]}"#,
+                        };
+                        peer.answer(&request, 200, "", role.as_bytes()).await?;
+                        continue;
+                    }
                     match act.refuses {
                         Some((status, fields, content)) => {
                             if act.gives_way {
@@ -93,7 +101,7 @@ impl Member {
         let received = self.upstream.received();
         received
             .iter()
-            .filter(|request| request.target != "/status")
+            .filter(|request| !["/status", "/ROLE"].contains(&request.target.as_str()))
             .count()
     }
 }
@@ -158,6 +166,55 @@ async fn leadership_20_a_refusal_in_the_content_of_a_200_is_one() {
     // Who does not look passes it on as a success.
     let (answer, served) = refused_with("{}", 200, "", READONLY).await;
     assert_eq!((answer.text(), served.len()), (READONLY.to_owned(), 0));
+}
+
+/// The same error in the other formats of webdis.
+const BARE_READONLY: &str = "-READONLY You can't write against a read only replica.";
+
+/// Sends a command to a webdis that responds with [`BARE_READONLY`], and is a replica from then on if it `gives_way`. Returns
+/// the response, and the number of commands that the other member has executed.
+async fn with_bare_error(target: &str, gives_way: bool) -> (Answer, usize) {
+    let [old, new] = [Member::new("old"), Member::new("new")];
+    old.leads(1);
+    let proxy = proxy(&format!(
+        "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\nclusters:\n  app:\n    endpoints: [{}, {}]\n    \
+         leader: {{ preset: webdis, interval: 50ms, max_age: 20s, hold: 20s }}\n",
+        old.upstream.address(),
+        new.upstream.address()
+    ))
+    .await;
+    leader_is(&proxy, &old).await;
+    old.act.send_modify(|act| act.gives_way = gives_way);
+    old.refuses(200, "", BARE_READONLY);
+    let (answer, ()) = tokio::join!(get(proxy.web(), target), async {
+        if gives_way {
+            eventually("it has given way", || old.act.borrow().leads.is_none()).await;
+            new.leads(2);
+        }
+    });
+    assert_eq!(old.asked(), 1);
+    (answer, new.served().len())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_of_webdis_is_one_in_every_format() {
+    for target in ["/SET/a/b.txt", "/LPOP/jobs.raw"] {
+        let (answer, executed) = with_bare_error(target, true).await;
+        assert_eq!((answer.text().as_str(), executed), ("new", 1), "{target}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stored_value_that_looks_like_a_refusal_never_repeats_a_write() {
+    let (answer, executed) = with_bare_error("/LPOP/jobs.txt", false).await;
+    assert_eq!((answer.text().as_str(), executed), (BARE_READONLY, 0));
+    // From a member that no longer leads it may be either.
+    let (answer, executed) = with_bare_error("/LPOP/jobs.txt", true).await;
+    answer.is_refusal(502, "leader_changed");
+    assert_eq!(
+        (answer.fields.get("x-bellwether-outcome"), executed),
+        (Some("unknown"), 0)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,6 +9,9 @@
 //! growth has no end: a slow leader would otherwise get fewer requests than arrive, and the queue would never become
 //! empty.
 //!
+//! A body need not fit into memory, nor have a known size: the proxy keeps its beginning, and the rest stays with the
+//! client. A body of unknown size counts as it arrives ([`Hold::grow`]).
+//!
 //! An operator may hold a group on purpose ([`Hold::pause`]): writes wait, running ones finish, the leader is moved, and
 //! no client sees an error.
 //!
@@ -16,8 +19,8 @@
 //! request that continues ([`Hold::went`]) or gives up ([`Hold::left`]). With [`Mode::Observe`] no request waits, and
 //! those that would have waited are counted.
 //!
-//! Invariants: waiting requests and their bytes never exceed the limits; before the canary has succeeded at most one is
-//! on its way.
+//! Invariants: waiting requests and their bytes never exceed the limits; before the canary has succeeded at most one
+//! complete request is on its way.
 
 use std::time::Duration;
 
@@ -33,8 +36,10 @@ pub struct HoldLimits {
     pub max_requests: u32,
     /// Largest number of bytes of bodies that are kept.
     pub max_bytes: u64,
-    /// Largest body that is kept, in bytes.
+    /// Largest part of a body that is kept, in bytes.
     pub max_body: u64,
+    /// True if a request with a larger body is refused; otherwise it waits, and the rest stays with the client.
+    pub refuses_larger: bool,
     /// Length of a failover after which requests no longer wait for its end; `None` for any length.
     pub max_failover: Option<Duration>,
     /// Time after the end of a failover within which the next one counts as part of a row. Requests wait for only
@@ -53,11 +58,24 @@ impl Default for HoldLimits {
             max_requests: 1000,
             max_bytes: 16 << 20,
             max_body: 64 << 10,
+            refuses_larger: false,
             max_failover: Some(Duration::from_secs(20)),
             min_between: Duration::from_secs(60),
             drain_concurrency: 8,
             drain_ramp: Duration::from_secs(1),
         }
+    }
+}
+
+impl HoldLimits {
+    /// Bytes that a body counts for when its request begins to wait; `size` is none if it is unknown.
+    #[must_use]
+    pub fn kept(&self, size: Option<u64>) -> u64 {
+        size.map_or(0, |size| size.min(self.max_body))
+    }
+
+    const fn refuses(&self, size: u64) -> bool {
+        self.refuses_larger && size > self.max_body
     }
 }
 
@@ -68,7 +86,7 @@ pub enum HoldRefusal {
     BufferFull,
     /// The bodies of waiting requests are too large together.
     BytesFull,
-    /// The body of the request is too large to be kept, or its size is unknown.
+    /// The body of the request is larger than is allowed.
     BodyTooLarge,
     /// The request has waited for the longest allowed time.
     WindowExceeded,
@@ -218,9 +236,10 @@ impl Hold {
             HoldState::Declined => return self.refuse(HoldRefusal::TooRecent),
             HoldState::Holding(since) | HoldState::Canary(since, _) | HoldState::Ramp(since, _) => since,
         };
-        let Some(body) = body.filter(|body| *body <= limits.max_body) else {
+        if body.is_some_and(|size| limits.refuses(size)) {
             return self.refuse(HoldRefusal::BodyTooLarge);
-        };
+        }
+        let body = limits.kept(body);
         let end = match limits.max_failover {
             // The operator who pauses a group sets the time for that.
             Some(most) if !self.is_paused(now) => since.plus(most),
@@ -250,6 +269,22 @@ impl Hold {
         }
     }
 
+    /// Records that a waiting request now keeps `to` bytes of its body instead of `from`.
+    ///
+    /// # Errors
+    /// The limit that this exceeds. The request then has to [leave](Self::left), with `from` bytes.
+    pub fn grow(&mut self, limits: &HoldLimits, from: u64, to: u64) -> Result<(), HoldRefusal> {
+        if limits.refuses(to) {
+            return Err(HoldRefusal::BodyTooLarge);
+        }
+        let bytes = self.bytes.saturating_sub(from).saturating_add(to);
+        if bytes > limits.max_bytes {
+            return Err(HoldRefusal::BytesFull);
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+
     /// Number of waiting requests that may continue now, while `under_way` of those that have continued are still
     /// running.
     #[must_use]
@@ -271,7 +306,7 @@ impl Hold {
     }
 
     /// Records that a waiting request was sent to the leader, with a body of this size. The result of the first one must
-    /// be reported: [`succeeded`](Self::succeeded), or [`failed`](Self::failed) for anything else.
+    /// be reported: [`succeeded`](Self::succeeded), [`skipped`](Self::skipped), or [`failed`](Self::failed) for anything else.
     pub fn went(&mut self, body: u64, now: Moment) {
         self.forget(body);
         self.state = match self.state {
@@ -289,6 +324,14 @@ impl Hold {
             } else {
                 HoldState::Ramp(since, now)
             };
+        }
+    }
+
+    /// Records that a request that has continued will not show soon whether the leader responds: the next one is the canary.
+    pub fn skipped(&mut self, now: Moment) {
+        if let HoldState::Canary(since, CanaryStep::Sent) = self.state {
+            self.state = HoldState::Canary(since, CanaryStep::Waiting);
+            self.settle(now);
         }
     }
 
@@ -406,6 +449,7 @@ mod tests {
             max_requests: 3,
             max_bytes: 100,
             max_body: 60,
+            refuses_larger: true,
             ..HoldLimits::default()
         }
     }
@@ -441,14 +485,52 @@ mod tests {
     }
 
     #[test]
+    fn a_body_of_unknown_size_counts_as_it_arrives() {
+        let mut hold = holding();
+        come(&mut hold, 50, 0);
+        let unknown = hold.admit(&limits(), Mode::Enforce, None, at(0));
+        assert!(matches!(unknown, HoldDecision::Wait(..)));
+        assert_eq!(hold.grow(&limits(), 0, 30), Ok(()));
+        assert_eq!(hold.grow(&limits(), 30, 50), Ok(()));
+        assert_eq!(hold.grow(&limits(), 50, 51), Err(HoldRefusal::BytesFull));
+        assert_eq!(hold.grow(&limits(), 50, 61), Err(HoldRefusal::BodyTooLarge));
+        assert_eq!(hold.bytes(), 100);
+    }
+
+    #[test]
+    fn a_large_body_counts_with_the_part_that_is_kept() {
+        let limits = HoldLimits {
+            refuses_larger: false,
+            ..limits()
+        };
+        let mut hold = holding();
+        let large = hold.admit(&limits, Mode::Enforce, Some(1 << 30), at(0));
+        assert!(matches!(large, HoldDecision::Wait(..)));
+        assert_eq!(hold.bytes(), 60);
+    }
+
+    #[test]
+    fn a_skipped_canary_makes_room_for_one_other() {
+        let mut hold = holding();
+        for _ in 0..3 {
+            come(&mut hold, 0, 0);
+        }
+        hold.leader(at(1));
+        for _ in 0..3 {
+            assert_eq!(hold.release(&limits(), 0, at(5000)), 1);
+            hold.went(0, at(5000));
+            hold.skipped(at(5000));
+        }
+        assert!(!hold.is_holding());
+    }
+
+    #[test]
     fn limits_are_limits() {
         let mut hold = holding();
         assert_eq!(
             come(&mut hold, 61, 0),
             HoldDecision::Refuse(HoldRefusal::BodyTooLarge)
         );
-        let unknown = hold.admit(&limits(), Mode::Enforce, None, at(0));
-        assert_eq!(unknown, HoldDecision::Refuse(HoldRefusal::BodyTooLarge));
         come(&mut hold, 60, 0);
         assert_eq!(
             come(&mut hold, 41, 0),

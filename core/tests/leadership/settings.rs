@@ -115,6 +115,7 @@ impl Settings {
             max_requests: 1 + rng.below(8),
             max_bytes: u64::from(200 + rng.below(400)),
             max_body: 90,
+            refuses_larger: true,
             max_failover: (rng.below(3) > 0).then(|| seconds(10 + rng.below(30))),
             min_between: seconds(rng.below(60)),
             drain_concurrency: 1 + rng.below(4),

@@ -5,7 +5,7 @@
 //! others follow when it has succeeded ([`Pass::succeeded`]).
 //!
 //! Invariants: with a leader and an empty queue a request reads one atomic; a request that leaves while it is released makes
-//! room for the next; a pass that is dropped without [`Pass::succeeded`] has failed.
+//! room for the next; a pass that is dropped without [`Pass::succeeded`] or [`Pass::skip`] has failed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use bellwether_core::{Mode, Moment};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use bellwether_message::replay::{ContentFailure, Replay};
 use bellwether_net::wheel::Wheel;
 
 /// Requests that wait for a leader.
@@ -35,6 +36,15 @@ struct LeaderQueueState {
     last: u64,
 }
 
+impl LeaderQueueState {
+    /// Place of a request in the queue, which is sorted by number; none if it has been released.
+    fn place_of(&self, number: u64) -> Option<usize> {
+        self.waiting
+            .binary_search_by_key(&number, |waiter| waiter.number)
+            .ok()
+    }
+}
+
 #[derive(Debug)]
 struct Waiter {
     number: u64,
@@ -48,7 +58,14 @@ pub struct Pass {
     queue: Arc<LeaderQueue>,
     limits: HoldLimits,
     wheel: Wheel,
-    has_succeeded: bool,
+    result: PassResult,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum PassResult {
+    Succeeded,
+    Skipped,
+    Failed,
 }
 
 /// State of a queue, for people and metrics.
@@ -117,22 +134,23 @@ impl LeaderQueue {
         self.inner.lock().hold.count(why)
     }
 
-    /// Waits until the request may go to the leader. `body` is the size of its body, if known. Returns at once, without a
-    /// pass, if there is a leader and no other request waits.
+    /// Waits until the request may go to the leader. Returns at once, without a pass, if there is a leader and no other
+    /// request waits. `size` is that of the body, if known; if not, the beginning of `body` is read meanwhile.
     ///
     /// # Errors
     /// Reason why the request did not wait, or gave up. Dropping the future leaves the queue.
     pub async fn wait(
         this: &Arc<Self>,
         limits: &HoldLimits,
-        body: Option<u64>,
+        size: Option<u64>,
+        body: &Replay,
         until: Moment,
         wheel: &Wheel,
     ) -> Result<Option<Pass>, HoldRefusal> {
         let now = wheel.now();
         let (standing, end, why) = {
             let mut inner = this.inner.lock();
-            match inner.hold.admit(limits, Mode::Enforce, body, now) {
+            match inner.hold.admit(limits, Mode::Enforce, size, now) {
                 HoldDecision::Go => return Ok(None),
                 HoldDecision::Refuse(why) => return Err(why),
                 // Only with `Mode::Observe`.
@@ -140,13 +158,13 @@ impl LeaderQueue {
                 HoldDecision::Wait(end, why) => {
                     let (go, told) = oneshot::channel();
                     inner.last += 1;
-                    let (number, body) = (inner.last, body.unwrap_or(0));
+                    let number = inner.last;
+                    let body = limits.kept(size);
                     inner.waiting.push_back(Waiter { number, body, go });
                     this.release(&mut inner, limits, now);
                     let standing = Stand {
                         queue: Arc::clone(this),
                         number,
-                        body,
                         told: Some(told),
                         why: HoldRefusal::ClientGone,
                     };
@@ -163,22 +181,25 @@ impl LeaderQueue {
         let Some(mut told) = standing.told.take() else {
             return Err(why);
         };
-        let is_told = tokio::select! {
+        let why = tokio::select! {
             biased;
-            told = &mut told => told.is_ok(),
-            () = wheel.sleep_until(end) => false,
+            told = &mut told => told.err().map(|_| why),
+            () = wheel.sleep_until(end) => Some(why),
+            why = standing.read_ahead(body, limits), if size.is_none() => Some(why),
         };
-        if is_told || told.try_recv().is_ok() {
-            standing.number = 0;
-            return Ok(Some(Pass {
-                queue: Arc::clone(this),
-                limits: *limits,
-                wheel: wheel.clone(),
-                has_succeeded: false,
-            }));
+        if let Some(why) = why
+            && told.try_recv().is_err()
+        {
+            standing.why = why;
+            return Err(why);
         }
-        standing.why = why;
-        Err(why)
+        standing.number = 0;
+        Ok(Some(Pass {
+            queue: Arc::clone(this),
+            limits: *limits,
+            wheel: wheel.clone(),
+            result: PassResult::Failed,
+        }))
     }
 
     /// Releases the requests that may go.
@@ -210,9 +231,35 @@ struct Stand {
     queue: Arc<LeaderQueue>,
     /// 0 after the request has left the queue.
     number: u64,
-    body: u64,
     told: Option<oneshot::Receiver<()>>,
     why: HoldRefusal,
+}
+
+impl Stand {
+    /// Reads the beginning of a body and counts it. Returns only if the request cannot go on waiting.
+    async fn read_ahead(&self, body: &Replay, limits: &HoldLimits) -> HoldRefusal {
+        let mut kept = body.received();
+        loop {
+            if let Err(why) = self.grow(kept, limits) {
+                return why;
+            }
+            match body.read_ahead(limits.max_body).await {
+                Ok(more) => kept = more,
+                Err(ContentFailure::TooLarge) => return HoldRefusal::BodyTooLarge,
+                Err(ContentFailure::Gone | ContentFailure::Malformed) => return HoldRefusal::ClientGone,
+            }
+        }
+    }
+
+    fn grow(&self, kept: u64, limits: &HoldLimits) -> Result<(), HoldRefusal> {
+        let inner = &mut *self.queue.inner.lock();
+        if let Some(place) = inner.place_of(self.number) {
+            let waiter = &mut inner.waiting[place];
+            inner.hold.grow(limits, waiter.body, kept)?;
+            waiter.body = kept;
+        }
+        Ok(())
+    }
 }
 
 impl Drop for Stand {
@@ -221,16 +268,10 @@ impl Drop for Stand {
             return;
         }
         let mut inner = self.queue.inner.lock();
-        let place = inner
-            .waiting
-            .iter()
-            .position(|waiter| waiter.number == self.number);
+        let place = inner.place_of(self.number);
         // A request that was released at this moment is no longer in the queue, and has no pass either.
-        match place {
-            Some(place) => {
-                inner.waiting.remove(place);
-                inner.hold.left(self.body, self.why);
-            }
+        match place.and_then(|place| inner.waiting.remove(place)) {
+            Some(waiter) => inner.hold.left(waiter.body, self.why),
             None => {
                 inner.under_way = inner.under_way.saturating_sub(1);
                 inner.hold.failed();
@@ -242,7 +283,12 @@ impl Drop for Stand {
 impl Pass {
     /// Notes that the leader has responded, so that the others may follow.
     pub fn succeeded(mut self) {
-        self.has_succeeded = true;
+        self.result = PassResult::Succeeded;
+    }
+
+    /// Lets the next request go without waiting for the response to this one.
+    pub fn skip(mut self) {
+        self.result = PassResult::Skipped;
     }
 }
 
@@ -251,10 +297,10 @@ impl Drop for Pass {
         let now = self.wheel.now();
         let mut inner = self.queue.inner.lock();
         inner.under_way = inner.under_way.saturating_sub(1);
-        if self.has_succeeded {
-            inner.hold.succeeded(now);
-        } else {
-            inner.hold.failed();
+        match self.result {
+            PassResult::Succeeded => inner.hold.succeeded(now),
+            PassResult::Skipped => inner.hold.skipped(now),
+            PassResult::Failed => inner.hold.failed(),
         }
         self.queue.release(&mut inner, &self.limits, now);
     }

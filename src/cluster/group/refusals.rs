@@ -51,6 +51,8 @@ pub struct Refusals {
     pub texts: Vec<Box<str>>,
     /// Texts in the content of responses from status 500 on that make them refusals.
     pub failures: Vec<Box<str>>,
+    /// True if content may be an error of Redis as it is, as in the output formats of webdis other than JSON.
+    pub reads_redis_errors: bool,
     /// Status codes by which an endpoint reports that it lacks data that the client has seen.
     pub behind: Vec<RangeInclusive<u16>>,
 }
@@ -66,6 +68,7 @@ impl Default for Refusals {
             grpc_texts: Vec::new(),
             texts: Vec::new(),
             failures: Vec::new(),
+            reads_redis_errors: false,
             behind: Vec::new(),
         }
     }
@@ -131,7 +134,7 @@ impl Refusals {
                 false => Needs::Nothing,
             };
         }
-        if self.texts_of(status).next().is_none() && !self.is_replay(headers) {
+        if self.texts_of(status).next().is_none() && !self.reads_redis_errors && !self.is_replay(headers) {
             return Needs::Nothing;
         }
         let length = headers.get(header::CONTENT_LENGTH);
@@ -207,6 +210,12 @@ impl Refusals {
             ));
         }
         is_one_of(&self.behind).then_some(MemberRefusal::Behind)
+    }
+
+    /// True if the content is the error of a read-only Redis, or a stored value with the same bytes. Only the request can tell
+    /// these apart, so [`read`](Self::read) takes neither for a refusal.
+    pub fn looks_read_only(&self, content: &[u8]) -> bool {
+        self.reads_redis_errors && content.starts_with(b"-READONLY ")
     }
 
     const fn looks_at_calls(&self) -> bool {

@@ -207,12 +207,16 @@ pub async fn call(
 
 /// Opens a TCP connection and sends the PROXY header, where the endpoint expects one.
 async fn open(target: &CheckTarget, port: Option<u16>) -> Result<Io, CheckOutcome> {
-    let refused = |error: std::io::Error| CheckOutcome::Refused(error.to_string().into());
+    let address = target.at(port);
+    let refused = |error: std::io::Error| match tcp::is_shortage(&error, &address) {
+        true => CheckOutcome::Shortage(error.to_string().into()),
+        false => CheckOutcome::Refused(error.to_string().into()),
+    };
     let options = ConnectOptions {
         nodelay: true,
         keepalive: None,
     };
-    let mut io = tcp::connect(&target.at(port), &options).await.map_err(refused)?;
+    let mut io = tcp::connect(&address, &options).await.map_err(refused)?;
     // A separate port for checks gets no PROXY header; other load balancers do the same.
     if let Some(version) = target.proxy_protocol.filter(|_| target.is_own(port)) {
         announce(&mut io, version, None).await.map_err(refused)?;

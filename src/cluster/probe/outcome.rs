@@ -19,6 +19,8 @@ pub enum CheckOutcome {
     Broken(Arc<str>),
     /// No result within the timeout.
     Timeout,
+    /// Nothing was sent, because the proxy is out of descriptors, ports or memory.
+    Shortage(Arc<str>),
 }
 
 impl CheckOutcome {
@@ -29,6 +31,7 @@ impl CheckOutcome {
             Self::Unexpected(_) => CheckResult::Failed(CheckFailure::Unfit),
             Self::Refused(_) | Self::Broken(_) => CheckResult::Failed(CheckFailure::Refused),
             Self::Timeout => CheckResult::Failed(CheckFailure::TimedOut),
+            Self::Shortage(_) => CheckResult::Cancelled,
         }
     }
 }
@@ -37,7 +40,9 @@ impl fmt::Display for CheckOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Pass => f.write_str("passed"),
-            Self::Unexpected(what) | Self::Broken(what) | Self::Refused(what) => f.write_str(what),
+            Self::Unexpected(what) | Self::Broken(what) | Self::Refused(what) | Self::Shortage(what) => {
+                f.write_str(what)
+            }
             Self::Timeout => f.write_str("timeout"),
         }
     }

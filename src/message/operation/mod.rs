@@ -28,6 +28,7 @@ use super::grpc;
 
 pub use bellwether_core::group::Operation;
 pub use descriptors::Idempotency;
+pub use redis::may_return_bare_value;
 
 /// Number of content bytes that are examined; a request with more is a write.
 pub const PEEK: usize = 64 << 10;

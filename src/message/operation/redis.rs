@@ -29,23 +29,73 @@ pub(super) fn webdis(head: &Head<'_>, content: AvailableContent<'_>) -> Option<C
 }
 
 fn is_read(line: &str) -> bool {
-    let mut parts = line.split('/');
-    let first = parts.next().unwrap_or_default();
-    let is_database = first.bytes().all(|byte| byte.is_ascii_digit());
-    let (command, is_last) = match (is_database, parts.next()) {
-        (true, Some(second)) => (second, parts.next().is_none()),
-        (_, second) => (first, second.is_none()),
+    is_among(&READS, command_of(line).0)
+}
+
+/// Splits a line into its command and its arguments.
+fn command_of(line: &str) -> (&str, Option<&str>) {
+    let line = match line.split_once('/') {
+        Some((database, rest)) if database.bytes().all(|byte| byte.is_ascii_digit()) => rest,
+        _ => line,
     };
-    // The last part may end in the format of the response: `/DBSIZE.txt`.
-    let command = match command.split_once('.') {
-        Some((command, _)) if is_last => command,
-        _ => command,
-    };
+    match line.split_once('/') {
+        Some((command, arguments)) => (command, Some(arguments)),
+        // The last part may end in the format of the response: `/DBSIZE.txt`.
+        None => (line.split('.').next().unwrap_or(line), None),
+    }
+}
+
+fn is_among(sorted: &[&str], command: &str) -> bool {
     let command = || command.bytes().map(|byte| byte.to_ascii_uppercase());
-    READS
+    sorted
         .binary_search_by(|known| known.bytes().cmp(command()))
         .is_ok()
 }
+
+/// True if the response of webdis may begin with a value that a client has stored, as that to `/LPOP/jobs.txt` does. Such a
+/// value can look like an error. `content` is the whole body of the request, if it is at hand.
+pub fn may_return_bare_value(method: &Method, target: &str, content: Option<&[u8]>) -> bool {
+    let line = match *method {
+        Method::POST => content.and_then(|content| std::str::from_utf8(content).ok()),
+        _ => target.strip_prefix('/').and_then(|line| line.split('?').next()),
+    };
+    let Some(line) = line else {
+        return true;
+    };
+    // In the protocol of Redis a value follows its length. `?type=` replaces the format.
+    if line.rsplit_once('.').is_some_and(|(_, format)| format == "raw")
+        && !target.contains('?')
+        && !line.contains('?')
+    {
+        return false;
+    }
+    let (command, arguments) = command_of(line);
+    if !command.eq_ignore_ascii_case("SET") {
+        return !is_among(&WITHOUT_VALUE, command);
+    }
+    // With the option `GET` it returns the old value. The body of a PUT is the last argument.
+    let mut after_key = arguments.unwrap_or_default().split('/').skip(1);
+    let has_value = after_key.next().is_some();
+    let may_be_get = |option: &str| {
+        option.contains('%')
+            || option
+                .get(..3)
+                .is_some_and(|start| start.eq_ignore_ascii_case("GET"))
+    };
+    (has_value && method == Method::PUT) || after_key.any(may_be_get)
+}
+
+/// Commands that write and return only a status, a number or an ID, sorted.
+#[rustfmt::skip]
+const WITHOUT_VALUE: [&str; 57] = [
+    "APPEND", "BITOP", "COPY", "DECR", "DECRBY", "DEL", "EXPIRE", "EXPIREAT", "FLUSHALL", "FLUSHDB",
+    "GEOADD", "HDEL", "HINCRBY", "HINCRBYFLOAT", "HMSET", "HSET", "HSETNX", "INCR", "INCRBY",
+    "INCRBYFLOAT", "LINSERT", "LPUSH", "LPUSHX", "LREM", "LSET", "LTRIM", "MOVE", "MSET", "MSETNX",
+    "PERSIST", "PEXPIRE", "PEXPIREAT", "PFADD", "PFMERGE", "PSETEX", "RENAME", "RENAMENX", "RPUSH",
+    "RPUSHX", "SADD", "SETBIT", "SETEX", "SETNX", "SETRANGE", "SMOVE", "SREM", "UNLINK", "XACK",
+    "XADD", "XDEL", "XTRIM", "ZADD", "ZINCRBY", "ZREM", "ZREMRANGEBYLEX", "ZREMRANGEBYRANK",
+    "ZREMRANGEBYSCORE",
+];
 
 /// Commands that read, sorted. Redis marks them as read-only, or allows them on any replica.
 #[rustfmt::skip]

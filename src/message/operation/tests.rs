@@ -652,6 +652,35 @@ fn webdis_goes_by_command_wherever_that_stands() {
 }
 
 #[test]
+fn only_some_responses_of_webdis_can_begin_with_a_stored_value() {
+    let may = |line: &str, content: &str| {
+        let (method, target) = line.split_once(' ').unwrap();
+        may_return_bare_value(&method.parse().unwrap(), target, Some(content.as_bytes()))
+    };
+    for (line, content) in [
+        ("GET /SET/get/get.txt", ""),
+        ("GET /7/set/a/b/EX/5?type=text/plain", ""),
+        ("GET /ZREMRANGEBYSCORE/a/1/2.html", ""),
+        ("GET /LPOP/a.raw", ""),
+        ("PUT /SET/a.bin", "GET"),
+        ("POST /", "INCR/a.txt"),
+    ] {
+        assert!(!may(line, content), "{line}");
+    }
+    for (line, content) in [
+        ("GET /LPOP/a.txt", ""),
+        ("GET /LPOP/a.raw?type=text/plain", ""),
+        ("GET /SET/a/b/NX/get.txt", ""),
+        ("GET /SET/a/b/%47ET.txt", ""),
+        ("PUT /SET/a/b.txt", "GET"),
+        ("POST /INCR/a", "EVAL/x/0.txt"),
+    ] {
+        assert!(may(line, content), "{line}");
+    }
+    assert!(may_return_bare_value(&http::Method::POST, "/", None));
+}
+
+#[test]
 fn rqlite_goes_by_path_and_then_by_statement() {
     let rules = Rules {
         content: Some(ContentRule::Rqlite),

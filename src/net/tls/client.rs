@@ -79,8 +79,8 @@ struct ClientMaterial {
 enum Offer {
     /// The protocols of the settings.
     Settings,
-    /// HTTP/1.1 alone.
-    Http1,
+    /// One protocol alone.
+    Only(Alpn),
     /// No protocol.
     Nothing,
 }
@@ -166,7 +166,15 @@ impl ClientTls {
     /// # Errors
     /// As [`ClientTls::connect`], and when the upstream does not support HTTP/1.1.
     pub async fn connect_http1(&self, io: Io, host: &str) -> Result<(Io, TlsInfo), HandshakeError> {
-        self.shake_hands(io, host, Offer::Http1).await
+        self.shake_hands(io, host, Offer::Only(Alpn::Http1)).await
+    }
+
+    /// As [`ClientTls::connect`], offering only HTTP/2.
+    ///
+    /// # Errors
+    /// As [`ClientTls::connect`], and when the upstream does not support HTTP/2.
+    pub async fn connect_http2(&self, io: Io, host: &str) -> Result<(Io, TlsInfo), HandshakeError> {
+        self.shake_hands(io, host, Offer::Only(Alpn::Http2)).await
     }
 
     async fn shake_hands(&self, io: Io, host: &str, offer: Offer) -> Result<(Io, TlsInfo), HandshakeError> {
@@ -183,8 +191,8 @@ impl ClientTls {
         let connector = TlsConnector::from(self.live.load().config.clone());
         let connecting = match offer {
             Offer::Settings => connector.connect(name, io),
-            Offer::Http1 => connector
-                .with_alpn(alpn_on_the_wire(&[Alpn::Http1]))
+            Offer::Only(protocol) => connector
+                .with_alpn(alpn_on_the_wire(&[protocol]))
                 .connect(name, io),
             Offer::Nothing => connector.with_alpn(Vec::new()).connect(name, io),
         };

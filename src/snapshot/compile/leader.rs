@@ -201,14 +201,16 @@ fn longest_wait(leader: &Leader) -> Duration {
 }
 
 fn hold(written: &written::Hold) -> HoldLimits {
+    let usual = HoldLimits::default();
     HoldLimits {
         max_wait: written.max_wait.value,
         max_requests: written.max_requests.value,
         max_bytes: written.max_bytes.0,
-        max_body: written.max_body.0,
+        max_body: written.max_body.as_ref().map_or(usual.max_body, |size| size.0),
+        refuses_larger: written.max_body.is_some(),
         max_failover: written.max_failover.value,
         min_between: written.min_between.value,
-        ..HoldLimits::default()
+        ..usual
     }
 }
 
@@ -235,12 +237,17 @@ fn refusals(leader: &Leader, preset: Option<Preset>, cx: &mut CompileContext<'_>
             cx.error("E0309", "a successful call cannot be a refusal", status.span, "");
         }
         refusals.grpc_statuses = statuses.iter().map(|status| status.0).collect();
+        // The texts of a preset must not narrow these.
+        refusals.grpc_texts.clear();
     }
     if let Some(texts) = &written.grpc_contains {
         refusals.grpc_texts = self::texts(texts, cx);
     }
     if let Some(texts) = &written.body_contains {
         refusals.texts = self::texts(texts, cx);
+    }
+    if let Some(texts) = &written.error_contains {
+        refusals.failures = self::texts(texts, cx);
     }
     if let Some(statuses) = &written.behind_status {
         refusals.behind = ranges(statuses);
@@ -405,16 +412,21 @@ fn fields(written: &Map<String>, cx: &mut CompileContext<'_>) -> HeaderMap {
     fields
 }
 
-/// Places of facts in a response, as written. The keys are the same for HTTP and gRPC.
+/// Places of facts in a response, as written. HTTP and gRPC share the keys.
 struct LeaderFacts<'a> {
     leader_when: Option<&'a Many<written::Condition>>,
     replica_when: Option<&'a Many<written::Condition>>,
+    reserved_when: Option<&'a Many<written::Condition>>,
+    idle_when: Option<&'a Many<written::Condition>>,
+    settled_when: Option<&'a Sp<written::Condition>>,
     fresh_when: Option<&'a Sp<written::Condition>>,
     epoch: Option<&'a Many<Pointer>>,
     position: Option<&'a Many<Pointer>>,
     cluster_id: Option<&'a Many<Pointer>>,
     timeline: Option<&'a Many<Pointer>>,
     lag_ms: Option<&'a Many<Pointer>>,
+    last_contact: Option<&'a Many<Pointer>>,
+    alone_when: Option<&'a Many<written::Condition>>,
 }
 
 impl<'a> LeaderFacts<'a> {
@@ -422,12 +434,17 @@ impl<'a> LeaderFacts<'a> {
         Self {
             leader_when: http.leader_when.as_deref(),
             replica_when: http.replica_when.as_deref(),
+            reserved_when: http.reserved_when.as_deref(),
+            idle_when: http.idle_when.as_deref(),
+            settled_when: http.settled_when.as_ref(),
             fresh_when: http.fresh_when.as_ref(),
             epoch: http.epoch.as_deref(),
             position: http.position.as_deref(),
             cluster_id: http.cluster_id.as_deref(),
             timeline: http.timeline.as_deref(),
             lag_ms: http.lag_ms.as_deref(),
+            last_contact: http.last_contact.as_deref(),
+            alone_when: http.alone_when.as_deref(),
         }
     }
 
@@ -435,12 +452,18 @@ impl<'a> LeaderFacts<'a> {
         Self {
             leader_when: grpc.leader_when.as_deref(),
             replica_when: grpc.replica_when.as_deref(),
+            reserved_when: grpc.reserved_when.as_deref(),
+            idle_when: grpc.idle_when.as_deref(),
+            settled_when: grpc.settled_when.as_ref(),
             fresh_when: grpc.fresh_when.as_ref(),
             epoch: grpc.epoch.as_deref(),
             position: grpc.position.as_deref(),
             cluster_id: grpc.cluster_id.as_deref(),
             timeline: grpc.timeline.as_deref(),
             lag_ms: grpc.lag_ms.as_deref(),
+            // A gRPC response has no `Date` to compare with.
+            last_contact: None,
+            alone_when: None,
         }
     }
 }
@@ -452,6 +475,15 @@ fn read_as(reading: &mut AnswerRules, facts: &LeaderFacts<'_>, cx: &mut CompileC
     }
     if let Some(written) = facts.replica_when {
         reading.replica_when = Some(conditions(written, cx));
+    }
+    if let Some(written) = facts.reserved_when {
+        reading.reserved_when = conditions(written, cx);
+    }
+    if let Some(written) = facts.idle_when {
+        reading.idle_when = Some(conditions(written, cx));
+    }
+    if let Some(written) = facts.settled_when {
+        reading.settled_when = condition(written, cx);
     }
     if let Some(written) = facts.fresh_when {
         reading.fresh_when = condition(written, cx);
@@ -478,6 +510,12 @@ fn read_as(reading: &mut AnswerRules, facts: &LeaderFacts<'_>, cx: &mut CompileC
     }
     if let Some(written) = facts.lag_ms {
         reading.lag = places(written, cx);
+    }
+    if let Some(written) = facts.last_contact {
+        reading.seen = places(written, cx);
+    }
+    if let Some(written) = facts.alone_when {
+        reading.alone_when = conditions(written, cx);
     }
 }
 
@@ -565,6 +603,9 @@ fn comparison(written: &written::Condition, cx: &mut CompileContext<'_>) -> Opti
     }
     if let Some(own) = written.equals_self.as_ref().filter(|own| own.value) {
         tests.push((own.key, Test::Own));
+    }
+    if let Some(unset) = &written.is_unset {
+        tests.push((unset.key, if unset.value { Test::Unset } else { Test::Set }));
     }
     let mut tests = tests.into_iter();
     let (test, second) = (tests.next(), tests.next());

@@ -491,6 +491,35 @@ fn a_strong_read_rests_on_what_holds_everywhere_before_anything_else() {
 }
 
 #[test]
+fn the_rules_of_presets_can_be_written_out() {
+    let rules = |leader: &str| {
+        let text = format!("{QUICKSTART}    leader: {leader}\n");
+        let compiled = compiled(&text, &registry(), 1);
+        let cluster = compiled.snapshot.cluster(ClusterId(0)).unwrap();
+        let leadership = cluster.leadership.as_ref().unwrap();
+        let question = leadership.sources.question.clone().unwrap();
+        (question.reading, leadership.refusals.clone())
+    };
+    let (written, refusals) = rules(
+        "{ http: { path: /, settled_when: { json: /Stats/raft/fsm_pending, is_unset: true }, \
+         reserved_when: { json: /tags/noloadbalance }, last_contact: /dcs_last_seen, \
+         alone_when: [{ json: /failsafe_mode_is_active }, { json: /pause }], \
+         idle_when: { json: /store/raft/state, in: [Candidate, Shutdown] } }, \
+         from_responses: { error_contains: '\"raft proposal dropped\"' } }",
+    );
+    let (patroni, _) = rules("patroni");
+    assert_eq!(written.reserved_when, patroni.reserved_when);
+    assert_eq!(written.seen, patroni.seen);
+    assert_eq!(written.alone_when, patroni.alone_when);
+    assert_eq!(written.settled_when, rules("consul").0.settled_when);
+    assert_eq!(written.idle_when, rules("rqlite").0.idle_when);
+    assert_eq!(refusals.failures, rules("etcd").1.failures);
+    // A status that is written counts with any message, although the preset has a text.
+    let (_, refusals) = rules("{ preset: etcd, from_responses: { grpc_status: unavailable } }");
+    assert!(refusals.grpc_texts.is_empty());
+}
+
+#[test]
 fn a_lease_in_redis_has_an_address_and_its_user_a_password() {
     let wrong = |lease: &str| {
         errors(&format!(

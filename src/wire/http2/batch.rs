@@ -15,6 +15,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
 
 use bellwether_net::Io;
 
@@ -40,6 +41,8 @@ struct BatchState {
     unflushed: bool,
     /// Error of the last flush, for the next read.
     failed: Option<io::Error>,
+    /// Gets the first byte that the peer sends.
+    first_byte: Option<oneshot::Sender<u8>>,
 }
 
 impl Batch {
@@ -49,6 +52,7 @@ impl Batch {
             gathered: BytesMut::new(),
             unflushed: false,
             failed: None,
+            first_byte: None,
         };
         Rc::new(Self {
             inner: RefCell::new(inner),
@@ -67,6 +71,13 @@ impl Batch {
                 false
             }
         })
+    }
+
+    /// The first byte that the peer sends; an error if the stream ends before it.
+    pub(super) fn first_byte(&self) -> oneshot::Receiver<u8> {
+        let (sender, receiver) = oneshot::channel();
+        self.inner.borrow_mut().first_byte = Some(sender);
+        receiver
     }
 
     /// Frees the buffer of a connection without streams.
@@ -137,7 +148,13 @@ impl AsyncRead for Batched {
         if let Some(error) = inner.failed.take() {
             return Poll::Ready(Err(error));
         }
-        Pin::new(&mut inner.io).poll_read(cx, buf)
+        let read = ready!(Pin::new(&mut inner.io).poll_read(cx, buf));
+        if let Some(sender) = inner.first_byte.take()
+            && let Some(byte) = buf.filled().first()
+        {
+            let _nobody_waits = sender.send(*byte);
+        }
+        Poll::Ready(read)
     }
 }
 

@@ -55,7 +55,36 @@ struct Http2ConnectionState {
 /// # Errors
 /// The stream failed before the preface was sent.
 pub async fn handshake(io: Io) -> Result<Http2Connection, h2::Error> {
+    start(Batch::new(io)).await
+}
+
+/// Reaction of a peer to the connection preface.
+#[derive(Debug)]
+pub enum PrefaceReply {
+    /// The peer speaks HTTP/2.
+    Http2(Http2Connection),
+    /// The peer replied in another protocol.
+    Other,
+    /// The peer closed the connection without a reply.
+    Closed,
+}
+
+/// Opens a connection to a peer that may not speak HTTP/2. Sends no request, so another protocol can be tried afterwards.
+pub async fn try_handshake(io: Io) -> PrefaceReply {
     let batch = Batch::new(io);
+    let first_byte = batch.first_byte();
+    let Ok(connection) = start(batch).await else {
+        return PrefaceReply::Closed;
+    };
+    match first_byte.await {
+        // A server begins with SETTINGS (RFC 9113 §3.4), whose length is below 65,536. No text begins with a zero.
+        Ok(0) => PrefaceReply::Http2(connection),
+        Ok(_) => PrefaceReply::Other,
+        Err(_closed) => PrefaceReply::Closed,
+    }
+}
+
+async fn start(batch: Rc<Batch>) -> Result<Http2Connection, h2::Error> {
     let (send, mut connection) = h2::client::Builder::new()
         .enable_push(false)
         .initial_window_size(STREAM_WINDOW)

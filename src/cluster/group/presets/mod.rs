@@ -1,6 +1,7 @@
 //! Presets for known systems: the questions to their endpoints, and the places of facts in the answers.
 //!
-//! A preset has only data that could also be written in the configuration; keys that a cluster sets itself have precedence.
+//! The question of a preset and its interpretation could also be written in the configuration; keys that a cluster sets itself
+//! have precedence.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -148,9 +149,10 @@ impl Preset {
                 redirects: vec![301..=301, 307..=308],
                 ..usual
             },
-            // An error of Redis is a 200. A value from a client cannot look like this, because its quotes are escaped.
+            // An error of Redis is a 200. In JSON a value from a client cannot look like one, because its quotes are escaped.
             Self::Webdis => Refusals {
                 texts: vec![r#"[false,"READONLY "#.into()],
+                reads_redis_errors: true,
                 ..usual
             },
             // Each member accepts every request. 421 only means that the host name of the request is not allowed
@@ -159,6 +161,7 @@ impl Preset {
                 statuses: Vec::new(),
                 // The member has no leader to which it could forward the write, or one that is handing over.
                 failures: vec![r#""raft proposal dropped""#.into()],
+                grpc_texts: vec!["raft proposal dropped".into()],
                 ..usual
             },
             Self::Patroni | Self::Consul | Self::Orchestrator => usual,
