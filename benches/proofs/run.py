@@ -100,6 +100,15 @@ CLAIMS = {
         seconds=30.0,
         quick=12.0,
     ),
+    "switchover-etcdctl": Claim(
+        "a planned switchover fails no `etcdctl put`",
+        "etcd ×3, 50 `etcdctl put`/s",
+        "`hold: 1ms`",
+        "etcdctl",
+        (True,),
+        (False,),
+        seconds=30.0,
+    ),
     "switchover-http": Claim(
         "a planned switchover fails no request",
         "HTTP register ×3, RATE requests/s",
@@ -180,7 +189,7 @@ CLAIMS = {
     ),
 }
 NOT_PROVEN = [
-    "A planned switchover of etcd fails nothing without us either: its members pass writes on. So nothing is shown there.",
+    "A planned switchover of etcd fails little without us either: its members pass writes on. What is shown is that the proxy adds no failure.",
     "Linearizability is etcd's; what is shown is that the proxy takes nothing from it.",
     "One machine: clocks agree, and disks do not lose what was synced.",
     "Members that lie about their role, epoch or position.",
