@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 
 use crate::support::client::{Client, get, request};
+use crate::support::group::{config, leader_is, outcome, three};
 use crate::support::h2::H2;
 use crate::support::proxy::{Proxy, proxy, to, with};
 use crate::support::upstream::Upstream;
@@ -215,4 +216,61 @@ async fn a_request_that_has_begun_is_served_while_descriptors_are_short() {
     let first = &mut clients[0];
     first.send(end).await;
     assert_eq!(first.answer().await.status, 200);
+}
+
+/// A connection that the proxy has accepted, without having opened one to an endpoint.
+async fn accepted(proxy: &Proxy) -> Client {
+    let mut client = Client::connect(proxy.web()).await;
+    client.ask("OPTIONS", "/", "max-forwards: 0\r\n", b"").await;
+    client
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_descriptors_requests_are_refused_and_no_endpoint_is_blamed() {
+    let upstreams = [Upstream::named("a"), Upstream::named("b")];
+    let breaker = "    circuit_breaker: { min_requests: 4 }\n";
+    let check = "    health_check: { tcp: true, interval: 20ms, timeout: 10s, unhealthy_threshold: 1 }\n";
+    let proxy = proxy(&with(
+        breaker,
+        check,
+        &upstreams.each_ref().map(Upstream::address),
+    ))
+    .await;
+    let mut client = accepted(&proxy).await;
+    proxy.limit_descriptors(0);
+    for _ in 0..20 {
+        let answer = client.ask("POST", "/", "", b"").await;
+        answer.is_refusal(503, "overload");
+        assert_eq!(outcome(&answer).as_deref(), Some("not-executed"));
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    proxy.limit_descriptors(1000);
+    assert_eq!(client.get("/").await.status, 200);
+    let metrics = proxy.metrics().await;
+    assert_eq!(metrics.sum("bellwether_ejections_total", &[]), 0.0);
+    let checks = |result| metrics.sum("bellwether_health_checks_total", &[("result", result)]);
+    assert_eq!(checks("refused"), 0.0);
+    assert!(checks("cancelled") > 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_descriptors_the_leader_is_not_taken_for_unreachable() {
+    let members = three();
+    members[0].leads(1);
+    let proxy = proxy(&config(&members, "", "")).await;
+    leader_is(&proxy, &members[0]).await;
+    let mut client = accepted(&proxy).await;
+    proxy.limit_descriptors(0);
+    client
+        .ask("POST", "/x", "", b"")
+        .await
+        .is_refusal(503, "overload");
+    proxy.limit_descriptors(1000);
+    assert_eq!(client.ask("POST", "/x", "", b"1").await.text(), "a");
+    eventually("the log has begun", || proxy.stderr().contains("steady")).await;
+    assert!(
+        !proxy.stderr().contains("leader_unreachable"),
+        "{}",
+        proxy.stderr()
+    );
 }

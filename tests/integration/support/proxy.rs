@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
 use super::client::{self, Answer, Client};
 use super::eventually;
@@ -447,7 +447,7 @@ impl Proxy {
     pub(crate) fn limit_descriptors(&self, limit: usize) {
         let limit = Rlimit {
             current: Some(limit as u64),
-            maximum: Some(limit as u64),
+            ..getrlimit(Resource::Nofile)
         };
         prlimit(Some(pid(self.pid())), Resource::Nofile, limit).expect("our child");
     }
