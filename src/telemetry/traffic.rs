@@ -68,7 +68,7 @@ pub(crate) enum SampledCounter {
     Bucket(u8),
     /// Failures with this status; 0 without one.
     Failed(u16),
-    /// Those of them that the proxy ended.
+    /// Failures among `Failed` that the proxy ended.
     FailedFor(Reason),
     /// Further failures, which have no status that says so.
     Lost(Loss),

@@ -96,14 +96,6 @@ fn breaker_open(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Findin
         (false, [(route, _)]) => format!("{name} fails on route {}", route.name),
         (false, _) => format!("{name} fails on {} routes", open.len()),
     };
-    let evidence = match first.failures.values().sum() {
-        0 => format!(": {}", first.report.cause.map_or("", |cause| cause.words())),
-        failed => format!(
-            " after {} ({})",
-            counted(failed, "failure"),
-            kinds(&first.failures)
-        ),
-    };
     let is_noticed = routes
         .iter()
         .any(|route| route.fails() && route.successes_in_row == 0);
@@ -118,11 +110,7 @@ fn breaker_open(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Findin
         Impact::refusing_if(is_noticed || !has_fallback),
         title,
     )
-    .why(format!(
-        "{} Circuit breaker {} opened{evidence}.",
-        troubles(cluster),
-        first.id
-    ))
+    .why(format!("{} {}", troubles(cluster), opening(first)))
     .does(format!("{response}. Lets a test request pass {{until}}."))
     .you(advice(cluster));
     Some(Finding {
@@ -130,6 +118,19 @@ fn breaker_open(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Findin
         until: (first.report.state == BreakerState::Open).then_some(first.report.until),
         ..finding
     })
+}
+
+/// Sentence about the opening of a breaker.
+fn opening(breaker: &BreakerFacts) -> String {
+    let evidence = match breaker.failures.values().sum() {
+        0 => format!(": {}", breaker.report.cause.map_or("", |cause| cause.words())),
+        failed => format!(
+            " after {} ({})",
+            counted(failed, "failure"),
+            kinds(&breaker.failures)
+        ),
+    };
+    format!("Circuit breaker {} opened{evidence}.", breaker.id)
 }
 
 fn down(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
@@ -301,22 +302,6 @@ pub(super) fn endpoints_out(cluster: &ClusterFacts) -> Option<Finding> {
     let troubled: Vec<&EndpointFacts> = cluster.troubled.iter().filter(is_present).collect();
     let due_for = troubled.iter().map(|endpoint| endpoint.test_due_for).max()?;
     let until = troubled.iter().filter_map(|endpoint| endpoint.next_test).min();
-    let verb = if troubled.len() == 1 { "is" } else { "are" };
-    let state = if troubled.iter().all(|endpoint| endpoint.out_since.is_some()) {
-        "out"
-    } else {
-        "failing"
-    };
-    let standby = if cluster.uses_standby {
-        " runs on its standby"
-    } else {
-        ""
-    };
-    let title = format!(
-        "{name}{standby}: {} of {} {verb} {state}",
-        troubled.len(),
-        counted(cluster.endpoints as u64, "endpoint")
-    );
     let does = match (cluster.endpoints.saturating_sub(troubled.len()), until) {
         _ if cluster.is_in_panic => {
             "Is in panic mode: too few endpoints are left to rely on their health.".to_owned()
@@ -333,7 +318,7 @@ pub(super) fn endpoints_out(cluster: &ClusterFacts) -> Option<Finding> {
         ),
         false => (Impact::Covered, does),
     };
-    let mut finding = Finding::new("endpoints_out", name, impact, title)
+    let mut finding = Finding::new("endpoints_out", name, impact, share_out(cluster, &troubled))
         .why(troubles(cluster))
         .does(does)
         .you(advice(cluster))
@@ -354,6 +339,24 @@ pub(super) fn endpoints_out(cluster: &ClusterFacts) -> Option<Finding> {
         endpoint: (troubled.len() == 1).then(|| troubled[0].address.clone()),
         ..finding
     })
+}
+
+/// Title that says how many endpoints are out.
+fn share_out(cluster: &ClusterFacts, troubled: &[&EndpointFacts]) -> String {
+    let verb = if troubled.len() == 1 { "is" } else { "are" };
+    let are_out = troubled.iter().all(|endpoint| endpoint.out_since.is_some());
+    let state = if are_out { "out" } else { "failing" };
+    let standby = if cluster.uses_standby {
+        " runs on its standby"
+    } else {
+        ""
+    };
+    let endpoints = counted(cluster.endpoints as u64, "endpoint");
+    format!(
+        "{}{standby}: {} of {endpoints} {verb} {state}",
+        cluster.name,
+        troubled.len()
+    )
 }
 
 /// Sentence about the endpoints that have trouble; empty if there are none.

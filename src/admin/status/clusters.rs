@@ -1,5 +1,6 @@
 //! Facts about clusters, their endpoints and their leaders.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bellwether_core::Moment;
@@ -88,7 +89,7 @@ pub(super) fn gather(
             leader,
             ..ClusterFacts::default()
         };
-        let mut working_priority = None;
+        let mut working = BTreeSet::new();
         let listed = || cluster.endpoints.iter().filter(|endpoint| !is_drained(endpoint));
         for endpoint in listed() {
             facts.endpoints += 1;
@@ -96,11 +97,7 @@ pub(super) fn gather(
             let has_answered = endpoint.state.last_response.answered_within(RECENT, now);
             facts.succeeds |= has_answered && counts.successes_in_row > 0 && is_used(cluster, endpoint, now);
             let Some(mut troubled) = trouble(endpoint, usage, state.hangs.of_endpoint(endpoint), now) else {
-                working_priority = Some(
-                    endpoint
-                        .priority
-                        .min(working_priority.unwrap_or(endpoint.priority)),
-                );
+                working.insert(endpoint.priority);
                 continue;
             };
             let before = known.get(&endpoint.state.id);
@@ -112,18 +109,16 @@ pub(super) fn gather(
             troubled.test_due_for = now.since(due_since.unwrap_or(now));
             let (what, out_since) = (troubled.trouble.clone(), troubled.out_since);
             if out_since.is_some() || !troubled.is_unconfirmed || usage.has_open_breaker {
-                state.troubles.insert(
-                    endpoint.state.id,
-                    EndpointTrouble {
-                        what,
-                        out_since,
-                        due_since,
-                    },
-                );
+                let shown = EndpointTrouble {
+                    what,
+                    out_since,
+                    due_since,
+                };
+                state.troubles.insert(endpoint.state.id, shown);
             }
             facts.troubled.push(troubled);
         }
-        facts.uses_standby = working_priority > listed().map(|endpoint| endpoint.priority).min();
+        facts.uses_standby = working.first().copied() > listed().map(|endpoint| endpoint.priority).min();
         all.push(facts);
     }
     all
@@ -165,8 +160,14 @@ fn objection(endpoint: &Endpoint) -> Option<(OpinionSource, Ground)> {
     grounds.find(|(_, ground)| matches!(ground.opinion, Opinion::Down | Opinion::Draining))
 }
 
-/// The opinion of a source, in words that can follow the address of the endpoint.
-fn in_words(source: OpinionSource, ground: &Ground) -> String {
+/// The opinion of a source, in words that can follow the address of the endpoint. An ejection is told by the failure
+/// that led to it.
+fn in_words(source: OpinionSource, ground: &Ground, failure: Option<DescribedFailure>) -> String {
+    if let (OpinionSource::Ejection, Some(failure)) = (source, failure)
+        && ground.since.since(failure.at) < STARTING
+    {
+        return failure.what;
+    }
     let words = match source {
         OpinionSource::Check if ground.reason == reason::CHECK_PENDING => {
             return "has not passed its first health check yet".to_owned();
@@ -192,7 +193,7 @@ fn in_words(source: OpinionSource, ground: &Ground) -> String {
 fn ignored_heartbeats(endpoint: &Endpoint) -> Option<String> {
     let mut grounds = endpoint.state.arbiter.grounds().into_iter();
     let (source, ground) = grounds.find(|(_, ground)| ground.reason == reason::HEARTBEAT_KEPT)?;
-    Some(in_words(source, &ground))
+    Some(in_words(source, &ground, None))
 }
 
 /// True if failures have opened a breaker of the endpoint.
@@ -224,33 +225,30 @@ fn trouble(
     let fails_tls = failure
         .as_ref()
         .is_some_and(|failure| failure.kind == UpstreamFailure::Tls);
-    let is_old = hang.is_none()
-        && failure
-            .as_ref()
-            .is_none_or(|failure| now.since(failure.at) >= RECENT);
+    let failed_at = failure.as_ref().map(|failure| failure.at);
+    let is_old = hang.is_none() && failed_at.is_none_or(|at| now.since(at) >= RECENT);
     // Only requests can confirm what requests have found. Checks and heartbeats go on without them.
     let (trouble, out_since, is_unconfirmed) = if !endpoint.is_usable() {
         let (source, ground) = objection(endpoint)?;
         if ground.reason == reason::CHECK_PENDING && now.since(ground.since) < STARTING {
             return None;
         }
-        let trouble = match (source, failure) {
-            (OpinionSource::Ejection, Some(failure)) if ground.since.since(failure.at) < STARTING => {
-                failure.what
-            }
-            _ => in_words(source, &ground),
-        };
         let is_unconfirmed = match source {
             OpinionSource::Ejection | OpinionSource::Breaker => is_old && now.since(ground.since) >= RECENT,
             _ => ground.opinion == Opinion::Draining,
         };
-        (trouble, Some(ground.since), is_unconfirmed)
+        (
+            in_words(source, &ground, failure),
+            Some(ground.since),
+            is_unconfirmed,
+        )
     } else if is_shut(endpoint) {
-        let trouble = failure.map_or_else(
-            || "has an open circuit breaker".to_owned(),
-            |failure| failure.what,
-        );
-        (trouble, Some(now), is_old)
+        let shut = || "has an open circuit breaker".to_owned();
+        (
+            failure.map_or_else(shut, |failure| failure.what),
+            Some(now),
+            is_old,
+        )
     } else if let Some(trouble) = hang
         .map(|hang| hang.words())
         .or_else(|| ignored_heartbeats(endpoint))

@@ -28,13 +28,7 @@ pub(super) fn gather(
         let counts = route.metrics.sample(if is_own { &mut own } else { &mut traffic });
         state.hangs.look_at_route(route, counts, state.now);
         if counts.rejected > 0 && !is_own {
-            let subject = format!("Route {}", route.name);
-            facts.notices.push(rejected(
-                Some(route),
-                subject,
-                &route.metrics.recent,
-                counts.requests.into(),
-            ));
+            facts.notices.push(rejected_by(route, counts));
         }
         for id in route.action.clusters() {
             usage[id.0 as usize].is_needed |= route.fallback.is_none();
@@ -119,6 +113,16 @@ fn of_tcp_listeners(snapshot: &Snapshot, usage: &mut [ClusterUsage], facts: &mut
             });
         }
     }
+}
+
+fn rejected_by(route: &Route, counts: RecentCounts) -> Notice {
+    let subject = format!("Route {}", route.name);
+    rejected(
+        Some(route),
+        subject,
+        &route.metrics.recent,
+        counts.requests.into(),
+    )
 }
 
 fn rejected(route: Option<&Route>, subject: String, recent: &TrafficWindow, requests: u64) -> Notice {
