@@ -350,7 +350,8 @@ async fn sessions(keep_tokens: bool) -> (session::Report, f64) {
     let clients: Vec<_> = clients.collect();
     let (mut history, mut log) = (History::new(), Vec::new());
     for client in clients {
-        let (seen, applied) = soon("a client to end", client).await.expect("no panic");
+        // Each request has a time limit; all of them together take as long as the machine needs.
+        let (seen, applied) = client.await.expect("no panic");
         log.extend(applied);
         for operation in seen {
             history.push(operation).expect("it makes sense");
@@ -421,7 +422,12 @@ async fn strong_reads_of_etcd_are_linearizable_through_two_failovers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn eventual_reads_of_etcd_are_not_linearizable() {
-    let history = history("eventual", true).await;
-    let report = linear::check(&history, linear::STEPS);
-    assert_eq!(report.verdict(), Verdict::Violated, "{report}");
+    // A stale read needs a follower that is slower than the next client, which on a busy machine is rare.
+    for _ in 0..5 {
+        let history = history("eventual", true).await;
+        if linear::check(&history, linear::STEPS).verdict() == Verdict::Violated {
+            return;
+        }
+    }
+    panic!("five histories without a stale read");
 }

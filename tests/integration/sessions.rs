@@ -146,7 +146,7 @@ async fn fails_over(proxy: &Proxy, from: &Member, to: &Member) {
 }
 
 /// A client that keeps its token.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Browser {
     token: Option<String>,
 }
@@ -470,10 +470,16 @@ async fn leadership_23_replicas_that_lag_are_not_the_end_of_their_leader() {
     let proxy = in_front_of(&members, &setup).await;
     let mut browser = Browser::default();
     browser.writes(&proxy).await;
-    let mut answers = Vec::new();
-    for _ in 0..400 {
-        answers.push(browser.ask(&proxy, "GET").await);
-    }
+    // Ten reads a second may always go to the leader, and on a busy machine one client alone is no faster.
+    let tab = async |mut browser: Browser| {
+        let mut answers = Vec::new();
+        for _ in 0..8 {
+            answers.push(browser.ask(&proxy, "GET").await);
+        }
+        answers
+    };
+    let tabs = futures_util::future::join_all((0..50).map(|_| tab(browser.clone()))).await;
+    let answers: Vec<_> = tabs.into_iter().flatten().collect();
     // Never an old state; and who is refused is told why.
     let (served, refused): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| answer.status == 200);
     assert!(served.iter().all(|answer| answer.text() == "1"));

@@ -157,8 +157,6 @@ fn run(name: &str, client: SocketAddr, peer: SocketAddr, all: &str, folder: &Pat
             &peer,
         ])
         .args(["--initial-cluster", all, "--initial-cluster-state", "new"])
-        // A busy disk would delay heartbeats, and start elections that no test has asked for.
-        .arg("--unsafe-no-fsync")
         .args(["--logger", "zap", "--log-level", "error"])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
