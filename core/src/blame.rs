@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use crate::outcome::{AttemptOutcome, Origin};
+use crate::reason::Reason;
 
 /// Ending of one attempt, or of the request as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -44,7 +45,7 @@ pub enum Ending {
     AskedForLess,
     /// The endpoint reported that it has not processed the request: `REFUSED_STREAM`, or GOAWAY below the stream.
     NotProcessed,
-    /// Another Bellwether proxy behind this one refused the request.
+    /// Another Bellwether proxy behind this one refused this client or this request.
     RefusedFurtherOn,
     /// The response was not valid HTTP.
     Malformed,
@@ -52,6 +53,8 @@ pub enum Ending {
     TimedOut,
     /// The endpoint had everything it needed and did not respond within the timeout of one attempt.
     AttemptTimedOut,
+    /// The endpoint kept the request waiting until it was ejected for its silence.
+    Silent,
     /// The response broke off soon after its head; see [`is_soon`].
     BrokeOff,
     /// The response broke off later than that: restarts end thousands of streams at once.
@@ -194,6 +197,7 @@ impl Ending {
         Self::Malformed,
         Self::TimedOut,
         Self::AttemptTimedOut,
+        Self::Silent,
         Self::BrokeOff,
         Self::BrokeOffLate,
         Self::Switched,
@@ -223,10 +227,11 @@ impl Ending {
             Self::AnsweredFailure => "a status or gRPC code in `failure_when`",
             Self::AskedForLess => "429, `RESOURCE_EXHAUSTED`, 503 with `Retry-After`",
             Self::NotProcessed => "the endpoint says that it has not processed the request",
-            Self::RefusedFurtherOn => "another Bellwether further on refuses the request",
+            Self::RefusedFurtherOn => "another Bellwether further on refuses this client or request",
             Self::Malformed => "the answer is not valid HTTP",
             Self::TimedOut => "the endpoint has the request and does not answer within `timeout`",
             Self::AttemptTimedOut => "the same for `per_try_timeout`",
+            Self::Silent => "the endpoint is ejected for its silence while it has the request",
             Self::BrokeOff => "the answer breaks off within 10 s of its head",
             Self::BrokeOffLate => "the answer or stream breaks off later than that",
             Self::Switched => "an upgrade is accepted, whatever ends it later",
@@ -254,7 +259,7 @@ pub const fn blame(ending: Ending) -> Blame {
         Ending::TlsFailed => (FaultySide::Service, Unreachable, Failed, Repeat::Free),
         Ending::StaleConnection => (FaultySide::Nobody, None, None, Repeat::FreeIfUnsent),
         Ending::NotProcessed => (FaultySide::Nobody, None, None, Repeat::Free),
-        Ending::BrokeBeforeHead | Ending::AnsweredFailure | Ending::AttemptTimedOut => {
+        Ending::BrokeBeforeHead | Ending::AnsweredFailure | Ending::AttemptTimedOut | Ending::Silent => {
             (FaultySide::Service, Failed, Failed, Repeat::Paid)
         }
         Ending::BrokeWithOthers => (FaultySide::Service, None, Failed, Repeat::Paid),
@@ -273,6 +278,54 @@ pub const fn blame(ending: Ending) -> Blame {
         endpoint,
         route,
         repeat,
+    }
+}
+
+/// Ending of an attempt that another Bellwether has ended for `reason`. A sidecar is part of its endpoint: what it saw counts
+/// as if this proxy had seen it, and its limits are the endpoint asking for less. An open breaker stands for the failures
+/// that opened it, which were refusals if the endpoint `was_refusing`.
+#[must_use]
+pub const fn reported(reason: Reason, was_refusing: bool) -> Ending {
+    match reason {
+        Reason::ConnectFailed | Reason::NoEndpoint => Ending::ConnectFailed,
+        Reason::BreakerOpen if was_refusing => Ending::ConnectFailed,
+        Reason::ConnectTimeout => Ending::ConnectTimeout,
+        Reason::TlsFailed => Ending::TlsFailed,
+        Reason::UpstreamReset | Reason::UpstreamClosed => Ending::BrokeBeforeHead,
+        Reason::UpstreamProtocol => Ending::Malformed,
+        Reason::UpstreamTimeout => Ending::TimedOut,
+        Reason::PerTryTimeout => Ending::AttemptTimedOut,
+        Reason::BreakerOpen | Reason::NoUpstream | Reason::RetryExhausted => Ending::AnsweredFailure,
+        Reason::Overflow
+        | Reason::QueueFull
+        | Reason::QueueTimeout
+        | Reason::Overload
+        | Reason::Memory
+        | Reason::Draining => Ending::AskedForLess,
+        _ => Ending::RefusedFurtherOn,
+    }
+}
+
+/// Time after which an attempt without a response is overdue, where other endpoints take `usual`. Pauses of a garbage
+/// collector or a scheduler are shorter.
+#[must_use]
+pub fn patience(usual: Option<Duration>) -> Duration {
+    usual.map_or(LEAST_PATIENCE, |usual| {
+        usual.saturating_mul(5).max(LEAST_PATIENCE)
+    })
+}
+
+/// Time before which no attempt is overdue.
+pub const LEAST_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Time after which a request of this age looks again whether its endpoint has fallen silent. It grows, so that long polls
+/// cost little.
+#[must_use]
+#[inline]
+pub fn next_look(age: Duration) -> Duration {
+    match age < LEAST_PATIENCE {
+        true => Duration::from_millis(250),
+        false => age / 4,
     }
 }
 

@@ -11,7 +11,8 @@
 //!
 //! Invariant: over any window, granted ≤ `share` × offered + `per_second` × length. A retry of a request that no endpoint
 //! has seen does not count: a refused connection is no load, and one dead endpoint of three must not fail a third of the
-//! requests. Nor does one after an idle connection was found closed, which says nothing about the endpoint.
+//! requests. Nor does one after an idle connection was found closed, which says nothing about the endpoint, nor do
+//! the requests that were in flight at an endpoint that crashed or hangs: they come once, and no overload caused them.
 //!
 //! After the retry budget of Finagle and tower; Gateway API GEP-3388 has the same three numbers.
 

@@ -8,9 +8,8 @@
 //! *Timing.* The first check comes at a random point of the interval and every pause varies by 20 %, so that many proxies
 //! and many endpoints are never in phase. While results in a row speak against the verdict the pause is
 //! [`EDGE_INTERVAL`], so that a verdict changes in seconds; while an endpoint is down it is at most [`DOWN_INTERVAL`],
-//! and [`RETURN_INTERVAL`] once a check has passed. An endpoint that responds to requests need not be checked: then a
-//! check is left out, but never more than [`MAX_SKIPPED`] in a row, because an application may still respond to requests
-//! and already announce in its checks that it wants to leave.
+//! and [`RETURN_INTERVAL`] once a check has passed. No check is left out because requests succeed: an application may still
+//! respond to them and already announce in its checks that it wants to leave.
 //!
 //! *The last endpoint.* The only available endpoint of a cluster is not taken out because its checks time out: under load
 //! that would turn slow into dead. A refused connection or an unexpected response takes it out all the same.
@@ -128,8 +127,6 @@ pub struct Checks {
     verdict: HealthVerdict,
     /// Number of results in a row against the verdict.
     row: u32,
-    /// Number of checks left out in a row.
-    skipped: u32,
 }
 
 /// Conclusion from the results so far.
@@ -156,18 +153,13 @@ impl Checks {
                 Initial::Checking => HealthVerdict::Pending,
             },
             row: 0,
-            skipped: 0,
         }
     }
 
     /// State with an earlier verdict, for example from another process.
     #[must_use]
     pub const fn with(verdict: HealthVerdict) -> Self {
-        Self {
-            verdict,
-            row: 0,
-            skipped: 0,
-        }
+        Self { verdict, row: 0 }
     }
 
     /// Conclusion from the results so far.
@@ -189,7 +181,6 @@ impl Checks {
         result: CheckResult,
         others: Others,
     ) -> Option<HealthChange> {
-        self.skipped = 0;
         let failure = match result {
             CheckResult::Cancelled => return None,
             CheckResult::Passed => None,
@@ -241,26 +232,6 @@ impl Checks {
         };
         pause.mul_f64(1.0 - JITTER + 2.0 * JITTER * rng.unit())
     }
-
-    /// True if the check that is due may be left out, because requests have shown since the last one that the endpoint
-    /// responds.
-    pub fn skip(&mut self, traffic: Traffic) -> bool {
-        let skip = traffic == Traffic::Answered
-            && self.verdict == HealthVerdict::Up
-            && self.row == 0
-            && self.skipped < MAX_SKIPPED;
-        self.skipped = if skip { self.skipped + 1 } else { 0 };
-        skip
-    }
-}
-
-/// Evidence from requests in the last interval.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Traffic {
-    /// At least one response that was no failure.
-    Answered,
-    /// No such response.
-    Silent,
 }
 
 impl HealthVerdict {
@@ -296,9 +267,6 @@ pub const DOWN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Longest time between checks of an endpoint that is down and has begun to pass, because it is needed.
 pub const RETURN_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Largest number of checks left out in a row.
-pub const MAX_SKIPPED: u32 = 5;
 
 const JITTER: f64 = 0.2;
 
@@ -452,31 +420,6 @@ mod tests {
             per_second.iter().all(|&n| n <= 2 * mean && n >= mean / 3),
             "{per_second:?}"
         );
-    }
-
-    #[test]
-    fn scenario_21_traffic_saves_most_checks() {
-        let mut checks = up();
-        let mut asked = 0;
-        for _ in 0..600 {
-            if !checks.skip(Traffic::Answered) {
-                asked += 1;
-                checks.apply(&HealthSettings::default(), PASS, Others::Available);
-            }
-        }
-        assert_eq!(asked, 100, "five of six are left out");
-    }
-
-    #[test]
-    fn no_check_is_left_out_while_there_is_doubt() {
-        let mut checks = up();
-        assert!(!checks.skip(Traffic::Silent));
-        assert!(checks.skip(Traffic::Answered));
-        run(&mut checks, &[FAIL], Others::Available);
-        assert!(!checks.skip(Traffic::Answered));
-        run(&mut checks, &[FAIL, FAIL], Others::Available);
-        assert!(!checks.skip(Traffic::Answered));
-        assert!(!Checks::new(Initial::Up).skip(Traffic::Answered));
     }
 
     #[test]

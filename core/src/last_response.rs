@@ -1,12 +1,13 @@
 //! The times of an endpoint's last response and last failed connection, and whether it accepts connections.
 //!
-//! Three decisions need just these times: an active check is superfluous while requests get responses, any response is a
-//! sign of life to the heartbeat detector, and an endpoint that refuses connections right now gets no request at all, not
-//! even one that has no other endpoint left. They are kept whether or not outlier detection is on.
+//! Any response is a sign of life to the heartbeat detector. Failed connections decide which endpoints are asked last
+//! ([`crate::pick`]) and for how long requests wait for a return; broken ones tell a crash from an overload
+//! ([`crate::retry`]). The times are kept whether or not outlier detection is on.
 //!
 //! A busy endpoint responds thousands of times a second; the time is written only when the old one is older than
 //! [`GRAIN`], so that workers do not compete for a cache line to write what is known already.
 
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::moment::Moment;
@@ -20,8 +21,27 @@ pub struct LastResponse {
     /// Time of the last response in nanoseconds; 0 for none.
     answered: AtomicU64,
     refused: AtomicU64,
-    /// End of the time in which another connection would probably fail like the last one.
-    shut_until: AtomicU64,
+    /// Time of the last failed connect; 0 if the endpoint has responded since.
+    unconnected: AtomicU64,
+    /// True if that connect ran into its time limit.
+    timed_out: AtomicBool,
+    /// Time of the first failed connect in a row.
+    unconnected_since: AtomicU64,
+    /// Time at which a waiting request last looked for the endpoint's return.
+    looked: AtomicU64,
+    /// Time at which the endpoint last seemed to crash.
+    crashed: AtomicU64,
+}
+
+/// Result of the latest try to connect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reachability {
+    /// No failure since the last response.
+    Accepts,
+    /// A failure that took no time.
+    Refuses,
+    /// A failure that took the whole `connect_timeout`.
+    TimesOut,
 }
 
 impl LastResponse {
@@ -31,7 +51,11 @@ impl LastResponse {
         Self {
             answered: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            shut_until: AtomicU64::new(0),
+            unconnected: AtomicU64::new(0),
+            timed_out: AtomicBool::new(false),
+            unconnected_since: AtomicU64::new(0),
+            looked: AtomicU64::new(0),
+            crashed: AtomicU64::new(0),
         }
     }
 
@@ -39,39 +63,84 @@ impl LastResponse {
     pub fn record(&self, outcome: AttemptOutcome, now: Moment) {
         match outcome {
             AttemptOutcome::Success | AttemptOutcome::Slow | AttemptOutcome::Pushback(_) => {
-                refresh(&self.answered, now);
+                if refresh(&self.answered, now) {
+                    // Ordering: Relaxed, here and below; lone values, and a worker may act on one that is a moment old.
+                    self.unconnected.store(0, Ordering::Relaxed);
+                }
             }
-            AttemptOutcome::Failure(Origin::Local) => refresh(&self.refused, now),
-            AttemptOutcome::Failure(Origin::Remote) | AttemptOutcome::Ignored => {}
+            AttemptOutcome::Failure(Origin::Local) => {
+                refresh(&self.refused, now);
+            }
+            AttemptOutcome::Failure(Origin::Remote) => self.unconnected.store(0, Ordering::Relaxed),
+            AttemptOutcome::Ignored => {}
         }
     }
 
-    /// Records a failed try to connect at `now`. A refusal costs the next request no time, a connect that hangs costs it
-    /// the whole timeout: so a refusal is believed for a quarter of a second, a timeout for two seconds.
+    /// Records a failed try to connect at `now`.
     pub fn unconnected(&self, kind: FailureStage, now: Moment) {
-        let length = match kind {
-            FailureStage::ConnectFailed => REFUSES,
-            FailureStage::ConnectTimeout => HANGS,
-            FailureStage::Gateway | FailureStage::ServerError | FailureStage::Other => return,
+        if !kind.is_unconnected() {
+            return;
+        }
+        let is_timeout = kind == FailureStage::ConnectTimeout;
+        self.timed_out.store(is_timeout, Ordering::Relaxed);
+        if read(&self.unconnected).is_none_or(|last| now.since(last) > SAME_OUTAGE) {
+            write(&self.unconnected_since, now);
+        }
+        write(&self.unconnected, now);
+    }
+
+    /// Records a test connection that was accepted or refused. Behind a sidecar the port is always open, so this shows only
+    /// that a try takes no time.
+    pub fn reached(&self) {
+        self.timed_out.store(false, Ordering::Relaxed);
+    }
+
+    /// Result of the latest try to connect.
+    #[must_use]
+    pub fn reachability(&self) -> Reachability {
+        match read(&self.unconnected) {
+            None => Reachability::Accepts,
+            Some(_) if self.timed_out.load(Ordering::Relaxed) => Reachability::TimesOut,
+            Some(_) => Reachability::Refuses,
+        }
+    }
+
+    /// Time since which the endpoint refuses connections, if it does.
+    #[must_use]
+    pub fn refusing_since(&self) -> Option<Moment> {
+        read(&self.unconnected_since).filter(|_| self.reachability() == Reachability::Refuses)
+    }
+
+    /// True if a request that waits for the endpoint's return may try to connect now. One at a time may, and all of them
+    /// once that one has not been refused.
+    #[must_use]
+    pub fn may_reconnect(&self, now: Moment) -> bool {
+        let Some(refused) = read(&self.unconnected) else {
+            return true;
         };
-        // Ordering: Relaxed; a lone value.
-        self.shut_until
-            .fetch_max(now.plus(length).as_nanos(), Ordering::Relaxed);
+        let looked = self.looked.load(Ordering::Relaxed);
+        if looked > refused.as_nanos() {
+            return now.since(Moment::from_nanos(looked)) >= RECONNECT;
+        }
+        now.since(refused) >= RECONNECT
+            && (self.looked)
+                .compare_exchange(looked, now.as_nanos(), Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
     }
 
-    /// True if the endpoint has just refused a connection or let it time out.
+    /// Records that the connection of an attempt that `began` then has broken. True if the attempt was in flight when the
+    /// endpoint crashed. A break is taken for a crash at most once a second, and only if the endpoint has responded since the
+    /// last one: an endpoint that keeps breaking connections is not crashing again and again.
     #[must_use]
-    pub fn is_shut(&self, now: Moment) -> bool {
-        // Ordering: Relaxed; a lone value.
-        now.as_nanos() < self.shut_until.load(Ordering::Relaxed)
-    }
-
-    /// True if the endpoint refused a connection or let it time out in the last seconds: then others are tried first.
-    #[must_use]
-    pub fn was_shut(&self, now: Moment) -> bool {
-        // Ordering: Relaxed; a lone value.
-        let until = self.shut_until.load(Ordering::Relaxed);
-        until > 0 && now < Moment::from_nanos(until).plus(REMEMBERED)
+    pub fn broke(&self, began: Moment, now: Moment) -> bool {
+        let is_new = |last: Moment| now.since(last) >= Duration::from_secs(1) && self.answered() > Some(last);
+        match read(&self.crashed) {
+            Some(last) if !is_new(last) => began < last,
+            _ => {
+                write(&self.crashed, now);
+                true
+            }
+        }
     }
 
     /// Time of the last response that was no failure, up to [`GRAIN`] early; `None` if there was none.
@@ -106,12 +175,19 @@ impl Default for LastResponse {
     }
 }
 
-fn refresh(at: &AtomicU64, now: Moment) {
-    // Ordering: Relaxed; a lone value, and of two workers that write together either is right.
-    let before = at.load(Ordering::Relaxed);
-    if before == 0 || now.since(Moment::from_nanos(before)) >= GRAIN {
-        at.store(now.as_nanos().max(1), Ordering::Relaxed);
+/// Writes the time unless the one that is there is recent enough. True if it did.
+fn refresh(at: &AtomicU64, now: Moment) -> bool {
+    // Of two workers that write together either is right.
+    let is_old = read(at).is_none_or(|before| now.since(before) >= GRAIN);
+    if is_old {
+        write(at, now);
     }
+    is_old
+}
+
+fn write(at: &AtomicU64, now: Moment) {
+    // Ordering: Relaxed; a lone value.
+    at.store(now.as_nanos().max(1), Ordering::Relaxed);
 }
 
 fn read(at: &AtomicU64) -> Option<Moment> {
@@ -122,14 +198,11 @@ fn read(at: &AtomicU64) -> Option<Moment> {
     }
 }
 
-/// Time for which a refused connection is believed.
-const REFUSES: Duration = Duration::from_millis(250);
+/// Time between two tries of waiting requests to connect.
+const RECONNECT: Duration = Duration::from_millis(50);
 
-/// Time for which a connect timeout is believed.
-const HANGS: Duration = Duration::from_secs(2);
-
-/// Time after that in which other endpoints are preferred.
-const REMEMBERED: Duration = Duration::from_secs(5);
+/// Longest time between two failed connections that belong to one outage.
+const SAME_OUTAGE: Duration = Duration::from_secs(5);
 
 /// Precision of the times.
 pub const GRAIN: Duration = Duration::from_millis(50);
@@ -158,17 +231,54 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_believed_for_a_moment_and_a_connect_that_hangs_for_longer() {
+    fn an_outage_lasts_from_the_first_refusal_to_the_next_response() {
         let last_response = LastResponse::new();
-        assert!(!last_response.is_shut(at(0)));
         last_response.unconnected(FailureStage::Gateway, at(1000));
-        assert!(!last_response.is_shut(at(1000)), "it was connected");
+        assert_eq!(
+            last_response.reachability(),
+            Reachability::Accepts,
+            "it was connected"
+        );
+        for now in [1000, 4000, 8000] {
+            last_response.unconnected(FailureStage::ConnectFailed, at(now));
+            assert_eq!(last_response.refusing_since(), Some(at(1000)));
+        }
+        last_response.unconnected(FailureStage::ConnectFailed, at(60_000));
+        assert_eq!(
+            last_response.refusing_since(),
+            Some(at(60_000)),
+            "nothing is known of the time between"
+        );
+        last_response.unconnected(FailureStage::ConnectTimeout, at(61_000));
+        assert_eq!(last_response.reachability(), Reachability::TimesOut);
+        last_response.record(AttemptOutcome::Failure(Origin::Remote), at(62_000));
+        assert_eq!(last_response.reachability(), Reachability::Accepts);
+    }
+
+    #[test]
+    fn one_waiting_request_looks_for_the_return_and_all_follow_it() {
+        let last_response = LastResponse::new();
+        let may = |now| (0..10).filter(|_| last_response.may_reconnect(at(now))).count();
         last_response.unconnected(FailureStage::ConnectFailed, at(1000));
-        assert!(last_response.is_shut(at(1249)) && !last_response.is_shut(at(1250)));
-        assert!(last_response.was_shut(at(6249)) && !last_response.was_shut(at(6250)));
-        last_response.unconnected(FailureStage::ConnectTimeout, at(2000));
-        last_response.unconnected(FailureStage::ConnectFailed, at(2100));
-        assert!(last_response.is_shut(at(3999)) && !last_response.is_shut(at(4000)));
+        assert_eq!((may(1020), may(1050), may(1070)), (0, 1, 0));
+        last_response.unconnected(FailureStage::ConnectFailed, at(1071));
+        assert_eq!((may(1110), may(1130), may(1180)), (0, 1, 10));
+    }
+
+    #[test]
+    fn requests_in_flight_die_with_an_endpoint_once() {
+        let last_response = LastResponse::new();
+        assert!(last_response.broke(at(500), at(1000)) && last_response.broke(at(900), at(1010)));
+        assert!(
+            !last_response.broke(at(1100), at(1110)),
+            "it came after the crash"
+        );
+        assert!(
+            !last_response.broke(at(5000), at(5010)),
+            "it has not worked since"
+        );
+        last_response.record(AttemptOutcome::Success, at(6000));
+        assert!(last_response.broke(at(6500), at(7000)));
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! Detectors err, and an outage of the detector must not be an outage of the service: when no endpoint is left, requests
 //! go to those that detectors took out. Envoy panics when half are gone and then sends most traffic to dead hosts of a
 //! small cluster; here the default is that none is left (0 %), for all requests or for one that has tried the others
-//! ([`crate::pick`]). Even then no request goes to an endpoint that has just refused a connection
-//! ([`LastResponse::is_shut`]), or that an operator or the endpoint itself took out: those are not errors of a detector.
+//! ([`crate::pick`]). Even then no request goes to an endpoint that an operator or the endpoint itself took out: those
+//! are not errors of a detector.
 //! Writes to a leader never panic; the caller has to see to that.
 //!
 //! Panic is visible: [`Panic::observe`] reports when it begins and when it ends, and it ends by itself.
@@ -12,7 +12,6 @@
 use std::time::Duration;
 
 use crate::arbiter::{Availability, OpinionSource};
-use crate::last_response::LastResponse;
 use crate::moment::Moment;
 use crate::sync::{AtomicU64, Ordering};
 
@@ -28,7 +27,7 @@ pub struct PanicSettings {
 /// Endpoints that get requests in panic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum To {
-    /// All except those that were taken out on purpose or refuse connections right now.
+    /// All except those that were taken out on purpose.
     #[default]
     All,
     /// Only those in service: requests that find none are refused.
@@ -58,17 +57,6 @@ impl PanicSettings {
     #[must_use]
     pub const fn asks_all(&self) -> bool {
         matches!(self.to, To::All)
-    }
-
-    /// True if the endpoint may get requests in panic.
-    #[must_use]
-    pub fn admits(&self, availability: Availability, last_response: &LastResponse, now: Moment) -> bool {
-        match self.to {
-            To::Reject => availability.is_available(),
-            // Endpoints in service stay in service.
-            To::All if availability.is_available() => true,
-            To::All => !is_taken_out(availability) && !last_response.is_shut(now),
-        }
     }
 }
 
@@ -160,7 +148,6 @@ const ROUNDING: f64 = 1e-9;
 mod tests {
     use super::*;
     use crate::arbiter::{Arbiter, Opinion};
-    use crate::outlier::FailureStage;
 
     fn at(seconds: u64) -> Moment {
         Moment::ZERO.plus(Duration::from_secs(seconds))
@@ -189,12 +176,11 @@ mod tests {
     }
 
     #[test]
-    fn scenario_16_who_refuses_or_was_drained_is_not_asked() {
-        let settings = PanicSettings::default();
+    fn scenario_16_who_was_drained_is_not_asked() {
         let verdict = |source, opinion| {
             let arbiter = Arbiter::new(Moment::ZERO);
             arbiter.set(source, opinion, "test", String::new(), at(0));
-            settings.admits(arbiter.availability(), &LastResponse::new(), at(10))
+            !is_taken_out(arbiter.availability())
         };
         for source in [
             OpinionSource::Check,
@@ -212,22 +198,6 @@ mod tests {
         assert!(!verdict(OpinionSource::Admin, Opinion::Down));
         assert!(!verdict(OpinionSource::Admin, Opinion::Draining));
         assert!(!verdict(OpinionSource::Discovery, Opinion::Down));
-
-        let last_response = LastResponse::new();
-        last_response.unconnected(FailureStage::ConnectTimeout, at(10));
-        let arbiter = Arbiter::new(Moment::ZERO);
-        let serving = arbiter.availability();
-        arbiter.set(OpinionSource::Check, Opinion::Down, "test", String::new(), at(0));
-        let failed = arbiter.availability();
-        assert!(!settings.admits(failed, &last_response, at(11)));
-        assert!(
-            settings.admits(failed, &last_response, at(12)),
-            "it may have come back"
-        );
-        assert!(
-            settings.admits(serving, &last_response, at(11)),
-            "panic takes nobody out of service"
-        );
     }
 
     #[test]

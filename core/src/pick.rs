@@ -4,11 +4,9 @@
 //! 1. *Probes that are due.* An endpoint that only a request can bring back gets an attempt that may fail: a picker that
 //!    hides such an endpoint keeps it out for ever.
 //! 2. *Circuit breakers that wait for a test request*, for the same reason.
-//! 3. *Endpoints in service*, by the balancer's policy.
-//! 4. *Endpoints that a detector took out*, if no other is left: for all requests, which is panic, or for this one request
-//!    that has tried the others. Ejection is a preference and no prohibition, and a request to an ejected endpoint is an
-//!    early probe. A request that only waits for a place under a limit still has endpoints left, so it does not go to
-//!    ejected ones.
+//! 3. *The first group of [`Preference`]* that has an endpoint which this request has not tried, by the balancer's policy.
+//!    Being out of service is a rank and no prohibition, and a request to an ejected endpoint is an early probe. A request
+//!    that only waits for a place under a limit still has endpoints left, so it does not go further down.
 //!
 //! All steps use the same [`Balancer`] with another view of the eligible endpoints, so priorities, weights, limits and
 //! measured load hold in panic too. The chosen endpoint must still have a place ([`Candidates::take`]): another worker
@@ -20,10 +18,10 @@
 
 use std::time::Duration;
 
-use crate::arbiter::Availability;
+use crate::arbiter::{Availability, OpinionSource};
 use crate::balance::{Balancer, Load, Members};
 use crate::breaker::AdmissionForecast;
-use crate::last_response::LastResponse;
+use crate::last_response::{LastResponse, Reachability};
 use crate::moment::Moment;
 use crate::panic;
 use crate::reason::Reason;
@@ -70,6 +68,23 @@ pub trait Candidates {
 
     /// Right to probe the member, if a probe is due for all policies that wait for one.
     fn try_probe(&self, index: usize, now: Moment, rng: &mut Prng) -> Option<Self::Probe>;
+
+    /// Right to test an ejected member with a request that can be repeated elsewhere, if it is time for another one.
+    fn try_trial(&self, index: usize, now: Moment) -> Option<Self::Probe> {
+        let _ = (index, now);
+        None
+    }
+
+    /// True if the member's latest attempts have failed, a moment ago.
+    fn is_failing(&self, index: usize, now: Moment) -> bool {
+        let _ = (index, now);
+        false
+    }
+
+    /// True if a member that hangs is ejected, and its requests are then sent elsewhere.
+    fn ejects(&self) -> bool {
+        false
+    }
 
     /// Right to probe the member before a probe is due, because no other endpoint is left. `None` if a probe is running
     /// or the member is not ejected.
@@ -121,7 +136,7 @@ pub enum PickReason<P> {
     Usual,
     /// Ejected; this attempt tests whether the endpoint may return.
     Probe(P),
-    /// Out of service, like nearly all endpoints of the cluster.
+    /// Out of service, but no better endpoint is left.
     Panic,
 }
 
@@ -130,10 +145,69 @@ pub enum PickReason<P> {
 pub struct AttemptNeeds {
     /// Hash of the request, for policies that choose by it.
     pub hash: Option<u64>,
-    /// True if the attempt may go to an ejected endpoint: it can be repeated, or it is its turn to probe.
-    pub may_probe: bool,
-    /// True if a client waits for the attempt, so that an ejected endpoint is better than none. False for a copy.
-    pub is_needed: bool,
+    /// Tests for which the attempt may be used.
+    pub probing: Probing,
+    /// Last group of endpoints that the attempt may go to.
+    pub reach: Preference,
+    /// True if the request has no attempt to spare: endpoints that have just failed for others come last among those in
+    /// service.
+    pub avoids_failing: bool,
+}
+
+impl AttemptNeeds {
+    /// Needs of a copy, for which no client waits.
+    #[must_use]
+    pub const fn of_copy(hash: Option<u64>) -> Self {
+        Self {
+            hash,
+            probing: Probing::Never,
+            reach: Preference::InService,
+            avoids_failing: false,
+        }
+    }
+}
+
+/// Tests of endpoints for which an attempt may be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Probing {
+    /// None.
+    Never,
+    /// Only a probe that is due, because a failure reaches the client.
+    WhenDue,
+    /// Any, because the request can be repeated elsewhere.
+    Freely,
+}
+
+/// Groups of endpoints, in the order in which they are asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Preference {
+    /// In service.
+    InService,
+    /// Out for its responses or its silence, or draining at its own request.
+    Out,
+    /// Failing its health checks.
+    Unhealthy,
+    /// Refusing connections.
+    Refusing,
+    /// Letting connections time out.
+    Unreachable,
+}
+
+impl Preference {
+    /// Group of an endpoint; none if it was taken out on purpose.
+    #[must_use]
+    #[inline]
+    pub fn of(availability: Availability, last_response: &LastResponse) -> Option<Self> {
+        if availability.is_available() {
+            return Some(Self::InService);
+        }
+        (!panic::is_taken_out(availability)).then(|| match last_response.reachability() {
+            Reachability::TimesOut => Self::Unreachable,
+            Reachability::Refuses => Self::Refusing,
+            Reachability::Accepts if availability.is_down_by(OpinionSource::Check) => Self::Unhealthy,
+            Reachability::Accepts => Self::Out,
+        })
+    }
 }
 
 /// Reason why no endpoint was picked.
@@ -182,56 +256,57 @@ pub fn pick<C: Candidates>(
     now: Moment,
     rng: &mut Prng,
 ) -> Result<PickedMember<C::Probe, C::Place>, NoPick> {
-    if wish.may_probe
-        && let Some((index, probe)) = due(candidates, now, rng)
-        && let Some(place) = candidates.take(index)
-    {
-        let role = PickReason::Probe(probe);
-        return Ok(PickedMember { index, role, place });
-    }
+    let asks_all = panic.is_some_and(panic::PanicSettings::asks_all);
     let serving = Serving {
         candidates,
         now,
-        panic: panic.filter(|_| candidates.panics()),
-        avoids_shut: true,
+        wish,
+        asks_all,
+        reach: match asks_all && candidates.panics() && census(candidates).available > 0 {
+            // Above a configured threshold, health is ignored before the last endpoint is gone.
+            true => Preference::Unhealthy,
+            false => Preference::InService,
+        },
     };
-    if wish.may_probe
-        && let Some(picked) = serving.wanted()
+    if wish.probing != Probing::Never
+        && (candidates.may_be_due() || candidates.may_be_shut())
+        && let Some(picked) = serving.due(balancer, rng).or_else(|| serving.wanted())
     {
         return Ok(picked);
     }
-    match serving.pick(balancer, wish, rng) {
+    match serving.pick(balancer, rng) {
         Some(picked) => Ok(picked),
-        None => last_resort(serving, balancer, panic, wish, rng),
+        None => widen(serving, balancer, rng),
     }
 }
 
-/// Widens the choice step by step, after the balancer has found no member.
-fn last_resort<'a, C: Candidates>(
-    mut serving: Serving<'a, C>,
+/// Goes down the order of preference, after the balancer has found no member.
+#[cold]
+fn widen<C: Candidates>(
+    mut serving: Serving<'_, C>,
     balancer: &Balancer,
-    panic: Option<&'a panic::PanicSettings>,
-    wish: AttemptNeeds,
     rng: &mut Prng,
 ) -> Result<PickedMember<C::Probe, C::Place>, NoPick> {
+    if std::mem::take(&mut serving.wish.avoids_failing)
+        && let Some(picked) = serving.pick(balancer, rng)
+    {
+        return Ok(picked);
+    }
     // A test request for a breaker is better than no endpoint.
     if let Some(picked) = serving.wanted() {
         return Ok(picked);
     }
-    let is_left = |serving: &Serving<'_, C>| wish.is_needed && serving.why() != NoPick::AtLimit;
-    if serving.panic.is_none()
-        && let Some(settings) = panic
-        && (census(serving.candidates).is_panic(settings) || is_left(&serving))
-    {
-        serving.panic = Some(settings);
-        if let Some(picked) = serving.pick(balancer, wish, rng) {
-            return Ok(picked);
+    for reach in [
+        Preference::Out,
+        Preference::Unhealthy,
+        Preference::Refusing,
+        Preference::Unreachable,
+    ] {
+        if !serving.asks_all || reach > serving.wish.reach || serving.why() == NoPick::AtLimit {
+            break;
         }
-    }
-    if serving.panic.is_some() {
-        // An endpoint that refused a connection some seconds ago may have come back.
-        serving.avoids_shut = false;
-        if let Some(picked) = serving.pick(balancer, wish, rng) {
+        serving.reach = reach.max(serving.reach);
+        if let Some(picked) = serving.pick(balancer, rng) {
             return Ok(picked);
         }
     }
@@ -261,56 +336,80 @@ impl Census {
     }
 }
 
-/// A member whose probe is due, with the right to probe it. The search begins at a random member: one that fails each
-/// probe is due again by the time of a rare next request, and would keep the members after it waiting for ever.
-fn due<C: Candidates>(candidates: &C, now: Moment, rng: &mut Prng) -> Option<(usize, C::Probe)> {
-    let waits = |index: &usize| {
-        candidates.takes_part(*index)
-            && candidates.availability(*index).awaits_probe()
-            && !candidates.is_tried(*index)
-    };
-    if !candidates.may_be_due() {
-        return None;
-    }
-    let count = candidates.count();
-    // Usually no member waits, and no die is rolled.
-    (0..count).find(waits)?;
-    let start = rng.below(u32::try_from(count).unwrap_or(u32::MAX)) as usize;
-    let around = (start..count).chain(0..start);
-    around.filter(waits).find_map(|index| {
-        let probe = candidates.try_probe(index, now, rng)?;
-        Some((index, probe))
-    })
-}
-
-/// Usable members: those in service, and in panic also those that may still respond.
+/// Usable members: those of the groups up to `reach`.
 struct Serving<'a, C> {
     candidates: &'a C,
     now: Moment,
-    panic: Option<&'a panic::PanicSettings>,
-    /// Skips, in panic, ejected endpoints that refused connections lately.
-    avoids_shut: bool,
+    wish: AttemptNeeds,
+    /// True if members that are out may be asked at all.
+    asks_all: bool,
+    reach: Preference,
+}
+
+/// The usable members, and one more that is out.
+struct WithMember<'a, C>(&'a Serving<'a, C>, usize);
+
+impl<C: Candidates> Members for WithMember<'_, C> {
+    fn load(&self, index: usize) -> &Load {
+        self.0.load(index)
+    }
+
+    fn eligible(&self, index: usize) -> bool {
+        index == self.1 || self.0.eligible(index)
+    }
 }
 
 impl<C: Candidates> Serving<'_, C> {
+    /// A member whose probe is due. The search begins at a random member: one that fails each probe is due again by the
+    /// time of a rare next request, and would keep the members after it waiting for ever.
+    #[cold]
+    fn due(&self, balancer: &Balancer, rng: &mut Prng) -> Option<PickedMember<C::Probe, C::Place>> {
+        let (candidates, now) = (self.candidates, self.now);
+        let waits = |index: &usize| {
+            candidates.takes_part(*index)
+                && candidates.availability(*index).awaits_probe()
+                && !candidates.is_tried(*index)
+        };
+        let count = candidates.count();
+        // Usually no member waits, and no die is rolled.
+        (0..count).find(waits)?;
+        let start = rng.below(u32::try_from(count).unwrap_or(u32::MAX)) as usize;
+        let key = self.wish.hash.filter(|_| balancer.policy().is_hashing());
+        (start..count).chain(0..start).filter(waits).find_map(|index| {
+            // A key tests only its own member, or a test would move a key whose member is in service.
+            let is_ejected = candidates.availability(index).is_down_by(OpinionSource::Ejection);
+            if is_ejected
+                && key.is_some()
+                && balancer.pick(&WithMember(self, index), key, now, rng) != Some(index)
+            {
+                return None;
+            }
+            let probe = match candidates.try_probe(index, now, rng) {
+                None if self.wish.probing == Probing::Freely => candidates.try_trial(index, now),
+                probe => probe,
+            };
+            let role = PickReason::Probe(probe?);
+            let place = candidates.take(index)?;
+            Some(PickedMember { index, role, place })
+        })
+    }
+
     /// True if the member may get a request, apart from limits, breakers and what this request has tried.
+    #[inline]
     fn is_willing(&self, index: usize) -> bool {
+        self.candidates.availability(index).is_available() || self.is_in_reach(index)
+    }
+
+    /// The same for a member that is out.
+    #[cold]
+    fn is_in_reach(&self, index: usize) -> bool {
         let availability = self.candidates.availability(index);
         if self.candidates.is_sole(index) {
-            return panic::may_stand_alone(availability, false)
-                || self.panic.is_some_and(panic::PanicSettings::asks_all)
-                    && census(self.candidates).available == 0
-                    && panic::may_stand_alone(availability, true);
+            let all_are_asked = self.reach > Preference::InService && census(self.candidates).available == 0;
+            return panic::may_stand_alone(availability, all_are_asked);
         }
-        match self.panic {
-            None => availability.is_available(),
-            Some(settings) => {
-                let last_response = self.candidates.last_response(index);
-                let is_left =
-                    self.avoids_shut && !availability.is_available() && last_response.was_shut(self.now);
-                !is_left && settings.admits(availability, last_response, self.now)
-            }
-        }
+        Preference::of(availability, self.candidates.last_response(index))
+            .is_some_and(|group| group <= self.reach)
     }
 
     /// True if the member could be picked if it had no circuit breaker.
@@ -318,14 +417,9 @@ impl<C: Candidates> Serving<'_, C> {
         self.is_willing(index) && !self.candidates.is_tried(index) && !self.candidates.is_full(index)
     }
 
-    fn pick(
-        &self,
-        balancer: &Balancer,
-        wish: AttemptNeeds,
-        rng: &mut Prng,
-    ) -> Option<PickedMember<C::Probe, C::Place>> {
+    fn pick(&self, balancer: &Balancer, rng: &mut Prng) -> Option<PickedMember<C::Probe, C::Place>> {
         (0..RACES).find_map(|_| {
-            let index = balancer.pick(self, wish.hash, self.now, rng)?;
+            let index = balancer.pick(self, self.wish.hash, self.now, rng)?;
             let mut picked = self.seated(index)?;
             if let PickReason::Panic = picked.role
                 && let Some(probe) = self.candidates.try_early(index, self.now, rng)
@@ -338,11 +432,12 @@ impl<C: Candidates> Serving<'_, C> {
 
     fn seated(&self, index: usize) -> Option<PickedMember<C::Probe, C::Place>> {
         let place = self.candidates.take(index)?;
-        let role = if self.panic.is_none() || self.candidates.availability(index).is_available() {
-            PickReason::Usual
-        } else {
-            PickReason::Panic
-        };
+        let role =
+            if self.reach == Preference::InService || self.candidates.availability(index).is_available() {
+                PickReason::Usual
+            } else {
+                PickReason::Panic
+            };
         Some(PickedMember { index, role, place })
     }
 
@@ -392,12 +487,17 @@ impl<C: Candidates> Members for Serving<'_, C> {
         self.is_usable(index)
             && (!self.candidates.may_be_shut()
                 || self.candidates.forecast(index, self.now) == AdmissionForecast::Free)
+            && !(self.wish.avoids_failing && self.candidates.is_failing(index, self.now))
+    }
+
+    fn may_test(&self) -> bool {
+        self.wish.probing == Probing::Freely && self.candidates.ejects()
     }
 
     fn slow_start(&self, index: usize, now: Moment) -> f32 {
-        match self.panic {
-            None => self.candidates.share(index, now),
-            Some(_) => 1.0,
+        match self.reach {
+            Preference::InService => self.candidates.share(index, now),
+            _ => 1.0,
         }
     }
 }
@@ -494,8 +594,13 @@ mod tests {
             let mut rng = self.rng.split();
             let wish = AttemptNeeds {
                 hash: None,
-                may_probe: true,
-                is_needed: !self.is_copy,
+                probing: Probing::WhenDue,
+                reach: if self.is_copy {
+                    Preference::InService
+                } else {
+                    Preference::Unreachable
+                },
+                avoids_failing: false,
             };
             self.noticed = panic.threshold > 0.0 && census(self).is_panic(panic);
             let picked = pick(&self.balancer, self, Some(panic), wish, at(now), &mut rng)?;
@@ -666,11 +771,6 @@ mod tests {
         cluster.hosts[1]
             .last_response
             .unconnected(FailureStage::ConnectTimeout, at(1));
-        assert_eq!(
-            cluster.pick(&CALM, 2),
-            Err(NoPick::AllTried),
-            "who has just not connected"
-        );
         assert_eq!(cluster.pick(&CALM, 3), Ok((1, "probe")));
         for (source, opinion) in [
             (OpinionSource::Admin, Opinion::Draining),
@@ -729,6 +829,25 @@ mod tests {
     }
 
     #[test]
+    fn endpoints_are_asked_in_the_order_of_preference() {
+        let mut cluster = Cluster::new(5);
+        for index in 0..3 {
+            cluster.say(index, OpinionSource::Check, Opinion::Down);
+        }
+        cluster.hosts[0]
+            .last_response
+            .unconnected(FailureStage::ConnectTimeout, at(1));
+        cluster.hosts[1]
+            .last_response
+            .unconnected(FailureStage::ConnectFailed, at(1));
+        cluster.eject(3);
+        while let Ok((index, _)) = cluster.pick(&CALM, 1) {
+            cluster.tried.push(index);
+        }
+        assert_eq!(cluster.tried, [4, 3, 2, 1, 0]);
+    }
+
+    #[test]
     fn a_share_may_be_panic_too() {
         let mut cluster = Cluster::new(4);
         for index in 1..4 {
@@ -764,8 +883,9 @@ mod tests {
         let mut rng = Prng::new(3);
         let wish = AttemptNeeds {
             hash: None,
-            may_probe: false,
-            is_needed: true,
+            probing: Probing::Never,
+            reach: Preference::Unreachable,
+            avoids_failing: false,
         };
         let picked = pick(&cluster.balancer, &cluster, None, wish, at(1), &mut rng);
         assert_eq!(picked.map(|picked| picked.index).ok(), Some(2));

@@ -187,6 +187,15 @@ impl Reason {
         self as usize
     }
 
+    /// The reason with this name.
+    #[must_use]
+    pub fn parse(name: &[u8]) -> Option<Self> {
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|reason| reason.name().as_bytes() == name)
+    }
+
     /// Name in logs, metrics and headers. Part of the public contract.
     #[must_use]
     pub const fn name(self) -> &'static str {

@@ -9,6 +9,8 @@
 //! executed is sent again only if that is harmless, as often as the route says, and within the retry budget of its cluster
 //! ([`budget`](crate::budget)): retries help while few requests fail, and finish a service off when many do.
 //!
+//! A request that every endpoint has refused waits for one to return ([`RetryState::wait_for_return`]), which hides a restart.
+//!
 //! Invariants: a request that must not be executed twice is sent again only if it was not executed; nothing is sent again
 //! without its complete body.
 
@@ -17,12 +19,17 @@ use std::time::Duration;
 use crate::backoff::exponential;
 use crate::blame::{Ending, Repeat, blame};
 use crate::budget::{Denied, Spent};
-use crate::pick::NoPick;
+use crate::moment::Moment;
+use crate::pick::{AttemptNeeds, NoPick, Preference, Probing};
 use crate::reason::Reason;
 use crate::rng::Prng;
 
-/// Endpoints that may be tried, whatever `num_retries` says, as long as none of them has seen the request.
+/// Further endpoints that may be tried without a pause, whatever `num_retries` says, as long as none has seen the request.
 const UNSEEN_ATTEMPTS: u32 = 5;
+/// Time from the start of an outage for which requests wait for an endpoint to return.
+const RETURN_WITHIN: Duration = Duration::from_secs(2);
+/// First and longest pause of such a request.
+const RETURN_PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(100));
 /// Share of the requests without a further attempt that may probe an ejected endpoint all the same.
 const FORCED_PROBE_SHARE: f64 = 0.05;
 /// Share of the wait that an endpoint asked for by which a retry may come later: clients that were told the same must not
@@ -63,6 +70,8 @@ pub struct RetryOn {
     pub gateway_error: bool,
     /// Any 5xx.
     pub server_error: bool,
+    /// Any failure of an endpoint that has failed lately, while another has not.
+    pub suspect: bool,
     /// The time limit of one attempt ran out.
     pub per_try_timeout: bool,
     /// Any of these statuses.
@@ -89,7 +98,7 @@ impl RetryOn {
         match trigger {
             RetryTrigger::Connect => self.connect_failure,
             RetryTrigger::Refused => self.refused_stream,
-            RetryTrigger::Stale | RetryTrigger::Reset => self.reset,
+            RetryTrigger::Stale | RetryTrigger::Reset | RetryTrigger::Silence => self.reset,
             RetryTrigger::PerTryTimeout => self.per_try_timeout,
             RetryTrigger::Status | RetryTrigger::Grpc => true,
         }
@@ -129,7 +138,7 @@ pub enum RetryTrigger {
     Stale,
     /// Reset before a response.
     Reset,
-    /// The endpoint refused the stream unprocessed.
+    /// The endpoint refused the stream unprocessed, or its sidecar the request.
     Refused,
     /// The time limit of one attempt.
     PerTryTimeout,
@@ -137,6 +146,8 @@ pub enum RetryTrigger {
     Status,
     /// A gRPC status in `retry_on`.
     Grpc,
+    /// The endpoint has fallen silent.
+    Silence,
 }
 
 impl RetryTrigger {
@@ -149,6 +160,7 @@ impl RetryTrigger {
         Self::PerTryTimeout,
         Self::Status,
         Self::Grpc,
+        Self::Silence,
     ];
 
     /// The trigger that belongs to the way in which an attempt ended; none where no retry can help.
@@ -161,6 +173,7 @@ impl RetryTrigger {
                 Ending::NotProcessed => Self::Refused,
                 Ending::BrokeBeforeHead | Ending::BrokeWithOthers => Self::Reset,
                 Ending::AttemptTimedOut => Self::PerTryTimeout,
+                Ending::Silent => Self::Silence,
                 Ending::AnsweredFailure | Ending::AskedForLess => Self::Status,
                 _ => Self::Connect,
             }),
@@ -178,6 +191,7 @@ impl RetryTrigger {
             Self::PerTryTimeout => "per_try_timeout",
             Self::Status => "status",
             Self::Grpc => "grpc",
+            Self::Silence => "silence",
         }
     }
 }
@@ -271,6 +285,10 @@ pub struct AttemptResult {
     pub pushback: Option<Pushback>,
     /// The content can be sent once more from its beginning.
     pub is_replayable: bool,
+    /// The wish binds only this endpoint; others may be asked at once.
+    pub binds_only_here: bool,
+    /// There is an endpoint that the request has not tried and that accepts connections.
+    pub has_other: bool,
     /// Time until the request is over.
     pub left: Option<Duration>,
 }
@@ -325,13 +343,23 @@ impl RetryTarget {
 
 /// The attempts of one request so far.
 #[derive(Debug)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "facts that are true or not on their own"
+)]
 pub struct RetryState<'p> {
     policy: Option<&'p RetryPolicy>,
     is_repeatable: bool,
     is_first: bool,
+    /// The request tests a circuit breaker, so no endpoint gets it twice.
+    is_probe: bool,
+    /// Pauses in which the request has waited for an endpoint to return.
+    pauses: u8,
+    /// The endpoint that was reached last, and may be asked once more if the others refuse.
+    reached: Option<u32>,
     /// Retries after attempts that may have been executed.
     retries: u32,
-    /// Retries after attempts that no endpoint has seen.
+    /// Attempts that no endpoint has seen, since the last pause.
     unseen: u32,
     has_reconnected: bool,
     /// The endpoint of the last attempt, if it failed there after the connection.
@@ -355,6 +383,9 @@ impl<'p> RetryState<'p> {
             policy,
             is_repeatable,
             is_first: true,
+            is_probe: false,
+            pauses: 0,
+            reached: None,
             retries: 0,
             unseen: 0,
             has_reconnected: false,
@@ -372,15 +403,91 @@ impl<'p> RetryState<'p> {
         self.is_repeatable = is_repeatable;
     }
 
-    /// True if the next attempt may probe an ejected endpoint. The client should get a response even if the probe fails, so
-    /// this is left to requests that can be retried. For services that get none of those, a few others probe too.
+    /// Marks the request as the probe of a circuit breaker. Another endpoint may still serve it: the breaker must not stay
+    /// open while one works.
+    pub const fn set_probe(&mut self) {
+        self.is_probe = true;
+    }
+
+    /// True if the request would be sent elsewhere after its attempt was given up, as far as its settings say.
+    #[must_use]
     #[inline]
-    pub fn may_probe(&self, rng: &mut Prng) -> bool {
-        if self.is_first {
-            self.is_repeatable || rng.chance(FORCED_PROBE_SHARE)
+    pub fn may_move(&self) -> bool {
+        self.is_repeatable && self.retries_left() > 0 && self.policy.is_some_and(|policy| policy.on.reset)
+    }
+
+    /// Needs of the next attempt. The client should get a response even if a probe of an ejected endpoint fails, so probes
+    /// are left to requests that can be retried. For services that get none of those, a few others probe too.
+    #[inline]
+    pub fn needs(&self, hash: Option<u64>, rng: &mut Prng) -> AttemptNeeds {
+        let probing = if self.may_move() {
+            Probing::Freely
+        } else if (self.is_repeatable && self.retries_left() > 0)
+            || (self.is_first && rng.chance(FORCED_PROBE_SHARE))
+        {
+            Probing::WhenDue
         } else {
-            self.is_repeatable && self.retries_left() > 0
+            Probing::Never
+        };
+        AttemptNeeds {
+            hash,
+            probing,
+            reach: match self.next {
+                // A response is at hand, or an endpoint has just refused: both beat a wait for `connect_timeout`.
+                Some(RetryTrigger::Status | RetryTrigger::Grpc) => Preference::Refusing,
+                _ if self.pauses > 0 => Preference::Refusing,
+                _ => Preference::Unreachable,
+            },
+            avoids_failing: !self.is_first || self.is_probe,
         }
+    }
+
+    /// True if the request has tried as many endpoints in vain as it may without a pause.
+    #[must_use]
+    pub fn needs_pause(&self) -> bool {
+        self.unseen > UNSEEN_ATTEMPTS.max(self.policy.map_or(0, |policy| policy.num_retries))
+    }
+
+    /// True if the request has waited for an endpoint to return.
+    #[must_use]
+    #[inline]
+    pub const fn has_waited(&self) -> bool {
+        self.pauses > 0
+    }
+
+    /// Counts an endpoint that a waiting request passes over, because another one is looking for its return.
+    pub const fn pass_over(&mut self) {
+        self.unseen += 1;
+    }
+
+    /// Counts a failed connect of a caller that has no [`RetryPolicy`] because it always tries again: a TCP listener.
+    pub const fn not_connected(&mut self) {
+        self.is_first = false;
+        self.next = Some(RetryTrigger::Connect);
+        self.unseen += 1;
+    }
+
+    /// Pause before a request that all endpoints have refused tries them again; none if it is to fail. `outage` is the time
+    /// at which the last endpoint began to refuse: in a longer outage clients get their error at once. The request keeps
+    /// enough of the time that is `left` to fail with its true reason.
+    pub fn wait_for_return(
+        &mut self,
+        outage: Moment,
+        left: Option<Duration>,
+        now: Moment,
+    ) -> Option<Duration> {
+        let (first, longest) = RETURN_PAUSES;
+        let pause = exponential(first, u32::from(self.pauses), longest);
+        let waits = self.next == Some(RetryTrigger::Connect)
+            && !self.is_probe
+            && now.since(outage) < RETURN_WITHIN
+            && longest * u32::from(self.pauses) < RETURN_WITHIN + 2 * longest
+            && left.is_none_or(|left| left > pause + longest);
+        waits.then(|| {
+            self.pauses += 1;
+            self.unseen = 0;
+            pause
+        })
     }
 
     /// Time limit of the next attempt, where `left` tells how long the request has.
@@ -431,6 +538,12 @@ impl<'p> RetryState<'p> {
     #[inline]
     pub fn retryable_answer(&self, status: u16, grpc_status: Option<u8>) -> Option<RetryTrigger> {
         self.policy?.on.answer(status, grpc_status)
+    }
+
+    /// True if every failure of an endpoint that does worse than another is retried there.
+    #[must_use]
+    pub fn retries_suspects(&self) -> bool {
+        self.is_repeatable && self.policy.is_some_and(|policy| policy.on.suspect)
     }
 
     /// True if the gRPC status of a response determines whether it is retried, so that it is worth waiting for.
@@ -497,7 +610,9 @@ impl<'p> RetryState<'p> {
             .policy
             .filter(|policy| policy.on.covers(end.trigger))
             .ok_or(None)?;
-        match end.pushback {
+        let goes_elsewhere = end.binds_only_here && end.has_other;
+        let pushback = end.pushback.filter(|_| !goes_elsewhere);
+        match pushback {
             Some(Pushback::Never) => return Err(Some(RetryVeto::Pushback)),
             Some(Pushback::After(wait)) if wait > policy.retry_after_max => {
                 return Err(Some(RetryVeto::Pushback));
@@ -508,11 +623,21 @@ impl<'p> RetryState<'p> {
             return Err(Some(RetryVeto::BodyOverflow));
         }
         if end.exposure < Exposure::Maybe {
-            if policy.num_retries == 0 || self.unseen >= UNSEEN_ATTEMPTS.max(policy.num_retries) {
+            if policy.num_retries == 0 {
                 return Err(Some(RetryVeto::Attempts));
             }
+            // A sidecar that turns requests away has too many of them, and the others may have too.
+            if end.exposure == Exposure::Nothing && end.trigger == RetryTrigger::Refused {
+                self.paid = None;
+                self.paid = pay()?;
+            }
             self.unseen += 1;
-            return Ok((Duration::ZERO, RetryTarget::Other { or_same: None }));
+            let reached = self.reached.take().map(|index| index as usize);
+            let or_same = reached.filter(|index| *index != end.endpoint);
+            return Ok((Duration::ZERO, RetryTarget::Other { or_same }));
+        }
+        if self.is_probe && !end.has_other {
+            return Err(Some(RetryVeto::NoOtherEndpoint));
         }
         if !self.is_repeatable {
             return Err(Some(RetryVeto::Method));
@@ -520,20 +645,21 @@ impl<'p> RetryState<'p> {
         if self.retries_left() == 0 {
             return Err(Some(RetryVeto::Attempts));
         }
-        let after = self.pause(policy, end.pushback, rng);
+        let after = self.pause(policy, pushback, rng);
         if end.left.is_some_and(|left| after >= left) {
             return Err(Some(RetryVeto::Deadline));
         }
-        // A connection that ended while it was idle is no sign of overload.
+        // A connection that ended while it was idle is no sign of overload, nor is one endpoint that hangs while others respond.
         let is_stale = end.trigger == RetryTrigger::Stale;
-        if !is_stale {
+        if !is_stale && end.trigger != RetryTrigger::Silence {
             // The attempt before this one is over; what it was granted does not count twice.
             self.paid = None;
             self.paid = pay()?;
         }
         self.retries += 1;
         self.failed_at = (!is_stale).then_some(end.endpoint);
-        let or_same = Some(end.endpoint);
+        let or_same = Some(end.endpoint).filter(|_| !goes_elsewhere && !self.is_probe);
+        self.reached = or_same.and_then(|index| u32::try_from(index).ok());
         Ok((after, RetryTarget::Other { or_same }))
     }
 
@@ -588,6 +714,8 @@ mod tests {
             exposure,
             trigger,
             pushback: None,
+            binds_only_here: false,
+            has_other: true,
             is_replayable: true,
             left: None,
         }
@@ -598,6 +726,8 @@ mod tests {
         exposure: Exposure::Nothing,
         trigger: RetryTrigger::Connect,
         pushback: None,
+        binds_only_here: false,
+        has_other: true,
         is_replayable: true,
         left: None,
     };
@@ -626,7 +756,9 @@ mod tests {
             let decision = state.decide(&REFUSED, || panic!("it costs nothing"), &mut Prng::new(1));
             assert_eq!(decision, elsewhere(None));
         }
-        assert_eq!(decide(&mut state, &REFUSED), stop(RetryVeto::Attempts));
+        assert!(!state.needs_pause());
+        decide(&mut state, &REFUSED);
+        assert!(state.needs_pause());
         assert!(!state.has_failed_before());
     }
 
@@ -746,18 +878,68 @@ mod tests {
     }
 
     #[test]
+    fn a_wait_that_binds_one_endpoint_does_not_delay_the_retry_at_another() {
+        let policy = policy(1);
+        let asked = |has_other| {
+            let end = AttemptResult {
+                pushback: Some(Pushback::After(30_000 * MILLI)),
+                binds_only_here: true,
+                has_other,
+                ..end(Exposure::Maybe, RetryTrigger::Status)
+            };
+            decide(&mut RetryState::new(Some(&policy), true), &end)
+        };
+        assert_eq!(asked(true), elsewhere(None));
+        assert_eq!(asked(false), stop(RetryVeto::Pushback));
+    }
+
+    #[test]
+    fn the_wait_for_a_return_ends_with_the_outage_and_before_the_timeout() {
+        let policy = policy(1);
+        let waited = |outage: Duration, timeout: Duration, is_renewed: bool| {
+            let mut state = RetryState::new(Some(&policy), false);
+            decide(&mut state, &REFUSED);
+            let (start, mut waited) = (Moment::ZERO.plus(outage), Duration::ZERO);
+            loop {
+                let now = start.plus(waited);
+                let since = if is_renewed { now } else { Moment::ZERO };
+                match state.wait_for_return(since, Some(timeout - waited), now) {
+                    Some(pause) => waited += pause,
+                    None => return waited.as_millis(),
+                }
+            }
+        };
+        let minute = 60_000 * MILLI;
+        assert_eq!(waited(Duration::ZERO, minute, false), 2075);
+        assert_eq!(
+            waited(Duration::ZERO, minute, true),
+            2075,
+            "one endpoint after the other begins to refuse"
+        );
+        assert_eq!(waited(1500 * MILLI, minute, false), 575);
+        assert_eq!(waited(2000 * MILLI, minute, false), 0);
+        assert_eq!(waited(Duration::ZERO, 500 * MILLI, false), 375);
+    }
+
+    #[test]
     fn probes_are_left_to_requests_that_can_be_tried_again_and_to_a_few_others() {
         let policy = policy(1);
         let mut rng = Prng::new(1);
         let share = |is_repeatable, rng: &mut Prng| {
             let state = RetryState::new(Some(&policy), is_repeatable);
-            (0..1000).filter(|_| state.may_probe(rng)).count()
+            (0..1000)
+                .filter(|_| state.needs(None, rng).probing != Probing::Never)
+                .count()
         };
         assert_eq!(share(true, &mut rng), 1000);
         assert!((20..100).contains(&share(false, &mut rng)));
         let mut last = RetryState::new(Some(&policy), true);
         decide(&mut last, &end(Exposure::Maybe, RetryTrigger::Reset));
-        assert!(!last.may_probe(&mut rng), "there is no further try");
+        assert_eq!(
+            last.needs(None, &mut rng).probing,
+            Probing::Never,
+            "there is no further try"
+        );
     }
 
     #[test]

@@ -131,10 +131,11 @@ impl OverloadLevel {
         matches!(self, Self::Normal)
     }
 
-    /// True if retry policies may ask for another attempt.
+    /// True if retry policies may ask for another attempt. A request that was admitted is worth finishing, and the retry
+    /// budget bounds the extra work.
     #[must_use]
     pub const fn allows_retries(self) -> bool {
-        matches!(self, Self::Normal)
+        !matches!(self, Self::Critical)
     }
 
     /// True if requests may be mirrored.

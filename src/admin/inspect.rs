@@ -650,7 +650,7 @@ impl EndpointView {
             in_flight: load.in_flight(),
             asked: AskedView::of(endpoint, now),
             latency_estimate_ms: estimate.map(|seconds| rounded(f64::from(seconds) * 1e3)),
-            success: rounded(f64::from(load.success())),
+            success: rounded(f64::from(load.success(now))),
             connections: state.connections(),
             idle_limit_seconds: rounded(state.idle.limit(now).as_secs_f64()),
             picks: load.picks(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use bellwether_core::health::{
-    CheckFailure, CheckResult, Checks, HealthChange, HealthVerdict, Initial, Others, Traffic,
+    CheckFailure, CheckResult, Checks, HealthChange, HealthVerdict, Initial, Others,
 };
 use bellwether_core::moment::Moment;
 use bellwether_core::outlier::FailureStage;
@@ -51,26 +51,22 @@ impl Checker {
                 () = cancel.cancelled() => return,
                 () = tokio::time::sleep(pause.max(LEAST_PAUSE)) => {}
             }
-            if self.is_superfluous() {
-                self.count(Label::Suppressed);
-            } else {
-                let timeout = pace.timeout(self.control_cx.score());
-                let check = probe::check_again(
-                    &self.target,
-                    &self.settings,
-                    &self.state.checks_need_http2,
-                    timeout,
-                );
-                let checked = tokio::select! {
-                    biased;
-                    () = cancel.cancelled() => {
-                        self.count(Label::Cancelled);
-                        return;
-                    }
-                    checked = check => checked,
-                };
-                self.conclude(&checked);
-            }
+            let timeout = pace.timeout(self.control_cx.score());
+            let check = probe::check_again(
+                &self.target,
+                &self.settings,
+                &self.state.checks_need_http2,
+                timeout,
+            );
+            let checked = tokio::select! {
+                biased;
+                () = cancel.cancelled() => {
+                    self.count(Label::Cancelled);
+                    return;
+                }
+                checked = check => checked,
+            };
+            self.conclude(&checked);
             pause = match &*self.state.checks.lock() {
                 Some(checks) => checks.pause(&pace, &mut self.rng),
                 None => pace.interval,
@@ -81,21 +77,6 @@ impl Checker {
     fn verdict(&self) -> HealthVerdict {
         let mut checks = self.state.checks.lock();
         checks.get_or_insert(Checks::new(Initial::Up)).verdict()
-    }
-
-    /// True if recent successful requests make a check unnecessary.
-    fn is_superfluous(&self) -> bool {
-        let answered = self
-            .state
-            .last_response
-            .answered_within(self.settings.pace.interval, self.control_cx.now());
-        let traffic = if answered {
-            Traffic::Answered
-        } else {
-            Traffic::Silent
-        };
-        let mut checks = self.state.checks.lock();
-        checks.as_mut().is_some_and(|checks| checks.skip(traffic))
     }
 
     fn count(&self, result: Label) {

@@ -315,7 +315,7 @@ mod tests {
         assert!(endpoint.availability().is_down_by(OpinionSource::Ejection));
         let estimate = endpoint.load.estimate(there, 0.0).expect("known");
         assert!((estimate - 0.07).abs() < 0.001, "{estimate}");
-        assert!(endpoint.load.success() < 1.0);
+        assert!(endpoint.load.success(there) < 1.0);
         assert_eq!(registry.members("app").map(|members| members.len()), Some(2));
     }
 

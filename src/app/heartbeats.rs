@@ -1,7 +1,8 @@
 //! Detection of silent endpoints: one task per watched cluster, on the control runtime.
 //!
 //! Once per interval, the silence of all endpoints is judged (`cluster/heartbeat.rs`), and endpoints without a recent
-//! sign of life are probed: by their health check, for which any response is enough, otherwise by opening a connection.
+//! sign of life are probed: by their health check, for which any response is enough, otherwise by `OPTIONS /`, because the
+//! kernel accepts connections for a frozen process too. Where endpoints need not speak HTTP, a connection has to do.
 //! Endpoints are probed in parallel, each by one probe at a time.
 //!
 //! If the process itself was suspended, no endpoint is blamed: the detector notices the delay of its own checks.
@@ -10,6 +11,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_core::health::HealthSettings;
+use http::{Method, Uri};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -18,7 +21,7 @@ use super::control_cx::ControlContext;
 use bellwether_cluster::heartbeat::HeartbeatSettings;
 use bellwether_cluster::outliers::EventContext;
 use bellwether_cluster::probe::{self, CheckOutcome, CheckTarget};
-use bellwether_cluster::{Cluster, Endpoint, EndpointState};
+use bellwether_cluster::{Cluster, Endpoint, EndpointState, Protocol};
 
 /// Task that watches one cluster.
 pub(super) struct Watcher {
@@ -50,9 +53,9 @@ impl Watcher {
                     }
                 }
                 _ = ticks.tick() => {
-                    for (state, target) in self.look() {
+                    for (state, target, question) in self.look() {
                         if probed.insert(state.id) {
-                            probes.spawn(ask(state, target, self.question.clone(), self.timeout()));
+                            probes.spawn(ask(state, target, question, self.timeout()));
                         }
                     }
                 }
@@ -61,14 +64,24 @@ impl Watcher {
     }
 
     /// Judges the silence of all endpoints, and returns those that must be probed.
-    fn look(&self) -> Vec<(Arc<EndpointState>, CheckTarget)> {
+    fn look(&self) -> Vec<(Arc<EndpointState>, CheckTarget, Option<Arc<probe::CheckSettings>>)> {
         let look = |cluster: &Cluster, event_cx: EventContext<'_>| {
             cluster.judge_silence(&self.settings, event_cx);
+            let by_request = || {
+                self.settings
+                    .probes_by_request
+                    .then(|| Arc::new(any_response(cluster)))
+            };
+            let question = self.question.clone().or_else(by_request);
             let target = |(index, endpoint): (usize, &Endpoint)| {
                 if !cluster.is_probed(index, &self.settings, event_cx.now) {
                     return None;
                 }
-                Some((Arc::clone(&endpoint.state), CheckTarget::of(cluster, endpoint)))
+                Some((
+                    Arc::clone(&endpoint.state),
+                    CheckTarget::of(cluster, endpoint),
+                    question.clone(),
+                ))
             };
             cluster.endpoints.iter().enumerate().filter_map(target).collect()
         };
@@ -81,6 +94,27 @@ impl Watcher {
         self.control_cx
             .score()
             .stretch(phi.interval + phi.acceptable_pause)
+    }
+}
+
+/// A check that changes nothing at the endpoint, and that every response passes.
+fn any_response(cluster: &Cluster) -> probe::CheckSettings {
+    let may_need_http2 = match cluster.settings.protocol {
+        Protocol::Http1 => false,
+        Protocol::Auto | Protocol::Http2 => true,
+    };
+    probe::CheckSettings {
+        kind: probe::CheckKind::Http(Box::new(probe::HttpCheck {
+            method: Method::OPTIONS,
+            expect_status: vec![200..=599],
+            ..probe::HttpCheck::new(Uri::from_static("/"))
+        })),
+        port: None,
+        tls: cluster.tls.clone(),
+        http2: may_need_http2.then(|| probe::Http2Fallback {
+            tls: cluster.tls.clone(),
+        }),
+        pace: HealthSettings::default(),
     }
 }
 

@@ -174,12 +174,7 @@ impl Cluster {
 
     /// True if one more endpoint may be taken out for its silence.
     fn may_go(&self, index: usize, settings: &HeartbeatSettings) -> bool {
-        let priority = self.endpoints[index].priority;
-        let group = || {
-            self.endpoints
-                .iter()
-                .filter(move |e| e.priority == priority && e.weight > 0)
-        };
+        let group = || self.endpoints.iter().filter(|e| e.weight > 0);
         let out = group()
             .filter(|e| e.state.availability().is_down_by(OpinionSource::Heartbeat))
             .count();

@@ -8,6 +8,8 @@ use bellwether_core::phi::{self, Detector};
 pub struct HeartbeatSettings {
     /// Events that count as signs of life.
     pub signs: SignsOfLife,
+    /// True if a probe without a health check may be an HTTP request, and not only a connection.
+    pub probes_by_request: bool,
     /// Thresholds of the detector.
     pub phi: phi::PhiSettings,
     /// Greatest share of members that may be out for their silence, in percent.

@@ -27,6 +27,7 @@ pub mod pool;
 pub mod probe;
 pub mod redis;
 pub mod remote;
+mod restart;
 mod seat;
 mod settings;
 mod state;
@@ -39,7 +40,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bellwether_core::adaptive::{LimitSample, Readings};
-use bellwether_core::arbiter::Availability;
+use bellwether_core::arbiter::{Availability, OpinionSource};
 use bellwether_core::balance::{Balancer, Load};
 use bellwether_core::breaker::AdmissionForecast;
 use bellwether_core::budget::Budget;
@@ -49,7 +50,7 @@ use bellwether_core::last_response::LastResponse;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::panic;
 pub use bellwether_core::pick::NoPick;
-use bellwether_core::pick::{self, AttemptNeeds, PickReason};
+use bellwether_core::pick::{self, AttemptNeeds, PickReason, Preference};
 use bellwether_core::shed::Priority;
 use bellwether_core::slow_start::{self, SlowStart};
 use bellwether_core::{Mode, Moment, Prng};
@@ -57,6 +58,7 @@ use smallvec::SmallVec;
 
 pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
 use self::group::Leadership;
+pub use self::restart::AwaitingReturn;
 pub use self::seat::{ClusterPlaces, ClusterSeat};
 pub use self::settings::{AdaptiveLimit, ClusterSettings, Protocol};
 pub use self::state::ClusterState;
@@ -113,13 +115,8 @@ pub struct Ask<'a> {
     pub tried: &'a Tried,
     /// Allowed endpoints, by their index in the cluster; `None` for any.
     pub among: Option<&'a Set>,
-    /// Hash of the request, for policies that hash.
-    pub hash: Option<u64>,
-    /// True if the attempt may test an ejected endpoint: only if it can be repeated elsewhere when it fails.
-    pub may_probe: bool,
-    /// True if the attempt is a copy whose answer is not needed. Such an attempt does not go to an ejected endpoint merely
-    /// because all others have been tried.
-    pub is_copy: bool,
+    /// Hash of the request, and the endpoints out of service that the attempt may go to.
+    pub needs: AttemptNeeds,
     /// Priority of the request, which decides how much of a limit it may use.
     pub priority: Priority,
     /// Expected duration, which decides under which of the two limits the request counts.
@@ -130,9 +127,12 @@ pub struct Ask<'a> {
 
 impl Ask<'_> {
     fn admits(&self, index: usize) -> bool {
-        let place = Member(u16::try_from(index).unwrap_or(u16::MAX));
-        self.among.is_none_or(|among| among.contains(place))
+        is_among(self.among, index)
     }
+}
+
+fn is_among(among: Option<&Set>, index: usize) -> bool {
+    among.is_none_or(|among| among.contains(Member(u16::try_from(index).unwrap_or(u16::MAX))))
 }
 
 impl Cluster {
@@ -264,7 +264,7 @@ impl Cluster {
     }
 
     /// Picks the endpoint for the next attempt. An ejected endpoint whose probe is due comes first if the attempt may fail
-    /// ([`Ask::may_probe`]), because nothing else brings it back.
+    /// ([`AttemptNeeds::probing`]), because nothing else brings it back.
     ///
     /// # Errors
     /// The reason why no endpoint was picked.
@@ -275,13 +275,8 @@ impl Cluster {
             // Ordering: Relaxed; a hint that the next tick sets right.
             guard: ask.guard.filter(|_| self.state.any_shut.load(Ordering::Relaxed)),
         };
-        let wish = AttemptNeeds {
-            hash: ask.hash,
-            may_probe: ask.may_probe,
-            is_needed: !ask.is_copy,
-        };
         let panic = self.settings.panic.as_ref();
-        let picked = pick::pick(&self.balancer, &candidates, panic, wish, now, rng)?;
+        let picked = pick::pick(&self.balancer, &candidates, panic, ask.needs, now, rng)?;
         Ok(Picked {
             index: picked.index,
             probe: match picked.role {
@@ -289,6 +284,27 @@ impl Cluster {
                 PickReason::Usual | PickReason::Panic => None,
             },
             seat: picked.place,
+        })
+    }
+
+    /// True if a request could go to an endpoint other than `index` that it has not `tried` and that accepts connections.
+    pub fn has_other(&self, index: usize, tried: &[u32], among: Option<&Set>) -> bool {
+        let reach = match self
+            .settings
+            .panic
+            .as_ref()
+            .is_some_and(panic::PanicSettings::asks_all)
+        {
+            true => Preference::Unhealthy,
+            false => Preference::InService,
+        };
+        self.endpoints.iter().enumerate().any(|(other, endpoint)| {
+            let group = Preference::of(endpoint.state.availability(), &endpoint.state.last_response);
+            other != index
+                && endpoint.weight > 0
+                && group.is_some_and(|group| group <= reach)
+                && !tried.contains(&index_of(other))
+                && is_among(among, other)
         })
     }
 
@@ -419,6 +435,23 @@ impl pick::Candidates for ClusterCandidates<'_> {
         let settings = self.cluster.settings.outlier.as_ref()?;
         let ejection = &self.cluster.endpoints[index].state.ejection;
         ejection.try_early(&settings.ejection, now)
+    }
+
+    fn try_trial(&self, index: usize, now: Moment) -> Option<Probe> {
+        let settings = self.cluster.settings.outlier.as_ref()?;
+        let state = &self.cluster.endpoints[index].state;
+        let is_only_ejected = state.availability().is_removed_only_by(OpinionSource::Ejection);
+        is_only_ejected.then(|| state.ejection.try_trial(&settings.ejection, now))?
+    }
+
+    fn is_failing(&self, index: usize, now: Moment) -> bool {
+        let stats = self.cluster.endpoints[index].stats.as_ref();
+        stats.is_some_and(|stats| stats.has_just_failed(now))
+    }
+
+    fn ejects(&self) -> bool {
+        let settings = self.cluster.settings.outlier.as_ref();
+        settings.is_some_and(|settings| settings.mode.enforces())
     }
 
     fn forecast(&self, index: usize, now: Moment) -> AdmissionForecast {

@@ -8,14 +8,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bellwether_core::arbiter::{Opinion, OpinionSource};
-use bellwether_core::balance::BalancePolicy;
+use bellwether_core::blame::patience;
 use bellwether_core::ejection::{Conclusion, Ejected, EjectionCause, EjectionStatus, Probe};
+pub use bellwether_core::outlier::Attempted;
 use bellwether_core::outlier::{
-    EjectionDecision, FailureStage, JudgedEndpoint, OutlierEvidence, OutlierSettings, OutlierVerdict,
+    EjectionDecision, FailureStage, JudgedEndpoint, OutlierEvidence, OutlierSettings, OutlierVerdict, Trouble,
 };
 use bellwether_core::panic::is_taken_out;
 use bellwether_core::self_health::Score;
 use bellwether_core::{AttemptOutcome, Moment, Origin, Prng};
+
+use smallvec::SmallVec;
 
 use super::connect::{self, ConnectError};
 use super::state::LINES;
@@ -37,19 +40,6 @@ pub struct EventContext<'a> {
     pub now: Moment,
     /// Health of this process: delays caused by itself must not count against endpoints.
     pub score: Score,
-}
-
-/// Result of an attempt, as far as ejection is concerned.
-#[derive(Debug, Clone, Copy)]
-pub struct Attempted {
-    /// Success, failure, or nothing to conclude.
-    pub outcome: AttemptOutcome,
-    /// Phase in which the attempt failed, if it did.
-    pub kind: FailureStage,
-    /// Start of the attempt.
-    pub began: Moment,
-    /// Time from the start to the head of the response, or to the end of the attempt if there was none.
-    pub took: Duration,
 }
 
 /// Phase in which an attempt without a response failed.
@@ -78,10 +68,6 @@ pub enum CopyResult {
 }
 
 impl Endpoint {
-    fn is_paused(&self, now: Moment) -> bool {
-        self.stats.as_ref().is_some_and(|stats| stats.is_paused(now))
-    }
-
     /// True if the endpoint is not ejected.
     pub fn is_in_service(&self) -> bool {
         // The moment does not matter: [`EjectionStatus::In`] never depends on it.
@@ -91,7 +77,7 @@ impl Endpoint {
 
 impl Cluster {
     /// Picks an endpoint that gets a copy of a request as a test: one that is ejected, or that is in service but avoided for
-    /// slow or broken responses. Without traffic such endpoints could not show whether they work.
+    /// slow responses. Without traffic such endpoints could not show whether they work.
     pub fn rehearsal(&self, now: Moment) -> Option<usize> {
         if !self.wants_rehearsals() {
             return None;
@@ -101,7 +87,7 @@ impl Cluster {
             if endpoint.weight == 0 {
                 false
             } else if availability.is_available() {
-                (state.is_suspect() || endpoint.is_paused(now)) && state.ejection.turn(now)
+                state.is_suspect() && state.ejection.turn(now)
             } else {
                 availability.is_removed_only_by(OpinionSource::Ejection) && state.ejection.shadow_probe(now)
             }
@@ -114,31 +100,10 @@ impl Cluster {
         self.settings.rehearsals && self.state.any_out.load(Ordering::Relaxed)
     }
 
-    /// Takes the result of such a copy, which was sent at `began`.
-    pub fn rehearsed(
-        &self,
-        index: usize,
-        result: CopyResult,
-        began: Moment,
-        event_cx: EventContext<'_>,
-        rng: &mut Prng,
-    ) {
+    /// Takes the result of such a copy.
+    pub fn rehearsed(&self, index: usize, result: CopyResult, event_cx: EventContext<'_>) {
         let state = &self.endpoints[index].state;
         let is_out = state.ejection.is_out();
-        if !is_out && self.endpoints[index].is_paused(began) {
-            let (outcome, took) = match result {
-                CopyResult::Succeeded(took) => (AttemptOutcome::Success, took),
-                CopyResult::Broke => (AttemptOutcome::Failure(Origin::Local), Duration::ZERO),
-                CopyResult::Failed => return,
-            };
-            let attempted = Attempted {
-                outcome,
-                kind: FailureStage::Other,
-                began,
-                took,
-            };
-            return self.attempted(index, None, attempted, event_cx, rng);
-        }
         if let (CopyResult::Succeeded(took), false) = (result, is_out) {
             state.recent.record(took, event_cx.now);
             state.load.learn(took, event_cx.now);
@@ -151,7 +116,7 @@ impl Cluster {
             let evidence = "copies of requests went well";
             self.report_event(index, "ejected", "probe_due", "rehearsed", evidence, event_cx);
         } else {
-            // Forget the average, which would need half a minute to show that the endpoint is fast again.
+            // Forget the average, which would need many samples to show that the endpoint is fast again.
             state.load.forget();
             state.set_slow(None);
         }
@@ -196,10 +161,7 @@ impl Cluster {
         rng: &mut Prng,
     ) {
         let Attempted {
-            outcome,
-            kind,
-            began,
-            took,
+            outcome, kind, took, ..
         } = attempted;
         let endpoint = &self.endpoints[index];
         let now = event_cx.now;
@@ -217,10 +179,86 @@ impl Cluster {
         {
             endpoint.state.recent.record(took, now);
         }
-        // Only the result of its probe counts for an ejected endpoint.
-        if endpoint.is_in_service()
-            && let Some(stats) = &endpoint.stats
-            && stats.record(settings, outcome, kind, began, now)
+        if !endpoint.is_in_service() {
+            // Only probes bring an ejected endpoint back.
+            if matches!(outcome, AttemptOutcome::Success | AttemptOutcome::Slow)
+                && endpoint.state.ejection.responded_late(now)
+            {
+                self.report_event(
+                    index,
+                    "ejected",
+                    "probe_due",
+                    "responds",
+                    "it responds again",
+                    event_cx,
+                );
+            }
+        } else if let Some(stats) = &endpoint.stats
+            && stats.observe(settings, &attempted, now)
+        {
+            self.judge_suspect(index, event_cx, rng);
+        }
+    }
+
+    /// True if an endpoint has failed lately and another in service has not, so that its next failure is probably its own.
+    pub fn is_suspect(&self, index: usize, now: Moment) -> bool {
+        let Some(settings) = &self.settings.outlier else {
+            return false;
+        };
+        let has_record = |endpoint: &Endpoint| {
+            endpoint
+                .stats
+                .as_ref()
+                .is_some_and(|stats| stats.has_record(settings, now))
+        };
+        has_record(&self.endpoints[index])
+            && self
+                .endpoints
+                .iter()
+                .any(|other| other.is_usable() && !has_record(other))
+    }
+
+    /// Time after which an attempt is overdue, by the lower median of a few response times. It is the same at all endpoints,
+    /// or their shares of overdue attempts could not be compared.
+    pub fn patience(&self, now: Moment) -> Duration {
+        let mut usual: SmallVec<[f32; SAMPLE]> = self
+            .endpoints
+            .iter()
+            .filter(|endpoint| endpoint.is_usable())
+            .filter_map(|endpoint| endpoint.state.load.estimate(now, f32::INFINITY))
+            .take(SAMPLE)
+            .collect();
+        usual.sort_unstable_by(f32::total_cmp);
+        let median = usual.get(usual.len().saturating_sub(1) / 2);
+        patience(median.and_then(|seconds| Duration::try_from_secs_f32(*seconds).ok()))
+    }
+
+    /// Takes an attempt whose response is overdue. It goes on, and its end is reported as well.
+    pub fn overdue(
+        &self,
+        index: usize,
+        probe: Option<Probe>,
+        attempted: Attempted,
+        event_cx: EventContext<'_>,
+        rng: &mut Prng,
+    ) {
+        let endpoint = &self.endpoints[index];
+        let (Some(settings), Some(stats)) = (&self.settings.outlier, &endpoint.stats) else {
+            return;
+        };
+        let Attempted { choice, began, .. } = attempted;
+        if let Some(probe) = probe {
+            let failure = AttemptOutcome::Failure(Origin::Local);
+            let conclusion = probe.judge(
+                &settings.ejection,
+                failure,
+                EjectionCause::Silence,
+                event_cx.now,
+                rng,
+            );
+            self.conclude(index, conclusion, event_cx);
+        } else if endpoint.is_in_service()
+            && stats.not_served(settings, Trouble::Silence, choice, began, event_cx.now)
         {
             self.judge_suspect(index, event_cx, rng);
         }
@@ -251,10 +289,18 @@ impl Cluster {
             }
             outcome => outcome,
         };
-        match probe.judge(&settings.ejection, outcome, cause, now, rng) {
+        self.conclude(
+            index,
+            probe.judge(&settings.ejection, outcome, cause, now, rng),
+            event_cx,
+        );
+    }
+
+    fn conclude(&self, index: usize, conclusion: Conclusion, event_cx: EventContext<'_>) {
+        match conclusion {
             Conclusion::Returned => self.returned(index, "a request went well", event_cx),
             Conclusion::Again(ejected) => {
-                let until = until(&ejected, now);
+                let until = until(&ejected, event_cx.now);
                 self.show_ejection(index, "probe_failed", &until, event_cx);
                 self.report_event(index, "ejected", "ejected", "probe_failed", &until, event_cx);
             }
@@ -283,24 +329,8 @@ impl Cluster {
         let verdict =
             outlier_detector.judge_suspect(settings, &members, place, event_cx.score, event_cx.now, rng);
         drop(members);
-        match verdict {
-            Some(verdict) => self.announce(index, &verdict, event_cx),
-            None => self.pause(index, event_cx.now),
-        }
-    }
-
-    /// Sends copies instead of requests to an endpoint that breaks its responses. Only peak EWMA can avoid an endpoint.
-    fn pause(&self, index: usize, now: Moment) {
-        let endpoint = &self.endpoints[index];
-        if self.settings.rehearsals
-            && matches!(self.balancer.policy(), BalancePolicy::PeakEwma)
-            && self.has_other_usable(index)
-            && let (Some(settings), Some(stats)) = (&self.settings.outlier, &endpoint.stats)
-            && let Some(until) = stats.pause(settings, now)
-        {
-            endpoint.state.load.avoid(until);
-            // Ordering: Relaxed; a hint that the sweep sets right.
-            self.state.any_out.store(true, Ordering::Relaxed);
+        if let Some(verdict) = verdict {
+            self.announce(index, &verdict, event_cx);
         }
     }
 
@@ -348,11 +378,11 @@ impl Cluster {
             let evidence = "it accepts connections";
             self.report_event(index, "ejected", "probe_due", "accepts", evidence, event_cx);
         }
-        // A refused connection costs a request no time, one that hangs costs the whole timeout: only the latter is recorded.
-        if let Err(ConnectError::Timeout) = test_connect_ended {
-            state
+        match test_connect_ended {
+            Err(ConnectError::Timeout) => state
                 .last_response
-                .unconnected(FailureStage::ConnectTimeout, event_cx.now);
+                .unconnected(FailureStage::ConnectTimeout, event_cx.now),
+            Ok(()) | Err(_) => state.last_response.reached(),
         }
     }
 
@@ -379,7 +409,7 @@ impl Cluster {
         for index in report.returned.iter().filter_map(|place| indices.get(*place)) {
             self.returned(*index, "time over", event_cx);
         }
-        for correlated in &report.correlated {
+        if let Some(correlated) = &report.correlated {
             event_cx.events.push(EventDetails {
                 kind: EventKind::Ejection,
                 subject: String::from(&*self.name),
@@ -403,14 +433,8 @@ impl Cluster {
             Some(factor) => self.suspect_slow(factor, event_cx.now),
             None => 0,
         };
-        let is_any_paused = self
-            .endpoints
-            .iter()
-            .any(|endpoint| endpoint.is_paused(event_cx.now));
         // Ordering: Relaxed; an ejection that this overwrites is found by the next sweep.
-        self.state
-            .any_out
-            .store(out + suspects > 0 || is_any_paused, Ordering::Relaxed);
+        self.state.any_out.store(out + suspects > 0, Ordering::Relaxed);
         out as u64
     }
 
@@ -430,7 +454,6 @@ impl Cluster {
             Some(JudgedEndpoint {
                 stats: endpoint.stats.as_deref()?,
                 ejection: &endpoint.state.ejection,
-                group: u32::from(endpoint.priority),
                 available: endpoint.state.availability().but_for(OpinionSource::Ejection),
                 recent: self
                     .settings
@@ -563,13 +586,16 @@ impl Cluster {
     }
 }
 
+/// Number of endpoints whose response times make an attempt overdue.
+const SAMPLE: usize = 8;
+
 /// Smallest difference in latency for which an endpoint is considered slow.
 const LEAST_EXCESS: Duration = Duration::from_millis(50);
 
 fn until(ejected: &Ejected, now: Moment) -> String {
     match ejected.cause {
         EjectionCause::Connections => "out until it accepts connections".to_owned(),
-        EjectionCause::Answers => {
+        EjectionCause::Answers | EjectionCause::Silence => {
             let seconds = ejected.until.since(now).as_secs_f64();
             format!("out for {seconds:.1} s, time {} in a row", ejected.nth)
         }

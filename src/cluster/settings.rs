@@ -71,6 +71,8 @@ pub struct ClusterSettings {
     pub zone: Option<Arc<str>>,
     /// Parts of the request that hashing policies hash.
     pub hash_on: Vec<HashKey>,
+    /// Multiple of its share of the load above which a key passes its endpoint over; `None` for no bound.
+    pub load_bound: Option<f32>,
     /// Cookie that keeps a client at one endpoint; `None` when off.
     pub sticky: Option<Arc<StickyCookie>>,
 }

@@ -32,6 +32,8 @@ pub struct ClusterState {
     pub(super) lines: LogLineCount,
     /// True if any endpoint may be ejected.
     pub(super) any_out: AtomicBool,
+    /// Number of requests that wait for an endpoint to accept connections again.
+    pub(super) awaiting_return: AtomicU32,
     /// True if the breaker of any endpoint may refuse.
     pub(super) any_shut: AtomicBool,
     /// Time in nanoseconds at which an endpoint last joined or recovered.

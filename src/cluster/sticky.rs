@@ -3,13 +3,28 @@
 use bellwether_core::Moment;
 use bellwether_core::arbiter::OpinionSource;
 use bellwether_core::breaker::AdmissionForecast;
+use bellwether_core::last_response::Reachability;
 
-use super::{Ask, Cluster, ClusterSeat, NoPick, Picked};
+use super::{Ask, Cluster, ClusterSeat, Endpoint, NoPick, Picked};
+
+impl Endpoint {
+    /// True if requests with a cookie for this endpoint go elsewhere. An endpoint that was drained on purpose keeps its
+    /// clients. One that reports its own shutdown does not.
+    fn is_out_for_cookies(&self) -> bool {
+        let availability = self.state.availability();
+        availability
+            .removers()
+            .any(|source| source == OpinionSource::Agent || availability.is_down_by(source))
+    }
+
+    /// True if a client that another endpoint has served keeps its cookie for this one, which has its session.
+    pub fn keeps_its_clients(&self) -> bool {
+        !self.is_out_for_cookies() && self.state.last_response.reachability() == Reachability::Accepts
+    }
+}
 
 impl Cluster {
     /// Like [`Cluster::enter`], at one endpoint. None if that endpoint is out or full, so that the request has to go elsewhere.
-    ///
-    /// An endpoint that was drained on purpose keeps its clients. One that reports its own shutdown does not.
     pub fn enter_at(
         &self,
         index: usize,
@@ -17,11 +32,7 @@ impl Cluster {
         now: Moment,
     ) -> Option<Result<(Option<ClusterSeat>, Picked), NoPick>> {
         let endpoint = self.endpoints.get(index)?;
-        let availability = endpoint.state.availability();
-        let is_out = availability
-            .removers()
-            .any(|source| source == OpinionSource::Agent || availability.is_down_by(source));
-        if is_out
+        if endpoint.is_out_for_cookies()
             || matches!(endpoint.forecast(ask.guard, now), AdmissionForecast::Shut(_))
             || endpoint.state.load.in_flight() >= endpoint.state.asked_at_most()
         {

@@ -54,6 +54,7 @@ pub(super) fn settings() -> ClusterSettings {
         heartbeat: None,
         outlier: None,
         rehearsals: false,
+        load_bound: None,
         panic: None,
         retry_budget: None,
         zone: None,

@@ -191,6 +191,8 @@ object! {
         policy: Sp<LbPolicy> = "peak_ewma";
         /// required by `ring_hash` and `maglev`; requests without any of these keys are distributed evenly
         hash_on: Option<Sp<Many<RequestKey>>> = none;
+        /// for `ring_hash` and `maglev`: a key goes on to the next endpoint while its own has more than this percentage of the mean load
+        hash_balance_factor: Sp<Option<u32>> = "off" in (101, 10_000);
         /// prefers endpoints in the zone of the proxy while they have capacity
         zone_aware: Sp<bool> = "true";
         /// with `leader`: the role that serves reads of routes whose `consistency.read_from` is `any` or not set
@@ -263,14 +265,14 @@ object! {
         min_requests: Sp<u32> = "20" in (1, 1_000_000);
         /// period over which rates are calculated
         window: Sp<Duration> = "30s" in (1, u32::MAX);
-        /// first ejection; each further one lasts about twice as long
+        /// first ejection; each further one lasts about twice as long. Unless one of the two times is written, requests that can be retried test the endpoint earlier
         base_ejection_time: Sp<Duration> = "5s" in (1, u32::MAX);
         /// longest ejection
         max_ejection_time: Sp<Duration> = "300s" in (1, u32::MAX);
-        /// share of endpoints that may be ejected: one always may, the last one never
+        /// share of endpoints that may be ejected: one always may, the last one never. Unless it is written, it does not protect endpoints that serve nothing
         max_ejection_percent: Sp<Percent> = "50%";
-        /// sends copies of GET requests to ejected endpoints, at most ten per second, to find out early whether they work again
-        rehearsals: Sp<bool> = "true";
+        /// sends copies of GET requests to ejected endpoints, at most ten per second, to find out early whether they work again; such a request is executed twice
+        rehearsals: Sp<bool> = "false";
     }
 }
 
@@ -279,7 +281,7 @@ object! {
     Panic = "panic" {
         /// panic begins when this share of endpoints or less is available; for writes to a leader only if none is
         threshold: Sp<Percent> = "0%";
-        /// all = use every endpoint that does not refuse connections; reject = refuse requests, and never use an ejected endpoint as a last resort
+        /// all = use endpoints that are out too; reject = refuse requests, and never use an ejected endpoint as a last resort
         to: Sp<PanicTo> = "all";
     }
 }

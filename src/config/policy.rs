@@ -158,7 +158,7 @@ object! {
     Retry = "retry", short num_retries {
         /// attempts after the first
         num_retries: Sp<u32> = "1" in (0, 10);
-        /// also: per_try_timeout, 5xx, a status, `grpc:unavailable`, not_leader
+        /// also: per_try_timeout, 5xx, a status, `grpc:unavailable`, not_leader. Unless it is written, any failure is retried if its endpoint has failed lately and another has not
         retry_on: Sp<Many<RetryCause>> = "[connect_failure, refused_stream, reset, gateway_error]";
         /// `idempotent`, `all`, or a list; requests that no endpoint has seen are always retried. With a leader the default is stricter, because a repeated PUT can undo that of another client
         methods: Sp<Many<MethodSet>> = "[idempotent]" as "idempotent; reads only if the cluster has a `leader`";
@@ -168,7 +168,7 @@ object! {
         per_try_timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX);
         /// full jitter
         backoff: Sp<Backoff> = "{}";
-        /// longest `Retry-After` that the proxy waits for
+        /// longest `Retry-After` that the proxy waits for; after a 503 another endpoint is asked at once
         retry_after_max: Sp<Duration> = "1s";
         /// larger bodies are not kept for a retry
         max_body_size: Sp<Size> = "64KiB";

@@ -13,7 +13,7 @@
 //! seconds.
 //!
 //! Requests that are refused here have reached no endpoint, so they never count against one. The response is marked
-//! (`x-bellwether-rejected`), so that a Bellwether in front of this one does not count it either.
+//! (`x-bellwether-rejected`), so that a Bellwether in front of this one knows that they were not executed.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -6,14 +6,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bellwether_core::blame::Ending;
+use bellwether_core::blame::{Ending, LEAST_PATIENCE};
+use bellwether_core::outlier::Choice;
 use bellwether_core::retry::{Exposure, RetryTrigger};
 use bellwether_core::turn::{TimeLimit, Upload};
 use bellwether_core::{Phase, Reason};
 use http::StatusCode;
 
 use super::attempt_guard::{AttemptGuard, BreakerPermit};
-use super::body::Streaming;
+use super::body::{BodyStart, Streaming};
 use super::cx::{RequestCx, Timings};
 use super::expect;
 use super::request_head::UpstreamRequest;
@@ -76,6 +77,11 @@ impl FailedAttempt {
         Self::new(Ending::EndedByProxy, Reason::LeaderChanged, Exposure::Maybe)
     }
 
+    /// An attempt that was given up because its endpoint hangs.
+    fn silent(exposure: Exposure) -> Self {
+        Self::new(Ending::Silent, Reason::UpstreamTimeout, exposure)
+    }
+
     /// Ends the attempt with this result.
     fn reported(self, guard: AttemptGuard) -> Self {
         guard.ended(self.ending);
@@ -110,6 +116,9 @@ pub(super) struct AttemptTarget {
     pub(super) freshness: Freshness,
     /// The request has failed before, after a connection was made.
     pub(super) has_failed_before: bool,
+    pub(super) choice: Choice,
+    /// The request is sent elsewhere if this attempt is given up.
+    pub(super) may_move: bool,
 }
 
 /// Sends a request to one endpoint.
@@ -140,6 +149,8 @@ pub(super) async fn attempt(
         ))
     });
     rest.attempt.has_failed_before = target.has_failed_before;
+    rest.attempt.choice = target.choice;
+    rest.attempt.may_move = target.may_move;
     rest.attempt.measured = cluster.settings.adaptive.is_some() && is_measured(cx, request);
     let checkout = if let Some(idle) = idle_connection(cx, call, index, freshness) {
         idle
@@ -186,12 +197,32 @@ pub(super) async fn attempt(
                 let failed = no_answer(cx, cluster, endpoint, &error, rest.exchange, rest.attempt);
                 return Err(failed.after(took()));
             }
-            Err(limit) => {
-                let failed = timed_out(cx, endpoint, limit, rest.exchange, rest.attempt);
+            Err(stop) => {
+                let failed = timed_out(cx, endpoint, stop, rest.exchange, rest.attempt);
                 return Err(failed.after(took()));
             }
         }
     }
+}
+
+/// Reads a short response of an ejected endpoint before it is passed on, so that a probe whose body breaks or stalls still
+/// costs its client nothing.
+pub(super) async fn read_probe(
+    cx: &RequestCx,
+    mut response: UpstreamResponse,
+) -> Result<UpstreamResponse, FailedAttempt> {
+    let failed = match response.rest.read_ahead(cx).await {
+        BodyStart::Fine => return Ok(response),
+        BodyStart::Broken => {
+            FailedAttempt::new(Ending::BrokeBeforeHead, Reason::UpstreamClosed, Exposure::Maybe)
+        }
+        BodyStart::Stalled => FailedAttempt::silent(Exposure::Maybe),
+    };
+    let Streaming {
+        exchange, attempt, ..
+    } = *response.rest;
+    exchange.abandon(CloseReason::Error);
+    Err(failed.reported(attempt).after(response.took))
 }
 
 /// True if the response time counts for the adaptive limit: not for upgrades, and not on routes without a `timeout`, whose
@@ -325,14 +356,22 @@ fn start_edited(
     Ok(translated)
 }
 
-/// Sends the request body and waits for the next response head, unless a time limit is reached.
+/// Cause for which an attempt stops waiting for its response.
+#[derive(Clone, Copy)]
+enum GiveUp {
+    Limit(TimeLimit),
+    /// The endpoint hangs, and another one can serve the request.
+    Silence,
+}
+
+/// Sends the request body and waits for the next response head, unless the attempt is given up.
 fn poll_answer(
     task: &mut Context<'_>,
     cx: &RequestCx,
     endpoint: &Endpoint,
     rest: &mut Streaming,
     asking: &mut Option<Timer>,
-) -> Poll<Result<Result<ReceivedHead, ExchangeError>, TimeLimit>> {
+) -> Poll<Result<Result<ReceivedHead, ExchangeError>, GiveUp>> {
     if asking
         .as_ref()
         .is_some_and(|asking| asking.poll_expired(task).is_ready())
@@ -352,7 +391,12 @@ fn poll_answer(
         cx.observe(upload, taken);
         rest.attempt.sent(upload);
     }
-    cx.poll_limit(task).map(Err)
+    let now = cx.worker.tools.wheel.recent();
+    if now >= cx.started.plus(LEAST_PATIENCE) && rest.attempt.waits_in_vain(now) && cx.replay.is_repeatable()
+    {
+        return Poll::Ready(Err(GiveUp::Silence));
+    }
+    cx.poll_limit(task).map(|limit| Err(GiveUp::Limit(limit)))
 }
 
 /// Records the response head.
@@ -394,12 +438,17 @@ fn ended_by(limit: TimeLimit, ending: Ending, exposure: Exposure) -> FailedAttem
 fn timed_out(
     cx: &RequestCx,
     endpoint: &Endpoint,
-    limit: TimeLimit,
+    stop: GiveUp,
     exchange: Exchange,
     guard: AttemptGuard,
 ) -> FailedAttempt {
     let exposure = exposure_of(&exchange);
     exchange.abandon(CloseReason::Aborted);
+    let GiveUp::Limit(limit) = stop else {
+        return FailedAttempt::silent(exposure)
+            .reported(guard)
+            .because(endpoint, &"it hangs");
+    };
     let ending = match limit {
         // A deadline of the client that is too short says nothing about the endpoint.
         _ if has_short_deadline(cx, limit, &guard) => Ending::ClientDeadlineShort,

@@ -1,19 +1,22 @@
 //! One attempt, counted at its cluster and endpoint until it is judged.
 //!
 //! Every verdict about an endpoint is formed here. An attempt that is dropped without one says nothing about its endpoint,
-//! so a client that disconnects is never held against it.
+//! so a client that disconnects is never held against it. The time for which it has waited may be: an attempt that is overdue
+//! is reported while it goes on.
 
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::adaptive::LimitSample;
-use bellwether_core::blame::{Ending, blame, is_fair, is_soon};
+use bellwether_core::blame::{Ending, blame, is_fair, is_soon, reported};
 use bellwether_core::breaker::Permit;
 use bellwether_core::ejection::Probe;
 use bellwether_core::heartbeat::ReportedState;
+use bellwether_core::last_response::Reachability;
+use bellwether_core::outlier::Choice;
 use bellwether_core::turn::Upload;
-use bellwether_core::{AttemptOutcome, Moment, Origin, outlier};
+use bellwether_core::{AttemptOutcome, Moment, Origin, Reason, outlier};
 use http::StatusCode;
 
 use super::cx::RequestCx;
@@ -111,6 +114,15 @@ pub(super) struct AttemptGuard {
     is_waiting: bool,
     /// Outlier detection has its result.
     is_judged: bool,
+    pub(super) choice: Choice,
+    /// The request is sent elsewhere if this attempt is given up.
+    pub(super) may_move: bool,
+    /// Outlier detection knows that the response is overdue.
+    is_overdue: bool,
+    /// The body has stopped, and has not ended since.
+    pub(super) is_stalled: bool,
+    /// Reason for which a Bellwether behind this one has ended the request.
+    reported: Option<Reason>,
 }
 
 impl AttemptGuard {
@@ -153,6 +165,11 @@ impl AttemptGuard {
             is_sent: false,
             is_waiting: true,
             is_judged: false,
+            choice: Choice::Balanced,
+            may_move: false,
+            is_overdue: false,
+            is_stalled: false,
+            reported: None,
         }
     }
 
@@ -196,16 +213,12 @@ impl AttemptGuard {
         state.load.heard(now);
         self.code = status.as_u16();
         let outcome = when.of_status(status, None);
-        // A head is a sign of life, however long its body takes.
-        state.last_response.record(outcome, now);
-        (self.ending, self.hint) = match outcome {
-            AttemptOutcome::Success | AttemptOutcome::Slow => (Ending::Answered, None),
-            _ => self.failure_in(status, headers, when, now),
-        };
-        if headers.has(HeaderFlags::GRPC)
-            && let Some(code) = grpc::GrpcCode::of(headers)
-        {
-            self.grpc(code.number(), when);
+        if outcome == AttemptOutcome::Success && !headers.has(HeaderFlags::GRPC) {
+            // A head is a sign of life, however long its body takes.
+            state.last_response.record(outcome, now);
+            self.ending = Ending::Answered;
+        } else {
+            self.classify(status, headers, when, now);
         }
         match self.ending {
             Ending::Answered if !self.is_sent => {}
@@ -221,22 +234,106 @@ impl AttemptGuard {
         }
     }
 
-    /// Ending of a response whose status is no success, and the wait that it asks for.
-    fn failure_in(
-        &self,
-        status: StatusCode,
-        headers: &Headers,
-        when: &FailureWhen,
-        now: Moment,
-    ) -> (Ending, Option<Duration>) {
-        // A Bellwether between this one and the endpoint said so for itself.
-        if headers.contains_key(REJECTED) {
-            return (Ending::RefusedFurtherOn, None);
+    /// Finds the ending of a response that may be no success.
+    fn classify(&mut self, status: StatusCode, headers: &Headers, when: &FailureWhen, now: Moment) {
+        let outcome = when.of_status(status, None);
+        let code = headers
+            .has(HeaderFlags::GRPC)
+            .then(|| grpc::GrpcCode::of(headers))
+            .flatten();
+        let code = code.map(|code| code.number());
+        let is_success = |outcome| matches!(outcome, AttemptOutcome::Success | AttemptOutcome::Slow);
+        let is_good = is_success(outcome) && code.is_none_or(|code| is_success(when.of_grpc(code)));
+        if let Some(word) = headers.get(REJECTED).filter(|_| !is_good) {
+            self.grpc = code;
+            return self.believe(Reason::parse(word.as_bytes()), now);
         }
-        match when.of_status(status, self.hint(headers, now)) {
-            AttemptOutcome::Pushback(hint) => (Ending::AskedForLess, hint),
-            _ => (Ending::AnsweredFailure, None),
+        self.cluster.endpoints[self.index]
+            .state
+            .last_response
+            .record(outcome, now);
+        (self.ending, self.hint) = match outcome {
+            _ if is_success(outcome) => (Ending::Answered, None),
+            _ => match when.of_status(status, self.hint(headers, now)) {
+                AttemptOutcome::Pushback(hint) => (Ending::AskedForLess, hint),
+                _ => (Ending::AnsweredFailure, None),
+            },
+        };
+        if let Some(code) = code {
+            self.grpc(code, when);
         }
+    }
+
+    /// Takes the report of a Bellwether between this one and the service for the result of the attempt.
+    #[cold]
+    fn believe(&mut self, reason: Option<Reason>, now: Moment) {
+        let state = &self.cluster.endpoints[self.index].state;
+        let was_refusing = state.last_response.reachability() != Reachability::Accepts;
+        self.reported = reason;
+        self.ending = match reason.map(|reason| reported(reason, was_refusing)) {
+            // Its time limit may be a short deadline of the client, which was passed on.
+            Some(Ending::TimedOut | Ending::AttemptTimedOut) if !self.was_fair(now) => {
+                Ending::ClientDeadlineShort
+            }
+            ending => ending.unwrap_or(Ending::RefusedFurtherOn),
+        };
+        if let Some(failure) = failure_of(self.ending) {
+            self.cluster.metrics.attempt_failed(self.id(), failure);
+            state.last_response.unconnected(self.kind(), now);
+        }
+    }
+
+    /// Reason for which a Bellwether behind this one has ended the request.
+    pub(super) const fn reported(&self) -> Option<Reason> {
+        self.reported
+    }
+
+    /// Time after which the attempt is overdue; none if that has been reported, or would mean nothing.
+    pub(super) fn patience(&self) -> Option<Duration> {
+        let cluster = &self.cluster;
+        let is_watched = !self.is_overdue
+            && !self.is_judged
+            && self.choice != Choice::Sole
+            && cluster.endpoints.len() > 1
+            && cluster.settings.outlier.is_some();
+        is_watched.then(|| cluster.patience(self.worker.tools.wheel.recent()))
+    }
+
+    /// Reports a response head that is overdue. True if the endpoint is known to hang, and another one should get the request.
+    #[cold]
+    pub(super) fn waits_in_vain(&mut self, now: Moment) -> bool {
+        if self.is_waiting
+            && self
+                .patience()
+                .is_some_and(|patience| now.since(self.asked) >= patience)
+        {
+            self.report_overdue(now);
+        }
+        self.is_overdue
+            && self.may_move
+            && self.cluster.endpoints[self.index].state.ejection.is_silent(now)
+            && self.cluster.has_other_usable(self.index)
+    }
+
+    /// Reports a body that has stopped coming.
+    #[cold]
+    pub(super) fn stalled(&mut self, now: Moment) {
+        self.is_stalled = true;
+        let was_probe = self.is_probe();
+        self.report_overdue(now);
+        if was_probe {
+            self.cluster.endpoints[self.index].state.ejection.end_trials();
+        }
+    }
+
+    #[cold]
+    fn report_overdue(&mut self, now: Moment) {
+        self.is_overdue = true;
+        let probe = self.probe.take();
+        let attempted = self.attempted(AttemptOutcome::Ignored, now);
+        let mut rng = self.worker.rng.borrow_mut();
+        self.cluster
+            .overdue(self.index, probe, attempted, self.event_cx(now), &mut rng);
     }
 
     /// Gives the adaptive limit of the cluster its sample, once.
@@ -302,10 +399,15 @@ impl AttemptGuard {
 
     /// Kind of result for outlier detection.
     fn kind(&self) -> outlier::FailureStage {
-        if self.rtt.is_none()
+        if (self.rtt.is_none() || self.reported.is_some())
             && let Some(failure) = failure_of(self.ending)
         {
-            return kind_of(failure);
+            return match kind_of(failure) {
+                kind if kind.is_unconnected() && self.reported.is_some() => {
+                    outlier::FailureStage::RefusedBehind
+                }
+                kind => kind,
+            };
         }
         match (self.code, self.grpc) {
             (502..=504, _) | (_, Some(GRPC_UNAVAILABLE)) => outlier::FailureStage::Gateway,
@@ -319,6 +421,7 @@ impl AttemptGuard {
         match self.ending {
             Ending::AnsweredFailure => AttemptOutcome::Failure(Origin::Remote),
             Ending::AskedForLess => AttemptOutcome::Pushback(self.hint),
+            Ending::Answered if self.is_stalled => AttemptOutcome::Ignored,
             ending => blame(ending).endpoint.outcome(),
         }
     }
@@ -330,18 +433,28 @@ impl AttemptGuard {
 
     /// True if the endpoint has had a fair chance to respond.
     pub(super) fn had_time(&self, now: Moment) -> bool {
+        self.is_waiting && self.was_fair(now)
+    }
+
+    fn was_fair(&self, now: Moment) -> bool {
         let usual = self.cluster.endpoints[self.index]
             .state
             .load
             .estimate(now, f32::INFINITY);
         let usual = usual.map(|usual| Duration::from_secs_f32(usual.max(0.0)));
-        self.is_waiting && is_fair(now.since(self.asked), usual)
+        is_fair(now.since(self.asked), usual)
     }
 
     /// True if the endpoint itself has responded with what the route calls a failure.
     pub(super) fn has_failed(&self) -> bool {
         let asked_to_wait = self.ending == Ending::AskedForLess && self.hint.is_some();
-        (self.ending == Ending::AnsweredFailure || asked_to_wait) && self.code != 429
+        let is_reported = self.reported.is_some() && self.outcome() != AttemptOutcome::Ignored;
+        (self.ending == Ending::AnsweredFailure || asked_to_wait || is_reported) && self.code != 429
+    }
+
+    /// True if the attempt tested an ejected endpoint, which has not served it.
+    pub(super) fn is_failed_probe(&self) -> bool {
+        self.is_probe() && matches!(self.ending, Ending::AnsweredFailure | Ending::AskedForLess)
     }
 
     /// Counts the exchange as a stream from now on.
@@ -376,6 +489,9 @@ impl AttemptGuard {
         self.cluster
             .metrics
             .attempt_failed(self.id(), UpstreamFailure::Truncated);
+        if self.is_probe() {
+            self.cluster.endpoints[self.index].state.ejection.end_trials();
+        }
         self.ending = if is_first && is_soon(self.since_head()) {
             Ending::BrokeOff
         } else {
@@ -398,18 +514,22 @@ impl AttemptGuard {
         if std::mem::replace(&mut self.is_judged, true) {
             return;
         }
+        let outcome = match self.outcome() {
+            AttemptOutcome::Success if self.is_overdue => AttemptOutcome::Slow,
+            outcome => outcome,
+        };
         self.cluster.endpoints[self.index]
             .state
             .last_response
-            .record(self.outcome(), now);
+            .record(outcome, now);
         let probe = self.probe.take();
-        let attempted = self.attempted(self.compared(), now);
+        let attempted = self.attempted(outcome, now);
         let mut rng = self.worker.rng.borrow_mut();
         self.cluster
             .attempted(self.index, probe, attempted, self.event_cx(now), &mut rng);
     }
 
-    /// Outcome that is compared with other endpoints. A request that fails again is ignored: an endpoint that gets the
+    /// Outcome for the balancer. A request that fails again is ignored: an endpoint that gets the
     /// requests which failed elsewhere would look worse than it is.
     fn compared(&self) -> AttemptOutcome {
         match self.outcome() {
@@ -426,6 +546,8 @@ impl AttemptGuard {
             kind: self.kind(),
             began: self.started,
             took: self.rtt.unwrap_or_else(|| now.since(self.asked)),
+            choice: self.choice,
+            has_failed_before: self.has_failed_before,
         }
     }
 
@@ -480,7 +602,7 @@ const fn failure_of(ending: Ending) -> Option<UpstreamFailure> {
         Ending::TlsFailed => Some(UpstreamFailure::Tls),
         Ending::BrokeBeforeHead | Ending::BrokeWithOthers => Some(UpstreamFailure::Reset),
         Ending::Malformed => Some(UpstreamFailure::Protocol),
-        Ending::TimedOut | Ending::AttemptTimedOut => Some(UpstreamFailure::PerTryTimeout),
+        Ending::TimedOut | Ending::AttemptTimedOut | Ending::Silent => Some(UpstreamFailure::PerTryTimeout),
         Ending::BrokeOff | Ending::BrokeOffLate => Some(UpstreamFailure::Truncated),
         Ending::ClientLeft
         | Ending::ClientLeftAnswer
@@ -504,10 +626,16 @@ impl Drop for AttemptGuard {
     fn drop(&mut self) {
         let now = self.worker.tools.wheel.recent();
         let (duration, waited) = (now.since(self.started), now.since(self.asked));
-        let endpoint = &self.cluster.endpoints[self.index];
         if self.is_waiting {
-            endpoint.state.load.unheard();
+            self.cluster.endpoints[self.index].state.load.unheard();
+            // Clients that give up before an attempt is overdue still show that an endpoint hangs.
+            if self.ending == Ending::ClientLeft
+                && self.patience().is_some_and(|patience| waited >= patience / 2)
+            {
+                self.report_overdue(now);
+            }
         }
+        let endpoint = &self.cluster.endpoints[self.index];
         match self.compared() {
             // The response time of a request that is still coming says nothing.
             AttemptOutcome::Success if !self.is_sent => endpoint.state.load.end_ignored(),

@@ -13,14 +13,15 @@ use std::time::Duration;
 use bellwether_core::blame::Ending;
 use bellwether_core::budget::Spent;
 use bellwether_core::group::Set;
-use bellwether_core::pick::NoPick;
+use bellwether_core::outlier::Choice;
+use bellwether_core::pick::{AttemptNeeds, NoPick, Probing};
 use bellwether_core::retry::{
     AttemptResult, Exposure, Pushback, RetryDecision, RetryState, RetryTarget, RetryTrigger, RetryVeto,
 };
 use bellwether_core::shed::Priority;
 use bellwether_core::turn::TimeLimit;
 use bellwether_core::{Moment, Phase, Reason};
-use http::Method;
+use http::{Method, StatusCode};
 
 use super::attempt::{self, AttemptContext, AttemptTarget, FailedAttempt, UpstreamResponse};
 use super::attempt_guard::{event_cx, request_permit};
@@ -33,11 +34,11 @@ use super::leader_lease::{LeaseGuard, while_leading};
 use super::repeat::{is_replaced, may_repeat};
 use super::request_head::{RequestHead, time_limit};
 use super::response_check::ResponseCheck;
-use super::response_head::{Forwarded, NO_RETRY, ResponseWriter};
+use super::response_head::{Forwarded, NO_RETRY, RETRY_ELSEWHERE, ResponseWriter};
 use super::worker::ConnectionView;
-use super::{admit, copy};
+use super::{admit, copy, sidecar, sticky};
 use bellwether_cluster::pool::Freshness;
-use bellwether_cluster::{Ask, Cluster, Picked, Tried};
+use bellwether_cluster::{Ask, AwaitingReturn, Cluster, Endpoint, Picked, Tried};
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::pushback::pushback;
 use bellwether_message::reply::REJECTED;
@@ -75,7 +76,10 @@ pub(super) async fn attempts(
         };
         let picked = match picked {
             Ok(picked) => picked,
-            Err(reason) => return request.end_without_endpoint(cx, reason),
+            Err(reason) => match Box::pin(request.wait_for_return(cx, reason)).await {
+                Ok(()) => continue,
+                Err(reason) => return request.end_without_endpoint(cx, reason),
+            },
         };
         let Some(target) = request.target(cx, picked) else {
             continue;
@@ -131,8 +135,9 @@ enum NextStep {
 enum LastResult {
     /// There was no attempt, or its response has been dropped for the next one.
     None,
-    /// A response that is worth a retry. It is kept until an endpoint has been found for that.
-    Answer(UpstreamResponse),
+    /// A response that is worth a retry, and the part of the request that the service can have seen. It is kept until an
+    /// endpoint has been found for the retry.
+    Answer(UpstreamResponse, Exposure),
     /// No response, for this reason.
     Failure(Reason),
 }
@@ -167,6 +172,10 @@ struct Forwarding<'a> {
     tried: Tried,
     last: LastResult,
     sent_at: Moment,
+    /// The last attempt was refused a connection.
+    was_refused: bool,
+    /// Place among the requests that wait for an endpoint to return.
+    waiting: Option<AwaitingReturn>,
 }
 
 impl<'a> Forwarding<'a> {
@@ -223,6 +232,8 @@ impl<'a> Forwarding<'a> {
             tried: Tried::new(),
             last: LastResult::None,
             sent_at: Moment::ZERO,
+            was_refused: false,
+            waiting: None,
         })
     }
 
@@ -249,13 +260,16 @@ impl<'a> Forwarding<'a> {
             budget.offer(cx.worker.tools.wheel.recent());
         }
         let is_repeatable = match &self.route.retry {
-            _ if self.is_retry || cx.is_probe() => false,
+            _ if self.is_retry => false,
             // A PUT that is repeated after another client's PUT would undo that.
             Some(retry) if self.is_write() && matches!(retry.methods, RetryMethods::Idempotent) => false,
             Some(retry) => may_repeat(retry, &cx.method, self.entered, self.head.headers),
             None => false,
         };
         self.retries.set_repeatable(is_repeatable);
+        if cx.is_probe() {
+            self.retries.set_probe();
+        }
         Ok(())
     }
 
@@ -307,6 +321,7 @@ impl<'a> Forwarding<'a> {
         let ask = self.ask(cx, cx.priority.of_attempt(cx.attempts + 1));
         let now = cx.worker.tools.wheel.recent();
         let found = RetryTarget::find(target, |same| match same {
+            None if self.retries.needs_pause() => Err(NoPick::AllTried),
             Some(same) => {
                 let same = self.cluster.again(same, &ask).ok_or(NoPick::AtLimit)?;
                 Ok((same, Freshness::Fresh))
@@ -318,27 +333,92 @@ impl<'a> Forwarding<'a> {
         });
         found.map_err(|no_pick| match self.last {
             LastResult::None => admit::refused(cx, no_pick),
-            LastResult::Answer(_) | LastResult::Failure(_) => {
-                let veto = RetryVeto::NoOtherEndpoint;
-                self.route.metrics.retry_vetoed(cx.worker.id, veto);
-                match self.last {
-                    LastResult::Failure(reason) => reason,
-                    LastResult::None | LastResult::Answer(_) => Reason::RetryExhausted,
-                }
-            }
+            LastResult::Failure(reason) => reason,
+            LastResult::Answer(..) => Reason::RetryExhausted,
         })
+    }
+
+    /// Waits a moment if no endpoint is left because all refuse connections. Otherwise the request ends for `reason`.
+    async fn wait_for_return(&mut self, cx: &mut RequestCx, reason: Reason) -> Result<(), Reason> {
+        let needs_pause = self.retries.needs_pause();
+        let Some(pause) = self.pause_for_return(cx) else {
+            if !matches!(self.last, LastResult::None) {
+                let veto = if needs_pause {
+                    RetryVeto::Attempts
+                } else {
+                    RetryVeto::NoOtherEndpoint
+                };
+                self.route.metrics.retry_vetoed(cx.worker.id, veto);
+            }
+            let has_none = || !self.cluster.endpoints.iter().any(Endpoint::is_usable);
+            if self.was_refused && self.among.is_none() && has_none() {
+                // Only endpoints that are out were asked, so there is nothing for a breaker to protect.
+                cx.breaker.ending = Ending::NotAsked;
+                return Err(Reason::NoEndpoint);
+            }
+            return Err(reason);
+        };
+        // A sidecar's report would hold its connection, and this proxy can say the same.
+        self.last = match std::mem::replace(&mut self.last, LastResult::None) {
+            LastResult::Answer(response, exposure) => {
+                set_aside(cx, response, exposure);
+                LastResult::Failure(Reason::ConnectFailed)
+            }
+            last => last,
+        };
+        wait(cx, pause).await.map_err(TimeLimit::reason)?;
+        self.tried.clear();
+        Ok(())
+    }
+
+    fn pause_for_return(&mut self, cx: &RequestCx) -> Option<Duration> {
+        // A fallback or a calling proxy has other endpoints, and a group waits by its own rules.
+        let own_via = usize::from(!self.route.request_headers.is_empty());
+        if !self.was_refused
+            || self.among.is_some()
+            || (self.route.fallback.is_some() && !cx.is_fallback)
+            || !cx.worker.tools.level().allows_queueing()
+            || sidecar::is_called_by_proxy(self.head.headers, own_via)
+        {
+            return None;
+        }
+        let now = cx.worker.tools.wheel.recent();
+        let left = cx.time.clock.borrow().left(now);
+        let pause = self
+            .retries
+            .wait_for_return(self.cluster.refusing_since()?, left, now)?;
+        self.waiting = Some(self.waiting.take().or_else(|| self.cluster.await_return())?);
+        Some(pause)
     }
 
     fn ask(&self, cx: &RequestCx, priority: Priority) -> Ask<'_> {
         Ask {
             tried: &self.tried,
             among: self.among.as_ref(),
-            hash: self.hash,
-            may_probe: self.retries.may_probe(&mut cx.worker.rng.borrow_mut()),
-            is_copy: false,
+            needs: self.needs(cx),
             priority,
             request_class: admit::request_class(self.entered),
             guard: self.endpoint_breaker,
+        }
+    }
+
+    fn needs(&self, cx: &RequestCx) -> AttemptNeeds {
+        let mut needs = self.retries.needs(self.hash, &mut cx.worker.rng.borrow_mut());
+        // A body that is still coming may turn out too long to be sent again.
+        if !cx.replay.is_complete() {
+            needs.probing = needs.probing.min(Probing::WhenDue);
+        }
+        needs
+    }
+
+    /// Way in which the endpoint of an attempt was chosen.
+    #[inline]
+    fn choice(&self, cx: &RequestCx) -> Choice {
+        match (&self.among, self.hash) {
+            (Some(among), _) if among.len() == 1 => Choice::Sole,
+            (_, Some(hash)) => Choice::Key(hash as u32),
+            _ if self.cluster.settings.sticky.is_some() => Choice::Key(sticky::key(cx)),
+            _ => Choice::Balanced,
         }
     }
 
@@ -349,6 +429,17 @@ impl<'a> Forwarding<'a> {
             && !group_request.holds(picked.index, &cx.worker.tools.wheel)
         {
             return None;
+        }
+        if self.retries.has_waited() {
+            let endpoint = &self.cluster.endpoints[picked.index].state;
+            if !endpoint
+                .last_response
+                .may_reconnect(cx.worker.tools.wheel.recent())
+            {
+                self.retries.pass_over();
+                self.exclude(picked.index);
+                return None;
+            }
         }
         let permit = match self.endpoint_breaker {
             None => None,
@@ -366,6 +457,8 @@ impl<'a> Forwarding<'a> {
             permit,
             freshness,
             has_failed_before: self.retries.has_failed_before(),
+            choice: self.choice(cx),
+            may_move: self.retries.may_move(),
         })
     }
 
@@ -384,9 +477,8 @@ impl<'a> Forwarding<'a> {
 
     /// Starts an attempt, and drops the response before it.
     fn begin(&mut self, cx: &mut RequestCx, index: usize) -> Result<(), Reason> {
-        if let LastResult::Answer(response) = std::mem::replace(&mut self.last, LastResult::None) {
-            set_aside(cx, response, Exposure::Maybe);
-            self.retries.maybe_executed(Reason::RetryExhausted);
+        if !matches!(self.last, LastResult::None) {
+            self.leave_last(cx);
         }
         self.retries.begin_attempt();
         self.head.address(cx, self.route, self.cluster, index)?;
@@ -401,6 +493,18 @@ impl<'a> Forwarding<'a> {
         cx.endpoint = u32::try_from(index).ok();
         self.sent_at = cx.worker.tools.wheel.recent();
         Ok(())
+    }
+
+    #[cold]
+    fn leave_last(&mut self, cx: &mut RequestCx) {
+        self.was_refused = false;
+        self.waiting = None;
+        if let LastResult::Answer(response, exposure) = std::mem::replace(&mut self.last, LastResult::None) {
+            set_aside(cx, response, exposure);
+            if exposure == Exposure::Maybe {
+                self.retries.maybe_executed(Reason::RetryExhausted);
+            }
+        }
     }
 
     /// Sends the request with copies, or only as long as its endpoint leads. Returns the endpoint that the result belongs to.
@@ -421,11 +525,10 @@ impl<'a> Forwarding<'a> {
         let plan = self.route.hedge.as_deref().filter(|_| may_hedge);
         if let Some(plan) = plan.filter(|plan| hedge::is_covered(plan, cx, &request, &target)) {
             let ask = Ask {
-                may_probe: false,
-                is_copy: true,
+                needs: AttemptNeeds::of_copy(self.hash),
                 ..self.ask(cx, cx.priority.of_attempt(cx.attempts + 1))
             };
-            let is_final = |response: &UpstreamResponse| retryable(&self.retries, response).is_none();
+            let is_final = |response: &UpstreamResponse| retryable(cx, &self.retries, response).is_none();
             let hedged = hedge::attempt(cx, self.route, plan, &call, target, ask, is_final).await;
             self.count_copies(cx, &hedged);
             return (hedged.index, hedged.result);
@@ -451,7 +554,7 @@ impl<'a> Forwarding<'a> {
 
     /// True if the head of a response is not enough to judge it. Most responses need no further wait.
     fn needs_more(&self, response: &UpstreamResponse) -> bool {
-        self.group_request.is_some() || self.awaits_grpc_status(response)
+        self.group_request.is_some() || response.rest.attempt.is_probe() || self.awaits_grpc_status(response)
     }
 
     fn awaits_grpc_status(&self, response: &UpstreamResponse) -> bool {
@@ -460,13 +563,26 @@ impl<'a> Forwarding<'a> {
             && grpc::is_grpc(&response.head.headers)
     }
 
-    /// Reads the status of a gRPC call, checks the response against the rules of a cluster with a leader, and decides.
+    /// Reads the body of a probe or the status of a gRPC call, checks the response against the rules of a cluster with a leader, and decides.
     async fn judge_with_more(
         &mut self,
         cx: &mut RequestCx,
         index: usize,
         mut response: UpstreamResponse,
     ) -> NextStep {
+        let attempt = &response.rest.attempt;
+        if attempt.is_probe()
+            && attempt.ending() == Ending::Answered
+            && self.retries.may_move()
+            && cx.replay.is_repeatable()
+            && !cx.is_grpc
+            && self.cluster.has_other_usable(index)
+        {
+            response = match attempt::read_probe(cx, response).await {
+                Ok(response) => response,
+                Err(failed) => return self.judge_failure(cx, index, failed),
+            };
+        }
         if self.awaits_grpc_status(&response) {
             response.rest.peek(cx, &self.route.failure_when).await;
         }
@@ -484,19 +600,56 @@ impl<'a> Forwarding<'a> {
     }
 
     /// Decides whether a response goes to the client.
-    fn judge_answer(&mut self, cx: &mut RequestCx, index: usize, mut response: UpstreamResponse) -> NextStep {
-        if let Some(trigger) = retryable(&self.retries, &response) {
-            let pushback = pushback_of(cx, &response);
-            if let Some(pause) = self.decide(cx, index, Exposure::Maybe, trigger, pushback) {
+    fn judge_answer(&mut self, cx: &mut RequestCx, index: usize, response: UpstreamResponse) -> NextStep {
+        if response.rest.attempt.ending() == Ending::Answered
+            && (self.retries)
+                .retryable_answer(response.head.status.as_u16(), response.rest.attempt.grpc_status())
+                .is_none()
+        {
+            return NextStep::Respond(response);
+        }
+        self.judge_failed_answer(cx, index, response)
+    }
+
+    /// The same for a response that is no success, or that the route retries.
+    #[cold]
+    fn judge_failed_answer(
+        &mut self,
+        cx: &mut RequestCx,
+        index: usize,
+        mut response: UpstreamResponse,
+    ) -> NextStep {
+        let attempt = &response.rest.attempt;
+        let has_other = self.cluster.has_other(index, &self.tried, self.among.as_ref());
+        let is_suspect = || {
+            attempt.ending() == Ending::AnsweredFailure
+                && self.retries.retries_suspects()
+                && self.cluster.is_suspect(index, cx.worker.tools.wheel.recent())
+        };
+        // A probe was this proxy's idea, so its client does not pay for it, whatever `retry_on` says.
+        let is_endpoints_fault = has_other && (attempt.is_failed_probe() || is_suspect());
+        let again = retryable(cx, &self.retries, &response)
+            .or(is_endpoints_fault.then_some((Exposure::Maybe, RetryTrigger::Status)));
+        if let Some((exposure, trigger)) = again {
+            self.was_refused = attempt.ending() == Ending::ConnectFailed && exposure == Exposure::Nothing;
+            if trigger == RetryTrigger::Connect {
+                self.unreachable(cx, index);
+            }
+            let wish = pushback_of(cx, &response, exposure);
+            if let Some(pause) = self.decide(cx, index, exposure, trigger, wish) {
                 // The response is kept during the pause, which is no part of its attempt.
                 response.rest.attempt.end_span();
-                self.last = LastResult::Answer(response);
+                self.last = LastResult::Answer(response, exposure);
                 return NextStep::Retry(pause);
             }
         }
         if response.rest.attempt.has_failed() && is_replaced(cx, self.route, self.entered, self.head.headers)
         {
-            set_aside(cx, response, Exposure::Maybe);
+            set_aside(
+                cx,
+                response,
+                again.map_or(Exposure::Maybe, |(exposure, _)| exposure),
+            );
             return NextStep::Fail(Reason::RetryExhausted);
         }
         NextStep::Respond(response)
@@ -571,18 +724,23 @@ impl<'a> Forwarding<'a> {
         let Some(trigger) = failed.trigger else {
             return NextStep::Fail(failed.reason);
         };
-        if let Some(group_request) = &mut self.group_request
-            && trigger == RetryTrigger::Connect
-            && failed.ending != Ending::NotAsked
-        {
-            group_request.unreachable(cx, self.cluster, index, self.sent_at);
+        self.was_refused = failed.ending == Ending::ConnectFailed;
+        if trigger == RetryTrigger::Connect && failed.ending != Ending::NotAsked {
+            self.unreachable(cx, index);
         }
-        match self.decide(cx, index, failed.exposure, trigger, None) {
+        match self.decide(cx, index, failed.exposure, trigger, RetryWish::default()) {
             Some(pause) => {
                 self.last = LastResult::Failure(failed.reason);
                 NextStep::Retry(pause)
             }
             None => NextStep::Fail(failed.reason),
+        }
+    }
+
+    /// Tells the group, if there is one, that a member accepts no connection.
+    fn unreachable(&mut self, cx: &RequestCx, index: usize) {
+        if let Some(group_request) = &mut self.group_request {
+            group_request.unreachable(cx, self.cluster, index, self.sent_at);
         }
     }
 
@@ -601,17 +759,22 @@ impl<'a> Forwarding<'a> {
         endpoint: usize,
         exposure: Exposure,
         trigger: RetryTrigger,
-        pushback: Option<Pushback>,
+        wish: RetryWish,
     ) -> Option<Duration> {
+        let now = cx.worker.tools.wheel.recent();
         let end = AttemptResult {
             endpoint,
             exposure,
             trigger,
-            pushback,
+            pushback: wish.pushback,
+            binds_only_here: wish.binds_only_here,
+            has_other: self.cluster.has_other(endpoint, &self.tried, self.among.as_ref()),
             is_replayable: cx.replay.is_repeatable(),
-            left: cx.time.clock.borrow().left(cx.worker.tools.wheel.recent()),
+            left: cx.time.clock.borrow().left(now),
         };
-        let pay = || pay(cx, self.cluster);
+        let last_response = &self.cluster.endpoints[endpoint].state.last_response;
+        let is_crash = trigger == RetryTrigger::Reset && last_response.broke(self.sent_at, now);
+        let pay = || if is_crash { Ok(None) } else { pay(cx, self.cluster) };
         let decision = self.retries.decide(&end, pay, &mut cx.worker.rng.borrow_mut());
         match decision {
             RetryDecision::Retry { after, target } => {
@@ -640,11 +803,12 @@ impl<'a> Forwarding<'a> {
     /// Ends a request for which there is no further endpoint. The last response is better than none, unless the route has a
     /// fallback for it.
     fn end_without_endpoint(&mut self, cx: &mut RequestCx, reason: Reason) -> Result<Forwarded, Reason> {
-        let LastResult::Answer(response) = std::mem::replace(&mut self.last, LastResult::None) else {
+        let LastResult::Answer(response, exposure) = std::mem::replace(&mut self.last, LastResult::None)
+        else {
             return Err(self.fail(cx, reason));
         };
         if is_replaced(cx, self.route, self.entered, self.head.headers) {
-            set_aside(cx, response, Exposure::Maybe);
+            set_aside(cx, response, exposure);
             return Err(self.fail(cx, Reason::RetryExhausted));
         }
         self.count_retry(cx, RetryResult::Failure);
@@ -741,24 +905,56 @@ fn pay(cx: &RequestCx, cluster: &Cluster) -> Result<Option<Spent>, RetryVeto> {
     Ok(Some(spent))
 }
 
-/// Trigger for a retry after this response; none if it is to be kept.
-fn retryable(retries: &RetryState<'_>, response: &UpstreamResponse) -> Option<RetryTrigger> {
-    retries.retryable_answer(response.head.status.as_u16(), response.rest.attempt.grpc_status())
+/// Part of the request that the service can have seen, and the trigger for a retry after this response; none if it is to be
+/// kept.
+fn retryable(
+    cx: &RequestCx,
+    retries: &RetryState<'_>,
+    response: &UpstreamResponse,
+) -> Option<(Exposure, RetryTrigger)> {
+    let attempt = &response.rest.attempt;
+    let (exposure, trigger) = match attempt.reported() {
+        Some(reason) => sidecar::report(cx, response, reason),
+        None if attempt.ending() == Ending::RefusedFurtherOn => return None,
+        None => (
+            Exposure::Maybe,
+            retries.retryable_answer(response.head.status.as_u16(), attempt.grpc_status()),
+        ),
+    };
+    Some((exposure, trigger?))
 }
 
-/// Reads what a response says about retries.
-fn pushback_of(cx: &RequestCx, response: &UpstreamResponse) -> Option<Pushback> {
+/// What a response says about another attempt.
+#[derive(Debug, Default, Clone, Copy)]
+struct RetryWish {
+    pushback: Option<Pushback>,
+    /// It is said about the endpoint and not about the request.
+    binds_only_here: bool,
+}
+
+fn pushback_of(cx: &RequestCx, response: &UpstreamResponse, exposure: Exposure) -> RetryWish {
     let headers = &response.head.headers;
-    // A Bellwether behind this one has refused the request, or has retried it itself.
-    if headers.contains_key(REJECTED) || headers.contains_key(NO_RETRY) {
-        return Some(Pushback::Never);
+    if exposure == Exposure::Nothing {
+        return RetryWish::default();
+    }
+    // A Bellwether behind this one has retried the request itself, or has refused it.
+    let is_refused = response.rest.attempt.reported().is_none() && headers.contains_key(REJECTED);
+    if is_refused || headers.contains_key(NO_RETRY) {
+        return RetryWish {
+            pushback: Some(Pushback::Never),
+            binds_only_here: !is_refused && headers.contains_key(RETRY_ELSEWHERE),
+        };
     }
     let since_epoch = cx.worker.since_epoch(cx.worker.tools.wheel.recent());
     // gRPC sends it in the trailers, wherever these are (gRFC A6).
     let trailers = response.rest.first_trailers();
-    trailers
-        .and_then(|trailers| pushback(trailers, since_epoch))
-        .or_else(|| pushback(headers, since_epoch))
+    RetryWish {
+        pushback: trailers
+            .and_then(|trailers| pushback(trailers, since_epoch))
+            .or_else(|| pushback(headers, since_epoch)),
+        binds_only_here: response.head.status == StatusCode::SERVICE_UNAVAILABLE
+            || response.rest.attempt.is_probe(),
+    }
 }
 
 /// Waits before the next attempt, unless a time limit of the request is reached.

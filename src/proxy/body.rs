@@ -18,6 +18,7 @@ use super::attempt_guard::AttemptGuard;
 use super::compressed::CompressedBody;
 use super::cx::RequestCx;
 use bellwether_cluster::exchange::Exchange;
+use bellwether_core::blame::LEAST_PATIENCE;
 use bellwether_message::compression::BodyEncoder;
 use bellwether_message::reply::ErrorReply;
 use bellwether_message::{grpc, hygiene};
@@ -55,6 +56,8 @@ pub(super) struct Streaming {
     received: u64,
     /// Runs while the endpoint stays ejected until the result is known: a stream must not keep out an endpoint that works.
     verdict: Option<Timer>,
+    /// Runs while a body of known length does not move. Other bodies may be streams, which are free to be quiet.
+    stall: Option<Timer>,
     /// Frames that were read before the response was passed on; see [`Streaming::peek`] and [`Streaming::gather`].
     ahead: VecDeque<NextFrame>,
 }
@@ -66,11 +69,24 @@ type NextFrame = Option<Result<Frame<Bytes>, BodyError>>;
 /// on as it is, because the client of a stream may want to see the head before it sends more.
 const PEEK: Duration = Duration::from_millis(250);
 
+/// Largest response to a probe that is read before it is passed on.
+const PROBE_BYTES: usize = 1 << 20;
+
+/// State of a body of which the start has been read ahead.
+pub(super) enum BodyStart {
+    /// Complete, or a stream or a large body without a fault so far.
+    Fine,
+    /// Broken off.
+    Broken,
+    /// Overdue, although it is short.
+    Stalled,
+}
+
 /// Timer for reading ahead before the response is passed on.
-fn wait_limit(cx: &RequestCx) -> Timer {
+fn wait_limit(cx: &RequestCx, length: Duration) -> Timer {
     let wheel = &cx.worker.tools.wheel;
     let timer = wheel.timer();
-    timer.set(wheel.now().plus(PEEK));
+    timer.set(wheel.now().plus(length));
     timer
 }
 
@@ -86,6 +102,7 @@ impl Streaming {
             waiting: false,
             received: 0,
             verdict: None,
+            stall: None,
             ahead: VecDeque::new(),
         }
     }
@@ -96,7 +113,7 @@ impl Streaming {
         if self.exchange.is_end_stream() || !self.ahead.is_empty() {
             return;
         }
-        let first = self.next_within(cx, &wait_limit(cx)).await;
+        let first = self.next_within(cx, &wait_limit(cx, PEEK)).await;
         if let Some(Some(Ok(frame))) = &first
             && let Some(trailers) = frame.trailers_ref()
             && let Some(code) = grpc::GrpcCode::of(trailers)
@@ -109,6 +126,26 @@ impl Streaming {
     /// Reads the whole response and returns it; returns none if more than `most` bytes come, or if it takes too long,
     /// because a stream has no end. Everything that was read is passed on all the same.
     pub(super) async fn gather(&mut self, cx: &RequestCx, most: usize) -> Option<Bytes> {
+        self.gather_within(cx, most, PEEK).await
+    }
+
+    /// Reads ahead as much as tells whether the body of a probe will arrive.
+    pub(super) async fn read_ahead(&mut self, cx: &RequestCx) -> BodyStart {
+        let length = self.exchange.size_hint().exact();
+        let is_short = length.is_some_and(|length| length <= PROBE_BYTES as u64);
+        let is_whole = self.gather(cx, PROBE_BYTES).await.is_some();
+        let frames = self.ahead.len();
+        if is_short && !is_whole {
+            self.gather_within(cx, PROBE_BYTES, LEAST_PATIENCE).await;
+        }
+        match self.ahead.back() {
+            Some(Some(Err(_))) => BodyStart::Broken,
+            _ if is_short && !is_whole && self.ahead.len() == frames => BodyStart::Stalled,
+            _ => BodyStart::Fine,
+        }
+    }
+
+    async fn gather_within(&mut self, cx: &RequestCx, most: usize, patience: Duration) -> Option<Bytes> {
         if self.exchange.size_hint().lower() > most as u64 {
             return None;
         }
@@ -117,7 +154,7 @@ impl Streaming {
         for data in read.filter_map(|frame| frame.data_ref()) {
             content.extend_from_slice(data);
         }
-        let timer = wait_limit(cx);
+        let timer = wait_limit(cx, patience);
         loop {
             match self.ahead.back() {
                 Some(None) => break,
@@ -204,6 +241,7 @@ impl Streaming {
     /// Records that more of the response has come.
     fn progressed(&mut self, request: &mut RequestCx) {
         self.stop_waiting(request);
+        self.stall = None;
         if request.seats.may_be_stream && request.age() > LASTING {
             request.reclassify_as_stream();
             self.attempt.lasts();
@@ -229,9 +267,31 @@ impl Streaming {
         self.progressed(request);
     }
 
+    /// Reports a body that has stopped coming.
+    fn poll_stall(&mut self, request: &RequestCx, task: &mut Context<'_>) {
+        let wheel = &request.worker.tools.wheel;
+        if self.stall.is_none() && self.exchange.size_hint().exact().is_some() && request.replay.is_complete()
+        {
+            self.stall = self.attempt.patience().map(|patience| {
+                let timer = wheel.timer();
+                timer.set(wheel.recent().plus(patience));
+                timer
+            });
+        }
+        if self
+            .stall
+            .as_ref()
+            .is_some_and(|timer| timer.poll_expired(task).is_ready())
+        {
+            self.stall = None;
+            self.attempt.stalled(wheel.recent());
+        }
+    }
+
     /// Ready with the limit that is reached: the idle timeout or the longest duration of an exchange.
     fn poll_limit(&mut self, request: &mut RequestCx, task: &mut Context<'_>) -> Poll<TimeLimit> {
         request.judge_silence(&mut self.attempt, task);
+        self.poll_stall(request, task);
         let received = request.replay.received();
         if std::mem::replace(&mut self.received, received) != received {
             self.waiting = false;
@@ -338,6 +398,9 @@ impl Body {
     fn complete(&mut self) {
         if let Some(mut cx) = self.cx.take() {
             cx.complete();
+        }
+        if let BodyKind::Upstream(streaming) = &mut self.kind {
+            streaming.attempt.is_stalled = false;
         }
         // Dropping the attempt gives it the verdict of its response head.
         self.kind = BodyKind::Done;

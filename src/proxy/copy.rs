@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bellwether_core::AttemptOutcome;
 use bellwether_core::limit::RequestClass;
+use bellwether_core::pick::AttemptNeeds;
 use bellwether_core::shed::Priority;
 use bellwether_wire::{OutgoingRequest, ReceivedHead};
 use bytes::Bytes;
@@ -161,9 +162,7 @@ pub(super) fn mirror(view: &ConnectionView, cx: &RequestCx, route: &Route, reque
         let ask = Ask {
             tried: &Tried::new(),
             among: None,
-            hash: None,
-            may_probe: false,
-            is_copy: true,
+            needs: AttemptNeeds::of_copy(None),
             // Mirrors are the first to be dropped.
             priority: Priority::Low,
             request_class: RequestClass::Brief,
@@ -190,8 +189,7 @@ pub(super) fn shadow_probe(
     cluster: &Arc<Cluster>,
     request: &UpstreamRequest<'_>,
 ) {
-    let began = cx.worker.tools.wheel.recent();
-    let Some(index) = cluster.rehearsal(began) else {
+    let Some(index) = cluster.rehearsal(cx.worker.tools.wheel.recent()) else {
         return;
     };
     let (worker, route, cluster) = (Rc::clone(&cx.worker), Arc::clone(route), Arc::clone(cluster));
@@ -208,6 +206,6 @@ pub(super) fn shadow_probe(
             now: worker.tools.wheel.recent(),
             score: worker.vitals.score(),
         };
-        cluster.rehearsed(index, result, began, event_cx, &mut worker.rng.borrow_mut());
+        cluster.rehearsed(index, result, event_cx);
     });
 }

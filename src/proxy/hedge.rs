@@ -18,6 +18,7 @@ use super::cx::RequestCx;
 use super::request_head::UpstreamRequest;
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, Cluster};
+use bellwether_core::outlier::Choice;
 use bellwether_snapshot::{HedgePlan, RetryMethods, Route};
 use bellwether_telemetry::HedgeResult;
 use bellwether_wire::Early;
@@ -58,6 +59,7 @@ pub(super) async fn attempt(
     if let Some(delay) = delay {
         timer.set(started.plus(delay));
     }
+    let choice = first.choice;
     let none = Early::None;
     let copies = AttemptContext {
         early: &none,
@@ -81,7 +83,7 @@ pub(super) async fn attempt(
             }
             timer.clear();
             let copy = if hedge.pay() {
-                another(cx, call.cluster, &asked, ask)
+                another(cx, call.cluster, &asked, ask, choice)
             } else {
                 None
             };
@@ -171,7 +173,13 @@ pub(super) fn is_covered(
 }
 
 /// Picks an endpoint for a copy, other than those in `asked`.
-fn another(cx: &RequestCx, cluster: &Cluster, asked: &[usize], ask: Ask<'_>) -> Option<AttemptTarget> {
+fn another(
+    cx: &RequestCx,
+    cluster: &Cluster,
+    asked: &[usize],
+    ask: Ask<'_>,
+    choice: Choice,
+) -> Option<AttemptTarget> {
     let mut tried = ask.tried.clone();
     tried.extend(asked.iter().filter_map(|index| u32::try_from(*index).ok()));
     let now = cx.worker.tools.wheel.recent();
@@ -187,5 +195,7 @@ fn another(cx: &RequestCx, cluster: &Cluster, asked: &[usize], ask: Ask<'_>) -> 
         permit,
         freshness: Freshness::Any,
         has_failed_before: false,
+        choice,
+        may_move: false,
     })
 }

@@ -53,6 +53,7 @@ mod request_head;
 mod response_check;
 mod response_head;
 mod session;
+mod sidecar;
 mod spans;
 mod sticky;
 pub mod tcp;

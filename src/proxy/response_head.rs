@@ -14,7 +14,7 @@ use super::body::{Body, Streaming};
 use super::cx::RequestCx;
 use super::enter::Entered;
 use super::worker::ConnectionView;
-use super::{admit, upgrade};
+use super::{admit, sidecar, upgrade};
 use bellwether_cluster::Cluster;
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;
@@ -27,6 +27,8 @@ use bellwether_wire::{Reply, ResponseParts};
 
 /// Header that tells a Bellwether in front of this one that retries have failed already.
 pub(super) const NO_RETRY: HeaderName = HeaderName::from_static("x-bellwether-no-retry");
+/// Header beside [`NO_RETRY`] that says that there was only one endpoint to retry at, so that another proxy may still help.
+pub(super) const RETRY_ELSEWHERE: HeaderName = HeaderName::from_static("x-bellwether-retry-elsewhere");
 /// Header that asks for the debug headers; accepted from trusted peers only.
 const DEBUG: HeaderName = HeaderName::from_static("x-bellwether-debug");
 
@@ -95,8 +97,8 @@ impl<'a> ResponseWriter<'a> {
         if let Some(protocol) = protocol {
             head.headers.insert(header::UPGRADE, protocol);
         }
-        if head.status.as_u16() >= 400 {
-            advise_on_retry(cx, &mut head, has_retried);
+        if head.status.as_u16() >= 400 || rest.attempt.reported().is_some() {
+            advise_on_retry(cx, self.cluster, &mut head, has_retried);
         }
         if !self.route.response_headers.is_empty() || self.debug {
             self.edit(cx, &mut head.headers);
@@ -152,16 +154,23 @@ fn record(cx: &mut RequestCx, head: &ResponseParts, rest: &mut Streaming) {
 }
 
 /// Tells clients and trusted proxies whether repeating a failed request makes sense.
-fn advise_on_retry(cx: &RequestCx, head: &mut ResponseParts, has_retried: bool) {
+fn advise_on_retry(cx: &RequestCx, cluster: &Cluster, head: &mut ResponseParts, has_retried: bool) {
     if head.status.as_u16() >= 500 {
         // Meant for a Bellwether in front of this one; other clients do not get it.
         match cx.view.hop.trust() {
             Trust::Trusted if has_retried => {
                 head.headers.insert(NO_RETRY, HeaderValue::from_static("1"));
+                if cluster.endpoints.len() == 1 {
+                    head.headers
+                        .insert(RETRY_ELSEWHERE, HeaderValue::from_static("1"));
+                } else {
+                    head.headers.remove(RETRY_ELSEWHERE);
+                }
             }
             Trust::Trusted => {}
             Trust::Untrusted => {
                 head.headers.remove(NO_RETRY);
+                head.headers.remove(RETRY_ELSEWHERE);
             }
         }
     }
@@ -169,8 +178,12 @@ fn advise_on_retry(cx: &RequestCx, head: &mut ResponseParts, has_retried: bool) 
         head.status,
         StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED
     );
-    if is_conflict && !cx.method.is_safe() && cx.may_have_acted() && !head.headers.contains_key(OUTCOME) {
-        // The conflict may be the effect of an earlier attempt of this very request.
+    // The conflict may be the effect of an earlier attempt of this very request, of which a proxy behind this one knows nothing.
+    let is_doubtful = match head.headers.contains_key(OUTCOME) {
+        true => sidecar::says_not_executed(&head.headers),
+        false => is_conflict && !cx.method.is_safe(),
+    };
+    if is_doubtful && cx.may_have_acted() {
         let unknown = HeaderValue::from_static(WriteOutcome::Unknown.name());
         head.headers.insert(OUTCOME, unknown);
     }

@@ -223,7 +223,7 @@ const fn reason(ending: Ending) -> Result<&'static str, Reason> {
         | Ending::BrokeOff
         | Ending::BrokeOffLate => Err(Reason::UpstreamReset),
         Ending::Malformed => Err(Reason::UpstreamProtocol),
-        Ending::TimedOut | Ending::AttemptTimedOut | Ending::ClientDeadlineShort => {
+        Ending::TimedOut | Ending::AttemptTimedOut | Ending::Silent | Ending::ClientDeadlineShort => {
             Err(Reason::UpstreamTimeout)
         }
     }

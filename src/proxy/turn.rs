@@ -1,12 +1,14 @@
 //! Time limits of a request until its response begins. The shell measures; [`bellwether_core::turn`] decides.
 //!
 //! One timer stands for the limit that is reached first. It is moved only when an upload has progressed, so a request whose
-//! body came with its head sets it once.
+//! body came with its head sets it once. It also wakes a request that waits for long, which then looks whether its endpoint
+//! has fallen silent.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bellwether_core::blame::next_look;
 use bellwether_core::retry::PerTry;
 use bellwether_core::turn::{BodyRate, PlacesInUse, Progress, RequestClock, TimeLimit, TurnLimits, Upload};
 use bellwether_core::{Moment, Reason};
@@ -74,10 +76,11 @@ impl RequestCx {
     }
 
     fn arm(&self, clock: &RequestClock) {
-        match clock.due() {
-            Some(due) => self.time.timer.set(due.at),
-            None => self.time.timer.clear(),
-        }
+        let now = self.worker.tools.wheel.recent();
+        let look = now.plus(next_look(now.since(self.started)));
+        self.time
+            .timer
+            .set(clock.due().map_or(look, |due| due.at.min(look)));
     }
 
     /// Updates the progress of the upload to an endpoint that has not responded yet.

@@ -107,7 +107,8 @@ impl Blueprint {
                 let count = u32::try_from(zones.len()).unwrap_or(u32::MAX);
                 Balancer::zoned(self.policy, &specs, &places, count, seed)
             }
-        };
+        }
+        .with_load_bound(self.settings.load_bound);
         let state = registry.cluster(&self.name);
         let budget = self
             .settings

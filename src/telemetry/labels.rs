@@ -300,6 +300,10 @@ labels! {
         Surge = "surge",
         /// Response time, compared with the other endpoints.
         Latency = "latency",
+        /// Overdue responses, while other endpoints respond.
+        Silence = "silence",
+        /// Requests that are turned away, or fail for several keys, while other endpoints serve theirs.
+        Unserved = "unserved",
     }
 
     /// Result of a health check.
@@ -695,12 +699,20 @@ impl From<&OutlierEvidence> for Detector {
     fn from(finding: &OutlierEvidence) -> Self {
         match finding {
             OutlierEvidence::GatewayErrors { .. } => Self::Gateway,
-            OutlierEvidence::Connections { .. } | OutlierEvidence::LocalErrors { .. } => Self::Local,
+            OutlierEvidence::Connections { .. }
+            | OutlierEvidence::LocalErrors { .. }
+            | OutlierEvidence::RefusedBehind { .. } => Self::Local,
             OutlierEvidence::ServerErrors { .. } => Self::ServerErrors,
             OutlierEvidence::Retried { .. } => Self::Retried,
             OutlierEvidence::FailureRate { .. } => Self::Ratio,
             OutlierEvidence::Relative { .. } => Self::Relative,
-            OutlierEvidence::Surge { .. } => Self::Surge,
+            OutlierEvidence::Surge { .. } | OutlierEvidence::Streak { .. } => Self::Surge,
+            OutlierEvidence::Unserved { .. } | OutlierEvidence::PartlyUnserved { .. } => {
+                match finding.is_silence() {
+                    true => Self::Silence,
+                    false => Self::Unserved,
+                }
+            }
             OutlierEvidence::Latency { .. } => Self::Latency,
         }
     }

@@ -560,10 +560,11 @@ async fn scenario_08_what_is_refused_here_blames_nobody_here_nor_at_the_hop_abov
     held.let_go.add_permits(1);
     assert_eq!(status_of(busy).await, (200, None));
     assert_eq!(held.upstream.requests(), 2);
-    for proxy in [&inner, &outer] {
+    // A limit of the inner proxy is its endpoint asking for less.
+    for (proxy, pushbacks) in [(&inner, 0.0), (&outer, 5.0)] {
         let metrics = proxy.metrics().await;
         let of = |outcome| metrics.sum("bellwether_endpoint_attempts_total", &[("outcome", outcome)]);
-        assert_eq!((of("failure"), of("pushback")), (0.0, 0.0));
+        assert_eq!((of("failure"), of("pushback")), (0.0, pushbacks));
         assert_eq!(
             metrics.sum("bellwether_ejections_total", &[("enforced", "true")]),
             0.0

@@ -221,7 +221,7 @@ async fn one_popular_key_does_not_drown_its_endpoint() {
         let upstreams = [holding("a", &gate), holding("b", &gate), holding("c", &gate)];
         let addresses: Vec<_> = upstreams.iter().map(Upstream::address).collect();
         let lines = format!(
-            "    load_balancing: {{ policy: {policy}, hash_on: header:x-user }}\n    slow_start: off\n"
+            "    load_balancing: {{ policy: {policy}, hash_on: header:x-user, hash_balance_factor: 125 }}\n    slow_start: off\n"
         );
         let proxy = proxy(&with("", &lines, &addresses)).await;
         let (held, mut tasks) = pile_up(&proxy, &upstreams, 24, "x-user: everybody\r\n").await;

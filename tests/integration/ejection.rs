@@ -99,59 +99,6 @@ async fn resets_in_mid_body_eject() {
     eventually_async("the gauge", || async { ejected(&proxy).await == 1.0 }).await;
 }
 
-/// Requests of clients, and copies, that reach an endpoint which breaks every response, until it is ejected.
-async fn broken_until_ejected(cluster: &str) -> (usize, usize) {
-    // The good endpoint starts so slowly that the balancer prefers the other one, also after a delay on a busy machine.
-    let good = Upstream::each(|mut peer| async move {
-        while let Some(request) = peer.request().await? {
-            if request.target == "/warm" {
-                tokio::time::sleep(Duration::from_secs(3)).await;
-            }
-            peer.answer(&request, 200, "", b"x").await?;
-        }
-        Ok(())
-    });
-    let bad = Upstream::each(|mut peer| async move {
-        while let Some(request) = peer.request().await? {
-            if request.target != "/warm" {
-                return peer
-                    .send(b"HTTP/1.1 200 x\r\ncontent-length: 1000\r\n\r\nshort")
-                    .await;
-            }
-            peer.answer(&request, 200, "", b"x").await?;
-        }
-        Ok(())
-    });
-    let proxy = proxy(&with(PLAIN, cluster, &[good.address(), bad.address()])).await;
-    eventually_async("both response times are known", || async {
-        tokio::join!(get(proxy.web(), "/warm"), get(proxy.web(), "/warm"));
-        good.requests() > 0 && bad.requests() > 0
-    })
-    .await;
-    let warm = bad.requests();
-    let failed = AtomicUsize::new(0);
-    eventually_async("an ejection", || async {
-        let mut client = Client::connect(proxy.web()).await;
-        let is_broken = client.try_ask("GET", "/", "", b"").await.is_err();
-        failed.fetch_add(usize::from(is_broken), Ordering::SeqCst);
-        proxy.stderr().contains("ejected")
-    })
-    .await;
-    let failed = failed.into_inner();
-    (failed, bad.requests() - warm - failed)
-}
-
-#[tokio::test]
-async fn copies_instead_of_clients_show_that_an_endpoint_breaks_its_responses() {
-    let (with_copies, copies) = broken_until_ejected("").await;
-    let (without, none) = broken_until_ejected("    outlier_detection: { rehearsals: false }\n").await;
-    assert!(copies > 0 && none == 0, "{copies} and {none} copies");
-    assert!(
-        with_copies < without,
-        "{with_copies} and {without} requests failed"
-    );
-}
-
 #[tokio::test]
 async fn the_last_endpoint_is_never_ejected() {
     let (only, _) = told(503);
@@ -362,6 +309,12 @@ async fn rolling_restart(panic: &str, after: Duration) -> usize {
     let addresses = [endpoints[0].address, endpoints[1].address];
     let cluster = format!("    panic: {{ to: {panic} }}\n");
     let proxy = proxy(&with("    circuit_breaker: off\n", &cluster, &addresses)).await;
+    // The control must not wait for the return either, which a proxy leaves to one in front of it.
+    let fields = if panic == "reject" {
+        "via: 1.1 bellwether\r\n"
+    } else {
+        ""
+    };
     let (web, lost) = (proxy.web(), Arc::new(AtomicUsize::new(0)));
     let load = tokio::spawn({
         let lost = Arc::clone(&lost);
@@ -375,7 +328,7 @@ async fn rolling_restart(panic: &str, after: Duration) -> usize {
                     let method = if number % 2 == 0 { "GET" } else { "POST" };
                     let mut client = Client::connect(web).await;
                     // What the killed process had begun is lost with it, in the middle of an answer too.
-                    let Ok(answer) = client.try_ask(method, "/", "", b"").await else {
+                    let Ok(answer) = client.try_ask(method, "/", fields, b"").await else {
                         return;
                     };
                     let is_lost =

@@ -303,7 +303,7 @@ async fn scenario_20_the_last_endpoint_is_not_removed_for_being_slow_but_for_ref
 }
 
 #[tokio::test]
-async fn scenario_21_checks_are_spread_and_traffic_saves_most_of_them() {
+async fn scenario_21_checks_are_spread_and_traffic_replaces_none() {
     let started = Instant::now();
     let asked = Arc::new(Mutex::new(Vec::new()));
     let upstreams: Vec<Upstream> = (0..200)
@@ -358,19 +358,13 @@ async fn scenario_21_checks_are_spread_and_traffic_saves_most_of_them() {
     let before = busy.metrics().await;
     let mut client = Client::connect(busy.web()).await;
     let mut after = before.clone();
-    while count(&after, "suppressed") - count(&before, "suppressed") < 40.0 {
+    while count(&after, "pass") - count(&before, "pass") < 10.0 {
         for _ in 0..10 {
             assert_eq!(client.get("/").await.status, 200);
         }
         after = busy.metrics().await;
     }
-    let suppressed = count(&after, "suppressed") - count(&before, "suppressed");
-    let passed = count(&after, "pass") - count(&before, "pass");
-    // Five of six; those that were due before the traffic began are not.
-    assert!(
-        suppressed / (suppressed + passed) > 0.8,
-        "{suppressed} left out, {passed} asked"
-    );
+    assert_eq!(count(&after, "suppressed"), 0.0);
 }
 
 #[tokio::test]
@@ -1002,8 +996,9 @@ async fn requests_that_stay_unanswered_are_silence_and_no_requests_are_none() {
     });
     eventually_async("who answers nothing is lost", is_lost).await;
     assert_eq!(endpoint(&proxy, alive.address()).await["state"], "available");
-    // The control: it accepts connections, so by probes it lives.
-    proxy.reload(&with(route, &lines("probe"), &addresses)).await;
+    // The control: it accepts connections, so by probes that only connect it lives.
+    let by_connecting = lines("probe") + "    health_check: { tcp: true }\n";
+    proxy.reload(&with(route, &by_connecting, &addresses)).await;
     eventually_async("by probes it is alive", || async { !is_lost().await }).await;
     stop.store(1, Ordering::SeqCst);
     soon("the client", asking).await.expect("no panic");

@@ -79,9 +79,15 @@ async fn a_leader_is_asked_whatever_a_detector_thinks_of_it() {
     let proxy = proxy(&(config(&members, route, "") + ejects)).await;
     leader_is(&proxy, &members[0]).await;
     // Nobody else is written to, so it takes a while until this is no chance.
-    for _ in 0..25 {
+    eventually_async("an ejection", || async {
         write(&proxy, "x").await;
-    }
+        proxy
+            .metrics()
+            .await
+            .sum("bellwether_ejections_total", &[("enforced", "true")])
+            > 0.0
+    })
+    .await;
     let address = members[0].upstream.address().to_string();
     let all = proxy.admin_get("/api/v1/clusters/app/endpoints").await.json();
     let mut all = all["endpoints"].as_array().expect("a list").iter();

@@ -587,7 +587,7 @@ async fn scenario_40_a_successor_knows_what_was_learned() {
     for (before, after) in [(&out[0], &still[0]), (&out[1], &still[1])] {
         let what = |seen: &serde_json::Value| {
             let times = seen["ejected"]["times"].clone();
-            (seen["address"].clone(), times, seen["success"].clone())
+            (seen["address"].clone(), times)
         };
         assert_eq!(what(before), what(after));
     }

@@ -56,6 +56,7 @@ mod nginx;
 mod observability;
 mod outages;
 mod peer_names;
+mod promise;
 mod raft;
 mod redis;
 mod refusals;

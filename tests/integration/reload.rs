@@ -75,8 +75,8 @@ async fn learned(proxy: &Proxy) -> serde_json::Value {
         breaker[passing].take();
     }
     for endpoint in endpoints.as_array_mut().expect("a list") {
-        // Idle connections of before have ended, or not yet.
-        for passing in ["connections", "grounds"] {
+        // Idle connections of before have ended, or not yet, and the balancer's estimates fade.
+        for passing in ["connections", "grounds", "success", "latency_estimate_ms"] {
             endpoint[passing].take();
         }
         if let Some(ejected) = endpoint["ejected"].as_object_mut() {

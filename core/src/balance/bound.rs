@@ -1,7 +1,7 @@
-//! Bound: no member carries more than 1.25 times its share because of its keys.
+//! Bound: where that is asked for, no member carries more than a multiple of its share because of its keys.
 //!
 //! Hashing spreads keys, not work: one popular key can drown one member. With bounded loads (Mirrokni, Thorup,
-//! Zadimoghaddam, 2016) a member is passed over while `in flight + 1 > ceil(1.25 * (total in flight + 1) * share)`; the key
+//! Zadimoghaddam, 2016) a member is passed over while `in flight + 1 > ceil(factor * (total in flight + 1) * share)`; the key
 //! goes on to the next one and returns when there is room. Not all members can be above their bound at once, so the walk
 //! ends soon.
 //!
@@ -31,10 +31,11 @@ impl LoadBound {
         }
     }
 
-    /// The first eligible slot of the walk that has room; if none has, the first eligible one.
+    /// The first eligible slot of the walk that has room; if none has, or without a `factor`, the first eligible one.
     pub(super) fn pick(
         &self,
         walk: impl Iterator<Item = usize>,
+        factor: Option<f32>,
         tier: &Tier,
         members: &impl Members,
         now: Moment,
@@ -48,14 +49,18 @@ impl LoadBound {
             if tier.is_eligible(slot, members) {
                 let in_flight = tier.load(slot, members).in_flight();
                 // An idle member always has room: the bound is at least one.
-                if in_flight == 0 {
+                let Some(factor) = factor.filter(|_| in_flight > 0) else {
                     return Some(slot);
-                }
+                };
                 let total = *room.get_or_insert_with(|| self.total(tier, members, now));
-                if f64::from(in_flight) < limit(total, tier.weight(slot), tier.len()) {
+                if f64::from(in_flight) < limit(factor, total, tier.weight(slot), tier.len()) {
                     return Some(slot);
                 }
                 preferred = preferred.or(Some(slot));
+            }
+            // A table has tens of thousands of entries.
+            if walked == tier.len() && !(0..tier.len()).any(|slot| tier.is_eligible(slot, members)) {
+                return None;
             }
             if walked >= LONGEST_WALK && preferred.is_some() {
                 break;
@@ -95,12 +100,9 @@ impl LoadBound {
 }
 
 /// Largest number of requests in flight on a member, with one more.
-fn limit(total: u64, weight: f32, len: usize) -> f64 {
-    (FACTOR * (total + 1) as f64 * f64::from(weight) / len as f64).ceil()
+fn limit(factor: f32, total: u64, weight: f32, len: usize) -> f64 {
+    (f64::from(factor) * (total + 1) as f64 * f64::from(weight) / len as f64).ceil()
 }
-
-/// Factor by which a member may exceed its share: a smaller one moves many keys, a larger one hardly limits anything.
-const FACTOR: f64 = 1.25;
 
 /// Largest number of members for which the total is exact.
 const EXACT: usize = 32;

@@ -4,17 +4,20 @@
 //! It is written twice per attempt and read twice per pick, so it is atomics and no lock.
 //!
 //! * *In flight*: attempts begun and not ended. Exact; all workers count together.
-//! * *Estimate*: the peak EWMA of response times. A slower sample counts at once in full, faster ones lower the estimate
-//!   over ten seconds. Successes feed it; a failure may raise it and never lowers it, or an endpoint that fails at once
-//!   would look fast and swallow the traffic.
+//! * *Estimate*: the peak EWMA of response times. A slower sample counts in full, but a far slower one only if the one
+//!   before was so too: one slow response is one sample. Faster ones lower the estimate step by step. Successes feed it; a
+//!   failure may raise it and never lowers it, or an endpoint that fails at once would look fast and swallow the traffic.
 //! * *Silence*: while attempts wait for a response and none comes, the time since the last one is a lower bound of the
 //!   next. Without it an endpoint that hangs looks as fast as it was until its first request times out, and a second's
 //!   worth of requests is lost to it. An attempt whose content is still coming waits for its client, not for the endpoint
 //!   ([`Load::unheard`], then [`Load::wait`]).
 //! * *Success*: a count-based average share of successes, from 1.0, which makes fast failures expensive.
 //!
-//! Estimate and time stamp belong together and therefore share one 64-bit word: 32 bits of `f32` seconds and 32 bits of
-//! 1.05 ms ticks. Invariant: an ignored attempt changes nothing but the counts.
+//! A value and its time stamp belong together and therefore share one 64-bit word: 32 bits of `f32` and 32 bits of 1.05 ms
+//! ticks.
+//!
+//! Invariants: an ignored attempt changes nothing but the counts; some seconds after its last sample a value has no effect,
+//! because only traffic can correct it, and it must not keep that traffic away.
 
 use std::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering},
@@ -30,13 +33,13 @@ use crate::{moment::Moment, outcome::AttemptOutcome};
 #[repr(align(128))]
 pub struct Load {
     in_flight: AtomicU32,
-    /// Share of successes as the bits of an `f32`; 1.0 at the start.
-    success: AtomicU32,
+    /// Share of successes and its tick; [`FAULTLESS`] at the start.
+    success: AtomicU64,
     /// Estimate in seconds as the bits of an `f32` (upper half), and its tick (lower half); `UNKNOWN` before the first
-    /// sample.
+    /// sample. The sign is [`DOUBTED`].
     estimate: AtomicU64,
-    /// End of the pause that the endpoint asked for, in nanoseconds.
-    avoid_until: AtomicU64,
+    /// Start of the latest attempt, in nanoseconds.
+    picked: AtomicU64,
     picks: AtomicU64,
     /// Number of attempts that wait for the head of a response.
     waiting: AtomicU32,
@@ -51,7 +54,7 @@ pub struct SavedLoad {
     pub estimate: Option<(f32, Duration)>,
     /// Share of recent attempts that succeeded, 0.0 to 1.0.
     pub success: f32,
-    /// Rest of the pause that the endpoint asked for.
+    /// Part of the stored format; written as zero and not read.
     pub avoid_for: Duration,
 }
 
@@ -61,9 +64,9 @@ impl Load {
     pub const fn new() -> Self {
         Self {
             in_flight: AtomicU32::new(0),
-            success: AtomicU32::new(1.0f32.to_bits()),
+            success: AtomicU64::new(FAULTLESS),
             estimate: AtomicU64::new(UNKNOWN),
-            avoid_until: AtomicU64::new(0),
+            picked: AtomicU64::new(0),
             picks: AtomicU64::new(0),
             waiting: AtomicU32::new(0),
             quiet_since: AtomicU64::new(0),
@@ -78,8 +81,8 @@ impl Load {
         let age = |stamp| Duration::from_nanos(u64::from(elapsed(stamp, tick(now))) << TICK_BITS);
         SavedLoad {
             estimate: estimate.map(|(value, stamp)| (value, age(stamp))),
-            success: self.success(),
-            avoid_for: self.avoid_until().since(now),
+            success: self.success(now),
+            avoid_for: Duration::ZERO,
         }
     }
 
@@ -93,12 +96,8 @@ impl Load {
         {
             load.estimate = AtomicU64::new(pack(value, tick(now.minus(age))));
         }
-        if saved.success.is_finite() {
-            load.success = AtomicU32::new(saved.success.clamp(0.0, 1.0).to_bits());
-        }
-        if !saved.avoid_for.is_zero() {
-            let until = now.plus(saved.avoid_for.min(LONGEST_HINT));
-            load.avoid_until = AtomicU64::new(until.as_nanos());
+        if saved.success < 1.0 && saved.success.is_finite() {
+            load.success = AtomicU64::new(pack(saved.success.max(0.0), tick(now)));
         }
         load
     }
@@ -109,6 +108,7 @@ impl Load {
         // Ordering: Relaxed; counts guard no other memory, and a pick may see them late.
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         self.picks.fetch_add(1, Ordering::Relaxed);
+        self.picked.store(now.as_nanos(), Ordering::Relaxed);
         self.wait(now);
     }
 
@@ -142,8 +142,7 @@ impl Load {
     pub fn forget(&self) {
         // Ordering: Relaxed; lone values.
         self.estimate.store(UNKNOWN, Ordering::Relaxed);
-        self.success.store(1.0f32.to_bits(), Ordering::Relaxed);
-        self.avoid_until.store(0, Ordering::Relaxed);
+        self.success.store(FAULTLESS, Ordering::Relaxed);
     }
 
     /// Ends an attempt that says nothing about the endpoint.
@@ -170,24 +169,15 @@ impl Load {
     pub fn went(&self, rtt: Duration, outcome: AttemptOutcome, now: Moment) {
         match outcome {
             AttemptOutcome::Success | AttemptOutcome::Slow => {
-                self.judge(1.0);
+                self.judge(1.0, now);
                 self.observe(rtt, now, SampleEffect::Typical);
             }
             AttemptOutcome::Failure(_) | AttemptOutcome::Pushback(_) => {
-                self.judge(0.0);
+                self.judge(0.0, now);
                 self.observe(rtt, now, SampleEffect::OnlyIfSlower);
-                if let AttemptOutcome::Pushback(Some(hint)) = outcome {
-                    self.avoid(now.plus(hint.min(LONGEST_HINT)));
-                }
             }
             AttemptOutcome::Ignored => {}
         }
-    }
-
-    /// Lets the balancer prefer any other endpoint until this time.
-    pub fn avoid(&self, until: Moment) {
-        // Ordering: Relaxed; a lone value, and late is fine.
-        self.avoid_until.fetch_max(until.as_nanos(), Ordering::Relaxed);
     }
 
     /// Records the response time of a request that no client waited for.
@@ -218,16 +208,38 @@ impl Load {
 
     /// Share of recent attempts that succeeded, 0.0 to 1.0.
     #[must_use]
-    pub fn success(&self) -> f32 {
-        // Ordering: Relaxed; a lone value.
-        f32::from_bits(self.success.load(Ordering::Relaxed))
+    #[inline]
+    pub fn success(&self, now: Moment) -> f32 {
+        // Ordering: Relaxed; one word holds all that belongs together.
+        match self.success.load(Ordering::Relaxed) {
+            FAULTLESS => 1.0,
+            word => unpack(word).map_or(1.0, |(value, stamp)| {
+                1.0 - (1.0 - value) * kept_for(2.0 * MEMORY_TICKS, stamp, tick(now))
+            }),
+        }
     }
 
-    /// End of the pause that the endpoint asked for; in the past without one.
+    /// True if the endpoint should get a request although `other` is cheaper. Requests that wait make it look busy, and only a
+    /// further one shows whether they wait for an event or the endpoint hangs. That comes soon if it `is_harmless` to lose
+    /// it, and less often the longer the silence lasts.
     #[must_use]
-    pub fn avoid_until(&self) -> Moment {
+    pub(super) fn needs_sample(&self, other: &Self, is_harmless: impl FnOnce() -> bool, now: Moment) -> bool {
+        let silence = self.silence(now);
+        if silence < SOONEST_SAMPLE {
+            return false;
+        }
+        let Some(usual) = other.estimate(now, f32::INFINITY) else {
+            return false;
+        };
+        let least = if is_harmless() {
+            SOONEST_SAMPLE
+        } else {
+            MEMORY.as_secs_f32()
+        };
+        let pause = (silence / 4.0).clamp(least, MEMORY.as_secs_f32());
         // Ordering: Relaxed; a lone value.
-        Moment::from_nanos(self.avoid_until.load(Ordering::Relaxed))
+        let picked = Moment::from_nanos(self.picked.load(Ordering::Relaxed));
+        now.since(picked).as_secs_f32().min(silence) >= pause.max(3.0 * usual)
     }
 
     /// Time in seconds for which attempts have waited without any response; 0 if none waits.
@@ -264,16 +276,22 @@ impl Load {
         unpack(self.estimate.load(Ordering::Relaxed)).map(|(value, _)| value)
     }
 
-    fn judge(&self, verdict: f32) {
+    #[inline]
+    fn judge(&self, verdict: f32, now: Moment) {
         // Ordering: Relaxed; a lone value. A verdict that loses a race is lost: the average is of a sample anyway, and
         // the usual case (all is well, and was) must not write to a shared line.
-        let before = self.success();
+        if verdict == 1.0 && self.success.load(Ordering::Relaxed) == FAULTLESS {
+            return;
+        }
+        let before = self.success(now);
         let after = before + (verdict - before) * SUCCESS_ALPHA;
         // Close to 1.0 the step rounds to nothing; snapping lets a recovered endpoint reach the quiet state again.
-        let after = if after > 0.9999 { 1.0 } else { after };
-        if after != before {
-            self.success.store(after.to_bits(), Ordering::Relaxed);
-        }
+        let word = if after > 0.9999 {
+            FAULTLESS
+        } else {
+            pack(after, tick(now))
+        };
+        self.success.store(word, Ordering::Relaxed);
     }
 
     fn observe(&self, rtt: Duration, now: Moment, observation: SampleEffect) {
@@ -313,22 +331,28 @@ fn observed(word: u64, rtt: f32, now: u32, observation: SampleEffect) -> Option<
         return (observation == SampleEffect::Typical).then(|| pack(rtt, now));
     };
     if rtt > value {
-        return Some(pack(rtt, now));
+        let is_outlier = rtt > OUTLIER * value.max(FLOOR) && word & DOUBTED == 0;
+        return Some(if is_outlier {
+            word | DOUBTED
+        } else {
+            pack(rtt, now)
+        });
     }
-    // Within one tick the time-weighted average does not move; the stamp stays, so no time is lost to it either.
+    // A busy endpoint responds many times within one tick, and one of them is sample enough.
     if observation == SampleEffect::OnlyIfSlower || elapsed(stamp, now) == 0 {
         return None;
     }
-    let kept = kept(stamp, now);
+    let kept = kept(stamp, now).min(MOST_KEPT);
     Some(pack(value * kept + rtt * (1.0 - kept), now))
 }
 
 /// Share of an old value that remains between two ticks.
 fn kept(stamp: u32, now: u32) -> f32 {
-    match elapsed(stamp, now) {
-        0 => 1.0,
-        ticks => (-(ticks as f32) / TAU_TICKS).exp(),
-    }
+    kept_for(MEMORY_TICKS, stamp, now)
+}
+
+fn kept_for(memory: f32, stamp: u32, now: u32) -> f32 {
+    (1.0 - elapsed(stamp, now) as f32 / memory).max(0.0)
 }
 
 /// Number of ticks between a stamp and now. Ticks wrap after 52 days; a stamp up to a minute ahead is from another
@@ -350,12 +374,27 @@ const fn unpack(word: u64) -> Option<(f32, u32)> {
     if word == UNKNOWN {
         None
     } else {
-        Some((f32::from_bits((word >> 32) as u32), word as u32))
+        Some((f32::from_bits(((word & !DOUBTED) >> 32) as u32), word as u32))
     }
 }
 
-/// Time constant of the estimate: after this long without samples an old value counts 37 %.
-const TAU: Duration = Duration::from_secs(10);
+/// Time without samples in which an estimate loses its effect; failures are remembered for twice as long.
+const MEMORY: Duration = Duration::from_secs(5);
+
+/// Share of an estimate that a faster sample leaves at most.
+const MOST_KEPT: f32 = 0.9;
+
+/// Factor above the estimate from which on a sample counts only if the next one confirms it.
+const OUTLIER: f32 = 3.0;
+
+/// Bit of the estimate that is set after such a sample.
+const DOUBTED: u64 = 1 << 63;
+
+/// Shortest time in seconds between two requests that test a silent endpoint.
+const SOONEST_SAMPLE: f32 = 0.25;
+
+/// Share of successes of an endpoint without recent failures.
+const FAULTLESS: u64 = pack(1.0, 0);
 
 /// Least estimate in seconds: below it, differences are noise of the proxy itself.
 const FLOOR: f32 = 0.001;
@@ -363,12 +402,9 @@ const FLOOR: f32 = 0.001;
 /// Weight of one attempt in the success average: the last fifty or so count.
 const SUCCESS_ALPHA: f32 = 0.02;
 
-/// Longest pause that is granted to an endpoint.
-const LONGEST_HINT: Duration = Duration::from_secs(300);
-
 /// Number of bits by which nanoseconds are shortened to ticks of about 1.05 ms.
 const TICK_BITS: u32 = 20;
-const TAU_TICKS: f32 = TAU.as_nanos() as f32 / (1u64 << TICK_BITS) as f32;
+const MEMORY_TICKS: f32 = MEMORY.as_nanos() as f32 / (1u64 << TICK_BITS) as f32;
 const MINUTE_TICKS: u32 = (60_000_000_000u64 >> TICK_BITS) as u32;
 
 /// Mark for a missing estimate: its upper half is a NaN, which no sample has.
@@ -397,17 +433,18 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_answer_is_believed_at_once_and_won_back_slowly() {
+    fn one_slow_answer_is_one_sample_and_two_are_believed() {
         let load = Load::new();
-        attempt(&load, 10, AttemptOutcome::Success, at(0));
-        attempt(&load, 500, AttemptOutcome::Success, at(1));
+        for (rtt, now) in [(10, 0), (500, 10), (10, 20), (500, 30)] {
+            attempt(&load, rtt, AttemptOutcome::Success, at(now));
+            assert!(near(load.last_estimate().unwrap(), 0.01), "at {now}");
+        }
+        attempt(&load, 500, AttemptOutcome::Success, at(40));
         assert!(near(load.last_estimate().unwrap(), 0.5));
-        attempt(&load, 10, AttemptOutcome::Success, at(10_001));
-        let expected = 0.5 * (-1.0f32).exp() + 0.01 * (1.0 - (-1.0f32).exp());
+        attempt(&load, 10, AttemptOutcome::Success, at(2_540));
         assert!(
-            near(load.last_estimate().unwrap(), expected),
-            "{:?}",
-            load.last_estimate()
+            near(load.last_estimate().unwrap(), 0.255),
+            "half of it is forgotten"
         );
     }
 
@@ -415,7 +452,7 @@ mod tests {
     fn many_samples_within_a_tick_still_move_the_estimate_as_time_passes() {
         let load = Load::new();
         attempt(&load, 100, AttemptOutcome::Success, at(0));
-        for micros in 0..10_000_000u64 / 100 {
+        for micros in 0..100_000u64 / 100 {
             attempt(
                 &load,
                 10,
@@ -423,7 +460,7 @@ mod tests {
                 Moment::from_nanos(micros * 100_000),
             );
         }
-        let expected = 0.01 + 0.09 * (-1.0f32).exp();
+        let expected = 0.01;
         assert!(
             near(load.last_estimate().unwrap(), expected),
             "{:?}",
@@ -436,11 +473,8 @@ mod tests {
         let load = Load::new();
         attempt(&load, 5000, AttemptOutcome::Success, at(0));
         assert!(near(load.estimate(at(0), 0.02).unwrap(), 5.0));
-        assert!(near(
-            load.estimate(at(10_000), 0.02).unwrap(),
-            0.02 + 4.98 * (-1.0f32).exp()
-        ));
-        assert!(near(load.estimate(at(600_000), 0.02).unwrap(), 0.02));
+        assert!(near(load.estimate(at(2_500), 0.02).unwrap(), 2.51));
+        assert!(near(load.estimate(at(5_010), 0.02).unwrap(), 0.02));
         assert!(near(load.estimate(at(600_000), 9.0).unwrap(), 5.0));
     }
 
@@ -479,12 +513,12 @@ mod tests {
     #[test]
     fn who_loses_against_a_copy_took_at_least_so_long() {
         let load = Load::new();
-        attempt(&load, 10, AttemptOutcome::Success, at(0));
+        attempt(&load, 110, AttemptOutcome::Success, at(0));
         load.begin(at(1));
         load.unheard();
         load.end_at_least(Duration::from_millis(300), at(301));
         assert!(near(load.last_estimate().unwrap(), 0.3));
-        assert_eq!((load.in_flight(), load.success()), (0, 1.0));
+        assert_eq!((load.in_flight(), load.success(at(0))), (0, 1.0));
         load.forget();
         assert_eq!(load.last_estimate(), None);
     }
@@ -506,8 +540,8 @@ mod tests {
         attempt(&load, 10, AttemptOutcome::Success, at(0));
         attempt(&load, 1, FAILURE, at(60_000));
         assert!(near(load.last_estimate().unwrap(), 0.01));
-        attempt(&load, 900, FAILURE, at(60_000));
-        assert!(near(load.last_estimate().unwrap(), 0.9));
+        attempt(&load, 25, FAILURE, at(60_000));
+        assert!(near(load.last_estimate().unwrap(), 0.025));
     }
 
     #[test]
@@ -516,30 +550,30 @@ mod tests {
         for _ in 0..50 {
             attempt(&load, 1, FAILURE, at(0));
         }
-        assert!(near(load.success(), 0.98f32.powi(50)), "{}", load.success());
+        assert!(
+            near(load.success(at(0)), 0.98f32.powi(50)),
+            "{}",
+            load.success(at(0))
+        );
         for _ in 0..1000 {
             attempt(&load, 1, AttemptOutcome::Success, at(0));
         }
-        assert_eq!(load.success(), 1.0);
+        assert_eq!(load.success(at(0)), 1.0);
     }
 
     #[test]
-    fn a_hint_is_kept_up_to_five_minutes() {
+    fn failures_are_forgotten_without_traffic() {
         let load = Load::new();
-        attempt(
-            &load,
-            1,
-            AttemptOutcome::Pushback(Some(Duration::from_secs(2))),
-            at(1000),
-        );
-        assert_eq!(load.avoid_until(), at(3000));
-        attempt(
-            &load,
-            1,
-            AttemptOutcome::Pushback(Some(Duration::from_secs(86_400))),
-            at(1000),
-        );
-        assert_eq!(load.avoid_until(), at(301_000));
+        for _ in 0..500 {
+            attempt(
+                &load,
+                1,
+                AttemptOutcome::Pushback(Some(Duration::from_secs(60))),
+                at(1000),
+            );
+        }
+        assert!(load.success(at(1000)) < 0.01);
+        assert_eq!(load.success(at(11_010)), 1.0);
     }
 
     #[test]
@@ -558,8 +592,7 @@ mod tests {
             );
             assert!((a.unwrap() - b.unwrap()).abs() < 1e-3, "{a:?} {b:?}");
         }
-        assert_eq!(new.success(), old.success());
-        assert_eq!(new.avoid_until(), at(902_000));
+        assert_eq!(new.success(at(900_000)), old.success(at(6000)));
         assert_eq!((new.in_flight(), new.picks()), (0, 0));
         assert_eq!(
             Load::restored(&Load::new().save(at(1)), at(2)).estimate(at(2), 0.0),
@@ -577,9 +610,8 @@ mod tests {
             };
             let now = Moment::from_nanos(now);
             let load = Load::restored(&saved, now);
-            prop_assert!((0.0..=1.0).contains(&load.success()));
+            prop_assert!((0.0..=1.0).contains(&load.success(now)));
             prop_assert!(load.estimate(now, 1.0).is_none_or(|known| known.is_finite() && known > 0.0));
-            prop_assert!(load.avoid_until() <= now.plus(LONGEST_HINT));
         }
     }
 
@@ -594,7 +626,7 @@ mod tests {
         load.unheard();
         load.end_ignored();
         assert_eq!(
-            (load.in_flight(), load.success(), load.last_estimate()),
+            (load.in_flight(), load.success(at(0)), load.last_estimate()),
             (0, 1.0, None)
         );
         assert_eq!(load.picks(), 2);
@@ -614,8 +646,8 @@ mod tests {
         let load = Load::new();
         let before = Moment::from_nanos((u64::from(u32::MAX) - 10) << TICK_BITS);
         attempt(&load, 1000, AttemptOutcome::Success, before);
-        let after = before.plus(TAU);
-        assert!(near(load.estimate(after, 0.0).unwrap(), (-1.0f32).exp()));
+        let after = before.plus(MEMORY / 2);
+        assert!(near(load.estimate(after, 0.0).unwrap(), 0.5));
     }
 
     #[test]

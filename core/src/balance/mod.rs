@@ -101,6 +101,11 @@ pub trait Members {
         self.eligible(index)
     }
 
+    /// True if this attempt may go to a member that seems to hang, to find out whether it does.
+    fn may_test(&self) -> bool {
+        false
+    }
+
     /// Share of its weight that a member has at `now`, above 0.0 and up to 1.0 ([`crate::slow_start`]). Hashing policies
     /// ignore it, because moving a key away and back has no use.
     fn slow_start(&self, index: usize, now: Moment) -> f32 {
@@ -115,6 +120,8 @@ pub struct Balancer {
     policy: BalancePolicy,
     /// Levels by ascending priority number.
     levels: Box<[PriorityMembers]>,
+    /// Multiple of its share of the load above which a key passes its member over.
+    load_bound: Option<f32>,
 }
 
 /// Members of one priority.
@@ -191,7 +198,21 @@ impl Balancer {
                 }
             })
             .collect();
-        Self { policy, levels }
+        Self {
+            policy,
+            levels,
+            load_bound: None,
+        }
+    }
+
+    /// Lets hashing policies pass over a member that has more than `factor` times its share of the requests in flight.
+    /// Without that a key leaves its member only when it is not eligible.
+    #[must_use]
+    pub fn with_load_bound(self, factor: Option<f32>) -> Self {
+        Self {
+            load_bound: factor,
+            ..self
+        }
     }
 
     /// Policy of the balancer.
@@ -211,8 +232,9 @@ impl Balancer {
         now: Moment,
         rng: &mut Prng,
     ) -> Option<usize> {
+        let bound = self.load_bound;
         self.levels.iter().find_map(|level| match level {
-            PriorityMembers::Together(group) => group.pick(members, hash, now, rng),
+            PriorityMembers::Together(group) => group.pick(members, hash, bound, now, rng),
             PriorityMembers::Apart {
                 here,
                 elsewhere,
@@ -223,16 +245,23 @@ impl Balancer {
                     false => (elsewhere, here),
                 };
                 first
-                    .pick(members, hash, now, rng)
-                    .or_else(|| second.pick(members, hash, now, rng))
+                    .pick(members, hash, bound, now, rng)
+                    .or_else(|| second.pick(members, hash, bound, now, rng))
             }
         })
     }
 }
 
 impl BalancedGroup {
-    fn pick(&self, members: &impl Members, hash: Option<u64>, now: Moment, rng: &mut Prng) -> Option<usize> {
-        let slot = self.method.pick(&self.tier, members, hash, now, rng)?;
+    fn pick(
+        &self,
+        members: &impl Members,
+        hash: Option<u64>,
+        bound: Option<f32>,
+        now: Moment,
+        rng: &mut Prng,
+    ) -> Option<usize> {
+        let slot = self.method.pick(&self.tier, members, hash, bound, now, rng)?;
         Some(self.tier.member(slot))
     }
 }
@@ -266,6 +295,7 @@ impl PolicyState {
         tier: &Tier,
         members: &impl Members,
         hash: Option<u64>,
+        factor: Option<f32>,
         now: Moment,
         rng: &mut Prng,
     ) -> Option<usize> {
@@ -286,11 +316,11 @@ impl PolicyState {
             }
             Self::RingHash(ring, bound) => {
                 let key = hash.unwrap_or_else(|| rng.next_u64());
-                bound.pick(ring.walk(key), tier, members, now, rng)
+                bound.pick(ring.walk(key), factor, tier, members, now, rng)
             }
             Self::Maglev(maglev, bound) => {
                 let key = hash.unwrap_or_else(|| rng.next_u64());
-                bound.pick(maglev.walk(key), tier, members, now, rng)
+                bound.pick(maglev.walk(key), factor, tier, members, now, rng)
             }
         }
     }

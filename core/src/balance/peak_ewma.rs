@@ -10,12 +10,10 @@
 //! candidate and where load is: an endpoint of weight 3 may hold three times the requests before it looks as busy.
 //! Dividing the whole cost by the weight instead would starve the light ones of an idle cluster.
 //!
-//! An endpoint that asked for a pause (`Retry-After`) gets requests only while no other is found.
-//!
 //! An estimate without fresh samples decays to half of what is typical in the cluster, and an unknown endpoint is taken
 //! for typical: a newcomer is neither flooded nor starved. *Typical* is the median of all estimates; the one kept here is
 //! refreshed at most every [`REFRESH`] from at most [`SAMPLE`] endpoints by whichever pick comes first, so a pick itself
-//! computes no median. It is late by that much, which against a time constant of ten seconds is nothing.
+//! computes no median. It is late by that much, which against a memory of five seconds is nothing.
 
 use std::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering},
@@ -28,16 +26,12 @@ use crate::{moment::Moment, rng::Prng};
 /// The cost of one more request on an endpoint, in seconds.
 #[must_use]
 pub(super) fn cost(load: &Load, weight: f32, typical: f32, now: Moment) -> f32 {
-    if load.avoid_until() > now {
-        // The endpoint asked for a pause: only if there is no other.
-        return f32::INFINITY;
-    }
     // An endpoint that has been silent for longer takes at least as long.
     let estimate = load
         .estimate(now, typical / 2.0)
         .unwrap_or(typical)
         .max(load.silence(now));
-    let success = load.success().max(SUCCESS_FLOOR);
+    let success = load.success(now).max(SUCCESS_FLOOR);
     estimate * (load.in_flight() as f32 / weight + 1.0) / (success * success)
 }
 

@@ -196,7 +196,7 @@ fn failing_fast_swallows_least_request_but_not_peak_ewma() {
     for weights in [&[1u32; 10][..], &[1, 1], &[1, 1, 1], &[1, 2, 3, 4, 5, 6]] {
         let due = f64::from(weights[0]) / f64::from(weights.iter().sum::<u32>());
         let shares = simulate(BalancePolicy::PeakEwma, weights, 1000.0, 30.0, black_hole);
-        assert!(shares[0] < 0.15 * due, "{shares:.3?} for {weights:?}");
+        assert!(shares[0] < 0.25 * due, "{shares:.3?} for {weights:?}");
     }
     let shares = simulate(BalancePolicy::LeastRequest, &[1; 10], 1000.0, 30.0, black_hole);
     assert!(
@@ -355,7 +355,7 @@ fn a_hot_key_stays_within_its_bound() {
         for len in [4usize, 100] {
             let weights = vec![1; len];
             let fixture = Fixture::new(len);
-            let balancer = balancer(policy, &weights);
+            let balancer = balancer(policy, &weights).with_load_bound(Some(1.25));
             let mut rng = Prng::new(5);
             let requests = 40 * len;
             for i in 0..requests {

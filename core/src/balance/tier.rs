@@ -120,7 +120,8 @@ impl Tier {
     ///
     /// The first candidate is drawn by weight. A challenger must cost less; if weights differ, less than half, because
     /// smaller differences (one request in flight, a few milliseconds) are mostly chance, and following them would share
-    /// a quiet cluster by chance instead of by weight. A cost of infinity means "only if there is no other".
+    /// a quiet cluster by chance instead of by weight. As a floor, the first one also keeps a request that it needs as a
+    /// sample ([`Load::needs_sample`]).
     pub(super) fn cheaper(
         &self,
         members: &impl Members,
@@ -143,7 +144,6 @@ impl Tier {
             if cost < limit {
                 (best, limit) = (slot, cost);
             }
-            limit.is_finite()
         };
 
         let len = self.members.len();
@@ -162,12 +162,15 @@ impl Tier {
         } else {
             for _ in 0..TRIES {
                 let slot = self.draw(rng);
-                if slot != first && self.takes(slot, members, now, rng) && challenge(slot) {
+                if slot != first && self.takes(slot, members, now, rng) {
+                    challenge(slot);
                     break;
                 }
             }
         }
-        Some(best)
+        let is_sample = best != first
+            && (self.load(first, members)).needs_sample(self.load(best, members), || members.may_test(), now);
+        Some(if is_sample { first } else { best })
     }
 }
 

@@ -69,8 +69,8 @@ impl ZoneShare {
                 .is_ok()
         {
             let share = share(
-                &ZoneSums::look(here, members),
-                &ZoneSums::look(elsewhere, members),
+                &ZoneSums::look(here, members, now),
+                &ZoneSums::look(elsewhere, members, now),
                 self.zones,
             );
             self.share.store(share.to_bits(), Ordering::Relaxed);
@@ -91,7 +91,7 @@ struct ZoneSums {
 }
 
 impl ZoneSums {
-    fn look(tier: &Tier, members: &impl Members) -> Self {
+    fn look(tier: &Tier, members: &impl Members, now: Moment) -> Self {
         let mut side = Self::default();
         let (mut sum, mut known) = (0.0, 0.0);
         for slot in 0..tier.len() {
@@ -105,7 +105,7 @@ impl ZoneSums {
             side.in_flight += load.in_flight() as f32;
             // The estimate after the last response, because members without requests become neither slower nor faster.
             if let Some(time) = load.estimate(Moment::ZERO, f32::INFINITY) {
-                let success = load.success().max(SUCCESS_FLOOR);
+                let success = load.success(now).max(SUCCESS_FLOOR);
                 sum += weight * time / (success * success);
                 known += weight;
             }

@@ -17,13 +17,15 @@
 //! An active check may take the probe instead of a request, and should where there is no traffic. It proves no more than
 //! it tests: after failures of requests that a check does not see, a request is the better probe.
 //!
-//! *Rehearsals.* A time out of service that doubles is right for an endpoint that keeps failing and long for one that has
-//! recovered, and every failed probe costs a client its request. So while an endpoint is out for its responses, copies of
-//! requests that are safe to repeat are sent to it, ten a second, and no client waits for them: [`Ejection::shadow_probe`]
-//! gives the right to one. [`SHADOW_PROBES`] successes in a row bring the probe forward; they do not replace it. So many of
-//! them also find an endpoint that fails only now and then. A failed one puts the probe off by a second: an endpoint that
-//! fails three requests of ten would pass most probes and cost users a request each time. This at most doubles the time
-//! out of service, because copies may fail where other requests would not.
+//! *Trials.* A time out of service that doubles is right where every failed probe costs a client its request, and long for an
+//! endpoint that has recovered. So a request that can be repeated elsewhere may test the endpoint long before its time
+//! ([`Ejection::try_trial`]). [`EjectionSettings::trials`] successes in a row, or some seconds of nothing but successes, bring it
+//! back: so many of them also find an endpoint that fails only now and then. A failed one puts off the next trial, and the
+//! probe too, because an endpoint that fails three requests of ten would pass most probes. This at most doubles the time out
+//! of service.
+//!
+//! *Rehearsals* do the same with copies of requests, for which no client waits, where a user asks for that
+//! ([`Ejection::shadow_probe`]). [`SHADOW_PROBES`] successes in a row bring the probe forward; they do not replace it.
 //!
 //! An endpoint whose probe is due must stay visible to the picker, and should be preferred once: nothing else brings it
 //! back. [`Ejection::standing`] tells this with one load in the usual case.
@@ -57,6 +59,8 @@ pub struct EjectionSettings {
     pub forget_after: Duration,
     /// Longest time for which a running probe keeps other requests from probing.
     pub probe_timeout: Duration,
+    /// Successful trials in a row that bring an endpoint back; 0 for no trials.
+    pub trials: u32,
 }
 
 impl Default for EjectionSettings {
@@ -67,6 +71,7 @@ impl Default for EjectionSettings {
             jitter: 0.5,
             forget_after: Duration::from_secs(600),
             probe_timeout: Duration::from_secs(30),
+            trials: SHADOW_PROBES,
         }
     }
 }
@@ -91,9 +96,10 @@ impl EjectionSettings {
 pub enum EjectionCause {
     /// Failed connections: the endpoint returns after a successful connection and then a successful request.
     Connections,
-    /// Bad or missing responses: the endpoint returns after its time, or enough good rehearsals, and then a successful
-    /// request.
+    /// Bad or missing responses: the endpoint returns after enough good trials, or after its time and a successful request.
     Answers,
+    /// No response at all: the same, but one response is proof enough.
+    Silence,
 }
 
 /// Ejection state of one endpoint, shared by all workers.
@@ -108,6 +114,10 @@ pub struct Ejection {
     rehearsal: AtomicU64,
     /// Successful rehearsals in a row.
     rehearsed: AtomicU32,
+    /// Earliest start of the next trial, in nanoseconds.
+    trial: AtomicU64,
+    /// Evidence that the endpoint hangs: [`SILENT`] after an ejection for that, and one more for each overdue probe.
+    silences: AtomicU32,
     /// Past ejections. The lock is held while `word` changes.
     history: Mutex<EjectionHistory>,
 }
@@ -124,6 +134,10 @@ struct EjectionHistory {
     relapses: u32,
     /// Successful test connections in a row, during this ejection.
     connections: u32,
+    /// Successful trials in a row, and the time of the first of them.
+    trials: (u32, Moment),
+    /// True if the endpoint was ejected for [`EjectionCause::Silence`].
+    is_for_silence: bool,
 }
 
 /// Standing of an endpoint, for the picker.
@@ -152,6 +166,8 @@ pub struct Probe {
     deadline: u64,
     /// True for a probe that began before it was due.
     early: bool,
+    /// True for a trial, which is early too.
+    is_trial: bool,
 }
 
 /// A new ejection.
@@ -211,6 +227,8 @@ impl Ejection {
             probe: AtomicU64::new(0),
             rehearsal: AtomicU64::new(0),
             rehearsed: AtomicU32::new(0),
+            trial: AtomicU64::new(0),
+            silences: AtomicU32::new(0),
             history: Mutex::new(EjectionHistory::default()),
         }
     }
@@ -267,6 +285,7 @@ impl Ejection {
         } else {
             0
         };
+        history.is_for_silence = cause == EjectionCause::Silence;
         Some(self.put_out_for(cause, Duration::ZERO, settings, &mut history, mode, now, rng))
     }
 
@@ -280,6 +299,85 @@ impl Ejection {
     /// running.
     pub fn try_early(self: &Arc<Self>, settings: &EjectionSettings, now: Moment) -> Option<Probe> {
         self.take_probe(settings, now)
+    }
+
+    /// Right to test the endpoint before a probe is due, for a request that can be repeated elsewhere. `None` if a probe is
+    /// running, or the last trial was too recent.
+    pub fn try_trial(self: &Arc<Self>, settings: &EjectionSettings, now: Moment) -> Option<Probe> {
+        // Ordering: Relaxed; the slot of the probe decides between workers.
+        if settings.trials == 0
+            || now.as_nanos() < self.trial.load(Ordering::Relaxed)
+            || self.awaits_test_connect(now)
+        {
+            return None;
+        }
+        let mut probe = self.take_probe(settings, now)?;
+        probe.is_trial = probe.early;
+        Some(probe)
+    }
+
+    /// Ends the trials until the next probe, because one of them has failed too late for another endpoint to make up for it.
+    pub fn end_trials(&self) {
+        // Ordering: Relaxed; a lone value.
+        self.trial.store(u64::MAX, Ordering::Relaxed);
+    }
+
+    /// Records that the endpoint was ejected because requests wait there in vain.
+    pub fn fell_silent(&self) {
+        // Ordering: Relaxed; a lone value.
+        self.silences.store(SILENT, Ordering::Relaxed);
+    }
+
+    /// True if the endpoint is out and known to hang, so that overdue requests should not wait for it.
+    #[must_use]
+    pub fn is_silent(&self, now: Moment) -> bool {
+        self.silences.load(Ordering::Relaxed) >= SILENT && self.standing(now) != EjectionStatus::In
+    }
+
+    /// Records a good response to a request from before the ejection. True if that makes the probe due: the silence for
+    /// which the endpoint is out has ended.
+    pub fn responded_late(&self, now: Moment) -> bool {
+        let has_woken = self.lock().is_for_silence;
+        has_woken && self.invite(now)
+    }
+
+    /// Takes the result of a trial: `None` for a success, else the wait that the endpoint asked for.
+    fn tried(
+        &self,
+        settings: &EjectionSettings,
+        history: &mut EjectionHistory,
+        failure: Option<Duration>,
+        now: Moment,
+    ) -> Conclusion {
+        if let Some(hint) = failure {
+            // A trial at a silent endpoint keeps its client waiting, so there are fewer of them.
+            let least = if self.is_silent(now) {
+                LONGEST_TRIAL_PAUSE
+            } else {
+                PUT_OFF
+            };
+            let next = now.plus(hint.clamp(least, LONGEST_TRIAL_PAUSE));
+            history.trials.0 = 0;
+            // Ordering: Relaxed, as in `put_out`.
+            self.trial.store(next.as_nanos(), Ordering::Relaxed);
+            self.put_off(history, next.plus(PUT_OFF), now);
+            return Conclusion::Released;
+        }
+        history.trials = match history.trials {
+            (0, _) => (1, now),
+            (count, first) => (count + 1, first),
+        };
+        let (count, first) = history.trials;
+        if count >= settings.trials
+            || now.since(first) >= TRIALS_FOR * (1 + history.relapses.min(2))
+            || (history.is_for_silence && history.relapses == 0)
+        {
+            self.put_in(history, now);
+            return Conclusion::Returned;
+        }
+        self.trial
+            .store(now.plus(SHADOW_PROBE_AFTER).as_nanos(), Ordering::Relaxed);
+        Conclusion::Released
     }
 
     fn take_probe(self: &Arc<Self>, settings: &EjectionSettings, now: Moment) -> Option<Probe> {
@@ -302,6 +400,7 @@ impl Ejection {
             word,
             deadline,
             early: now < end_of(word),
+            is_trial: false,
         })
     }
 
@@ -361,7 +460,7 @@ impl Ejection {
         // less than a request ago.
         if !well {
             self.rehearsed.store(0, Ordering::Relaxed);
-            self.put_off(now);
+            self.put_off(&self.lock(), now.plus(PUT_OFF), now);
             return false;
         }
         let before = self.rehearsed.fetch_add(1, Ordering::Relaxed);
@@ -372,15 +471,14 @@ impl Ejection {
         !self.is_out() || self.invite(now)
     }
 
-    fn put_off(&self, now: Moment) {
-        let history = self.lock();
+    fn put_off(&self, history: &EjectionHistory, until: Moment, now: Moment) {
         // Ordering: Relaxed, as in `put_out`.
         let word = self.word.load(Ordering::Relaxed);
         if word == IN || word & (SHADOW | TEST_CONNECT) != 0 || end_of(word) <= now {
             return;
         }
         let last = history.until.plus(history.until.since(history.ejected_at));
-        let end = now.plus(PUT_OFF).min(last);
+        let end = until.min(last);
         if end > end_of(word) {
             self.word.store(pack(end, OUT), Ordering::Relaxed);
         }
@@ -416,6 +514,18 @@ impl Ejection {
         let mut history = self.lock();
         let word = self.word.load(Ordering::Relaxed);
         let over = is_shadow(word) && end_of(word) <= now;
+        if over {
+            self.put_in(&mut history, now);
+        }
+        over
+    }
+
+    /// Ends an ejection whose probe has been due for seconds without a request for it. True if it ended one.
+    pub fn expire_unasked(&self, now: Moment) -> bool {
+        let mut history = self.lock();
+        let word = self.word.load(Ordering::Relaxed);
+        let over =
+            self.standing(now) == EjectionStatus::Due && now.since(end_of(word)) >= LONGEST_TRIAL_PAUSE;
         if over {
             self.put_in(&mut history, now);
         }
@@ -489,7 +599,7 @@ impl Ejection {
             }
             // The proxy does not try to connect to an endpoint that is ejected in `Mode::Observe`.
             (EjectionCause::Connections, Mode::Observe) => (settings.delay(1, rng), OUT | SHADOW),
-            (EjectionCause::Answers, mode) => {
+            (EjectionCause::Answers | EjectionCause::Silence, mode) => {
                 history.nth = history.nth.saturating_add(1);
                 let shadow = if mode.enforces() { 0 } else { SHADOW };
                 (settings.delay(history.nth, rng).max(least), OUT | shadow)
@@ -507,10 +617,12 @@ impl Ejection {
         history.ejected_at = now;
         history.until = until;
         history.connections = 0;
+        history.trials.0 = 0;
         let word = pack(until, flags);
         // Ordering: Relaxed; writers are ordered by the lock, readers may be late.
         self.probe.store(0, Ordering::Relaxed);
         self.rehearsed.store(0, Ordering::Relaxed);
+        self.trial.store(now.plus(PUT_OFF).as_nanos(), Ordering::Relaxed);
         self.word.store(word, Ordering::Relaxed);
         end_of(word)
     }
@@ -519,6 +631,7 @@ impl Ejection {
         history.returned_at = now;
         // Ordering: Relaxed, as in `put_out`.
         self.word.store(IN, Ordering::Relaxed);
+        self.silences.store(0, Ordering::Relaxed);
         self.probe.store(0, Ordering::Relaxed);
     }
 
@@ -539,11 +652,17 @@ pub const TEST_CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time after a return in which another ejection is a relapse.
 const RELAPSE: Duration = Duration::from_secs(10);
-/// Bound of the count of relapses: an endpoint that stays up for this many tests has outlasted [`RELAPSE`].
-const MAX_RELAPSES: u32 = 10;
+/// Bound of the count of relapses: an endpoint that stays up is back within ten seconds.
+const MAX_RELAPSES: u32 = 7;
 
-/// Time by which a failed rehearsal puts off the probe.
+/// Time by which a failed trial or rehearsal puts off the next test.
 const PUT_OFF: Duration = Duration::from_secs(1);
+/// Longest time between two trials, whatever the endpoint asks for.
+const LONGEST_TRIAL_PAUSE: Duration = Duration::from_secs(4);
+/// Time of nothing but successful trials that is enough where requests are rare; up to three times that after relapses.
+const TRIALS_FOR: Duration = Duration::from_secs(2);
+/// Number of overdue probes that show that an endpoint hangs; one alone may have been a slow page.
+const SILENT: u32 = 2;
 
 impl Probe {
     /// Applies the result of the request; `cause` is the cause of the next ejection if the endpoint failed. Pushback
@@ -567,7 +686,14 @@ impl Probe {
         if ejection.word.load(Ordering::Relaxed) != self.word {
             return Conclusion::Stale;
         }
+        match (hint, cause) {
+            (Some(_), EjectionCause::Silence) => {
+                ejection.silences.fetch_add(1, Ordering::Relaxed);
+            }
+            _ => ejection.silences.store(0, Ordering::Relaxed),
+        }
         match hint {
+            _ if self.is_trial => ejection.tried(settings, &mut history, hint, now),
             Some(_) if self.early => Conclusion::Released,
             None => {
                 ejection.put_in(&mut history, now);

@@ -1,19 +1,19 @@
-//! Comparison of an endpoint with its siblings, the other endpoints of its group, over the same time.
+//! Comparison of an endpoint with its siblings, the other endpoints in service, over the same time.
 
 use std::time::Duration;
 
-use super::outlier_detector::{JudgedEndpoint, groups};
-use super::stats::{MIN_FAILURES, failed_in};
-use super::{OutlierEvidence, OutlierSettings, Standard, statistics};
+use super::outlier_detector::JudgedEndpoint;
+use super::stats::{JUST_NOW, MIN_FAILURES, failed_in, threshold};
+use super::streak::{Streak, Unserved};
+use super::{OutlierEvidence, OutlierSettings, Standard, Trouble, statistics};
 use crate::moment::Moment;
 use crate::recent::SortedSamples;
 use crate::self_health::Score;
 use crate::window::WindowCounts;
 
-/// Members of a group in service, each of which is compared with the others.
+/// Members in service, each of which is compared with the others.
 #[derive(Debug)]
 struct ComparedGroup {
-    group: u32,
     /// Number of members in service.
     serving: u32,
     /// Attempts at these members in the last seconds.
@@ -32,18 +32,22 @@ struct ComparedGroup {
 #[derive(Debug, Clone, Copy, Default)]
 struct Sum {
     failed: u64,
+    /// Attempts that were overdue or turned away.
+    slow: u64,
     total: u64,
 }
 
 impl Sum {
     fn add(&mut self, counts: WindowCounts) {
         self.failed += u64::from(counts.failed);
+        self.slow += u64::from(counts.slow);
         self.total += u64::from(counts.total);
     }
 
     fn without(self, own: WindowCounts) -> Self {
         Self {
             failed: self.failed.saturating_sub(u64::from(own.failed)),
+            slow: self.slow.saturating_sub(u64::from(own.slow)),
             total: self.total.saturating_sub(u64::from(own.total)),
         }
     }
@@ -57,12 +61,23 @@ impl Sum {
     fn share(self) -> f64 {
         (self.failed + 1) as f64 / (self.total + 2) as f64
     }
+
+    /// The same for attempts that were not served in any way. They come in bunches, so three standard deviations are added.
+    fn unserved_share(self) -> f64 {
+        let unserved = (self.failed + self.slow) as f64;
+        ((unserved + 3.0 * unserved.sqrt() + 1.0) / (self.total + 2) as f64).min(0.999)
+    }
 }
 
 /// Measurements of one member in service.
 #[derive(Debug, Clone)]
 struct Own {
+    /// Attempts of the last seconds as a standard for others: with those of requests that had failed before.
     lately: WindowCounts,
+    /// The same for the window, and for its newest part.
+    standard: WindowCounts,
+    just_now: WindowCounts,
+    /// Attempts of the window that count against the member.
     window: WindowCounts,
     last: u64,
     view: Option<SortedSamples>,
@@ -75,10 +90,25 @@ impl Own {
         }
         let window = member.stats.counts(now);
         let view = member.recent.map(|recent| recent.view(settings.window, now));
+        let with_repeats = |counts: WindowCounts, length| {
+            let repeats = member.stats.asides(length, now).failed;
+            WindowCounts {
+                total: counts.total.saturating_add(repeats),
+                failed: counts.failed.saturating_add(repeats),
+                ..counts
+            }
+        };
+        let standard = with_repeats(window, settings.window);
         Some(Self {
-            lately: member.stats.lately(settings.lately, now),
+            lately: with_repeats(member.stats.lately(settings.lately, now), settings.lately),
+            standard,
+            just_now: with_repeats(member.stats.lately(JUST_NOW, now), JUST_NOW),
             // A member that gets no requests keeps its last attempts; they are as old as the window at most.
-            last: if window.failed > 0 { member.stats.last() } else { 0 },
+            last: if standard.failed > 0 {
+                member.stats.last()
+            } else {
+                0
+            },
             window,
             view: view.filter(|view| view.len() >= LATENCY_SAMPLES),
         })
@@ -86,9 +116,8 @@ impl Own {
 }
 
 impl ComparedGroup {
-    fn new(group: u32) -> Self {
-        Self {
-            group,
+    fn of<'a, I: IntoIterator<Item = &'a Own>>(members: I, settings: &'a OutlierSettings) -> Self {
+        let mut pool = Self {
             serving: 0,
             lately: Sum::default(),
             window: Sum::default(),
@@ -96,13 +125,18 @@ impl ComparedGroup {
             hosts: 0,
             enough: Sum::default(),
             p90: Vec::new(),
+        };
+        for own in members {
+            pool.add(own, settings);
         }
+        pool.p90.sort_unstable();
+        pool
     }
 
     fn add(&mut self, own: &Own, settings: &OutlierSettings) {
         self.serving += 1;
         self.lately.add(own.lately);
-        self.window.add(own.window);
+        self.window.add(own.standard);
         if own.last != 0 {
             for (total, failed) in (0..).zip(&mut self.last) {
                 *failed += failed_in(own.last, total);
@@ -113,7 +147,7 @@ impl ComparedGroup {
             .is_some_and(|test| own.window.total >= test.min_requests)
         {
             self.hosts += 1;
-            self.enough.add(own.window);
+            self.enough.add(own.standard);
         }
         self.p90
             .extend(own.view.as_ref().and_then(|view| view.quantile(LATENCY_QUANTILE)));
@@ -133,7 +167,17 @@ impl ComparedGroup {
     }
 }
 
-/// Finding against the member at `index` at this moment, from its failures in a row and its last attempts.
+/// All members at one moment.
+struct Comparison<'a> {
+    settings: &'a OutlierSettings,
+    members: &'a [JudgedEndpoint<'a>],
+    /// Measurements of the members in service.
+    known: Vec<Option<Own>>,
+    pool: ComparedGroup,
+    now: Moment,
+}
+
+/// Finding against the member at `index`, which has just had trouble.
 pub(super) fn finding_of(
     settings: &OutlierSettings,
     members: &[JudgedEndpoint<'_>],
@@ -141,26 +185,14 @@ pub(super) fn finding_of(
     score: Score,
     now: Moment,
 ) -> Option<OutlierEvidence> {
-    let member = members.get(index)?;
-    if let Some(finding) = member.stats.absolute(settings, score) {
-        return Some(finding);
-    }
-    if settings.standard != Standard::Siblings {
-        return None;
-    }
-    let own = Own::of(member, settings, now)?;
-    let mut pool = ComparedGroup::new(member.group);
-    for other in members.iter().filter(|other| other.group == member.group) {
-        if let Some(known) = Own::of(other, settings, now) {
-            pool.add(&known, settings);
-        }
-    }
-    member.stats.compare_with(pool.lately.without(own.lately).seen());
-    let others = |attempts| pool.others(&own, attempts);
-    let stats = member.stats;
-    stats
-        .row(settings, now, others)
-        .or_else(|| stats.surge(settings, now, others))
+    let stats = members.get(index)?.stats;
+    stats.absolute(settings, score).or_else(|| {
+        let all = Comparison::new(settings, members, now);
+        let own = all.known[index].as_ref()?;
+        all.in_a_row(index, own)
+            .or_else(|| all.unserved(index, own))
+            .or_else(|| all.in_part(index, own))
+    })
 }
 
 /// All members in service with a finding against them, each with the first that applies.
@@ -170,76 +202,218 @@ pub(super) fn findings(
     score: Score,
     now: Moment,
 ) -> Vec<(usize, OutlierEvidence)> {
-    let known: Vec<Option<Own>> = members
-        .iter()
-        .map(|member| Own::of(member, settings, now))
-        .collect();
-    let mut pools: Vec<ComparedGroup> = groups(members).into_iter().map(ComparedGroup::new).collect();
-    for (member, own) in members.iter().zip(&known) {
-        if let (Some(own), Some(pool)) = (own, pools.iter_mut().find(|pool| pool.group == member.group)) {
-            pool.add(own, settings);
-        }
-    }
-    for pool in &mut pools {
-        pool.p90.sort_unstable();
-    }
-    let mut found = Vec::new();
-    for (index, (member, own)) in members.iter().zip(&known).enumerate() {
-        let Some(own) = own else { continue };
-        let Some(pool) = pools.iter().find(|pool| pool.group == member.group) else {
-            continue;
-        };
-        member.stats.compare_with(pool.lately.without(own.lately).seen());
-        let others = |attempts| pool.others(own, attempts);
-        let stats = member.stats;
-        let by_siblings = || {
+    let all = Comparison::new(settings, members, now);
+    let finding = |(index, own): (usize, &Option<Own>)| {
+        let (own, stats) = (own.as_ref()?, members[index].stats);
+        stats.compare_with(all.pool.lately.without(own.lately).seen());
+        let by_failures = || {
             stats
-                .row(settings, now, others)
-                .or_else(|| failure_rate(settings, pool, own.window))
-                .or_else(|| relative(settings, pool, own.window))
-                .or_else(|| stats.surge(settings, now, others))
+                .absolute(settings, score)
+                // After a shared outage only a new failure shows that it goes on here.
+                .or_else(|| all.in_a_row(index, own).filter(|_| !stats.streak.is_shared()))
+                .or_else(|| all.in_part(index, own))
         };
         // A member that gets no requests keeps its failures in a row; they are as old as the window at most.
-        let by_failures = || match settings.standard {
-            _ if own.window.failed == 0 => None,
-            Standard::Siblings => stats.absolute(settings, score).or_else(by_siblings),
-            Standard::Retries => stats.absolute(settings, score),
-        };
-        let finding = by_failures().or_else(|| latency(settings, pool, own));
-        found.extend(finding.map(|finding| (index, finding)));
-    }
-    found
+        let finding = (own.window.failed > 0).then(by_failures).flatten();
+        let finding = finding
+            .or_else(|| all.unserved(index, own))
+            .or_else(|| all.partly_unserved(index, own))
+            .or_else(|| latency(settings, &all.pool, own));
+        Some((index, finding?))
+    };
+    all.known.iter().enumerate().filter_map(finding).collect()
 }
 
-fn failure_rate(
-    settings: &OutlierSettings,
-    pool: &ComparedGroup,
-    own: WindowCounts,
-) -> Option<OutlierEvidence> {
+impl<'a> Comparison<'a> {
+    fn new(settings: &'a OutlierSettings, members: &'a [JudgedEndpoint<'a>], now: Moment) -> Self {
+        let known: Vec<_> = members
+            .iter()
+            .map(|member| Own::of(member, settings, now))
+            .collect();
+        Self {
+            settings,
+            members,
+            pool: ComparedGroup::of(known.iter().flatten(), settings),
+            known,
+            now,
+        }
+    }
+
+    /// The other members that could take the requests of the one at `index`.
+    fn siblings(&self, index: usize) -> impl Iterator<Item = (&Streak, &Own)> + Clone {
+        let all = self.members.iter().zip(&self.known).enumerate();
+        all.filter(move |(other, (member, _))| *other != index && member.available)
+            .filter_map(|(_, (member, own))| Some((&member.stats.streak, own.as_ref()?)))
+    }
+
+    /// Finding from failures in a row. The standard are the siblings that work: one that fails as well excuses nothing
+    /// while another serves its requests.
+    fn in_a_row(&self, index: usize, own: &Own) -> Option<OutlierEvidence> {
+        let Self { settings, now, .. } = *self;
+        let stats = self.members[index].stats;
+        if settings.standard != Standard::Siblings || stats.streak.failures() == 0 {
+            return None;
+        }
+        let since = stats.streak.first_failure();
+        let siblings = self.siblings(index);
+        if stats.streak.is_shared() && siblings.clone().any(|(other, _)| other.recovered() >= since) {
+            stats.forget();
+            return None;
+        }
+        let is_alone = !siblings.clone().any(|(other, _)| other.fails_since(since));
+        let works = |(other, _): &(&Streak, &Own)| {
+            is_alone
+                || other.has_served_since(since) && !(other.fails_since(since) && other.failures() >= FAILING)
+        };
+        let working = siblings
+            .clone()
+            .filter(works)
+            .take(SAMPLE)
+            .map(|(_, other)| other);
+        let pool = ComparedGroup::of(working.chain([own]), settings);
+        let lasted = stats.streak.last_failure().since(since);
+        if pool.serving == 1 && !is_alone && stats.streak.failures() >= FAILING && lasted >= OUTAGE {
+            stats.streak.set_shared();
+            let failing = siblings.clone().filter(|(other, _)| other.fails_since(since));
+            failing.take(SAMPLE).for_each(|(other, _)| other.set_shared());
+        }
+        let lately = pool.lately.without(own.lately);
+        if lately.total > 0 {
+            stats.compare_with(lately.seen());
+            return stats.row(settings, now, |attempts| pool.others(own, attempts));
+        }
+        // Nothing is known of an idle standby, but it can hardly be worse than an endpoint that keeps failing everything.
+        // A lone endpoint gets its finding too, so that it is reported.
+        let has_untried = siblings.clone().any(|(other, _)| !other.fails_since(since));
+        ((has_untried && lasted >= 2 * OUTAGE) || siblings.count() == 0)
+            .then(|| stats.row(settings, now, |_| 0.5))
+            .flatten()
+    }
+
+    /// Finding from a share of failures, while these go on.
+    fn in_part(&self, index: usize, own: &Own) -> Option<OutlierEvidence> {
+        let Self { settings, now, .. } = *self;
+        let (stats, pool) = (self.members[index].stats, &self.pool);
+        stats.compare_with(pool.lately.without(own.lately).seen());
+        if settings.standard != Standard::Siblings
+            || stats.streak.is_shared()
+            || now.since(stats.streak.last_failure()) > JUST_NOW
+            || pool.window.without(own.standard).total == 0
+        {
+            return None;
+        }
+        failure_rate(settings, pool, own)
+            .or_else(|| relative(settings, pool, own))
+            .or_else(|| stats.surge(settings, now, |attempts| pool.others(own, attempts)))
+    }
+
+    /// Finding from requests in a row that were not served, while siblings served theirs.
+    fn unserved(&self, index: usize, own: &Own) -> Option<OutlierEvidence> {
+        let stats = self.members[index].stats;
+        let Unserved {
+            count,
+            all,
+            first,
+            began,
+            trouble,
+            ..
+        } = stats.streak.unserved();
+        if count < threshold(self.settings, trouble)? || own.window.slow + own.window.failed == 0 {
+            return None;
+        }
+        // An overdue request has waited for a second; other trouble is judged at once.
+        let since = if trouble == Trouble::Silence { began } else { first };
+        let (mut window, mut just_now) = (Sum::default(), Sum::default());
+        let serving = self.siblings(index).filter(|(other, _)| other.served() > since);
+        for (_, other) in serving.take(SAMPLE) {
+            window.add(other.standard);
+            just_now.add(other.just_now);
+        }
+        // An idle standby shows nothing. A 429 may be right everywhere, and so needs a real comparison.
+        let is_untried = |(other, known): (&Streak, &Own)| known.just_now.slow == 0 && other.failures() == 0;
+        let before = Sum {
+            failed: own.window.failed.into(),
+            slow: own.window.slow.saturating_sub(all).into(),
+            total: own.window.total.saturating_sub(all).into(),
+        };
+        let others = match trouble {
+            _ if window.total > 0 => window.unserved_share().max(just_now.unserved_share()),
+            Trouble::Silence if before.total > 0 && self.siblings(index).any(is_untried) => {
+                before.unserved_share().max(LEAST_SHARE_ALONE)
+            }
+            Trouble::Failure | Trouble::Refusal if self.siblings(index).any(is_untried) => 0.5,
+            _ => {
+                // No endpoint serves requests: that says nothing about this one, now or later.
+                stats.streak.clear_unserved();
+                return None;
+            }
+        };
+        let (limit, _) = stats.limits(self.settings, self.now);
+        (statistics::surprise(count, count, others) >= limit).then_some(OutlierEvidence::Unserved {
+            trouble,
+            count,
+            others,
+        })
+    }
+
+    /// Finding from the share of requests that were not served. Their number must stand out too: a balancer that spreads
+    /// long polls evenly gives the short requests to whichever endpoint has one less.
+    fn partly_unserved(&self, index: usize, own: &Own) -> Option<OutlierEvidence> {
+        let WindowCounts {
+            slow: count, total, ..
+        } = own.lately;
+        if self.settings.standard != Standard::Siblings || count < 2 * MIN_FAILURES || 4 * count < total {
+            return None;
+        }
+        self.settings.failure_rate?;
+        let Unserved { trouble, latest, .. } = self.members[index].stats.streak.unserved();
+        let mut siblings = self.pool.lately.without(own.lately);
+        // Where many responses take long, the time after which one is overdue changes from second to second.
+        for member in self.members.iter().take(SAMPLE) {
+            siblings.slow += u64::from(member.stats.asides(self.settings.lately, self.now).slow);
+        }
+        let others = siblings.unserved_share();
+        let qualifies = self.now.since(latest) <= JUST_NOW
+            && siblings.total > 0
+            && u64::from(count) * u64::from(self.pool.serving - 1) >= 4 * siblings.slow
+            && own.lately.slow_rate() >= 4.0 * others
+            && statistics::surprise(count, total, others) >= -self.settings.improbable.ln();
+        qualifies.then_some(OutlierEvidence::PartlyUnserved {
+            trouble,
+            count,
+            total,
+            others,
+        })
+    }
+}
+
+fn failure_rate(settings: &OutlierSettings, pool: &ComparedGroup, own: &Own) -> Option<OutlierEvidence> {
     let threshold = settings.failure_rate?;
-    let others = pool.window.without(own).share();
-    let qualifies = own.total >= settings.min_requests
-        && own.failure_rate() >= threshold
-        && statistics::surprise(own.failed, own.total, others) >= -settings.improbable.ln();
+    let others = pool.window.without(own.standard).share();
+    let WindowCounts { failed, total, .. } = own.window;
+    let qualifies = total >= settings.min_requests
+        && own.window.failure_rate() >= threshold
+        && statistics::surprise(failed, total, others) >= -settings.improbable.ln();
     qualifies.then_some(OutlierEvidence::FailureRate {
-        failed: own.failed,
-        total: own.total,
+        failed,
+        total,
         others,
     })
 }
 
-fn relative(settings: &OutlierSettings, pool: &ComparedGroup, own: WindowCounts) -> Option<OutlierEvidence> {
+fn relative(settings: &OutlierSettings, pool: &ComparedGroup, own: &Own) -> Option<OutlierEvidence> {
     let test = settings.relative?;
-    if own.total < test.min_requests || own.failed < MIN_FAILURES || pool.hosts < test.min_hosts {
+    let WindowCounts { failed, total, .. } = own.window;
+    if total < test.min_requests || failed < MIN_FAILURES || pool.hosts < test.min_hosts {
         return None;
     }
     // The pool includes this member, because it has enough requests.
-    let others = pool.enough.without(own).share();
-    let qualifies = own.failure_rate() - others >= test.min_gap
-        && statistics::at_least(own.failed, own.total, others) <= settings.improbable;
+    let others = pool.enough.without(own.standard).share();
+    let qualifies = own.window.failure_rate() - others >= test.min_gap
+        && statistics::at_least(failed, total, others) <= settings.improbable;
     qualifies.then_some(OutlierEvidence::Relative {
-        failed: own.failed,
-        total: own.total,
+        failed,
+        total,
         others,
     })
 }
@@ -266,6 +440,18 @@ fn latency(settings: &OutlierSettings, pool: &ComparedGroup, own: &Own) -> Optio
         factor,
     })
 }
+
+/// Failures in a row from which on an endpoint is no standard for others.
+const FAILING: u32 = 3;
+
+/// Time without a success on any endpoint that is an outage, and no bad luck.
+const OUTAGE: Duration = Duration::from_millis(500);
+
+/// Least share of overdue responses that is taken for usual where an endpoint has only its own past as a standard.
+const LEAST_SHARE_ALONE: f64 = 0.09;
+
+/// Largest number of working siblings that an endpoint is compared with, which bounds the cost in a large cluster.
+const SAMPLE: usize = 64;
 
 /// Numbers of last attempts: from none to all that the statistics keep.
 const STRETCHES: usize = 65;

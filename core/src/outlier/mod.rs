@@ -8,27 +8,31 @@
 //! *Failed connections* count by themselves: an endpoint that refuses three in a row is ejected, whatever the others do.
 //! *Everything after the connection* (resets, timeouts, truncated responses, statuses) is as likely to be the fault of
 //! the request, of its caller or of something that all endpoints depend on. So an endpoint pays only for what its
-//! siblings, the other endpoints of its group, do not do as well: failures in a row, a share of the last 64 attempts, or
+//! siblings, the other endpoints of all priorities, do not do as well: failures in a row, a share of the last 64 attempts, or
 //! half of the window count against it when they would happen to the siblings once in a million
 //! ([`OutlierSettings::improbable`]). The siblings' share of failures is taken from the last seconds or from as many last
 //! attempts, whichever is larger: the first is exact where a part of the requests always fails, the second reacts at once
-//! when all endpoints begin to fail.
+//! when all endpoints begin to fail. An endpoint that fails everything is compared with the siblings that have worked
+//! meanwhile; if none has, its failures are forgotten when the outage ends.
+//!
+//! *What may be the nature of a request* ([`Trouble`]: an overdue response, a 429) counts if the endpoint serves no other
+//! request meanwhile, or has far more of it than its siblings.
 //!
 //! *Where a key decides which endpoint gets a request*, siblings see other pages and other callers and are no standard
-//! ([`Standard::Retries`]): there only connections count, and failures in a row whose retries on other endpoints
-//! succeeded.
+//! ([`Standard::Retries`]): there only connections count, failures in a row whose retries on other endpoints
+//! succeeded, and trouble with several keys while no request is served.
 //!
 //! Invariants, whatever the evidence:
-//! * never more than [`Cap::size`] of a group are out, and never the last available one;
+//! * the last available endpoint is never ejected, and one that works in part only while fewer than [`Cap::size`] are out;
 //! * the worst go first, so the cap is spent on them;
 //! * when many endpoints have too large a share of failures at once, none is ejected for it: then the cluster is broken,
 //!   or this proxy;
-//! * an unwell proxy ([`crate::self_health`]) ejects no endpoint;
-//! * pushback and ignored outcomes count nowhere.
+//! * an unwell proxy ([`crate::self_health`]) ejects no endpoint, then or later;
+//! * ignored outcomes count nowhere.
 //!
 //! With [`Mode::Observe`] the same verdicts are reached, but all endpoints stay in service.
 //!
-//! Usage: `stats.record` once per attempt, when it is *over* (at the end of the body: a truncated body is a failure, and
+//! Usage: `stats.observe` once per attempt, when it is *over* (at the end of the body: a truncated body is a failure, and
 //! a success recorded at the head would have ended the row). If it returns true, call `outlier_detector.judge_suspect`. While an endpoint
 //! is out only the result of its probe counts, for [`crate::ejection::Probe::judge`]; when it returns, clear its statistics.
 //! Attempts that began before then no longer count either, or requests that hung would eject the recovered endpoint
@@ -38,6 +42,7 @@ mod compare;
 mod outlier_detector;
 mod statistics;
 mod stats;
+mod streak;
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -45,6 +50,8 @@ use std::time::Duration;
 
 use crate::ejection;
 use crate::mode::Mode;
+use crate::moment::Moment;
+use crate::outcome::AttemptOutcome;
 pub use outlier_detector::{
     Cap, Correlated, EjectionDecision, JudgedEndpoint, OutlierDetector, OutlierVerdict, SweepReport, Withheld,
 };
@@ -77,8 +84,10 @@ pub struct OutlierSettings {
     pub improbable: f64,
     /// Approximate time over which the siblings' recent failures are counted.
     pub lately: Duration,
-    /// Largest share of a group that may be out, 0.0 to 1.0.
+    /// Largest share of the endpoints that may be out, 0.0 to 1.0.
     pub max_ejection_percent: f64,
+    /// True if that also holds for endpoints that serve nothing, although keeping them in service helps nobody.
+    pub is_cap_strict: bool,
     /// Duration of ejections, and terms of the return.
     pub ejection: ejection::EjectionSettings,
 }
@@ -99,6 +108,7 @@ impl Default for OutlierSettings {
             improbable: 1e-6,
             lately: Duration::from_secs(10),
             max_ejection_percent: 0.5,
+            is_cap_strict: false,
             ejection: ejection::EjectionSettings::default(),
         }
     }
@@ -141,6 +151,9 @@ pub enum FailureStage {
     ConnectFailed,
     /// No connection within its time limit.
     ConnectTimeout,
+    /// The endpoint's sidecar got no connection to the service. A gateway may say so about one of many services, so this
+    /// counts only in comparison.
+    RefusedBehind,
     /// A response with 502, 503, 504, or gRPC's `UNAVAILABLE`: the endpoint could not serve.
     Gateway,
     /// A response with another 5xx: the application failed, often because of the request.
@@ -153,7 +166,63 @@ impl FailureStage {
     /// True if there was no connection.
     #[must_use]
     pub const fn is_unconnected(self) -> bool {
-        matches!(self, Self::ConnectFailed | Self::ConnectTimeout)
+        matches!(
+            self,
+            Self::ConnectFailed | Self::ConnectTimeout | Self::RefusedBehind
+        )
+    }
+}
+
+/// Result of an attempt, as far as ejection is concerned.
+#[derive(Debug, Clone, Copy)]
+pub struct Attempted {
+    /// Success, failure, or nothing to conclude. [`AttemptOutcome::Slow`] for a success that was overdue.
+    pub outcome: AttemptOutcome,
+    /// Phase in which the attempt failed, if it did.
+    pub kind: FailureStage,
+    /// Start of the attempt.
+    pub began: Moment,
+    /// Time from the start to the head of the response, or to the end of the attempt if there was none.
+    pub took: Duration,
+    /// Way in which the endpoint was chosen.
+    pub choice: Choice,
+    /// True if the request had failed before: the endpoint that gets such requests would look worse than it is.
+    pub has_failed_before: bool,
+}
+
+/// Way in which the endpoint of an attempt was chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Choice {
+    /// Any other could have got the request.
+    Balanced,
+    /// By a key or a cookie; the number tells such requests apart.
+    Key(u32),
+    /// No other gets requests of this kind, as with writes to a leader.
+    Sole,
+}
+
+/// Way in which a request was not served that may be the nature of the request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Trouble {
+    /// The response is overdue.
+    #[default]
+    Silence,
+    /// 429 or `RESOURCE_EXHAUSTED`.
+    Pushback,
+    /// A failure, where a key decides which endpoint gets a request.
+    Failure,
+    /// The same for [`FailureStage::RefusedBehind`].
+    Refusal,
+}
+
+impl Trouble {
+    const fn words(self) -> &'static str {
+        match self {
+            Self::Silence => "got no response in time",
+            Self::Pushback => "were turned away as too many",
+            Self::Failure => "failed",
+            Self::Refusal => "were refused behind its sidecar",
+        }
     }
 }
 
@@ -192,6 +261,40 @@ pub enum OutlierEvidence {
     Retried {
         /// Number of failures.
         count: u32,
+    },
+    /// Connections in a row that the endpoint's sidecar could not make.
+    RefusedBehind {
+        /// Number of failures.
+        count: u32,
+        /// Share of failures on the other endpoints.
+        others: f64,
+    },
+    /// Failures of any kind in a row.
+    Streak {
+        /// Number of failures.
+        count: u32,
+        /// Share of failures on the other endpoints.
+        others: f64,
+    },
+    /// Requests in a row, spread over time, that were not served.
+    Unserved {
+        /// Trouble of the last of them.
+        trouble: Trouble,
+        /// Number of requests.
+        count: u32,
+        /// Share of such requests on the other endpoints.
+        others: f64,
+    },
+    /// Far more requests that were not served than on the other endpoints.
+    PartlyUnserved {
+        /// Trouble of the last of them.
+        trouble: Trouble,
+        /// Number of such requests.
+        count: u32,
+        /// All attempts.
+        total: u32,
+        /// Share of such requests on the other endpoints.
+        others: f64,
     },
     /// Too large a share of failures in the window.
     FailureRate {
@@ -238,13 +341,17 @@ impl OutlierEvidence {
     #[must_use]
     pub const fn detector(&self) -> &'static str {
         match self {
-            Self::Connections { .. } | Self::LocalErrors { .. } => "consecutive_local",
+            Self::Connections { .. } | Self::LocalErrors { .. } | Self::RefusedBehind { .. } => {
+                "consecutive_local"
+            }
             Self::GatewayErrors { .. } => "consecutive_gateway",
             Self::ServerErrors { .. } => "consecutive_5xx",
             Self::Retried { .. } => "retried",
             Self::FailureRate { .. } => "ratio",
             Self::Relative { .. } => "relative",
-            Self::Surge { .. } => "surge",
+            Self::Surge { .. } | Self::Streak { .. } => "surge",
+            Self::Unserved { .. } | Self::PartlyUnserved { .. } if self.is_silence() => "silence",
+            Self::Unserved { .. } | Self::PartlyUnserved { .. } => "unserved",
             Self::Latency { .. } => "latency",
         }
     }
@@ -253,30 +360,52 @@ impl OutlierEvidence {
     #[must_use]
     pub const fn cause(&self) -> ejection::EjectionCause {
         match self {
-            Self::Connections { .. } => ejection::EjectionCause::Connections,
-            Self::GatewayErrors { .. }
-            | Self::LocalErrors { .. }
-            | Self::ServerErrors { .. }
-            | Self::Retried { .. }
-            | Self::FailureRate { .. }
-            | Self::Relative { .. }
-            | Self::Surge { .. }
-            | Self::Latency { .. } => ejection::EjectionCause::Answers,
+            Self::Connections { .. }
+            | Self::RefusedBehind { .. }
+            | Self::Unserved {
+                trouble: Trouble::Refusal,
+                ..
+            } => ejection::EjectionCause::Connections,
+            Self::Unserved {
+                trouble: Trouble::Silence,
+                ..
+            } => ejection::EjectionCause::Silence,
+            _ => ejection::EjectionCause::Answers,
         }
     }
 
-    /// True if the finding compares shares or times and not failures in a row, so that it does not count when many
-    /// endpoints fail together.
+    /// True if requests wait at the endpoint in vain.
+    #[must_use]
+    pub const fn is_silence(&self) -> bool {
+        matches!(
+            self,
+            Self::Unserved {
+                trouble: Trouble::Silence,
+                ..
+            } | Self::PartlyUnserved {
+                trouble: Trouble::Silence,
+                ..
+            }
+        )
+    }
+
+    /// True if the finding compares shares or times, so that the endpoint still works in part. It is then subject to the
+    /// cap, and does not count when many endpoints fail together.
     const fn is_statistical(&self) -> bool {
         match self {
             Self::Connections { .. }
             | Self::GatewayErrors { .. }
             | Self::LocalErrors { .. }
             | Self::ServerErrors { .. }
+            | Self::RefusedBehind { .. }
+            | Self::Streak { .. }
+            | Self::Unserved { .. }
             | Self::Retried { .. } => false,
-            Self::FailureRate { .. } | Self::Relative { .. } | Self::Surge { .. } | Self::Latency { .. } => {
-                true
-            }
+            Self::FailureRate { .. }
+            | Self::Relative { .. }
+            | Self::Surge { .. }
+            | Self::PartlyUnserved { .. }
+            | Self::Latency { .. } => true,
         }
     }
 
@@ -287,8 +416,14 @@ impl OutlierEvidence {
             | Self::GatewayErrors { count, .. }
             | Self::LocalErrors { count, .. }
             | Self::ServerErrors { count, .. }
+            | Self::RefusedBehind { count, .. }
+            | Self::Streak { count, .. }
+            | Self::Unserved { count, .. }
             | Self::Retried { count } => 1.0 + f64::from(count),
             Self::FailureRate { failed, total, .. }
+            | Self::PartlyUnserved {
+                count: failed, total, ..
+            }
             | Self::Relative { failed, total, .. }
             | Self::Surge { failed, total, .. } => f64::from(failed) / f64::from(total.max(1)),
             Self::Latency { p90, others, .. } => -others.as_secs_f64() / p90.as_secs_f64(),
@@ -319,6 +454,35 @@ impl fmt::Display for OutlierEvidence {
             Self::GatewayErrors { count, others } => in_a_row(f, count, "gateway errors", others),
             Self::LocalErrors { count, others } => in_a_row(f, count, "broken or missing answers", others),
             Self::ServerErrors { count, others } => in_a_row(f, count, "server errors", others),
+            Self::RefusedBehind { count, others } => {
+                in_a_row(f, count, "failed connections behind its sidecar", others)
+            }
+            Self::Streak { count, others } => in_a_row(f, count, "failures", others),
+            Self::Unserved {
+                trouble,
+                count,
+                others,
+            } => {
+                write!(
+                    f,
+                    "{count} requests in a row {}, elsewhere {:.2} %",
+                    trouble.words(),
+                    others * 100.0
+                )
+            }
+            Self::PartlyUnserved {
+                trouble,
+                count,
+                total,
+                others,
+            } => {
+                write!(
+                    f,
+                    "{count} of {total} requests {}, elsewhere {:.2} %",
+                    trouble.words(),
+                    others * 100.0
+                )
+            }
             Self::Retried { count } => {
                 write!(f, "{count} failures in a row that went well on other endpoints")
             }

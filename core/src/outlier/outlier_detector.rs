@@ -2,7 +2,7 @@
 
 use std::sync::PoisonError;
 
-use super::{EndpointStats, OutlierEvidence, OutlierSettings, compare};
+use super::{EndpointStats, OutlierEvidence, OutlierSettings, Standard, compare};
 use crate::ejection::{Ejected, Ejection};
 use crate::mode::Mode;
 use crate::moment::Moment;
@@ -11,14 +11,14 @@ use crate::rng::Prng;
 use crate::self_health::Score;
 use crate::sync::{Mutex, MutexGuard};
 
-/// Largest number of endpoints of a group that may be out.
+/// Largest number of endpoints that may be out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cap {
     allowed: usize,
 }
 
 impl Cap {
-    /// Cap for a group of `size`: the share, but at least one endpoint, and none of a group of one.
+    /// Cap for `size` endpoints of all priorities: the share, but at least one endpoint, and none of one.
     #[must_use]
     pub fn new(size: usize, percent: f64) -> Self {
         let share = (size as f64 * percent.clamp(0.0, 1.0)).floor() as usize;
@@ -56,9 +56,6 @@ pub struct JudgedEndpoint<'a> {
     pub stats: &'a EndpointStats,
     /// Ejection state of the endpoint.
     pub ejection: &'a Ejection,
-    /// Number of the group; endpoints of one group replace each other. Those of one priority form a group, not those of
-    /// one zone, or three endpoints in three zones would each be alone in its group and never be ejected.
-    pub group: u32,
     /// True if the endpoint could serve as far as other policies than this one are concerned.
     pub available: bool,
     /// Last times to the first byte, where latency is compared; none from before the last return.
@@ -139,14 +136,12 @@ impl Withheld {
     }
 }
 
-/// Correlated failure: many endpoints of a group have too large a share of failures at once.
+/// Correlated failure: many endpoints have too large a share of failures at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Correlated {
-    /// Number of the group.
-    pub group: u32,
     /// Number of failing endpoints, with those ejected for it within the window.
     pub failing: usize,
-    /// Number of endpoints in the group.
+    /// Number of endpoints.
     pub size: usize,
     /// Largest number that may be out.
     pub allowed: usize,
@@ -157,8 +152,8 @@ pub struct Correlated {
 pub struct SweepReport {
     /// All decisions, those about the worst endpoints first.
     pub verdicts: Vec<OutlierVerdict>,
-    /// Groups in which a correlated failure has just begun.
-    pub correlated: Vec<Correlated>,
+    /// Correlated failure that has just begun.
+    pub correlated: Option<Correlated>,
     /// Members whose ejection ended without a probe, in [`Mode::Observe`] or because the mode has changed. Their tallies
     /// have been cleared.
     pub returned: Vec<usize>,
@@ -167,8 +162,8 @@ pub struct SweepReport {
 /// Decides about the endpoints of one cluster, one at a time.
 #[derive(Debug)]
 pub struct OutlierDetector {
-    /// Groups with a correlated failure.
-    correlated: Mutex<Vec<u32>>,
+    /// True during a correlated failure.
+    correlated: Mutex<bool>,
 }
 
 impl OutlierDetector {
@@ -176,7 +171,7 @@ impl OutlierDetector {
     #[must_use]
     pub fn new() -> Self {
         Self {
-            correlated: Mutex::new(Vec::new()),
+            correlated: Mutex::new(false),
         }
     }
 
@@ -199,7 +194,7 @@ impl OutlierDetector {
         // Not the suspicion of `record`: a success may have ended the row, siblings may have begun to fail meanwhile, and
         // an unwell proxy needs more failures.
         let finding = compare::finding_of(settings, members, index, score, now)?;
-        let objection = if finding.is_statistical() && fail_together(settings, members, member.group, now) {
+        let objection = if finding.is_statistical() && fail_together(settings, members, now) {
             Err(Withheld::Correlated)
         } else {
             Ok(())
@@ -231,21 +226,16 @@ impl OutlierDetector {
             member.stats.acquit();
         }
 
-        let groups = groups(members);
-        ongoing.retain(|group| groups.contains(group));
-        for group in groups {
-            match correlation(settings, members, group, &findings, now) {
-                None => ongoing.retain(|&other| other != group),
-                Some(correlated) if !ongoing.contains(&group) => {
-                    ongoing.push(group);
-                    report.correlated.push(correlated);
-                }
-                Some(_) => {}
-            }
-        }
+        let failing = findings
+            .iter()
+            .filter(|(_, finding)| finding.is_statistical())
+            .count();
+        let correlated = Correlated::of(settings, members, failing, now).filter(|_| failing > 0);
+        report.correlated = correlated.filter(|_| !*ongoing);
+        *ongoing = correlated.is_some();
 
         for (index, finding) in findings {
-            let objection = if finding.is_statistical() && ongoing.contains(&members[index].group) {
+            let objection = if finding.is_statistical() && *ongoing {
                 Err(Withheld::Correlated)
             } else {
                 Ok(())
@@ -254,16 +244,21 @@ impl OutlierDetector {
                 settings, members, index, finding, objection, score, now, rng,
             ));
         }
+        if score.suspends() {
+            for member in members {
+                member.stats.forget();
+            }
+        }
         report
     }
 
-    /// True if endpoints of a group failed together at the last sweep.
+    /// True if endpoints failed together at the last sweep.
     #[must_use]
     pub fn is_correlated(&self) -> bool {
-        !self.lock().is_empty()
+        *self.lock()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<u32>> {
+    fn lock(&self) -> MutexGuard<'_, bool> {
         self.correlated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -274,7 +269,8 @@ impl Default for OutlierDetector {
     }
 }
 
-/// Ends ejections that belong to another mode, and those in [`Mode::Observe`] whose time is over.
+/// Ends ejections that belong to another mode, and those whose time is over and that no request will probe: in
+/// [`Mode::Observe`], and where a key decides and none of the endpoint's keys comes.
 fn returns(settings: &OutlierSettings, members: &[JudgedEndpoint<'_>], now: Moment) -> Vec<usize> {
     let mut returned = Vec::new();
     for (index, member) in members.iter().enumerate() {
@@ -284,7 +280,7 @@ fn returns(settings: &OutlierSettings, members: &[JudgedEndpoint<'_>], now: Mome
         } else if ejection.is_shadow() == settings.mode.enforces() {
             ejection.pardon(now)
         } else {
-            ejection.expire(now)
+            ejection.expire(now) || (settings.standard == Standard::Retries && ejection.expire_unasked(now))
         };
         if ended {
             member.stats.clear(now);
@@ -294,65 +290,33 @@ fn returns(settings: &OutlierSettings, members: &[JudgedEndpoint<'_>], now: Mome
     returned
 }
 
-/// Numbers of all groups, usually one.
-pub(super) fn groups(members: &[JudgedEndpoint<'_>]) -> Vec<u32> {
-    let mut groups: Vec<u32> = members.iter().map(|member| member.group).collect();
-    groups.sort_unstable();
-    groups.dedup();
-    groups
-}
-
-/// Correlated failure of a group: so many members have a finding by a share of failures or by response times that it
-/// cannot be their own fault.
-fn correlation(
-    settings: &OutlierSettings,
-    members: &[JudgedEndpoint<'_>],
-    group: u32,
-    findings: &[(usize, OutlierEvidence)],
-    now: Moment,
-) -> Option<Correlated> {
-    let qualify = findings
-        .iter()
-        .filter(|(index, finding)| members[*index].group == group && finding.is_statistical())
-        .count();
-    let correlated = Correlated::of(settings, members, group, qualify, now);
-    correlated.filter(|_| qualify > 0)
-}
-
-/// Like [`correlation`], between two sweeps: counts the members that have begun to fail.
-fn fail_together(
-    settings: &OutlierSettings,
-    members: &[JudgedEndpoint<'_>],
-    group: u32,
-    now: Moment,
-) -> bool {
+/// True if so many members have begun to fail that it cannot be their own fault.
+fn fail_together(settings: &OutlierSettings, members: &[JudgedEndpoint<'_>], now: Moment) -> bool {
     let failing = members
         .iter()
-        .filter(|member| member.group == group && !member.ejection.is_out() && member.stats.is_failing())
+        .filter(|member| !member.ejection.is_out() && member.stats.is_failing())
         .count();
-    Correlated::of(settings, members, group, failing, now).is_some()
+    Correlated::of(settings, members, failing, now).is_some()
 }
 
 impl Correlated {
-    /// Correlated failure if more endpoints fail than may be ejected, or half of the group if that is three or more.
+    /// Correlated failure if more endpoints fail than may be ejected, or half of all if that is three or more.
     /// Endpoints that were ejected by comparison within the window still count.
     fn of(
         settings: &OutlierSettings,
         members: &[JudgedEndpoint<'_>],
-        group: u32,
         failing: usize,
         now: Moment,
     ) -> Option<Self> {
-        let of_group = || members.iter().filter(|member| member.group == group);
-        let size = of_group().count();
+        let size = members.len();
         let allowed = Cap::new(size, settings.max_ejection_percent).size();
-        let fallen = of_group()
+        let fallen = members
+            .iter()
             .filter(|member| member.ejection.is_out() && member.stats.fell_within(settings.window, now))
             .count();
         let failing = failing + fallen;
         let many = failing > allowed.max(1) || (failing >= MANY && 2 * failing >= size);
         many.then_some(Self {
-            group,
             failing,
             size,
             allowed,
@@ -376,11 +340,15 @@ fn rule(
     rng: &mut Prng,
 ) -> Option<OutlierVerdict> {
     let member = &members[index];
-    let of_group = || members.iter().filter(|other| other.group == member.group);
-    let cap = Cap::new(of_group().count(), settings.max_ejection_percent);
-    let out = of_group().filter(|other| other.ejection.is_out()).count();
+    let share = match finding.is_statistical() || settings.is_cap_strict {
+        true => settings.max_ejection_percent,
+        false => 1.0,
+    };
+    let cap = Cap::new(members.len(), share);
+    let out = members.iter().filter(|other| other.ejection.is_out()).count();
     // Ejecting an endpoint that is unavailable anyway leaves as many as before.
-    let left = of_group().filter(|other| other.is_available()).count() + usize::from(!member.is_available());
+    let left =
+        members.iter().filter(|other| other.is_available()).count() + usize::from(!member.is_available());
     let healthy = if score.suspends() {
         Err(Withheld::SelfHealth)
     } else {
@@ -399,7 +367,12 @@ fn rule(
                 .ejection
                 .eject(&settings.ejection, cause, settings.mode, now, rng)?;
             member.stats.clear(now);
-            member.stats.falls(finding.is_statistical(), now);
+            let may_pass_probes =
+                finding.is_statistical() || matches!(finding, OutlierEvidence::Streak { .. });
+            member.stats.falls(may_pass_probes, now);
+            if finding.is_silence() {
+                member.ejection.fell_silent();
+            }
             match settings.mode {
                 Mode::Enforce => EjectionDecision::Ejected(ejected),
                 Mode::Observe => EjectionDecision::WouldEject(ejected),

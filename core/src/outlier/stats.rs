@@ -1,10 +1,13 @@
 //! Results of the last attempts at one endpoint, shared by all workers.
 
 use std::num::NonZeroU32;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::statistics::surprise;
-use super::{FailureStage, OutlierEvidence, OutlierSettings, Standard, Withheld};
+use super::streak::Streak;
+use super::{Attempted, Choice, FailureStage, OutlierEvidence, OutlierSettings, Standard, Trouble, Withheld};
+use crate::blame::LEAST_PATIENCE;
 use crate::moment::Moment;
 use crate::outcome::{AttemptOutcome, Origin};
 use crate::self_health::Score;
@@ -24,12 +27,17 @@ pub struct EndpointStats {
     /// Share of failures on the siblings when the detector last looked, as the bits of an `f32`: keeps failures that all
     /// endpoints have from calling the detector each time.
     others: AtomicU32,
+    /// Attempts; those that were overdue or turned away count as slow.
     window: Window,
+    /// Failures of requests that had failed before, and successes that took long. They count against
+    /// no endpoint, but show that this one is no better than another.
+    asides: Window,
+    pub(super) streak: Streak,
     /// Time at which the statistics were last cleared, in nanoseconds: attempts that began earlier say nothing about the time
     /// since.
     since: AtomicU64,
-    /// End of the pause of [`EndpointStats::pause`], in nanoseconds.
-    paused_until: AtomicU64,
+    /// True if the last failure was [`FailureStage::RefusedBehind`].
+    is_refused_behind: AtomicBool,
     /// Last reason why an ejection was withheld, so that it is reported once.
     withheld: AtomicU32,
     /// Time of the last ejection by comparison with siblings, in nanoseconds; 0 for none.
@@ -46,8 +54,10 @@ impl EndpointStats {
             retried: AtomicU32::new(0),
             others: AtomicU32::new(0),
             window: Window::new(window),
+            asides: Window::new(window),
+            streak: Streak::default(),
             since: AtomicU64::new(0),
-            paused_until: AtomicU64::new(0),
+            is_refused_behind: AtomicBool::new(false),
             withheld: AtomicU32::new(0),
             fell: AtomicU64::new(0),
         }
@@ -70,8 +80,106 @@ impl EndpointStats {
         new
     }
 
-    /// Records an attempt that began at `began` and has ended, with all of its body. True if
-    /// [`super::OutlierDetector::judge_suspect`] has to look at the endpoint now.
+    /// Records an attempt that has ended, with all of its body. True if [`super::OutlierDetector::judge_suspect`] has to
+    /// look at the endpoint now.
+    #[must_use]
+    #[inline]
+    pub fn observe(&self, settings: &OutlierSettings, attempted: &Attempted, now: Moment) -> bool {
+        match attempted.outcome {
+            AttemptOutcome::Failure(_) | AttemptOutcome::Pushback(_) => {
+                self.observe_trouble(settings, attempted, now)
+            }
+            outcome => {
+                if attempted.took >= LEAST_PATIENCE && outcome != AttemptOutcome::Ignored {
+                    self.asides.record(CallResult::Slow, now);
+                }
+                self.record(settings, outcome, attempted.kind, attempted.began, now)
+            }
+        }
+    }
+
+    #[cold]
+    fn observe_trouble(&self, settings: &OutlierSettings, attempted: &Attempted, now: Moment) -> bool {
+        let Attempted {
+            kind, began, choice, ..
+        } = *attempted;
+        let outcome = match attempted.outcome {
+            // A 503 is a failure, with or without `Retry-After`.
+            AttemptOutcome::Pushback(_) if kind == FailureStage::Gateway => {
+                AttemptOutcome::Failure(Origin::Remote)
+            }
+            AttemptOutcome::Pushback(_) => {
+                return self.not_served(settings, Trouble::Pushback, choice, began, now);
+            }
+            outcome => outcome,
+        };
+        if attempted.has_failed_before && !kind.is_unconnected() {
+            self.asides.record(CallResult::Failed, now);
+            self.streak.failed(now);
+            return false;
+        }
+        let is_suspect = self.record(settings, outcome, kind, began, now);
+        match (settings.standard, kind) {
+            (Standard::Siblings, _) | (_, FailureStage::ConnectFailed | FailureStage::ConnectTimeout) => {
+                is_suspect
+            }
+            (_, FailureStage::RefusedBehind) => {
+                self.not_served(settings, Trouble::Refusal, choice, began, now)
+            }
+            _ => self.not_served(settings, Trouble::Failure, choice, began, now),
+        }
+    }
+
+    /// Records a request that `began` then and was not served, once. True if the detector has to look.
+    #[must_use]
+    pub fn not_served(
+        &self,
+        settings: &OutlierSettings,
+        trouble: Trouble,
+        choice: Choice,
+        began: Moment,
+        now: Moment,
+    ) -> bool {
+        if choice == Choice::Sole || self.is_outdated(began) {
+            return false;
+        }
+        if matches!(trouble, Trouble::Silence | Trouble::Pushback) {
+            self.window.record(CallResult::Slow, now);
+        }
+        let count = self.streak.not_served(trouble, choice, began, now);
+        count
+            .zip(threshold(settings, trouble))
+            .is_some_and(|(count, least)| count >= least)
+    }
+
+    /// True for an attempt from before the endpoint's return. Requests that hung before an ejection end after the return,
+    /// and would eject the recovered endpoint again.
+    fn is_outdated(&self, began: Moment) -> bool {
+        // Ordering: Relaxed; a lone value.
+        began < Moment::from_nanos(self.since.load(Ordering::Relaxed))
+    }
+
+    /// True if the latest attempts have failed, a moment ago.
+    #[must_use]
+    pub fn has_just_failed(&self, now: Moment) -> bool {
+        self.streak.failures() >= 2 && now.since(self.streak.last_failure()) < JUST_NOW
+    }
+
+    /// True if the endpoint has failed lately, or is just back from an ejection for failing now and then.
+    #[must_use]
+    pub fn has_record(&self, settings: &OutlierSettings, now: Moment) -> bool {
+        let has_failed = self.last.word() != 0 || self.streak.failures() > 0;
+        (has_failed && now.since(self.streak.last_failure()) < settings.lately)
+            || self.is_on_probation(settings, now)
+    }
+
+    fn is_on_probation(&self, settings: &OutlierSettings, now: Moment) -> bool {
+        // Ordering: Relaxed, as in `record` and `withhold`.
+        let back = Moment::from_nanos(self.since.load(Ordering::Relaxed));
+        self.fell.load(Ordering::Relaxed) != 0 && now.since(back) < settings.window
+    }
+
+    /// Counts the success or failure of a first attempt that `began` then. True if the detector has to look.
     #[must_use]
     pub fn record(
         &self,
@@ -81,14 +189,16 @@ impl EndpointStats {
         began: Moment,
         now: Moment,
     ) -> bool {
-        // Ordering: Relaxed; a lone value. Requests that hung before an ejection end after the return, and would eject
-        // the recovered endpoint again.
-        if began < Moment::from_nanos(self.since.load(Ordering::Relaxed)) {
+        if self.is_outdated(began) {
             return false;
         }
         match outcome {
-            AttemptOutcome::Success => self.went_well(CallResult::Good, now),
-            AttemptOutcome::Slow => self.went_well(CallResult::Slow, now),
+            AttemptOutcome::Success => {
+                self.window.record(CallResult::Good, now);
+                self.went_well(now);
+            }
+            // It was counted when it became overdue.
+            AttemptOutcome::Slow => self.went_well(now),
             AttemptOutcome::Failure(origin) => return self.record_failure(settings, origin, kind, now),
             AttemptOutcome::Ignored | AttemptOutcome::Pushback(_) => {}
         }
@@ -104,6 +214,9 @@ impl EndpointStats {
         now: Moment,
     ) -> bool {
         self.window.record(CallResult::Failed, now);
+        self.streak.failed(now);
+        self.is_refused_behind
+            .store(kind == FailureStage::RefusedBehind, Ordering::Relaxed);
         let longer: fn(Rows) -> Rows = match (origin, kind) {
             (_, FailureStage::ConnectFailed | FailureStage::ConnectTimeout) => {
                 let (before, after) = self.lengthen(Rows::with_unconnected);
@@ -126,32 +239,10 @@ impl EndpointStats {
                 .is_some()
     }
 
-    /// Pauses an endpoint whose last responses all broke, while they are still too few for an ejection. Returns the end of the
-    /// pause.
-    ///
-    /// A broken response often cannot be retried, so copies of requests supply the missing samples instead of clients. There is
-    /// no pause where the siblings break responses too.
-    pub fn pause(&self, settings: &OutlierSettings, now: Moment) -> Option<Moment> {
-        /// Time for two or three copies.
-        const PAUSE: Duration = Duration::from_millis(300);
-        let row = self.row(settings, now, |_| self.others());
-        let applies = settings.mode.enforces()
-            && settings.standard == Standard::Siblings
-            && matches!(row, Some(OutlierEvidence::LocalErrors { .. }));
-        let until = applies.then(|| now.plus(PAUSE))?;
-        // Ordering: Relaxed; a lone value.
-        self.paused_until.store(until.as_nanos(), Ordering::Relaxed);
-        Some(until)
-    }
-
-    /// True during a [pause](Self::pause).
-    #[must_use]
-    pub fn is_paused(&self, now: Moment) -> bool {
-        now.as_nanos() < self.paused_until.load(Ordering::Relaxed)
-    }
-
-    fn went_well(&self, sample: CallResult, now: Moment) {
-        self.window.record(sample, now);
+    fn went_well(&self, now: Moment) {
+        if self.streak.succeeded(now) {
+            self.forget();
+        }
         self.last.record(false);
         // Ordering: Relaxed; of a success and a failure at the same time either may be first. Looking first keeps the
         // usual case from writing to a shared line.
@@ -190,6 +281,11 @@ impl EndpointStats {
         self.window.counts_of(length, now)
     }
 
+    /// Counts of about the last `length` that are only a standard for others.
+    pub(super) fn asides(&self, length: Duration, now: Moment) -> WindowCounts {
+        self.asides.counts_of(length, now)
+    }
+
     /// True if the window has the length that the settings ask for.
     #[must_use]
     pub fn fits(&self, settings: &OutlierSettings) -> bool {
@@ -200,11 +296,21 @@ impl EndpointStats {
     pub fn clear(&self, now: Moment) {
         // Ordering: Relaxed; results that arrive meanwhile may count before or after.
         self.since.store(now.as_nanos(), Ordering::Relaxed);
+        self.withheld.store(0, Ordering::Relaxed);
+        self.forget();
+    }
+
+    /// Forgets all results, because their cause was not the endpoint.
+    #[cold]
+    pub(super) fn forget(&self) {
+        // Ordering: Relaxed, as in `clear`.
         self.rows.store(0, Ordering::Relaxed);
         self.last.0.store(0, Ordering::Relaxed);
         self.retried.store(0, Ordering::Relaxed);
-        self.withheld.store(0, Ordering::Relaxed);
+        self.others.store(0, Ordering::Relaxed);
+        self.streak.clear();
         self.window.clear();
+        self.asides.clear();
     }
 
     /// Finding that needs no comparison with siblings: failed connections, or failures whose retries succeeded.
@@ -220,12 +326,9 @@ impl EndpointStats {
     /// Least surprise and least number of failures that count against the endpoint. After an ejection by
     /// comparison the endpoint is back because a request or two succeeded, which also happens most of the time if three
     /// requests of ten fail: for a while less evidence ejects it again.
-    fn limits(&self, settings: &OutlierSettings, now: Moment) -> (f64, u32) {
+    pub(super) fn limits(&self, settings: &OutlierSettings, now: Moment) -> (f64, u32) {
         let limit = -settings.improbable.ln();
-        // Ordering: Relaxed, as in `record` and `withhold`.
-        let back = Moment::from_nanos(self.since.load(Ordering::Relaxed));
-        let fell = self.fell.load(Ordering::Relaxed) != 0;
-        if fell && now.since(back) < settings.window {
+        if self.is_on_probation(settings, now) {
             (limit * RELAPSE, MIN_RELAPSE)
         } else {
             (limit, MIN_FAILURES)
@@ -240,7 +343,7 @@ impl EndpointStats {
         now: Moment,
         others: impl Fn(u32) -> f64,
     ) -> Option<OutlierEvidence> {
-        let (limit, _) = self.limits(settings, now);
+        let (limit, fewest) = self.limits(settings, now);
         let rows = self.rows();
         let in_a_row = |count: u32, threshold: Option<NonZeroU32>| {
             let threshold = threshold?.get().min(LONGEST_ROW);
@@ -251,10 +354,17 @@ impl EndpointStats {
             return Some(OutlierEvidence::GatewayErrors { count, others });
         }
         if let Some((count, others)) = in_a_row(rows.broken, settings.consecutive_local_errors) {
-            return Some(OutlierEvidence::LocalErrors { count, others });
+            return Some(match self.is_refused_behind.load(Ordering::Relaxed) {
+                true => OutlierEvidence::RefusedBehind { count, others },
+                false => OutlierEvidence::LocalErrors { count, others },
+            });
         }
-        in_a_row(rows.server, settings.consecutive_5xx)
-            .map(|(count, others)| OutlierEvidence::ServerErrors { count, others })
+        if let Some((count, others)) = in_a_row(rows.server, settings.consecutive_5xx) {
+            return Some(OutlierEvidence::ServerErrors { count, others });
+        }
+        let fewest = settings.failure_rate.and(NonZeroU32::new(fewest));
+        in_a_row(self.last.word().trailing_ones(), fewest)
+            .map(|(count, others)| OutlierEvidence::Streak { count, others })
     }
 
     /// Finding from the last attempts, compared with the siblings: the most surprising of several numbers of attempts
@@ -271,7 +381,6 @@ impl EndpointStats {
         STRETCHES
             .iter()
             .copied()
-            .chain([word.trailing_ones()])
             .filter_map(|total| {
                 let failed = failed_in(word, total);
                 let others = (failed >= fewest).then(|| others(total))?;
@@ -289,9 +398,12 @@ impl EndpointStats {
             .map(|(_, finding)| finding)
     }
 
-    /// Last attempts, the newest in bit 0; a failure is 1.
+    /// Last attempts as a standard for others, the newest in bit 0; a failure is 1. The present streak is in it with the
+    /// requests that had failed before.
     pub(super) fn last(&self) -> u64 {
-        self.last.word()
+        let word = self.last.word();
+        let repeats = self.streak.failures().saturating_sub(word.trailing_ones());
+        !(!word).checked_shl(repeats).unwrap_or(0)
     }
 
     /// True if the endpoint has begun to fail.
@@ -356,6 +468,18 @@ impl EndpointStats {
         fell != 0 && now.since(Moment::from_nanos(fell)) <= length
     }
 }
+
+/// Number of requests in a row with this trouble from which on an endpoint can be ejected; none if that is switched off.
+pub(super) fn threshold(settings: &OutlierSettings, trouble: Trouble) -> Option<u32> {
+    let threshold = match trouble {
+        Trouble::Silence | Trouble::Refusal => settings.consecutive_local_errors,
+        Trouble::Pushback | Trouble::Failure => settings.consecutive_gateway_errors,
+    };
+    threshold.map(NonZeroU32::get)
+}
+
+/// Age up to which a failure says something about the present.
+pub(super) const JUST_NOW: Duration = Duration::from_secs(2);
 
 /// Results of the last 64 attempts that got a connection, the newest in bit 0; a failure is 1. Unused bits look like
 /// successes.
@@ -466,7 +590,7 @@ const ROW_BITS: u32 = 16;
 const ROW: u64 = (1 << ROW_BITS) - 1;
 const LONGEST_ROW: u32 = ROW as u32;
 
-/// Numbers of last attempts in which failures are counted, beside those in a row.
+/// Numbers of last attempts in which failures are counted.
 const STRETCHES: [u32; 3] = [16, 32, 64];
 
 /// Least number of failures that count if they are not in a row.

@@ -28,6 +28,14 @@ fn by_share() -> OutlierSettings {
     }
 }
 
+/// Settings with a cap that a user has written.
+fn strict() -> OutlierSettings {
+    OutlierSettings {
+        is_cap_strict: true,
+        ..OutlierSettings::default()
+    }
+}
+
 struct Fleet {
     hosts: Vec<(EndpointStats, Ejection)>,
     recent: Vec<Recent>,
@@ -57,7 +65,6 @@ impl Fleet {
             .map(|(index, (stats, ejection))| JudgedEndpoint {
                 stats,
                 ejection,
-                group: 0,
                 available: self.available[index],
                 recent: Some(&self.recent[index]),
             })
@@ -366,7 +373,7 @@ fn attempts_from_before_the_last_return_say_nothing() {
 fn a_row_is_forgotten_with_its_window() {
     let settings = OutlierSettings {
         max_ejection_percent: 0.1,
-        ..OutlierSettings::default()
+        ..strict()
     };
     let mut fleet = Fleet::new(3);
     for host in [0, 1] {
@@ -433,7 +440,7 @@ fn scenario_12_one_of_three_at_half_is_found_at_fifty_requests() {
     };
     assert_eq!((verdict.index, verdict.finding.detector()), (0, "relative"));
     assert!(matches!(verdict.ruling, EjectionDecision::Ejected(_)));
-    assert!(report.correlated.is_empty());
+    assert!(report.correlated.is_none());
 }
 
 #[test]
@@ -475,7 +482,6 @@ fn scenario_13_five_of_ten_together_are_not_their_own_fault() {
         raised.extend(report.correlated);
     }
     let correlated = Correlated {
-        group: 0,
         failing: 5,
         size: 10,
         allowed: 5,
@@ -496,7 +502,8 @@ fn scenario_13_those_that_fail_one_after_the_other_are_stopped_too() {
         let now = at(1000 + host as u64 * 2000);
         (0..10).for_each(|other| fleet.feed(other, 0, 20, now));
         fleet.feed(host, 20, 20, now);
-        raised |= !fleet.sweep(&settings, now).correlated.is_empty();
+        fleet.feed(host, 0, 1, now);
+        raised |= fleet.sweep(&settings, now).correlated.is_some();
     }
     assert!(raised);
     assert_eq!(fleet.out(), [0, 1, 2, 3], "the fifth makes half of them");
@@ -504,7 +511,7 @@ fn scenario_13_those_that_fail_one_after_the_other_are_stopped_too() {
 
 #[test]
 fn scenario_13_hard_failures_are_ejected_up_to_the_cap() {
-    let settings = OutlierSettings::default();
+    let settings = strict();
     let mut fleet = Fleet::new(10);
     let mut withheld = 0;
     for host in 0..7 {
@@ -539,7 +546,7 @@ fn scenario_14_the_table_of_allowed_ejections() {
     ] {
         let settings = OutlierSettings {
             max_ejection_percent: f64::from(percent) / 100.0,
-            ..OutlierSettings::default()
+            ..strict()
         };
         let mut fleet = Fleet::new(size);
         for host in 0..size {
@@ -586,8 +593,8 @@ fn the_cap_is_spent_on_the_worst() {
     };
     let mut fleet = Fleet::new(10);
     (0..10).for_each(|host| fleet.feed(host, 0, 100, at(5)));
-    fleet.feed(2, 150, 150, at(5));
-    fleet.feed(7, 200, 200, at(5));
+    fleet.feed(2, 150, 160, at(5));
+    fleet.feed(7, 200, 210, at(5));
     let report = fleet.sweep(&settings, at(10));
     let order: Vec<usize> = report.verdicts.iter().map(|v| v.index).collect();
     assert_eq!((order, fleet.out()), (vec![7, 2], vec![2, 7]));
@@ -780,6 +787,7 @@ fn observing_gives_the_same_verdicts_and_takes_nobody_out() {
         ..by_share()
     };
     let mut fleet = Fleet::new(3);
+    fleet.feed(0, 0, 20, at(5));
     fleet.feed(1, 20, 20, at(5));
     let report = fleet.sweep(&observe, at(10));
     let [
@@ -812,6 +820,7 @@ fn a_change_of_mode_brings_back_who_was_out() {
         mode: Mode::Observe,
         ..by_share()
     };
+    fleet.feed(0, 0, 20, at(5));
     fleet.feed(1, 20, 20, at(5));
     fleet.sweep(&by_share(), at(10));
     assert_eq!(fleet.out(), [1]);
@@ -865,7 +874,7 @@ proptest! {
         percent in 0.0f64..=1.0,
         steps in prop::collection::vec((0usize..8, 0u8..6, 0u64..3_000), 1..120),
     ) {
-        let settings = OutlierSettings { max_ejection_percent: percent, min_requests: 3, ..OutlierSettings::default() };
+        let settings = OutlierSettings { max_ejection_percent: percent, min_requests: 3, ..strict() };
         let mut fleet = Fleet::new(size);
         let mut now = at(1);
         for (host, what, wait) in steps {

@@ -15,6 +15,8 @@ pub struct Clients {
     pub posts: f64,
     /// Share that is cancelled before the response.
     pub leavers: f64,
+    /// Time after which all others give up.
+    pub patience: Option<Duration>,
     /// Share with a very short deadline.
     pub hurried: f64,
     /// Share of requests for a page that is broken on every server, and how. Hashing policies see it as key 0.
@@ -43,6 +45,7 @@ impl Clients {
             posts: [0.2, 0.2, 0.5][rng.below(3) as usize],
             leavers: [0.0, 0.02, 0.2][rng.below(3) as usize],
             hurried: [0.0, 0.0, 0.1][rng.below(3) as usize],
+            patience: None,
             broken: (0.0, Page::Fine),
         }
     }
@@ -62,10 +65,13 @@ impl Clients {
             // An idempotency key makes a POST repeatable.
             repeatable: get || rng.chance(0.1),
             deadline: rng.chance(self.hurried).then(|| millis(rng, 400)),
-            leaves: rng.chance(self.leavers).then(|| {
-                let most = if rng.chance(0.5) { 30 } else { 3_000 };
-                millis(rng, most)
-            }),
+            leaves: rng
+                .chance(self.leavers)
+                .then(|| {
+                    let most = if rng.chance(0.5) { 30 } else { 3_000 };
+                    millis(rng, most)
+                })
+                .or(self.patience),
             key: if is_broken {
                 0
             } else {

@@ -161,7 +161,8 @@ impl Watched {
         let change = self
             .breaker
             .record(&self.settings, held.permit, outcome, &Traits::none, now, rng);
-        if late {
+        // In an outage a late success is a sign of life, and brings the next probe forward.
+        if late && change.is_none_or(|change| change.cause != BreakerCause::Invited) {
             assert!(change.is_none(), "a late result decides nothing: {change:?}");
             let after = self.report(now);
             assert_eq!(before, after, "a late result decides nothing");
@@ -320,7 +321,15 @@ impl Exile {
         free && self.until.is_some_and(|until| now >= until)
     }
 
-    /// Records that the endpoint accepts connections again.
+    /// Records that a failed trial has moved the next probe.
+    pub fn put_off(&mut self, until: Option<Moment>) {
+        if self.until.is_some() && until > self.until {
+            self.until = until;
+            self.epoch += 1;
+        }
+    }
+
+    /// Records that the endpoint seems to work again.
     pub fn invited(&mut self, now: Moment) {
         assert!(
             self.until.is_some_and(|until| until > now),
@@ -374,7 +383,9 @@ impl Exile {
         now: Moment,
     ) {
         let went_well = matches!(outcome, AttemptOutcome::Success | AttemptOutcome::Slow);
-        let keeps_nobody_out = epoch == self.epoch && self.early == Some(ticket) && !went_well;
+        // A trial may need further successes.
+        let is_early = epoch == self.epoch && self.early == Some(ticket);
+        let keeps_nobody_out = is_early && (!went_well || conclusion == Conclusion::Released);
         if outcome == AttemptOutcome::Ignored || keeps_nobody_out {
             assert_eq!(
                 conclusion,

@@ -26,6 +26,7 @@
 mod client;
 mod invariants;
 mod nemesis;
+mod promise;
 mod proxy;
 mod settings;
 mod situations;

@@ -31,6 +31,33 @@ pub struct Settings {
     pub hedge: Option<(hedge::Delay, f64)>,
     pub max_in_flight: Option<u32>,
     pub max_in_flight_per_endpoint: Option<u32>,
+    /// Every server has a proxy of its own in front of it.
+    pub sidecars: bool,
+    /// Response time of the servers of a situation.
+    pub pace: Duration,
+    /// The rule that a control does without.
+    pub without: Option<Rule>,
+}
+
+/// A rule that the wiring of the proxy can leave out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    /// Overdue attempts are evidence.
+    Silence,
+    /// A silent endpoint gets further requests.
+    Floor,
+    /// `Retry-After` binds only the endpoint that sent it.
+    WaitBindsOne,
+    /// A request that all endpoints refuse waits.
+    Wait,
+    /// A sidecar's report counts.
+    Sidecar,
+    /// Retries after a crash are outside the budget.
+    Crash,
+    /// A key stays at its endpoint, however busy that is.
+    KeysStay,
+    /// Failures of requests that have failed before show that the others are no better.
+    SameSeconds,
 }
 
 impl Settings {
@@ -126,7 +153,9 @@ impl Settings {
                 relative: rng.chance(0.8).then(outlier::Relative::default),
                 window: seconds(*of(rng, &[5, 30])),
                 max_ejection_percent: *of(rng, &[0.1, 0.5, 0.5, 1.0]),
+                is_cap_strict: rng.chance(0.5),
                 ejection: ejection::EjectionSettings {
+                    trials: *of(rng, &[0, 1, 14, 14]),
                     base: seconds(*of(rng, &[1, 5])),
                     max: seconds(*of(rng, &[10, 30])),
                     probe_timeout: *of(rng, &[seconds(30), millis(700)]),
@@ -164,6 +193,9 @@ impl Settings {
             }),
             max_in_flight: wild(rng, 0.3).then(|| 1 + rng.below(30)),
             max_in_flight_per_endpoint: wild(rng, 0.3).then(|| 1 + rng.below(10)),
+            sidecars: rng.chance(0.2),
+            pace: millis(20),
+            without: None,
         }
     }
 
@@ -193,7 +225,15 @@ impl Settings {
             hedge: None,
             max_in_flight: None,
             max_in_flight_per_endpoint: None,
+            sidecars: false,
+            pace: millis(20),
+            without: None,
         }
+    }
+
+    /// True unless a control does without the rule.
+    pub fn has(&self, rule: Rule) -> bool {
+        self.without != Some(rule)
     }
 
     /// Window of outlier detection.
@@ -219,15 +259,18 @@ impl Settings {
     }
 }
 
-fn retry(policy: RetryPolicy) -> &'static RetryPolicy {
+pub fn retry(policy: RetryPolicy) -> &'static RetryPolicy {
     Box::leak(Box::new(policy))
 }
 
 /// The policy of a route that says nothing about retries.
-fn usual_retry() -> RetryPolicy {
+pub fn usual_retry() -> RetryPolicy {
     RetryPolicy {
         num_retries: 1,
-        on: usual_failures(),
+        on: RetryOn {
+            suspect: true,
+            ..usual_failures()
+        },
         per_try: PerTry::Auto,
         backoff_base: millis(25),
         backoff_max: millis(250),

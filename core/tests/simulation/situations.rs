@@ -12,34 +12,39 @@ use bellwether_core::{Prng, outlier, panic};
 use crate::client::Clients;
 use crate::invariants::TICK;
 use crate::proxy::{Event, Sim};
-use crate::settings::Settings;
+use crate::settings::{Rule, Settings};
 use crate::world::{Fault, Page, Server};
 
 const SEEDS: u64 = 12;
 
 /// Events by the second of the run at which they happen.
-type Script<'a> = &'a [(f64, &'a dyn Fn(&mut Sim))];
+pub type Script<'a> = &'a [(f64, &'a dyn Fn(&mut Sim))];
 
 /// Nobody repeats a POST, so each that meets an endpoint which fails is lost.
-fn posts(rate: f64) -> Clients {
+pub fn posts(rate: f64) -> Clients {
     Clients {
         rate,
         posts: 1.0,
         leavers: 0.0,
         hurried: 0.0,
+        patience: None,
         broken: (0.0, Page::Fine),
     }
 }
 
-fn run(settings: Settings, seconds: f64, script: Script<'_>, seed: u64) -> Sim {
+pub fn run(settings: Settings, seconds: f64, script: Script<'_>, seed: u64) -> Sim {
     let servers = settings.members.iter();
-    let servers = servers
-        .map(|_| Server::new(Duration::from_millis(20), true))
-        .collect();
+    let servers = servers.map(|_| Server::new(settings.pace, true)).collect();
     let mut sim = Sim::new(settings, servers, Prng::new(seed), 60);
     sim.closes = sim.now.plus(Duration::from_secs_f64(seconds));
     sim.schedule(Duration::ZERO, Event::Arrive);
     sim.schedule(TICK, Event::Second);
+    for server in (0..sim.servers.len())
+        .filter(|_| sim.settings.checks.is_some())
+        .collect::<Vec<_>>()
+    {
+        sim.schedule(TICK, Event::Check(server));
+    }
     for (at, _) in script {
         sim.schedule(Duration::from_secs_f64(*at), Event::Nemesis);
     }
@@ -92,6 +97,7 @@ fn a_rolling_restart_loses_nothing_while_one_is_well() {
             };
             let mut settings = Settings::usual(2, clients);
             settings.panic.to = to;
+            settings.without = (to == panic::To::Reject).then_some(Rule::Wait);
             let goes = |server| move |sim: &mut Sim| sim.set_fault(server, Fault::Dead);
             let comes = |server| {
                 move |sim: &mut Sim| {
@@ -103,7 +109,7 @@ fn a_rolling_restart_loses_nothing_while_one_is_well() {
             let script: Script<'_> = &[
                 (5.0, &goes(0)),
                 (8.3, &comes(0)),
-                (8.6, &goes(1)),
+                (8.3, &goes(1)),
                 (11.9, &comes(1)),
             ];
             run(settings, 15.0, script, seed).stats.unserved

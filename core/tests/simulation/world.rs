@@ -31,6 +31,8 @@ pub enum Fault {
     Stalling,
     /// Asks for less: 429 with so many seconds, 0 for none.
     Overloaded(u8),
+    /// Maintenance: 503, with a wait of 30 seconds.
+    Unavailable,
     /// Says that it has not processed the request.
     GoingAway,
     /// Refuses and works in turns of so many milliseconds.
@@ -47,6 +49,10 @@ pub enum Page {
     Fails(u16),
     /// The connection is reset.
     Resets,
+    /// The response comes after so many milliseconds.
+    Takes(u16),
+    /// 429, with a wait of a minute.
+    OverQuota,
 }
 
 /// One server.
@@ -147,6 +153,11 @@ impl Server {
         self.fault != Fault::Dead
     }
 
+    /// Time for which it has had its fault, or none.
+    pub fn unchanged_for(&self, now: Moment) -> Duration {
+        now.since(self.since)
+    }
+
     /// Last time that it had a fault.
     pub fn last_unwell(&self, now: Moment) -> Moment {
         if self.is_well() { self.unwell } else { now }
@@ -185,9 +196,21 @@ impl Server {
         let seen = Some((connect, Step::Seen));
         let head = |after, status| Some((after, Step::Head { status, wait: None }));
         let whole = |status| [seen, head(answer, status), Some((end, Step::End))];
+        let waits = |status, wait| {
+            [
+                seen,
+                Some((answer, Step::Head { status, wait })),
+                Some((end, Step::End)),
+            ]
+        };
         match (self.fault(now), page) {
             (Fault::None, Page::Fails(status)) => return whole(status),
             (Fault::None, Page::Resets) => return [seen, Some((answer, Step::Reset)), None],
+            (Fault::None, Page::Takes(millis)) => {
+                let late = Duration::from_millis(millis.into());
+                return [seen, head(answer + late, 200), Some((end + late, Step::End))];
+            }
+            (Fault::None, Page::OverQuota) => return waits(429, Some(60)),
             _ => {}
         }
         match self.fault(now) {
@@ -204,11 +227,8 @@ impl Server {
             Fault::ResetsHead(share) if percent(share) => [seen, Some((answer, Step::Reset)), None],
             Fault::ResetsBody(share) if percent(share) => [seen, head(answer, 200), Some((end, Step::Cut))],
             Fault::Stalling => [seen, head(answer, 200), None],
-            Fault::Overloaded(seconds) => {
-                let wait = (seconds > 0).then_some(seconds);
-                let said = Step::Head { status: 429, wait };
-                [seen, Some((answer, said)), Some((end, Step::End))]
-            }
+            Fault::Overloaded(seconds) => waits(429, (seconds > 0).then_some(seconds)),
+            Fault::Unavailable => waits(503, Some(30)),
             Fault::Slow(late) => {
                 let late = Duration::from_millis(late.into());
                 [seen, head(answer + late, 200), Some((end + late, Step::End))]
@@ -236,6 +256,7 @@ impl Server {
             | Fault::ResetsHead(_)
             | Fault::ResetsBody(_)
             | Fault::Overloaded(_)
+            | Fault::Unavailable
             | Fault::GoingAway => (soon, CheckResult::Passed),
         }
     }

@@ -87,6 +87,8 @@ impl Attempt {
             kind,
             began: self.began,
             took,
+            choice: outlier::Choice::Balanced,
+            has_failed_before: false,
         };
         let event_cx = EventContext {
             worker: self.worker.id,

@@ -26,6 +26,8 @@ use std::time::Duration;
 
 use bellwether_core::budget::Spent;
 use bellwether_core::limit::{RequestClass, wait_until};
+use bellwether_core::pick::{AttemptNeeds, Probing};
+use bellwether_core::retry::RetryState;
 use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::{Deadline, Moment, Phase, Reason, TerminatedBy};
 use bytes::Bytes;
@@ -45,8 +47,6 @@ use bellwether_snapshot::{Listener, Snapshot, Tcp};
 use bellwether_telemetry::{AccessRecord, Direction, ShedReason, ShedScope};
 use bellwether_wire::tunnel::{self, Carried, Side, Tunnel, TunnelDecision, TunnelEnd, TunnelObserver};
 
-/// Endpoints that are tried at most: each that refuses costs little, and one client must not try all of them.
-const TRIES: u32 = 6;
 /// Hash key of connections, unless the cluster is configured with one that connections have.
 const OF_CLIENT: &[HashKey] = &[HashKey::ClientIp];
 
@@ -171,16 +171,19 @@ impl ConnectionCx {
         let is_hashing = cluster.balancer.policy().is_hashing();
         let hash = is_hashing.then(|| self.hash(&cluster)).flatten();
         let (mut tried, mut seat, mut last) = (Tried::new(), None, None);
-        while self.attempts < TRIES {
+        let mut retries = RetryState::new(None, false);
+        let mut waiting = None;
+        loop {
             self.phase = Phase::Queue;
             let mut destination = self.route(&cluster, &tried).await?;
             let ask = Ask {
                 tried: &tried,
                 among: destination.among.as_ref(),
-                hash,
-                // A failed probe is retried on another endpoint, and the client does not notice.
-                may_probe: true,
-                is_copy: false,
+                needs: AttemptNeeds {
+                    // A failed probe is retried on another endpoint, and the client does not notice.
+                    probing: Probing::WhenDue,
+                    ..retries.needs(hash, &mut worker.rng.borrow_mut())
+                },
                 priority: Priority::Normal,
                 request_class: RequestClass::Lasting,
                 guard: None,
@@ -190,20 +193,39 @@ impl ConnectionCx {
                     seat = place;
                     picked
                 }),
+                _ if retries.needs_pause() => Err(Reason::NoEndpoint),
                 _ => cluster
                     .pick(&ask, wheel.recent(), &mut worker.rng.borrow_mut())
                     .map_err(NoPick::reason),
             };
             let picked = match (picked, last) {
                 (Ok(picked), _) => picked,
-                // The error of the last attempt is more informative.
                 (Err(_), Some(last)) => {
                     self.phase = Phase::Connect;
-                    return Err(last);
+                    let outage = cluster
+                        .refusing_since()
+                        .filter(|_| last == Reason::ConnectFailed && cluster.leadership.is_none());
+                    let pause = outage.and_then(|since| retries.wait_for_return(since, None, wheel.now()));
+                    waiting = waiting.or_else(|| cluster.await_return());
+                    // The error of the last attempt is more informative.
+                    let pause = pause.filter(|_| waiting.is_some()).ok_or(last)?;
+                    wheel.sleep_until(wheel.now().plus(pause)).await;
+                    tried.clear();
+                    continue;
                 }
                 (Err(reason), None) => return Err(reason),
             };
             let index = picked.index;
+            if retries.has_waited()
+                && !cluster.endpoints[index]
+                    .state
+                    .last_response
+                    .may_reconnect(wheel.recent())
+            {
+                retries.pass_over();
+                tried.push(u32::try_from(index).unwrap_or(u32::MAX));
+                continue;
+            }
             let lease = destination.lease_at(index);
             self.attempts += 1;
             self.phase = Phase::Connect;
@@ -235,8 +257,8 @@ impl ConnectionCx {
                 // Another one leads meanwhile, or the same one again.
                 None => last = Some(Reason::LeaderChanged),
             }
+            retries.not_connected();
         }
-        Err(last.unwrap_or(Reason::NoEndpoint))
     }
 
     /// Checks that the process can afford one more connection.

@@ -154,6 +154,7 @@ fn cluster_settings() -> ClusterSettings {
         heartbeat: None,
         outlier: None,
         rehearsals: false,
+        load_bound: None,
         panic: None,
         retry_budget: None,
         zone: None,

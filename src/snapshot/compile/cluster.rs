@@ -124,13 +124,17 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
         queue_timeout: cluster.limits.queue_timeout.value,
         adaptive: cluster.adaptive_concurrency.value.as_ref().map(adaptive_limit),
         slow_start: cluster.slow_start.value,
-        heartbeat: heartbeat(cluster),
+        heartbeat: heartbeat(cluster).map(|settings| heartbeat::HeartbeatSettings {
+            probes_by_request: cluster.leader.value.is_none() && !carries_tcp(name, cx),
+            ..settings
+        }),
         heeds_answers: cluster.health_check.value.is_some() || heartbeat(cluster).is_some(),
         outlier: cluster
             .outlier_detection
             .value
             .as_ref()
-            .map(|written| outlier_settings(written, cluster.load_balancing.policy.value)),
+            .map(|written| outlier_settings(written, cluster)),
+        load_bound: (cluster.load_balancing.hash_balance_factor.value).map(|percent| percent as f32 / 100.0),
         rehearsals: cluster
             .outlier_detection
             .value
@@ -177,6 +181,12 @@ fn retry_budget(written: &written::RetryBudget) -> budget::BudgetSettings {
     }
 }
 
+/// True if a TCP listener uses the cluster, whose endpoints then need not speak HTTP.
+fn carries_tcp(name: &str, cx: &CompileContext<'_>) -> bool {
+    let mut listeners = cx.document.config.listeners.iter();
+    listeners.any(|(_, listener)| listener.tcp.as_ref().is_some_and(|tcp| tcp.cluster.value == name))
+}
+
 /// Settings for detecting silent endpoints. A cluster with a leader has them by default: writes cannot go elsewhere, so
 /// the loss of the leader should be noticed early.
 fn heartbeat(cluster: &written::Cluster) -> Option<heartbeat::HeartbeatSettings> {
@@ -189,6 +199,7 @@ fn heartbeat(cluster: &written::Cluster) -> Option<heartbeat::HeartbeatSettings>
             .as_ref()
             .map(|_| heartbeat::HeartbeatSettings {
                 signs: SignsOfLife::Any,
+                probes_by_request: false,
                 phi: phi::PhiSettings::default(),
                 max_percent,
             });
@@ -202,6 +213,7 @@ fn heartbeat(cluster: &written::Cluster) -> Option<heartbeat::HeartbeatSettings>
             written::HeartbeatSource::Push => SignsOfLife::Push,
             written::HeartbeatSource::Traffic => SignsOfLife::Traffic,
         },
+        probes_by_request: false,
         phi: phi::PhiSettings {
             interval: written.interval.value,
             phi_threshold: threshold,
@@ -229,12 +241,14 @@ fn own_zone(cx: &CompileContext<'_>) -> Option<Arc<str>> {
 
 fn outlier_settings(
     written: &written::OutlierDetection,
-    balancing: written::LbPolicy,
+    cluster: &written::Cluster,
 ) -> outlier::OutlierSettings {
+    let is_sticky = cluster.sticky.value.is_some();
+    let has_own_times = written.base_ejection_time.is_written() || written.max_ejection_time.is_written();
     let count = |count: Option<u32>| count.and_then(NonZeroU32::new);
     outlier::OutlierSettings {
         mode: mode(written.mode.value),
-        standard: match policy(balancing).is_hashing() {
+        standard: match is_sticky || policy(cluster.load_balancing.policy.value).is_hashing() {
             true => outlier::Standard::Retries,
             false => outlier::Standard::Siblings,
         },
@@ -247,7 +261,16 @@ fn outlier_settings(
         latency_factor: written.latency_factor.value.map(f64::from),
         window: written.window.value,
         max_ejection_percent: written.max_ejection_percent.fraction(),
+        is_cap_strict: written.max_ejection_percent.is_written(),
         ejection: ejection::EjectionSettings {
+            trials: if has_own_times || written.rehearsals.value {
+                0
+            } else if is_sticky {
+                // The client of the trial gets a cookie for the endpoint, which must then be in service.
+                1
+            } else {
+                ejection::SHADOW_PROBES
+            },
             base: written.base_ejection_time.value,
             max: written.max_ejection_time.value,
             ..ejection::EjectionSettings::default()

@@ -71,7 +71,10 @@ pub(super) fn retry(policy: &written::Policy, cx: &mut CompileContext<'_>) -> Op
 }
 
 fn retry_on(retry: &written::Retry) -> RetryOn {
-    let mut on = RetryOn::default();
+    let mut on = RetryOn {
+        suspect: !retry.retry_on.is_written(),
+        ..RetryOn::default()
+    };
     for when in retry.retry_on.iter() {
         match &when.value {
             When::Condition(condition) => match condition {

@@ -19,13 +19,13 @@ use bellwether_core::balance::{Balancer, Load, MemberSpec};
 use bellwether_core::breaker::Force;
 use bellwether_core::budget::Budget;
 use bellwether_core::ejection::{Ejection, Probe};
-use bellwether_core::health::{CheckResult, Checks, Initial, Others, Traffic};
+use bellwether_core::health::{CheckResult, Checks, Initial, Others};
 use bellwether_core::heartbeat::{self, Beat, Beats, Received, Sender};
 use bellwether_core::hedge::Hedge;
 use bellwether_core::last_response::LastResponse;
 use bellwether_core::limit::{Places, Seat};
 use bellwether_core::outlier::{
-    EjectionDecision, EndpointStats, FailureStage, JudgedEndpoint, OutlierDetector, OutlierVerdict,
+    Choice, EjectionDecision, EndpointStats, FailureStage, JudgedEndpoint, OutlierDetector, OutlierVerdict,
 };
 use bellwether_core::panic::{self, Panic};
 use bellwether_core::phi::{Detector, Liveness};
@@ -37,7 +37,7 @@ use bellwether_core::{AttemptOutcome, Mode, Moment, Prng};
 
 use crate::client::Order;
 use crate::invariants::{Exile, Held, Ledger, TICK, Watched};
-use crate::settings::Settings;
+use crate::settings::{Rule, Settings};
 use crate::trace::{Note, Trace};
 use crate::world::{Fault, Server, Step};
 
@@ -72,6 +72,12 @@ pub struct Sim {
     pub gentle_losses: u32,
     /// First attempts by key and server.
     pub homes: BTreeMap<(u64, usize), u32>,
+    /// Requests that might have been repeated and got no good response: their arrival, and how they ended.
+    pub lost: Vec<(Moment, &'static str)>,
+    /// Requests that more than one server has executed.
+    pub repeated: u32,
+    /// Attempts by server.
+    pub sent: Vec<u32>,
     /// No clients come after this.
     pub closes: Moment,
 }
@@ -106,12 +112,9 @@ struct Endpoint {
     beats: Beats,
     detector: Detector,
     weight: u32,
-    priority: u8,
     exile: RefCell<Exile>,
     /// Attempts begun and not ended, by the books.
     active: u32,
-    /// The last refused connection, by the books.
-    refused: Option<Moment>,
 }
 
 /// Permits of a probe: from each component that waits for its result.
@@ -127,8 +130,19 @@ struct Trial {
     ticket: u64,
 }
 
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "facts that are true or not on their own"
+)]
 struct Request {
     order: Order,
+    arrived: Moment,
+    /// The last attempt was refused a connection.
+    was_refused: bool,
+    /// The last attempt died with its endpoint.
+    is_crash: bool,
+    /// A response had begun, and was held back because it was a probe.
+    was_read_ahead: bool,
     deadline: Moment,
     hurried: bool,
     permit: Option<Held>,
@@ -168,22 +182,45 @@ struct Attempt {
     first: bool,
     /// The request has failed before, after the connection.
     has_failed_before: bool,
+    choice: Choice,
+    is_overdue: bool,
 }
 
 /// An event of the simulation.
 #[derive(Debug, Clone, Copy)]
 pub enum Event {
     Arrive,
-    Step { request: u32, number: u16, step: Step },
+    Step {
+        request: u32,
+        number: u16,
+        step: Step,
+    },
     Deadline(u32),
-    PerTry { request: u32, number: u16 },
-    Idle { request: u32, number: u16 },
+    PerTry {
+        request: u32,
+        number: u16,
+    },
+    /// An attempt looks whether its endpoint has fallen silent.
+    Look {
+        request: u32,
+        number: u16,
+    },
+    Idle {
+        request: u32,
+        number: u16,
+    },
     Leave(u32),
     BackOff(u32),
-    Hedge { request: u32, number: u16 },
+    Hedge {
+        request: u32,
+        number: u16,
+    },
     Second,
     Check(usize),
-    Checked { server: usize, result: CheckResult },
+    Checked {
+        server: usize,
+        result: CheckResult,
+    },
     Beat(usize),
     Nemesis,
     Heal,
@@ -310,10 +347,42 @@ impl Candidates for View<'_> {
         Some(rights)
     }
 
+    fn is_failing(&self, index: usize, now: Moment) -> bool {
+        self.sim.endpoints[index].stats.has_just_failed(now)
+    }
+
+    fn ejects(&self) -> bool {
+        let settings = &self.sim.settings;
+        settings.has(Rule::Floor) && settings.outlier.is_some_and(|outlier| outlier.mode.enforces())
+    }
+
+    fn try_trial(&self, index: usize, now: Moment) -> Option<Rights> {
+        let endpoint = &self.sim.endpoints[index];
+        if !endpoint
+            .arbiter
+            .availability()
+            .is_removed_only_by(OpinionSource::Ejection)
+        {
+            return None;
+        }
+        let settings = &self.sim.settings.outlier.as_ref()?.ejection;
+        self.before_its_time(index, endpoint.ejection.try_trial(settings, now)?, now)
+    }
+
     fn try_early(&self, index: usize, now: Moment, _: &mut Prng) -> Option<Rights> {
+        let settings = &self.sim.settings.outlier.as_ref()?.ejection;
+        self.before_its_time(
+            index,
+            self.sim.endpoints[index].ejection.try_early(settings, now)?,
+            now,
+        )
+    }
+}
+
+impl View<'_> {
+    fn before_its_time(&self, index: usize, probe: Probe, now: Moment) -> Option<Rights> {
         let endpoint = &self.sim.endpoints[index];
         let settings = &self.sim.settings.outlier.as_ref()?.ejection;
-        let probe = endpoint.ejection.try_early(settings, now)?;
         let mut exile = endpoint.exile.borrow_mut();
         let ticket = exile.probes_early(settings.probe_timeout, now);
         let epoch = exile.epoch;
@@ -340,7 +409,7 @@ impl Sim {
             .iter()
             .zip(&settings.members)
             .enumerate()
-            .map(|(index, (server, &(weight, priority)))| {
+            .map(|(index, (server, &(weight, _)))| {
                 let arbiter = Arbiter::new(Moment::ZERO);
                 if !server.listed {
                     arbiter.set(
@@ -365,15 +434,14 @@ impl Sim {
                     beats: Beats::new(),
                     detector: Detector::new(),
                     weight,
-                    priority,
                     exile: RefCell::default(),
                     active: 0,
-                    refused: None,
                 }
             })
             .collect();
         Self {
-            balancer: Balancer::new(settings.policy, &specs, 1),
+            balancer: Balancer::new(settings.policy, &specs, 1)
+                .with_load_bound((!settings.has(Rule::KeysStay)).then_some(1.25)),
             breaker: settings
                 .route_breaker
                 .clone()
@@ -402,6 +470,9 @@ impl Sim {
             order: 0,
             gentle_losses: 0,
             homes: BTreeMap::new(),
+            lost: Vec::new(),
+            repeated: 0,
+            sent: vec![0; specs.len()],
             closes: Moment::FAR_FUTURE,
         }
     }
@@ -433,6 +504,7 @@ impl Sim {
                 } => self.step(request, number, step),
                 Event::Deadline(request) => self.deadline(request),
                 Event::PerTry { request, number } => self.per_try(request, number),
+                Event::Look { request, number } => self.look(request, number),
                 Event::Idle { request, number } => self.idle(request, number),
                 Event::Leave(request) => self.leave(request),
                 Event::BackOff(request) => self.again(request),
@@ -466,7 +538,6 @@ impl Sim {
             JudgedEndpoint {
                 stats: &endpoint.stats,
                 ejection: &endpoint.ejection,
-                group: endpoint.priority.into(),
                 available: availability.is_available()
                     || availability.is_removed_only_by(OpinionSource::Ejection),
                 recent: None,
@@ -480,7 +551,7 @@ impl Sim {
         let why = verdict.finding.detector();
         match verdict.ruling {
             EjectionDecision::Ejected(ejected) => {
-                self.mind_ejection(server, indices);
+                self.mind_ejection(server, indices, &verdict.finding);
                 self.endpoints[server].exile.borrow_mut().ejected(&ejected);
                 self.stats.ejections += 1;
                 let nth = ejected.nth;
@@ -509,11 +580,14 @@ impl Sim {
 
     fn sync_ejection(&self, server: usize) {
         let endpoint = &self.endpoints[server];
-        endpoint.arbiter.set_to(OpinionSource::Ejection, self.now, || {
+        let change = endpoint.arbiter.set_to(OpinionSource::Ejection, self.now, || {
             let out = endpoint.ejection.is_out() && !endpoint.ejection.is_shadow();
             let opinion = if out { Opinion::Down } else { Opinion::Up };
             (opinion, "outlier", String::new())
         });
+        if change.is_return() {
+            endpoint.load.forget();
+        }
         let out = endpoint.exile.borrow().until.is_some();
         let said = endpoint
             .arbiter
@@ -575,7 +649,7 @@ impl Sim {
     /// The proxy tries itself whether one makes connections again that was ejected for making none.
     fn test_connect(&self, index: usize) {
         let (endpoint, server) = (&self.endpoints[index], &self.servers[index]);
-        let opens = server.listed && server.accepts(self.now);
+        let opens = server.listed && (self.settings.sidecars || server.accepts(self.now));
         let is_needed = self.endpoints.iter().all(|other| other.ejection.is_out());
         if endpoint.ejection.awaits_test_connect(self.now)
             && endpoint.ejection.test_connected(opens, is_needed, self.now)
@@ -592,12 +666,20 @@ impl Sim {
         let report =
             self.outlier_detector
                 .sweep(settings, &self.members(&indices), self.score, self.now, rng);
+        for place in report.returned {
+            // Shadows return by time, and those that no key asks for.
+            let exile = self.endpoints[indices[place]].exile.get_mut();
+            if exile.until.is_some() {
+                assert!(
+                    self.settings.policy.is_hashing(),
+                    "who is out returns by a request"
+                );
+                exile.came_back(self.now);
+            }
+            self.sync_ejection(indices[place]);
+        }
         for verdict in &report.verdicts {
             self.announce(&indices, verdict);
-        }
-        for place in report.returned {
-            // Only shadows return by time; nobody was missing.
-            self.sync_ejection(indices[place]);
         }
     }
 
@@ -672,15 +754,7 @@ impl Sim {
         let Some(checks) = &mut endpoint.checks else {
             return;
         };
-        let traffic = if endpoint
-            .last_response
-            .answered_within(settings.interval, self.now)
-        {
-            Traffic::Answered
-        } else {
-            Traffic::Silent
-        };
-        if !self.servers[index].listed || checks.skip(traffic) {
+        if !self.servers[index].listed {
             let pause = checks.pause(&settings, &mut self.rng);
             return self.schedule(pause, Event::Check(index));
         }
@@ -727,6 +801,17 @@ impl Sim {
     fn somebody_but(&self, index: usize) -> bool {
         (0..self.endpoints.len())
             .any(|other| other != index && self.endpoints[other].arbiter.availability().is_available())
+    }
+
+    /// Endpoints that are not in service.
+    pub fn out(&self) -> Vec<usize> {
+        let is_out = |index: &usize| !self.endpoints[*index].arbiter.availability().is_available();
+        (0..self.endpoints.len()).filter(is_out).collect()
+    }
+
+    /// True if the breaker of the route refuses requests.
+    pub fn is_open(&self) -> bool {
+        self.breaker.as_ref().is_some_and(Watched::refuses)
     }
 
     // --- What people and the world do to it ---

@@ -4,19 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::arbiter::OpinionSource;
-use bellwether_core::blame::{Ending, blame};
+use bellwether_core::blame::{self, Ending, blame};
 use bellwether_core::ejection::{Conclusion, EjectionCause};
 use bellwether_core::hedge::HedgeShare;
+use bellwether_core::last_response::Reachability;
 use bellwether_core::limit::{RequestClass, Seat};
-use bellwether_core::outlier::FailureStage;
+use bellwether_core::outlier::{Attempted, Choice, FailureStage, Trouble};
 use bellwether_core::panic;
-use bellwether_core::pick::{self, AttemptNeeds, NoPick, PickReason, PickedMember};
+use bellwether_core::pick::{self, AttemptNeeds, NoPick, PickReason, PickedMember, Preference, Probing};
 use bellwether_core::retry::{
     AttemptResult, Exposure, Pushback, RetryDecision, RetryState, RetryTarget, RetryTrigger, RetryVeto,
 };
-use bellwether_core::{AttemptOutcome, Moment, Origin};
+use bellwether_core::{AttemptOutcome, Origin, Reason};
 
 use super::{Attempt, Event, IDLE, Last, Request, Rights, Sim, Trial, View};
+use crate::settings::Rule;
 use crate::trace::Note;
 use crate::world::Step;
 
@@ -42,6 +44,10 @@ impl Sim {
         let length = order.deadline.map_or(timeout, |asked| asked.min(timeout));
         let mut request = Box::new(Request {
             order,
+            arrived: self.now,
+            was_refused: false,
+            is_crash: false,
+            was_read_ahead: false,
             deadline: self.now.plus(length),
             hurried: length < Duration::from_millis(500) && length != timeout,
             permit: None,
@@ -63,8 +69,7 @@ impl Sim {
             match breaker.admit(self.now, &mut self.rng, self.trace.get_mut()) {
                 Ok(held) => {
                     if held.is_probe() {
-                        // It is sent once.
-                        request.retries = RetryState::new(Some(self.settings.retry), false);
+                        request.retries.set_probe();
                         request.hedgeable = false;
                     }
                     request.permit = Some(held);
@@ -100,14 +105,19 @@ impl Sim {
             // Somebody may have taken it out since.
             Some(same) if self.may_be_asked(same) => Ok((same, None, "again")),
             Some(_) => Err(NoPick::AllTried),
+            None if request.retries.needs_pause() => Err(NoPick::AllTried),
             None => {
-                let may_probe = request.retries.may_probe(&mut self.rng);
-                self.pick(&request, may_probe, true)
+                let needs = request.retries.needs(Some(request.order.key), &mut self.rng);
+                self.pick(&request, needs)
             }
         });
         let (server, rights, role) = match picked {
             Ok(picked) => picked,
             Err(no_pick) => {
+                if let Some(pause) = self.pause_for_return(&mut request) {
+                    request.tried.clear();
+                    return self.back_off(id, request, pause);
+                }
                 return match std::mem::replace(&mut request.last, Last::None) {
                     Last::Answer(attempt) => self.forward(id, request, attempt),
                     Last::Failure(how) => self.end(id, request, how),
@@ -122,6 +132,15 @@ impl Sim {
                 };
             }
         };
+        if request.retries.has_waited() && !self.endpoints[server].last_response.may_reconnect(self.now) {
+            request.retries.pass_over();
+            request.tried.push(server);
+            if let Some(rights) = rights {
+                self.release(server, rights);
+            }
+            return self.next(id, request);
+        }
+        request.was_refused = false;
         if let Last::Answer(attempt) = std::mem::replace(&mut request.last, Last::None) {
             self.close(attempt);
         }
@@ -129,16 +148,135 @@ impl Sim {
         self.requests[id as usize] = Some(request);
     }
 
+    fn pause_for_return(&self, request: &mut Request) -> Option<Duration> {
+        let asked = (0..self.endpoints.len()).filter(|index| self.may_be_asked(*index));
+        let outage = asked
+            .filter_map(|index| self.endpoints[index].last_response.refusing_since())
+            .max();
+        let outage = outage.filter(|_| request.was_refused && self.settings.has(Rule::Wait))?;
+        let left = request.deadline.since(self.now);
+        request.retries.wait_for_return(outage, Some(left), self.now)
+    }
+
+    /// Gives back the rights of a probe that is not sent.
+    fn release(&mut self, server: usize, rights: Rights) {
+        let endpoint = &self.endpoints[server];
+        if let Some(Trial { ticket, .. }) = rights.ejection {
+            endpoint.exile.borrow_mut().released(ticket);
+        }
+        if let (Some(held), Some(watched)) = (rights.breaker, &endpoint.breaker) {
+            watched.borrow_mut().drop(held, self.now);
+        }
+    }
+
+    fn has_other(&self, request: &Request, server: usize) -> bool {
+        let reach = match self.settings.panic.asks_all() {
+            true => Preference::Unhealthy,
+            false => Preference::InService,
+        };
+        self.endpoints.iter().enumerate().any(|(index, endpoint)| {
+            let group = Preference::of(endpoint.arbiter.availability(), &endpoint.last_response);
+            index != server && !request.tried.contains(&index) && group.is_some_and(|group| group <= reach)
+        })
+    }
+
+    /// Reports an attempt that is overdue, and sends its request elsewhere once the endpoint is known to hang.
+    pub(super) fn look(&mut self, id: u32, number: u16) {
+        let Some(mut request) = self.take(id) else { return };
+        let Some(place) = request.attempts.iter().position(|a| a.number == number) else {
+            self.requests[id as usize] = Some(request);
+            return;
+        };
+        let attempt = &mut request.attempts[place];
+        let server = attempt.server;
+        let quiet = self
+            .now
+            .since(attempt.started.plus(attempt.rtt.unwrap_or_default()));
+        if !attempt.is_overdue && quiet >= self.patience() {
+            self.overdue(attempt);
+        }
+        let has_other =
+            (0..self.endpoints.len()).any(|other| other != server && !self.out().contains(&other));
+        if attempt.is_overdue
+            && self.endpoints[server].ejection.is_silent(self.now)
+            && !request.forwarded
+            && request.retries.may_move()
+            && has_other
+        {
+            return self.failed(id, request, place, Ending::Silent, Exposure::Maybe, "silent");
+        }
+        let pause = blame::next_look(self.now.since(request.arrived));
+        self.schedule(pause, Event::Look { request: id, number });
+        self.requests[id as usize] = Some(request);
+    }
+
+    fn patience(&self) -> Duration {
+        let mut usual: Vec<f32> = self
+            .endpoints
+            .iter()
+            .filter(|endpoint| endpoint.arbiter.availability().is_available())
+            .filter_map(|endpoint| endpoint.load.estimate(self.now, f32::INFINITY))
+            .collect();
+        usual.sort_unstable_by(f32::total_cmp);
+        blame::patience(
+            usual
+                .get(usual.len().saturating_sub(1) / 2)
+                .copied()
+                .map(Duration::from_secs_f32),
+        )
+    }
+
+    fn overdue(&mut self, attempt: &mut Attempt) {
+        let Some(settings) = self.settings.outlier.filter(|_| self.settings.has(Rule::Silence)) else {
+            return;
+        };
+        attempt.is_overdue = true;
+        let (server, now) = (attempt.server, self.now);
+        let endpoint = &self.endpoints[server];
+        if let Some(trial) = attempt.rights.ejection.take() {
+            self.judge(
+                server,
+                trial,
+                AttemptOutcome::Failure(Origin::Local),
+                EjectionCause::Silence,
+            );
+        } else if !endpoint
+            .arbiter
+            .availability()
+            .is_down_by(OpinionSource::Ejection)
+            && (endpoint.stats).not_served(&settings, Trouble::Silence, attempt.choice, attempt.started, now)
+        {
+            self.judge_suspect(server);
+        }
+    }
+
+    /// Ending of an attempt whose server has refused the connection, as this proxy or the server's sidecar saw it.
+    fn refusal(&self, server: usize) -> (Ending, FailureStage) {
+        if !self.settings.sidecars {
+            return (Ending::ConnectFailed, FailureStage::ConnectFailed);
+        }
+        if !self.settings.has(Rule::Sidecar) {
+            return (Ending::RefusedFurtherOn, FailureStage::Gateway);
+        }
+        let reason = match self.servers[server].unchanged_for(self.now) < Duration::from_secs(2) {
+            true => Reason::ConnectFailed,
+            false => Reason::BreakerOpen,
+        };
+        let was_refusing = self.endpoints[server].last_response.reachability() != Reachability::Accepts;
+        match blame::reported(reason, was_refusing) {
+            Ending::ConnectFailed => (Ending::ConnectFailed, FailureStage::RefusedBehind),
+            ending => (ending, FailureStage::Gateway),
+        }
+    }
+
     fn may_be_asked(&self, index: usize) -> bool {
         !panic::is_taken_out(self.endpoints[index].arbiter.availability())
     }
 
-    fn pick(&mut self, request: &Request, may_probe: bool, is_needed: bool) -> Result<Chosen, NoPick> {
-        let wish = AttemptNeeds {
-            hash: Some(request.order.key),
-            may_probe,
-            is_needed,
-        };
+    fn pick(&mut self, request: &Request, wish: AttemptNeeds) -> Result<Chosen, NoPick> {
+        // Where a key decides, an endpoint waits for a request of its own.
+        let may_probe = wish.probing != Probing::Never && !self.settings.policy.is_hashing();
+        let is_needed = wish.reach > Preference::InService;
         let mut rng = self.rng.split();
         let due = self.due(request);
         let view = View {
@@ -227,7 +365,15 @@ impl Sim {
             sent: false,
             first,
             has_failed_before: request.retries.has_failed_before(),
+            choice: match self.settings.policy.is_hashing() {
+                true => Choice::Key(request.order.key as u32),
+                false => Choice::Balanced,
+            },
+            is_overdue: false,
         });
+        self.sent[server] += 1;
+        let pause = blame::next_look(self.now.since(request.arrived));
+        self.schedule(pause, Event::Look { request: id, number });
         if first {
             *self.homes.entry((request.order.key, server)).or_default() += 1;
         }
@@ -281,20 +427,15 @@ impl Sim {
             Step::Seen => {
                 request.attempts[place].sent = true;
                 request.seen += 1;
+                self.repeated += u32::from(request.seen == 2);
                 let once = request.order.repeatable || request.seen == 1;
                 assert!(once, "a request that must not be repeated is seen once");
             }
             Step::Head { status, wait } => return self.head(id, request, place, status, wait),
             Step::Refused => {
-                request.attempts[place].kind = FailureStage::ConnectFailed;
-                return self.failed(
-                    id,
-                    request,
-                    place,
-                    Ending::ConnectFailed,
-                    Exposure::Nothing,
-                    "connect",
-                );
+                let (ending, kind) = self.refusal(server);
+                request.attempts[place].kind = kind;
+                return self.failed(id, request, place, ending, Exposure::Nothing, "connect");
             }
             Step::Stale { sent } => {
                 let exposure = if sent { Exposure::Maybe } else { Exposure::Stale };
@@ -314,12 +455,21 @@ impl Sim {
                 return self.failed(id, request, place, Ending::BrokeBeforeHead, maybe, "reset");
             }
             Step::End => {
+                if !request.forwarded {
+                    request.status = 200;
+                }
                 let attempt = request.attempts.swap_remove(place);
                 self.close(attempt);
                 let how = if request.status < 400 { "ok" } else { "status" };
                 return self.end(id, request, how);
             }
+            Step::Cut if !request.forwarded => {
+                return self.failed(id, request, place, Ending::BrokeBeforeHead, maybe, "reset");
+            }
             Step::Cut => {
+                if request.attempts[place].rights.ejection.is_some() {
+                    self.endpoints[server].ejection.end_trials();
+                }
                 let mut attempt = request.attempts.swap_remove(place);
                 attempt.outcome = said_by(Ending::BrokeOff);
                 self.close(attempt);
@@ -350,9 +500,28 @@ impl Sim {
         if attempt.first && status < 400 {
             self.hedge.answered(took, self.now);
         }
-        let server = attempt.server;
+        let (server, is_probe) = (attempt.server, attempt.rights.ejection.is_some());
+        self.endpoints[server]
+            .last_response
+            .record(attempt.outcome.unwrap_or(AttemptOutcome::Ignored), self.now);
         self.compare(&mut request, server, well);
-        if let Some(trigger) = request.retries.retryable_answer(status, None) {
+        let has_other = self.has_other(&request, server);
+        if is_probe && well && has_other && request.attempts.len() == 1 && request.retries.may_move() {
+            // The body of a probe is read before it is passed on.
+            request.was_read_ahead = true;
+            self.requests[id as usize] = Some(request);
+            return;
+        }
+        let has_record = |index: usize| {
+            let settings = self.settings.outlier.as_ref();
+            settings.is_some_and(|settings| self.endpoints[index].stats.has_record(settings, self.now))
+        };
+        let is_suspect = status >= 500
+            && request.retries.retries_suspects()
+            && has_record(server)
+            && (0..self.endpoints.len()).any(|other| !has_record(other) && !self.out().contains(&other));
+        let of_probe = ((is_probe || is_suspect) && !well && has_other).then_some(RetryTrigger::Status);
+        if let Some(trigger) = request.retries.retryable_answer(status, None).or(of_probe) {
             if request.attempts.len() > 1 {
                 // The other one may do better.
                 let attempt = request.attempts.swap_remove(place);
@@ -361,7 +530,8 @@ impl Sim {
                 self.requests[id as usize] = Some(request);
                 return;
             }
-            let pushback = hint.map(Pushback::After);
+            let binds_only_here = (status == 503 || is_probe) && self.settings.has(Rule::WaitBindsOne);
+            let pushback = hint.map(|wait| (Pushback::After(wait), binds_only_here));
             if let Some(pause) = self.decide(id, &mut request, server, Exposure::Maybe, trigger, pushback) {
                 let attempt = request.attempts.swap_remove(place);
                 request.last = Last::Answer(attempt);
@@ -417,7 +587,7 @@ impl Sim {
         how: &'static str,
     ) {
         let mut attempt = request.attempts.swap_remove(place);
-        let server = attempt.server;
+        let (server, began) = (attempt.server, attempt.started);
         self.compare(&mut request, server, false);
         // A client that gives hardly any time says nothing about who did not answer in it.
         let has_short_deadline = request.hurried && ending == Ending::AttemptTimedOut;
@@ -432,8 +602,17 @@ impl Sim {
             self.requests[id as usize] = Some(request);
             return;
         }
-        let pause = RetryTrigger::of(ending)
-            .and_then(|trigger| self.decide(id, &mut request, server, exposure, trigger, None));
+        request.was_refused = ending == Ending::ConnectFailed;
+        let trigger = match ending {
+            // A sidecar has turned the request away.
+            Ending::AnsweredFailure => Some(RetryTrigger::Refused),
+            _ => RetryTrigger::of(ending),
+        };
+        request.is_crash = ending == Ending::BrokeBeforeHead
+            && self.endpoints[server].last_response.broke(began, self.now)
+            && self.settings.has(Rule::Crash);
+        let pause =
+            trigger.and_then(|trigger| self.decide(id, &mut request, server, exposure, trigger, None));
         match pause {
             Some(pause) => {
                 request.last = Last::Failure(how);
@@ -469,24 +648,30 @@ impl Sim {
         endpoint: usize,
         exposure: Exposure,
         trigger: RetryTrigger,
-        pushback: Option<Pushback>,
+        pushback: Option<(Pushback, bool)>,
     ) -> Option<Duration> {
         let end = AttemptResult {
             endpoint,
             exposure,
             trigger,
-            pushback,
+            pushback: pushback.map(|(pushback, _)| pushback),
+            binds_only_here: pushback.is_some_and(|(_, binds_only_here)| binds_only_here),
+            has_other: self.has_other(request, endpoint),
             is_replayable: true,
             left: Some(request.deadline.since(self.now)),
         };
         let active = self.endpoints.iter().map(|endpoint| endpoint.active).sum();
         let held_budget = request.retries.holds_budget();
         let (now, budget, settings) = (self.now, &mut self.budget, &self.settings.budget);
+        let is_crash = std::mem::take(&mut request.is_crash);
         let pay = || {
             let (Some((budget, ledger)), Some(settings)) = (budget, settings) else {
                 return Ok(None);
             };
             ledger.in_flight -= u32::from(held_budget);
+            if is_crash {
+                return Ok(None);
+            }
             let spent = budget.spend(settings, active, now)?;
             ledger.granted(now);
             Ok(Some(spent))
@@ -580,7 +765,13 @@ impl Sim {
 
     pub(super) fn leave(&mut self, id: u32) {
         let Some(mut request) = self.take(id) else { return };
-        for attempt in std::mem::take(&mut request.attempts) {
+        for mut attempt in std::mem::take(&mut request.attempts) {
+            let waited = self.now.since(attempt.started);
+            if attempt.is_overdue {
+                attempt.outcome = None;
+            } else if attempt.rtt.is_none() && waited >= self.patience() / 2 {
+                self.overdue(&mut attempt);
+            }
             self.close(attempt);
         }
         if let Last::Answer(attempt) = std::mem::replace(&mut request.last, Last::None) {
@@ -606,7 +797,7 @@ impl Sim {
             );
             let first = request.attempts[0].server;
             request.tried.push(first);
-            let picked = self.pick(&request, false, false);
+            let picked = self.pick(&request, AttemptNeeds::of_copy(Some(request.order.key)));
             request.tried.pop();
             if let Ok((server, rights, role)) = picked {
                 self.stats.hedges += 1;
@@ -627,11 +818,24 @@ impl Sim {
         assert!(request.attempts.is_empty(), "no attempt outlives its request");
         self.alive -= 1;
         let success = matches!(how, "ok" | "left");
+        if request.order.repeatable && how != "ok" {
+            self.lost.push((request.arrived, how));
+        }
         self.stats.failed += u64::from(!success);
         self.stats.unserved += u64::from(matches!(how, "connect" | "no_endpoint" | "all_tried"));
         if let (Some(held), Some(breaker)) = (request.permit.take(), &mut self.breaker) {
             let outcome = match how {
                 "ok" => AttemptOutcome::Success,
+                // Without a failure rate the breaker judges the head.
+                "cut"
+                    if self
+                        .settings
+                        .route_breaker
+                        .as_ref()
+                        .is_some_and(|b| b.failure_rate.is_none()) =>
+                {
+                    AttemptOutcome::Success
+                }
                 "status" if request.status >= 500 => AttemptOutcome::Failure(Origin::Remote),
                 "status" => AttemptOutcome::Pushback(None),
                 "timeout" if request.hurried => AttemptOutcome::Ignored,
@@ -661,6 +865,8 @@ impl Sim {
             kind,
             rtt,
             has_failed_before,
+            choice,
+            is_overdue,
             ..
         } = attempt;
         let now = self.now;
@@ -675,16 +881,14 @@ impl Sim {
             Some(outcome) => endpoint
                 .load
                 .finish(rtt.unwrap_or_else(|| now.since(started)), outcome, now),
+            None if rtt.is_none() && outcome.is_none() => endpoint.load.end_at_least(now.since(started), now),
             None => endpoint.load.end_ignored(),
         }
         endpoint.active -= 1;
         assert_eq!(endpoint.active, endpoint.load.in_flight(), "loads are exact");
         let verdict = outcome.unwrap_or(AttemptOutcome::Ignored);
         endpoint.last_response.record(verdict, now);
-        if kind == FailureStage::ConnectFailed {
-            endpoint.last_response.unconnected(kind, now);
-            endpoint.refused = Some(now);
-        }
+        endpoint.last_response.unconnected(kind, now);
         let Rights { ejection, breaker } = rights;
         if let (Some(held), Some(watched)) = (breaker, &endpoint.breaker) {
             let mut watched = watched.borrow_mut();
@@ -694,24 +898,31 @@ impl Sim {
             }
         }
         self.sync_breaker(server);
+        let attempted = Attempted {
+            outcome: match verdict {
+                AttemptOutcome::Success if is_overdue => AttemptOutcome::Slow,
+                _ if said.is_none() && !self.settings.has(Rule::SameSeconds) => AttemptOutcome::Ignored,
+                verdict => verdict,
+            },
+            kind,
+            began: started,
+            took: rtt.unwrap_or_default(),
+            choice,
+            has_failed_before,
+        };
         match ejection {
-            Some(Trial { probe, ticket, .. }) if said.is_none() => {
-                drop(probe);
-                self.endpoints[server].exile.borrow_mut().released(ticket);
+            Some(trial) if kind.is_unconnected() => {
+                self.judge(server, trial, verdict, EjectionCause::Connections)
             }
-            Some(trial) => self.judge(server, trial, verdict, kind),
-            None => self.count(server, started, said.unwrap_or(AttemptOutcome::Ignored), kind),
+            Some(trial) => self.judge(server, trial, verdict, EjectionCause::Answers),
+            None => self.count(server, &attempted),
         }
     }
 
-    fn judge(&mut self, server: usize, trial: Trial, outcome: AttemptOutcome, kind: FailureStage) {
+    fn judge(&mut self, server: usize, trial: Trial, outcome: AttemptOutcome, cause: EjectionCause) {
         let Trial { probe, epoch, ticket } = trial;
         let Some(settings) = &self.settings.outlier else {
             return;
-        };
-        let cause = match kind.is_unconnected() {
-            true => EjectionCause::Connections,
-            false => EjectionCause::Answers,
         };
         let conclusion = probe.judge(&settings.ejection, outcome, cause, self.now, &mut self.rng);
         let endpoint = &self.endpoints[server];
@@ -719,6 +930,12 @@ impl Sim {
             .exile
             .borrow_mut()
             .judged(epoch, ticket, conclusion, outcome, self.now);
+        if !endpoint.ejection.awaits_test_connect(self.now) {
+            endpoint
+                .exile
+                .borrow_mut()
+                .put_off(endpoint.ejection.view(self.now).until);
+        }
         let name = match conclusion {
             Conclusion::Returned => {
                 endpoint.stats.clear(self.now);
@@ -735,7 +952,7 @@ impl Sim {
         self.sync_ejection(server);
     }
 
-    fn count(&mut self, server: usize, began: Moment, outcome: AttemptOutcome, kind: FailureStage) {
+    fn count(&mut self, server: usize, attempted: &Attempted) {
         let Some(settings) = &self.settings.outlier else {
             return;
         };
@@ -746,9 +963,13 @@ impl Sim {
             .availability()
             .is_down_by(OpinionSource::Ejection)
         {
+            let went_well = matches!(attempted.outcome, AttemptOutcome::Success | AttemptOutcome::Slow);
+            if went_well && endpoint.ejection.responded_late(self.now) {
+                endpoint.exile.borrow_mut().invited(self.now);
+            }
             return;
         }
-        if endpoint.stats.record(settings, outcome, kind, began, self.now) {
+        if endpoint.stats.observe(settings, attempted, self.now) {
             self.judge_suspect(server);
         }
     }

@@ -1,20 +1,16 @@
 //! The invariants that take the whole cluster.
 
-use std::time::Duration;
-
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::ejection::EjectionStatus;
 use bellwether_core::limit::RequestClass;
+use bellwether_core::outlier::OutlierEvidence;
 use bellwether_core::pick::{NoPick, PickReason, PickedMember};
 use bellwether_core::retry::RetryVeto;
 use bellwether_core::{Mode, Moment, panic};
 
 use super::{IDLE, Request, Rights, Sim};
 use crate::invariants::{TICK, most_out};
-
-/// Time for which an endpoint that refused a connection is no last resort.
-const REFUSES: Duration = Duration::from_millis(250);
 
 /// Picks that may probe until one that is due must have been probed, whoever else is. The chance that seven others come
 /// first each time is below 10^-11.
@@ -94,14 +90,9 @@ impl Sim {
         let available = |index: &usize| self.endpoints[*index].arbiter.availability().is_available();
         let untried = |index: &usize| !request.tried.contains(index);
         let serving = asked.iter().filter(|index| available(index)).count();
-        let refuses = |index: &usize| {
-            let refused = self.endpoints[*index].refused;
-            refused.is_some_and(|at| self.now.since(at) < REFUSES)
-        };
         match picked {
             Ok(PickedMember {
                 role: PickReason::Panic,
-                index,
                 ..
             }) => {
                 let share = settings.threshold * asked.len() as f64;
@@ -113,20 +104,16 @@ impl Sim {
                     is_panic || nobody_else,
                     "who is out is asked only when hardly anybody is left"
                 );
-                assert!(
-                    available(index) || !refuses(index),
-                    "who refuses is not asked for want of others"
-                );
                 assert_eq!(settings.to, panic::To::All, "the prohibition holds");
             }
             Err(NoPick::NoneAvailable) => {
                 assert_eq!(serving, 0, "who is in service is found");
-                let nobody = settings.to == panic::To::Reject || asked.iter().all(refuses);
+                let nobody = settings.to == panic::To::Reject || !is_needed || asked.is_empty();
                 assert!(nobody, "nobody is refused while somebody could be asked");
             }
             Err(NoPick::AllTried) => {
                 let last_resort = is_needed && settings.to == panic::To::All;
-                let could = |index: &&usize| available(index) || (last_resort && !refuses(index));
+                let could = |index: &&usize| available(index) || last_resort;
                 let left = asked.iter().filter(|index| untried(index)).find(could);
                 assert!(left.is_none(), "somebody was not tried: {left:?}");
             }
@@ -135,22 +122,29 @@ impl Sim {
     }
 
     /// One more is about to be out.
-    pub(super) fn mind_ejection(&self, server: usize, compared: &[usize]) {
+    pub(super) fn mind_ejection(&self, server: usize, compared: &[usize], finding: &OutlierEvidence) {
         let Some(settings) = &self.settings.outlier else {
             return;
         };
         assert_eq!(settings.mode, Mode::Enforce, "who observes ejects nobody");
         assert!(!self.score.suspends(), "an unwell proxy ejects nobody");
-        let group = self.endpoints[server].priority;
-        let of_group = || {
-            compared
-                .iter()
-                .filter(move |index| self.endpoints[**index].priority == group)
-        };
+        let of_group = || compared.iter();
         let out = of_group()
             .filter(|index| **index != server && self.endpoints[**index].exile.borrow().until.is_some())
             .count();
-        let most = most_out(of_group().count(), settings.max_ejection_percent);
+        let works_in_part = matches!(
+            finding,
+            OutlierEvidence::FailureRate { .. }
+                | OutlierEvidence::Relative { .. }
+                | OutlierEvidence::Surge { .. }
+                | OutlierEvidence::PartlyUnserved { .. }
+        );
+        let share = if settings.is_cap_strict || works_in_part {
+            settings.max_ejection_percent
+        } else {
+            1.0
+        };
+        let most = most_out(of_group().count(), share);
         assert!(
             out < most,
             "no more are ejected than may be: {out} are out, {most} may"
@@ -238,6 +232,7 @@ impl Sim {
         let allowed = match how {
             // Bytes had reached the client.
             "cut" => true,
+            _ if request.was_read_ahead => true,
             _ if matches!(request.veto, Some(RetryVeto::Budget | RetryVeto::InFlightCap)) => true,
             // An application's own failure, which the settings do not repeat; or pushback.
             "status" if request.status == 500 => !self.settings.retry.on.server_error,

@@ -1,0 +1,460 @@
+//! While one endpoint works, a request that may be repeated succeeds, directly and behind sidecars.
+//!
+//! The simulator has the statistics (`core/tests/simulation/promise.rs`); these tests show that the proxy is wired alike.
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::io::AsyncWriteExt;
+
+use crate::support::client::{Client, ask, get};
+use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::upstream::{Peer, Upstream};
+use crate::support::{eventually, eventually_async};
+
+const IN_TURN: &str = "    load_balancing: round_robin\n";
+
+/// State of an [`Application`].
+#[derive(Clone, Copy)]
+enum State {
+    Well,
+    Unavailable,
+    Maintenance,
+    Failing,
+    Hanging,
+    Truncating,
+}
+
+/// A server whose state can be changed. `/poll` never responds, `/widget` always fails, `/quota` always gets 429.
+struct Application {
+    upstream: Upstream,
+    state: Arc<AtomicU8>,
+}
+
+impl Application {
+    fn new(name: &'static str, state: State) -> Self {
+        let state = Arc::new(AtomicU8::new(state as u8));
+        let shared = Arc::clone(&state);
+        let upstream = Upstream::each(move |peer| serve(peer, name, Arc::clone(&shared)));
+        Self { upstream, state }
+    }
+
+    fn set(&self, state: State) {
+        self.state.store(state as u8, Ordering::SeqCst);
+    }
+
+    fn address(&self) -> SocketAddr {
+        self.upstream.address()
+    }
+
+    fn got(&self, target: &str) -> usize {
+        let received = self.upstream.received();
+        received.iter().filter(|request| request.target == target).count()
+    }
+}
+
+async fn serve(mut peer: Peer, name: &'static str, state: Arc<AtomicU8>) -> std::io::Result<()> {
+    while let Some(request) = peer.request().await? {
+        let is = |wanted: State| state.load(Ordering::SeqCst) == wanted as u8;
+        let (status, fields) = match &*request.target {
+            "/poll" => return std::future::pending().await,
+            _ if is(State::Hanging) => return std::future::pending().await,
+            _ if is(State::Truncating) => {
+                return peer.send(b"HTTP/1.1 200 x\r\ncontent-length: 9\r\n\r\nx").await;
+            }
+            "/widget" => (503, ""),
+            "/quota" => (429, "retry-after: 60\r\n"),
+            _ if is(State::Unavailable) => (503, ""),
+            _ if is(State::Maintenance) => (503, "retry-after: 30\r\n"),
+            _ if is(State::Failing) => (500, ""),
+            _ => (200, ""),
+        };
+        peer.answer(&request, status, fields, name.as_bytes()).await?;
+    }
+    Ok(())
+}
+
+async fn ejections(proxy: &Proxy) -> f64 {
+    let metrics = proxy.metrics().await;
+    metrics.sum("bellwether_ejections_total", &[("enforced", "true")])
+}
+
+async fn is_out(proxy: &Proxy, address: SocketAddr) -> bool {
+    let answer = proxy.admin_get("/api/v1/clusters/app/endpoints").await;
+    let endpoints = answer.json()["endpoints"].take();
+    let mut all = endpoints.as_array().into_iter().flatten();
+    all.find(|endpoint| endpoint["address"] == address.to_string())
+        .expect("a member")["state"]
+        != "available"
+}
+
+/// Sends GETs, all of which must succeed, until an endpoint is out or back.
+async fn all_succeed_until(proxy: &Proxy, address: SocketAddr, wanted_out: bool) {
+    eventually_async("the state of the endpoint", || async {
+        for _ in 0..4 {
+            assert_eq!(get(proxy.web(), "/").await.status, 200);
+        }
+        is_out(proxy, address).await == wanted_out
+    })
+    .await;
+}
+
+/// Starts a server on an address that has refused connections so far.
+fn start_at(address: SocketAddr) -> Upstream {
+    let socket = TcpListener::bind(address).expect("the reserved port");
+    Upstream::on(socket, |peer| serve(peer, "back", Arc::default()))
+}
+
+/// An address that refuses connections, and can be bound again for as long as the value lives.
+async fn stopped() -> Upstream {
+    let upstream = Upstream::answers(200, "");
+    upstream.stop();
+    upstream.stopped().await;
+    upstream
+}
+
+async fn has_been_refused(proxy: &Proxy) {
+    eventually_async("a refused connection", || async {
+        let metrics = proxy.metrics().await;
+        metrics.sum("bellwether_upstream_failures_total", &[]) > 0.0
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_standby_takes_over_from_a_failing_primary_and_gives_back() {
+    for state in [State::Unavailable, State::Maintenance] {
+        let primary = Application::new("primary", state);
+        let standby = Application::new("standby", State::Well);
+        let config = to(&[primary.address(), standby.address()]).replace(
+            &standby.address().to_string(),
+            &format!("{{ address: \"{}\", priority: 1 }}", standby.address()),
+        );
+        let proxy = proxy(&config).await;
+        all_succeed_until(&proxy, primary.address(), true).await;
+        primary.set(State::Well);
+        all_succeed_until(&proxy, primary.address(), false).await;
+        assert_eq!(get(proxy.web(), "/").await.text(), "primary");
+    }
+}
+
+#[tokio::test]
+async fn trials_of_an_ejected_endpoint_cost_no_request_and_repeat_no_success() {
+    let (good, bad) = (
+        Application::new("good", State::Well),
+        Application::new("bad", State::Unavailable),
+    );
+    let proxy = proxy(&with("", IN_TURN, &[good.address(), bad.address()])).await;
+    all_succeed_until(&proxy, bad.address(), true).await;
+    // Neither of these is retried otherwise.
+    for state in [State::Failing, State::Truncating] {
+        bad.set(state);
+        let before = bad.got("/");
+        eventually_async("a trial", || async {
+            assert_eq!(get(proxy.web(), "/").await.text(), "good");
+            bad.got("/") > before
+        })
+        .await;
+    }
+    bad.set(State::Well);
+    let mut sent = 0;
+    while is_out(&proxy, bad.address()).await {
+        assert_eq!(get(proxy.web(), "/once").await.status, 200);
+        sent += 1;
+    }
+    assert_eq!(good.got("/once") + bad.got("/once"), sent);
+}
+
+#[tokio::test]
+async fn a_500_is_retried_once_its_endpoint_does_worse_than_another() {
+    for (route, lost) in [("", 1), ("    retry: { retry_on: [gateway_error] }\n", 4)] {
+        let (good, bad) = (
+            Application::new("good", State::Well),
+            Application::new("bad", State::Failing),
+        );
+        let proxy = proxy(&with(route, IN_TURN, &[good.address(), bad.address()])).await;
+        let mut failed = 0;
+        while bad.got("/") < 4 {
+            failed += usize::from(get(proxy.web(), "/").await.status == 500);
+        }
+        assert_eq!(failed, lost, "{route}");
+    }
+}
+
+#[tokio::test]
+async fn requests_at_an_endpoint_that_hangs_are_served_by_another() {
+    for policy in ["peak_ewma", "round_robin", "least_request"] {
+        let (good, bad) = (
+            Application::new("good", State::Well),
+            Application::new("bad", State::Hanging),
+        );
+        let cluster = format!("    load_balancing: {policy}\n");
+        let proxy = proxy(&with("", &cluster, &[good.address(), bad.address()])).await;
+        let mut requests = Vec::new();
+        // Peak EWMA finds an endpoint by chance.
+        while !is_out(&proxy, bad.address()).await {
+            requests.push(tokio::spawn(get(proxy.web(), "/")));
+            assert!(requests.len() < 1_000, "{policy}: it is never ejected");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        for answer in join_all(requests).await {
+            assert_eq!(answer.expect("it ends").text(), "good", "{policy}");
+        }
+        let found = proxy
+            .metrics()
+            .await
+            .sum("bellwether_ejections_total", &[("detector", "silence")]);
+        assert!(found >= 1.0, "{policy}");
+    }
+}
+
+#[tokio::test]
+async fn long_polls_and_one_clients_429_eject_nobody() {
+    let (one, other) = (
+        Application::new("a", State::Well),
+        Application::new("b", State::Well),
+    );
+    let proxy = proxy(&with("", IN_TURN, &[one.address(), other.address()])).await;
+    let mut polls = Vec::new();
+    for _ in 0..12 {
+        let mut poll = Client::connect(proxy.web()).await;
+        poll.send("GET /poll HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        polls.push(poll);
+        assert_eq!(get(proxy.web(), "/quota").await.status, 429);
+        for _ in 0..5 {
+            assert_eq!(get(proxy.web(), "/").await.status, 200);
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+    assert_eq!(ejections(&proxy).await, 0.0);
+    assert_eq!(one.got("/poll") + other.got("/poll"), 12);
+}
+
+#[tokio::test]
+async fn a_write_waits_for_the_only_endpoint_to_restart() {
+    let away = stopped().await;
+    let proxy = proxy(&to(&[away.address()])).await;
+    let write = tokio::spawn(ask(proxy.web(), "POST", "/", "", b"once"));
+    has_been_refused(&proxy).await;
+    let back = start_at(away.address());
+    assert_eq!(write.await.expect("it ends").status, 200);
+    assert_eq!(back.only().body, b"once");
+}
+
+#[tokio::test]
+async fn a_connection_waits_for_the_only_endpoint_to_restart() {
+    let away = stopped().await;
+    let config = format!(
+        "listeners:\n  web: {{ address: 127.0.0.1:0, tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [\"{}\"] }}\n",
+        away.address()
+    );
+    let proxy = proxy(&config).await;
+    let mut stream = tokio::net::TcpStream::connect(proxy.web())
+        .await
+        .expect("it listens");
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+        .await
+        .expect("it is open");
+    has_been_refused(&proxy).await;
+    let back = start_at(away.address());
+    eventually("the request", || back.requests() == 1).await;
+}
+
+#[tokio::test]
+async fn in_a_longer_outage_requests_do_not_wait() {
+    let away = Upstream::refuses();
+    let proxy = proxy(&to(&[away.address()])).await;
+    for target in ["/first", "/second"] {
+        let answer = ask(proxy.web(), "POST", target, "", b"x").await;
+        answer.is_refusal(503, "connect_failed");
+        assert_eq!(answer.fields.get("x-bellwether-outcome"), Some("not-executed"));
+    }
+    assert!(proxy.logged(|line| line["path"] == "/first").await["attempts"].as_u64() > Some(1));
+    assert_eq!(
+        proxy.logged(|line| line["path"] == "/second").await["attempts"],
+        1
+    );
+}
+
+#[tokio::test]
+async fn the_requests_in_flight_at_a_crash_are_retried_without_a_budget() {
+    let (good, bad) = (
+        Application::new("good", State::Well),
+        Application::new("bad", State::Hanging),
+    );
+    let cluster = format!("{IN_TURN}    outlier_detection: off\n");
+    let proxy = proxy(&with("", &cluster, &[good.address(), bad.address()])).await;
+    let requests: Vec<_> = (0..160).map(|_| tokio::spawn(get(proxy.web(), "/"))).collect();
+    eventually("all have arrived", || good.got("/") + bad.got("/") == 160).await;
+    bad.upstream.stop();
+    for answer in join_all(requests).await {
+        assert_eq!(answer.expect("it ends").text(), "good");
+    }
+}
+
+/// A sidecar with the defaults, which trusts its caller.
+async fn sidecar(application: SocketAddr, route: &str) -> Proxy {
+    let listener = "{ address: 127.0.0.1:0, trusted_proxies: [127.0.0.1/32] }";
+    proxy(&with(route, "", &[application]).replacen("127.0.0.1:0", listener, 1)).await
+}
+
+#[tokio::test]
+async fn a_dead_application_behind_its_sidecar_costs_no_request_of_any_method() {
+    let (good, away) = (Application::new("good", State::Well), stopped().await);
+    let sidecars = [
+        sidecar(good.address(), "").await,
+        sidecar(away.address(), "").await,
+    ];
+    let caller = proxy(&with("", IN_TURN, &[sidecars[0].web(), sidecars[1].web()])).await;
+    for _ in 0..40 {
+        assert_eq!(ask(caller.web(), "POST", "/pay", "", b"x").await.status, 200);
+    }
+    assert_eq!(good.got("/pay"), 40);
+    all_succeed_until(&caller, sidecars[1].web(), true).await;
+    let line = sidecars[1].logged(|line| line["path"] == "/pay").await;
+    assert_eq!(line["attempts"], 1, "only the caller waits");
+    let _back = start_at(away.address());
+    all_succeed_until(&caller, sidecars[1].web(), false).await;
+}
+
+#[tokio::test]
+async fn a_sidecar_that_has_retried_its_only_application_leaves_others_to_its_caller() {
+    let (good, bad) = (
+        Application::new("good", State::Well),
+        Application::new("bad", State::Unavailable),
+    );
+    let sidecars = [
+        sidecar(good.address(), "").await,
+        sidecar(bad.address(), "").await,
+    ];
+    let caller = proxy(&with("", IN_TURN, &[sidecars[0].web(), sidecars[1].web()])).await;
+    all_succeed_until(&caller, sidecars[1].web(), true).await;
+}
+
+#[tokio::test]
+async fn a_write_that_broke_behind_a_sidecar_is_not_repeated() {
+    let (good, bad) = (Application::new("good", State::Well), Upstream::resets());
+    let sidecars = [
+        sidecar(good.address(), "").await,
+        sidecar(bad.address(), "").await,
+    ];
+    let caller = proxy(&with("", IN_TURN, &[sidecars[0].web(), sidecars[1].web()])).await;
+    let mut outcomes = Vec::new();
+    for _ in 0..2 {
+        let answer = ask(caller.web(), "POST", "/pay", "", b"x").await;
+        outcomes.extend(answer.fields.get("x-bellwether-outcome").map(str::to_owned));
+    }
+    assert_eq!((outcomes, good.got("/pay")), (vec!["unknown".to_owned()], 1));
+    for _ in 0..2 {
+        assert_eq!(get(caller.web(), "/").await.status, 200);
+    }
+}
+
+/// The last proxy knows only of its own attempt.
+#[tokio::test]
+async fn not_executed_from_behind_is_not_passed_on_after_an_attempt_that_may_have_been() {
+    let (bad, away) = (Upstream::resets(), Upstream::refuses());
+    let behind = sidecar(away.address(), "").await;
+    let config = with(
+        "    retry: { retry_on: [reset] }\n",
+        "",
+        &[bad.address(), behind.web()],
+    )
+    .replace(
+        &behind.web().to_string(),
+        &format!("{{ address: \"{}\", priority: 1 }}", behind.web()),
+    );
+    let caller = proxy(&config).await;
+    let answer = ask(caller.web(), "POST", "/", "idempotency-key: 1\r\n", b"x").await;
+    assert_eq!(answer.fields.get("x-bellwether-outcome"), Some("unknown"));
+}
+
+#[tokio::test]
+async fn a_sidecars_refusal_of_one_client_counts_against_nobody() {
+    let application = Application::new("good", State::Well);
+    let limited = sidecar(
+        application.address(),
+        "    rate_limit: { rate: 1/h, status: 503 }\n",
+    )
+    .await;
+    let free = sidecar(application.address(), "").await;
+    let caller = proxy(&with("", IN_TURN, &[limited.web(), free.web()])).await;
+    let mut refused = 0;
+    for _ in 0..40 {
+        refused += usize::from(get(caller.web(), "/").await.rejected() == Some("rate_limited"));
+    }
+    assert_eq!((refused, ejections(&caller).await), (19, 0.0));
+}
+
+#[tokio::test]
+async fn a_failing_page_moves_no_sticky_client_and_ejects_nobody() {
+    let (one, other) = (
+        Application::new("a", State::Well),
+        Application::new("b", State::Well),
+    );
+    let route = "    circuit_breaker: off\n";
+    let proxy = proxy(&with(
+        route,
+        "    sticky: true\n",
+        &[one.address(), other.address()],
+    ))
+    .await;
+    let first = get(proxy.web(), "/").await;
+    let cookie = first
+        .fields
+        .get("set-cookie")
+        .and_then(|line| line.split(';').next());
+    let cookie = format!("cookie: {}\r\n", cookie.expect("a cookie"));
+    for _ in 0..20 {
+        let answer = ask(proxy.web(), "GET", "/widget", &cookie, b"").await;
+        assert_eq!((answer.status, answer.fields.get("set-cookie")), (503, None));
+    }
+    assert_eq!(
+        ask(proxy.web(), "GET", "/", &cookie, b"").await.text(),
+        first.text()
+    );
+    assert_eq!(ejections(&proxy).await, 0.0);
+}
+
+#[tokio::test]
+async fn a_key_leaves_a_busy_endpoint_only_if_that_is_asked_for() {
+    for (more, endpoints_used) in [("", 1), (", hash_balance_factor: 125", 2)] {
+        let (one, other) = (
+            Application::new("a", State::Well),
+            Application::new("b", State::Well),
+        );
+        let cluster = format!("    load_balancing: {{ policy: ring_hash, hash_on: client_ip{more} }}\n");
+        let proxy = proxy(&with("", &cluster, &[one.address(), other.address()])).await;
+        let mut polls = Vec::new();
+        for count in 1..=6 {
+            let mut poll = Client::connect(proxy.web()).await;
+            poll.send("GET /poll HTTP/1.1\r\nhost: a\r\n\r\n").await;
+            polls.push(poll);
+            eventually("the poll", || one.got("/poll") + other.got("/poll") == count).await;
+        }
+        let used = [&one, &other]
+            .iter()
+            .filter(|application| application.got("/poll") > 0)
+            .count();
+        assert_eq!(used, endpoints_used, "{more}");
+    }
+}
+
+#[tokio::test]
+async fn heartbeats_catch_a_process_that_only_accepts_connections() {
+    let (good, frozen) = (
+        Application::new("good", State::Well),
+        Application::new("frozen", State::Well),
+    );
+    let cluster = "    heartbeat: { interval: 100ms, acceptable_pause: 500ms }\n";
+    let proxy = proxy(&with("", cluster, &[good.address(), frozen.address()])).await;
+    eventually("two probes", || frozen.got("/") >= 2).await;
+    frozen.set(State::Hanging);
+    eventually_async("it is out", || is_out(&proxy, frozen.address())).await;
+    frozen.set(State::Well);
+    eventually_async("it is back", || async { !is_out(&proxy, frozen.address()).await }).await;
+}
