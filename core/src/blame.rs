@@ -318,13 +318,16 @@ pub fn patience(usual: Option<Duration>) -> Duration {
 /// Time before which no attempt is overdue.
 pub const LEAST_PATIENCE: Duration = Duration::from_secs(1);
 
+/// Age at which a request first looks whether its endpoint has fallen silent.
+pub const FIRST_LOOK: Duration = Duration::from_millis(250);
+
 /// Time after which a request of this age looks again whether its endpoint has fallen silent. It grows, so that long polls
 /// cost little.
 #[must_use]
 #[inline]
 pub fn next_look(age: Duration) -> Duration {
     match age < LEAST_PATIENCE {
-        true => Duration::from_millis(250),
+        true => FIRST_LOOK,
         false => age / 4,
     }
 }

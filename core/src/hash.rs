@@ -9,7 +9,8 @@
 use crate::rng::scramble;
 
 /// The hash of a name.
-pub(crate) const fn of_key(key: &[u8]) -> u64 {
+#[must_use]
+pub const fn of_key(key: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325u64;
     let mut i = 0;
     while i < key.len() {

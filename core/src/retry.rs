@@ -353,6 +353,8 @@ pub struct RetryState<'p> {
     is_first: bool,
     /// The request tests a circuit breaker, so no endpoint gets it twice.
     is_probe: bool,
+    /// The request only reads, so that an attempt which was given up may still be executed at any later time.
+    is_safe: bool,
     /// Pauses in which the request has waited for an endpoint to return.
     pauses: u8,
     /// The endpoint that was reached last, and may be asked once more if the others refuse.
@@ -384,6 +386,7 @@ impl<'p> RetryState<'p> {
             is_repeatable,
             is_first: true,
             is_probe: false,
+            is_safe: false,
             pauses: 0,
             reached: None,
             retries: 0,
@@ -403,6 +406,13 @@ impl<'p> RetryState<'p> {
         self.is_repeatable = is_repeatable;
     }
 
+    /// Marks the request as one that only reads. An idempotent write is not enough: an endpoint that wakes up would execute it
+    /// after newer ones.
+    #[inline]
+    pub const fn set_safe(&mut self, is_safe: bool) {
+        self.is_safe = is_safe;
+    }
+
     /// Marks the request as the probe of a circuit breaker. Another endpoint may still serve it: the breaker must not stay
     /// open while one works.
     pub const fn set_probe(&mut self) {
@@ -413,7 +423,10 @@ impl<'p> RetryState<'p> {
     #[must_use]
     #[inline]
     pub fn may_move(&self) -> bool {
-        self.is_repeatable && self.retries_left() > 0 && self.policy.is_some_and(|policy| policy.on.reset)
+        self.is_safe
+            && self.is_repeatable
+            && self.retries_left() > 0
+            && self.policy.is_some_and(|policy| policy.on.reset)
     }
 
     /// Needs of the next attempt. The client should get a response even if a probe of an ejected endpoint fails, so probes
@@ -430,8 +443,18 @@ impl<'p> RetryState<'p> {
             Probing::Never
         };
         AttemptNeeds {
-            hash,
             probing,
+            ..self.needs_of_connection(hash)
+        }
+    }
+
+    /// The same for a connection of a TCP listener, whose client does not notice a failed probe.
+    #[must_use]
+    #[inline]
+    pub const fn needs_of_connection(&self, hash: Option<u64>) -> AttemptNeeds {
+        AttemptNeeds {
+            hash,
+            probing: Probing::WhenDue,
             reach: match self.next {
                 // A response is at hand, or an endpoint has just refused: both beat a wait for `connect_timeout`.
                 Some(RetryTrigger::Status | RetryTrigger::Grpc) => Preference::Refusing,
@@ -623,18 +646,7 @@ impl<'p> RetryState<'p> {
             return Err(Some(RetryVeto::BodyOverflow));
         }
         if end.exposure < Exposure::Maybe {
-            if policy.num_retries == 0 {
-                return Err(Some(RetryVeto::Attempts));
-            }
-            // A sidecar that turns requests away has too many of them, and the others may have too.
-            if end.exposure == Exposure::Nothing && end.trigger == RetryTrigger::Refused {
-                self.paid = None;
-                self.paid = pay()?;
-            }
-            self.unseen += 1;
-            let reached = self.reached.take().map(|index| index as usize);
-            let or_same = reached.filter(|index| *index != end.endpoint);
-            return Ok((Duration::ZERO, RetryTarget::Other { or_same }));
+            return self.allow_unseen(policy, end, pay);
         }
         if self.is_probe && !end.has_other {
             return Err(Some(RetryVeto::NoOtherEndpoint));
@@ -661,6 +673,27 @@ impl<'p> RetryState<'p> {
         let or_same = Some(end.endpoint).filter(|_| !goes_elsewhere && !self.is_probe);
         self.reached = or_same.and_then(|index| u32::try_from(index).ok());
         Ok((after, RetryTarget::Other { or_same }))
+    }
+
+    /// The same for a request that no service has seen.
+    fn allow_unseen(
+        &mut self,
+        policy: &RetryPolicy,
+        end: &AttemptResult,
+        pay: impl FnOnce() -> Result<Option<Spent>, RetryVeto>,
+    ) -> Result<(Duration, RetryTarget), Option<RetryVeto>> {
+        if policy.num_retries == 0 {
+            return Err(Some(RetryVeto::Attempts));
+        }
+        // A sidecar that turns requests away has too many of them, and the others may have too.
+        if end.exposure == Exposure::Nothing && end.trigger == RetryTrigger::Refused {
+            self.paid = None;
+            self.paid = pay()?;
+        }
+        self.unseen += 1;
+        let reached = self.reached.take().map(|index| index as usize);
+        let or_same = reached.filter(|index| *index != end.endpoint);
+        Ok((Duration::ZERO, RetryTarget::Other { or_same }))
     }
 
     /// The pause before the next retry: as long as the endpoint asked for, else none before the first and full jitter before

@@ -157,7 +157,7 @@ pub(super) fn serve(
         check::complain(&running.banner);
         check::complain(&greet(&running, &send));
         running.report_ready();
-        Ok(running.supervisor.run().await)
+        Ok(Box::pin(running.supervisor.run()).await)
     });
     runtime.shutdown_background();
     ended.map_or_else(|code| code, exit_code)

@@ -27,7 +27,6 @@ pub mod pool;
 pub mod probe;
 pub mod redis;
 pub mod remote;
-mod restart;
 mod seat;
 mod settings;
 mod state;
@@ -58,10 +57,9 @@ use smallvec::SmallVec;
 
 pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
 use self::group::Leadership;
-pub use self::restart::AwaitingReturn;
 pub use self::seat::{ClusterPlaces, ClusterSeat};
 pub use self::settings::{AdaptiveLimit, ClusterSettings, Protocol};
-pub use self::state::ClusterState;
+pub use self::state::{AwaitingReturn, ClusterState};
 use active_breaker::BreakerSpec;
 use bellwether_net::tls::ClientTls;
 use bellwether_telemetry::ClusterMetrics;
@@ -306,6 +304,18 @@ impl Cluster {
                 && !tried.contains(&index_of(other))
                 && is_among(among, other)
         })
+    }
+
+    /// Time at which the last of the refusing endpoints began to refuse; none if none does, or if no request may wait.
+    pub fn refusing_since(&self) -> Option<Moment> {
+        if self.settings.max_queue == 0 {
+            return None;
+        }
+        self.endpoints
+            .iter()
+            .filter(|endpoint| endpoint.weight > 0 && !panic::is_taken_out(endpoint.state.availability()))
+            .filter_map(|endpoint| endpoint.state.last_response.refusing_since())
+            .max()
     }
 
     /// Recomputes the lower bound of the slow-start factor from the share of endpoints in slow start, so that the others do not

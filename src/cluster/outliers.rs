@@ -239,6 +239,7 @@ impl Cluster {
         index: usize,
         probe: Option<Probe>,
         attempted: Attempted,
+        trouble: Trouble,
         event_cx: EventContext<'_>,
         rng: &mut Prng,
     ) {
@@ -257,8 +258,7 @@ impl Cluster {
                 rng,
             );
             self.conclude(index, conclusion, event_cx);
-        } else if endpoint.is_in_service()
-            && stats.not_served(settings, Trouble::Silence, choice, began, event_cx.now)
+        } else if endpoint.is_in_service() && stats.not_served(settings, trouble, choice, began, event_cx.now)
         {
             self.judge_suspect(index, event_cx, rng);
         }
@@ -455,6 +455,7 @@ impl Cluster {
                 stats: endpoint.stats.as_deref()?,
                 ejection: &endpoint.state.ejection,
                 available: endpoint.state.availability().but_for(OpinionSource::Ejection),
+                waiting: endpoint.state.load.waiting(),
                 recent: self
                     .settings
                     .outlier

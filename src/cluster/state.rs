@@ -9,6 +9,7 @@ use bellwether_core::breaker::BreakerPair;
 use bellwether_core::budget::{self, Budget};
 use bellwether_core::limit::Places;
 use bellwether_core::outlier::OutlierDetector;
+use bellwether_core::pages::QuickPages;
 use bellwether_core::panic::Panic;
 use bellwether_core::versioned::VersionedState;
 
@@ -33,11 +34,13 @@ pub struct ClusterState {
     /// True if any endpoint may be ejected.
     pub(super) any_out: AtomicBool,
     /// Number of requests that wait for an endpoint to accept connections again.
-    pub(super) awaiting_return: AtomicU32,
+    awaiting_return: AtomicU32,
     /// True if the breaker of any endpoint may refuse.
     pub(super) any_shut: AtomicBool,
     /// Time in nanoseconds at which an endpoint last joined or recovered.
     pub(super) alive: AtomicU64,
+    /// Pages that usually get a quick response.
+    pub pages: QuickPages,
     /// Circuit breakers that all routes to the cluster share.
     pub breakers: BreakerPair,
     pub(super) budgets: VersionedState<Budget>,
@@ -53,6 +56,14 @@ impl ClusterState {
     /// State of the group and its leader, if the cluster has ever had a group.
     pub fn known_group(&self) -> Option<&Arc<Group>> {
         self.group.get()
+    }
+
+    /// Takes a place among the requests that wait because every endpoint refuses connections; none if there are too many.
+    pub fn await_return(self: &Arc<Self>) -> Option<AwaitingReturn> {
+        // Ordering: Relaxed; a lone count.
+        let before = self.awaiting_return.fetch_add(1, Ordering::Relaxed);
+        let place = AwaitingReturn(Arc::clone(self));
+        (before < MOST_WAITING).then_some(place)
     }
 
     /// Queue of the requests that wait for a place.
@@ -91,6 +102,20 @@ impl ClusterState {
     /// Continues with the retry budget of the previous process.
     pub fn restore_budget(&self, budget: Budget) {
         self.budgets.put(budget);
+    }
+}
+
+/// Largest number of requests of one cluster that wait for an endpoint to return.
+const MOST_WAITING: u32 = 4096;
+
+/// Place of such a request; dropping it frees the place.
+#[derive(Debug)]
+pub struct AwaitingReturn(Arc<ClusterState>);
+
+impl Drop for AwaitingReturn {
+    fn drop(&mut self) {
+        // Ordering: Relaxed; a lone count.
+        self.0.awaiting_return.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

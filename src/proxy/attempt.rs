@@ -6,14 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bellwether_core::blame::{Ending, LEAST_PATIENCE};
-use bellwether_core::outlier::Choice;
+use bellwether_core::blame::{Ending, FIRST_LOOK};
 use bellwether_core::retry::{Exposure, RetryTrigger};
 use bellwether_core::turn::{TimeLimit, Upload};
 use bellwether_core::{Phase, Reason};
 use http::StatusCode;
 
-use super::attempt_guard::{AttemptGuard, BreakerPermit};
+use super::attempt_guard::AttemptGuard;
+pub(super) use super::attempt_guard::AttemptTarget;
 use super::body::{BodyStart, Streaming};
 use super::cx::{RequestCx, Timings};
 use super::expect;
@@ -23,7 +23,7 @@ use super::upgrade::{self, Translated};
 use bellwether_cluster::connect::ConnectError;
 use bellwether_cluster::exchange::{Checkout, Exchange, refused_late};
 use bellwether_cluster::pool::Freshness;
-use bellwether_cluster::{Cluster, Endpoint, Picked};
+use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_headers::HeaderFlags;
 use bellwether_message::forwarded::Trust;
 use bellwether_message::replay::ContentFailure;
@@ -108,19 +108,6 @@ pub(super) struct AttemptContext<'a> {
     pub(super) early: &'a Early,
 }
 
-/// Endpoint of one attempt, with the permits for it.
-#[derive(Debug)]
-pub(super) struct AttemptTarget {
-    pub(super) picked: Picked,
-    pub(super) permit: Option<BreakerPermit>,
-    pub(super) freshness: Freshness,
-    /// The request has failed before, after a connection was made.
-    pub(super) has_failed_before: bool,
-    pub(super) choice: Choice,
-    /// The request is sent elsewhere if this attempt is given up.
-    pub(super) may_move: bool,
-}
-
 /// Sends a request to one endpoint.
 pub(super) async fn attempt(
     cx: &RequestCx,
@@ -139,18 +126,7 @@ pub(super) async fn attempt(
     let started = worker.tools.wheel.recent();
     let freshness = target.freshness;
     // Built where it stays until the response ends.
-    let mut rest = boxed(|| {
-        Streaming::new(AttemptGuard::begin(
-            cx,
-            cluster,
-            target.picked,
-            target.permit,
-            started,
-        ))
-    });
-    rest.attempt.has_failed_before = target.has_failed_before;
-    rest.attempt.choice = target.choice;
-    rest.attempt.may_move = target.may_move;
+    let mut rest = boxed(|| Streaming::new(AttemptGuard::begin(cx, cluster, target, started)));
     rest.attempt.measured = cluster.settings.adaptive.is_some() && is_measured(cx, request);
     let checkout = if let Some(idle) = idle_connection(cx, call, index, freshness) {
         idle
@@ -392,7 +368,7 @@ fn poll_answer(
         rest.attempt.sent(upload);
     }
     let now = cx.worker.tools.wheel.recent();
-    if now >= cx.started.plus(LEAST_PATIENCE) && rest.attempt.waits_in_vain(now) && cx.replay.is_repeatable()
+    if now >= cx.started.plus(FIRST_LOOK) && rest.attempt.waits_in_vain(cx, now) && cx.replay.is_repeatable()
     {
         return Poll::Ready(Err(GiveUp::Silence));
     }
@@ -410,6 +386,7 @@ fn heard(
     let now = cx.worker.tools.wheel.recent();
     if let Some(route) = cx.route(&cx.view) {
         guard.answered(head.status, &head.headers, &route.failure_when, now);
+        guard.remember_page(cx, now);
     }
     if cluster.settings.heeds_answers
         && head.headers.has(HeaderFlags::OURS.or(HeaderFlags::ENVOY))

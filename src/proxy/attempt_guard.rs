@@ -14,15 +14,18 @@ use bellwether_core::breaker::Permit;
 use bellwether_core::ejection::Probe;
 use bellwether_core::heartbeat::ReportedState;
 use bellwether_core::last_response::Reachability;
-use bellwether_core::outlier::Choice;
+use bellwether_core::outlier::{Choice, Trouble};
+use bellwether_core::pages::Page;
 use bellwether_core::turn::Upload;
 use bellwether_core::{AttemptOutcome, Moment, Origin, Reason, outlier};
 use http::StatusCode;
 
 use super::cx::RequestCx;
+use super::reporter::is_first_hand;
 use super::spans::AttemptSpan;
 use super::worker::Worker;
 use bellwether_cluster::outliers::{Attempted, EventContext, kind_of};
+use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Cluster, ClusterSeat, Picked};
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::grpc;
@@ -48,6 +51,19 @@ impl BreakerPermit {
     pub(super) fn is_probe(&self) -> bool {
         self.permit.is_probe()
     }
+}
+
+/// Endpoint of one attempt, with the permits for it.
+#[derive(Debug)]
+pub(super) struct AttemptTarget {
+    pub(super) picked: Picked,
+    pub(super) permit: Option<BreakerPermit>,
+    pub(super) freshness: Freshness,
+    /// The request has failed before, after a connection was made.
+    pub(super) has_failed_before: bool,
+    pub(super) choice: Choice,
+    /// The request is sent elsewhere if this attempt is given up.
+    pub(super) may_move: bool,
 }
 
 /// Asks the breaker of an endpoint for permission, if it has one.
@@ -107,35 +123,31 @@ pub(super) struct AttemptGuard {
     /// Wait that the endpoint asked for.
     hint: Option<Duration>,
     /// The request has failed before, after a connection was made.
-    pub(super) has_failed_before: bool,
+    has_failed_before: bool,
     /// The endpoint has the whole request, so any further wait is for the endpoint.
     pub(super) is_sent: bool,
     /// Counted as waiting for the endpoint: while connecting, and once all is sent.
     is_waiting: bool,
     /// Outlier detection has its result.
     is_judged: bool,
-    pub(super) choice: Choice,
+    choice: Choice,
     /// The request is sent elsewhere if this attempt is given up.
-    pub(super) may_move: bool,
+    may_move: bool,
     /// Outlier detection knows that the response is overdue.
     is_overdue: bool,
-    /// The body has stopped, and has not ended since.
-    pub(super) is_stalled: bool,
+    /// Meaning of an overdue response for this page, as of the last look at a request that waits.
+    trouble: Trouble,
+    /// The body has stopped, and has not moved since.
+    is_stalled: bool,
     /// Reason for which a Bellwether behind this one has ended the request.
     reported: Option<Reason>,
 }
 
 impl AttemptGuard {
     #[inline(always)]
-    pub(super) fn begin(
-        cx: &RequestCx,
-        cluster: &Arc<Cluster>,
-        picked: Picked,
-        permit: Option<BreakerPermit>,
-        now: Moment,
-    ) -> Self {
+    pub(super) fn begin(cx: &RequestCx, cluster: &Arc<Cluster>, target: AttemptTarget, now: Moment) -> Self {
         let worker = &cx.worker;
-        let Picked { index, probe, seat } = picked;
+        let Picked { index, probe, seat } = target.picked;
         let endpoint = &cluster.endpoints[index];
         endpoint.state.load.begin(now);
         cluster.metrics.attempt_started(worker.id);
@@ -144,7 +156,7 @@ impl AttemptGuard {
             cluster: Arc::clone(cluster),
             index,
             probe,
-            permit,
+            permit: target.permit,
             seat,
             measured: false,
             generation: cx.view.snapshot.generation as u32,
@@ -161,13 +173,14 @@ impl AttemptGuard {
             grpc: None,
             ending: Ending::ClientLeft,
             hint: None,
-            has_failed_before: false,
+            has_failed_before: target.has_failed_before,
             is_sent: false,
             is_waiting: true,
             is_judged: false,
-            choice: Choice::Balanced,
-            may_move: false,
+            choice: target.choice,
+            may_move: target.may_move,
             is_overdue: false,
+            trouble: Trouble::LongWait(Page::default()),
             is_stalled: false,
             reported: None,
         }
@@ -245,8 +258,14 @@ impl AttemptGuard {
         let is_success = |outcome| matches!(outcome, AttemptOutcome::Success | AttemptOutcome::Slow);
         let is_good = is_success(outcome) && code.is_none_or(|code| is_success(when.of_grpc(code)));
         if let Some(word) = headers.get(REJECTED).filter(|_| !is_good) {
-            self.grpc = code;
-            return self.believe(Reason::parse(word.as_bytes()), now);
+            let reason = Reason::parse(word.as_bytes());
+            let is_about_client =
+                reason.is_none_or(|reason| reported(reason, false) == Ending::RefusedFurtherOn);
+            // A failure from further away is a response of this endpoint like any other.
+            if is_about_client || is_first_hand(headers, &self.cluster.endpoints[self.index].address) {
+                self.grpc = code;
+                return self.believe(reason, now);
+            }
         }
         self.cluster.endpoints[self.index]
             .state
@@ -283,6 +302,14 @@ impl AttemptGuard {
         }
     }
 
+    /// Teaches the cluster how long the page of a good response has taken.
+    #[inline]
+    pub(super) fn remember_page(&self, cx: &RequestCx, now: Moment) {
+        if let (Ending::Answered, Some(took), 2..) = (self.ending, self.rtt, self.cluster.endpoints.len()) {
+            self.cluster.state.pages.record(|| cx.page(), took, now);
+        }
+    }
+
     /// Reason for which a Bellwether behind this one has ended the request.
     pub(super) const fn reported(&self) -> Option<Reason> {
         self.reported
@@ -301,28 +328,56 @@ impl AttemptGuard {
 
     /// Reports a response head that is overdue. True if the endpoint is known to hang, and another one should get the request.
     #[cold]
-    pub(super) fn waits_in_vain(&mut self, now: Moment) -> bool {
-        if self.is_waiting
-            && self
-                .patience()
-                .is_some_and(|patience| now.since(self.asked) >= patience)
+    pub(super) fn waits_in_vain(&mut self, cx: &RequestCx, now: Moment) -> bool {
+        if !self.is_waiting || self.cluster.endpoints.len() < 2 {
+            return false;
+        }
+        self.look_up_page(cx, now);
+        if self
+            .patience()
+            .is_some_and(|patience| now.since(self.asked) >= patience)
         {
             self.report_overdue(now);
         }
         self.is_overdue
             && self.may_move
-            && self.cluster.endpoints[self.index].state.ejection.is_silent(now)
+            && self.cluster.endpoints[self.index].state.ejection.lets_go(
+                self.started,
+                self.trouble == Trouble::Silence,
+                now,
+            )
             && self.cluster.has_other_usable(self.index)
+    }
+
+    fn look_up_page(&mut self, cx: &RequestCx, now: Moment) {
+        let page = cx.page();
+        self.trouble = Trouble::overdue(
+            page,
+            self.cluster.state.pages.is_quicker(page, now.since(self.asked)),
+        );
     }
 
     /// Reports a body that has stopped coming.
     #[cold]
-    pub(super) fn stalled(&mut self, now: Moment) {
+    pub(super) fn stalled(&mut self, cx: &RequestCx, now: Moment) {
+        self.look_up_page(cx, now);
         self.is_stalled = true;
         let was_probe = self.is_probe();
         self.report_overdue(now);
         if was_probe {
             self.cluster.endpoints[self.index].state.ejection.end_trials();
+        }
+    }
+
+    /// Records that more of the body has come. After a stall that shows that the endpoint only sends slowly.
+    #[inline]
+    pub(super) fn progressed(&mut self) {
+        if std::mem::take(&mut self.is_stalled) {
+            let now = self.worker.tools.wheel.recent();
+            let attempted = self.attempted(AttemptOutcome::Slow, now);
+            let mut rng = self.worker.rng.borrow_mut();
+            self.cluster
+                .attempted(self.index, None, attempted, self.event_cx(now), &mut rng);
         }
     }
 
@@ -332,8 +387,14 @@ impl AttemptGuard {
         let probe = self.probe.take();
         let attempted = self.attempted(AttemptOutcome::Ignored, now);
         let mut rng = self.worker.rng.borrow_mut();
-        self.cluster
-            .overdue(self.index, probe, attempted, self.event_cx(now), &mut rng);
+        self.cluster.overdue(
+            self.index,
+            probe,
+            attempted,
+            self.trouble,
+            self.event_cx(now),
+            &mut rng,
+        );
     }
 
     /// Gives the adaptive limit of the cluster its sample, once.
@@ -663,10 +724,11 @@ impl Drop for AttemptGuard {
             },
         );
         if outcome == OutcomeLabel::Failure {
-            endpoint
-                .state
-                .last_failure
-                .record(failure_of(self.ending), self.code, now);
+            endpoint.state.last_failure.record(
+                failure_of(self.ending).filter(|_| self.reported.is_none()),
+                self.code,
+                now,
+            );
         }
         self.end_span();
     }

@@ -16,12 +16,12 @@ use bellwether_core::group::Set;
 use bellwether_core::outlier::Choice;
 use bellwether_core::pick::{AttemptNeeds, NoPick, Probing};
 use bellwether_core::retry::{
-    AttemptResult, Exposure, Pushback, RetryDecision, RetryState, RetryTarget, RetryTrigger, RetryVeto,
+    AttemptResult, Exposure, RetryDecision, RetryState, RetryTarget, RetryTrigger, RetryVeto,
 };
 use bellwether_core::shed::Priority;
 use bellwether_core::turn::TimeLimit;
 use bellwether_core::{Moment, Phase, Reason};
-use http::{Method, StatusCode};
+use http::Method;
 
 use super::attempt::{self, AttemptContext, AttemptTarget, FailedAttempt, UpstreamResponse};
 use super::attempt_guard::{event_cx, request_permit};
@@ -34,14 +34,13 @@ use super::leader_lease::{LeaseGuard, while_leading};
 use super::repeat::{is_replaced, may_repeat};
 use super::request_head::{RequestHead, time_limit};
 use super::response_check::ResponseCheck;
-use super::response_head::{Forwarded, NO_RETRY, RETRY_ELSEWHERE, ResponseWriter};
+use super::response_head::{Forwarded, ResponseWriter};
+use super::retry_advice::{RetryWish, pushback_of, retryable};
 use super::worker::ConnectionView;
 use super::{admit, copy, sidecar, sticky};
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, AwaitingReturn, Cluster, Endpoint, Picked, Tried};
 use bellwether_headers::{HeaderFlags, Headers};
-use bellwether_message::pushback::pushback;
-use bellwether_message::reply::REJECTED;
 use bellwether_message::{deadline, grpc};
 use bellwether_route::{combined_hash, first_hash};
 use bellwether_snapshot::{ClusterId, RetryMethods, Route, Target};
@@ -267,6 +266,7 @@ impl<'a> Forwarding<'a> {
             None => false,
         };
         self.retries.set_repeatable(is_repeatable);
+        self.retries.set_safe(cx.method.is_safe() && !self.is_write());
         if cx.is_probe() {
             self.retries.set_probe();
         }
@@ -387,7 +387,11 @@ impl<'a> Forwarding<'a> {
         let pause = self
             .retries
             .wait_for_return(self.cluster.refusing_since()?, left, now)?;
-        self.waiting = Some(self.waiting.take().or_else(|| self.cluster.await_return())?);
+        self.waiting = Some(
+            self.waiting
+                .take()
+                .or_else(|| self.cluster.state.await_return())?,
+        );
         Some(pause)
     }
 
@@ -903,58 +907,6 @@ fn pay(cx: &RequestCx, cluster: &Cluster) -> Result<Option<Spent>, RetryVeto> {
     let active = u32::try_from(cluster.metrics.in_flight()).unwrap_or(u32::MAX);
     let spent = budget.spend(settings, active, cx.worker.tools.wheel.recent())?;
     Ok(Some(spent))
-}
-
-/// Part of the request that the service can have seen, and the trigger for a retry after this response; none if it is to be
-/// kept.
-fn retryable(
-    cx: &RequestCx,
-    retries: &RetryState<'_>,
-    response: &UpstreamResponse,
-) -> Option<(Exposure, RetryTrigger)> {
-    let attempt = &response.rest.attempt;
-    let (exposure, trigger) = match attempt.reported() {
-        Some(reason) => sidecar::report(cx, response, reason),
-        None if attempt.ending() == Ending::RefusedFurtherOn => return None,
-        None => (
-            Exposure::Maybe,
-            retries.retryable_answer(response.head.status.as_u16(), attempt.grpc_status()),
-        ),
-    };
-    Some((exposure, trigger?))
-}
-
-/// What a response says about another attempt.
-#[derive(Debug, Default, Clone, Copy)]
-struct RetryWish {
-    pushback: Option<Pushback>,
-    /// It is said about the endpoint and not about the request.
-    binds_only_here: bool,
-}
-
-fn pushback_of(cx: &RequestCx, response: &UpstreamResponse, exposure: Exposure) -> RetryWish {
-    let headers = &response.head.headers;
-    if exposure == Exposure::Nothing {
-        return RetryWish::default();
-    }
-    // A Bellwether behind this one has retried the request itself, or has refused it.
-    let is_refused = response.rest.attempt.reported().is_none() && headers.contains_key(REJECTED);
-    if is_refused || headers.contains_key(NO_RETRY) {
-        return RetryWish {
-            pushback: Some(Pushback::Never),
-            binds_only_here: !is_refused && headers.contains_key(RETRY_ELSEWHERE),
-        };
-    }
-    let since_epoch = cx.worker.since_epoch(cx.worker.tools.wheel.recent());
-    // gRPC sends it in the trailers, wherever these are (gRFC A6).
-    let trailers = response.rest.first_trailers();
-    RetryWish {
-        pushback: trailers
-            .and_then(|trailers| pushback(trailers, since_epoch))
-            .or_else(|| pushback(headers, since_epoch)),
-        binds_only_here: response.head.status == StatusCode::SERVICE_UNAVAILABLE
-            || response.rest.attempt.is_probe(),
-    }
 }
 
 /// Waits before the next attempt, unless a time limit of the request is reached.

@@ -242,6 +242,7 @@ impl Streaming {
     fn progressed(&mut self, request: &mut RequestCx) {
         self.stop_waiting(request);
         self.stall = None;
+        self.attempt.progressed();
         if request.seats.may_be_stream && request.age() > LASTING {
             request.reclassify_as_stream();
             self.attempt.lasts();
@@ -284,7 +285,7 @@ impl Streaming {
             .is_some_and(|timer| timer.poll_expired(task).is_ready())
         {
             self.stall = None;
-            self.attempt.stalled(wheel.recent());
+            self.attempt.stalled(request, wheel.recent());
         }
     }
 
@@ -398,9 +399,6 @@ impl Body {
     fn complete(&mut self) {
         if let Some(mut cx) = self.cx.take() {
             cx.complete();
-        }
-        if let BodyKind::Upstream(streaming) = &mut self.kind {
-            streaming.attempt.is_stalled = false;
         }
         // Dropping the attempt gives it the verdict of its response head.
         self.kind = BodyKind::Done;

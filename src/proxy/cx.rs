@@ -12,6 +12,7 @@ use std::time::Duration;
 use bellwether_core::blame::Ending;
 use bellwether_core::breaker::Permit;
 use bellwether_core::group::fence;
+use bellwether_core::pages::Page;
 use bellwether_core::retry::Exposure;
 use bellwether_core::shed::Priority;
 use bellwether_core::turn::{RequestClock, TimeLimit, TurnLimits};
@@ -308,6 +309,11 @@ impl RequestCx {
     /// True if an endpoint may have executed the request.
     pub(super) fn may_have_acted(&self) -> bool {
         self.exposure == Exposure::Maybe
+    }
+
+    /// Page that the request asks for.
+    pub(super) fn page(&self) -> Page {
+        Page::of(self.method.as_str(), self.uri.path(), self.uri.query())
     }
 
     /// Records how much an endpoint can have seen.

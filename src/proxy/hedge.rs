@@ -102,7 +102,6 @@ pub(super) async fn attempt(
     .await;
     // The copies are dropped by now. A first attempt that was cancelled has taken at least this long.
     drop(running);
-    let first = asked[0];
     let is_answer = result
         .as_ref()
         .is_ok_and(|answered| answered.head.status.as_u16() < 500);
@@ -110,9 +109,9 @@ pub(super) async fn attempt(
         let now = wheel.now();
         hedge.answered(now.since(started), now);
     }
+    let won = is_answer && index != asked[0];
+    let how = if won { HedgeResult::Won } else { HedgeResult::Lost };
     for _ in 1..asked.len() {
-        let won = is_answer && index != first;
-        let how = if won { HedgeResult::Won } else { HedgeResult::Lost };
         route.metrics.hedged(cx.worker.id, how);
     }
     asked.retain(|asked| *asked != index);

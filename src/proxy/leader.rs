@@ -42,6 +42,10 @@ pub(super) const CONSISTENCY: HeaderName = HeaderName::from_static("x-bellwether
 
 /// One request to a cluster with a leader.
 #[derive(Debug)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "facts that are true or not on their own"
+)]
 pub(super) struct GroupRequest {
     pub(super) leadership: Arc<Leadership>,
     pub(super) routing: LeaderRouting,

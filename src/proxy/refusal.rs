@@ -1,12 +1,14 @@
 //! Error responses: reason, outcome of a write, and when to retry.
 
 use bellwether_core::Reason;
+use bellwether_core::blame::{Ending, reported};
 use bellwether_core::group::fence::WriteOutcome;
 use bellwether_core::retry::Exposure;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
 
 use super::cx::RequestCx;
+use super::reporter;
 use super::worker::ConnectionView;
 use bellwether_headers::Headers;
 use bellwether_message::operation::Operation;
@@ -33,6 +35,7 @@ impl RequestCx {
             ..ErrorReply::new(reason, &self.request_id)
         }
         .response(format, view.listener.detail);
+        self.sign(reason, response.headers_mut());
         if let Some(given) = &self.refusal.headers {
             response.headers_mut().extend((**given).clone());
         }
@@ -47,6 +50,14 @@ impl RequestCx {
             ..ErrorReply::new(reason, &self.request_id)
         }
         .explain(headers);
+        self.sign(reason, headers);
+    }
+
+    /// Lets a Bellwether in front of this one believe a failure.
+    fn sign(&self, reason: Reason, headers: &mut HeaderMap) {
+        if reported(reason, false) != Ending::RefusedFurtherOn {
+            reporter::sign(&self.peer.local, headers);
+        }
     }
 
     /// Outcome of a write, for clients that must decide whether to repeat it; none for reads.

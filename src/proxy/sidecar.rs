@@ -1,4 +1,4 @@
-//! What two Bellwether proxies in a row tell each other, so that a sidecar is part of its endpoint.
+//! Reports between two Bellwether proxies in a row, which make a sidecar part of its endpoint.
 //!
 //! The one behind reports why it has ended a request, and the one in front acts as if it had seen that itself
 //! ([`bellwether_core::blame::reported`]). Only the one in front knows other endpoints, so only it waits for a restart.

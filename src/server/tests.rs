@@ -611,7 +611,7 @@ fn a_client_that_does_not_read_its_answer_has_ended_it() {
 fn a_stream_that_tries_an_endpoint_brings_it_back_while_it_lasts() {
     const GET: &str = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
     run(|tools| async move {
-        let cluster = "    load_balancing: round_robin\n    slow_start: off\n    outlier_detection: { rehearsals: false }\n";
+        let cluster = "    load_balancing: round_robin\n    slow_start: off\n    outlier_detection: { base_ejection_time: 5s }\n";
         let world = World::of(2, &tools, "", "    circuit_breaker: off\n", cluster);
         let (asked, works) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
         let (count, is_well, script) = (Rc::clone(&asked), Rc::clone(&works), tools.clone());
@@ -648,6 +648,8 @@ fn a_stream_that_tries_an_endpoint_brings_it_back_while_it_lasts() {
         sleep(secs(8)).await;
         let mut watching = world.connect();
         watching.send(GET).await;
+        // The start of a probe's body is read before it is passed on.
+        sleep(secs(1)).await;
         assert!(watching.receive().await.0.contains("hi"), "the one that tries it");
         assert_eq!(ask(10).await, 0, "nobody knows yet");
         sleep(secs(10)).await;

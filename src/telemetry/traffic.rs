@@ -151,7 +151,7 @@ impl TrafficWindow {
         self.each(|counter, count| match counter {
             SampledCounter::Failed(status) => *statuses.entry(status).or_default() += i64::from(count),
             SampledCounter::Lost(loss) => {
-                *failures.entry(loss.name().to_owned()).or_default() += u64::from(count)
+                *failures.entry(loss.name().to_owned()).or_default() += u64::from(count);
             }
             SampledCounter::FailedFor(reason) => {
                 *statuses.entry(reason.status()).or_default() -= i64::from(count);

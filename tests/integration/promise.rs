@@ -102,6 +102,11 @@ async fn all_succeed_until(proxy: &Proxy, address: SocketAddr, wanted_out: bool)
     .await;
 }
 
+fn with_standby(route: &str, primary: SocketAddr, standby: SocketAddr) -> String {
+    let entry = format!("{{ address: \"{standby}\", priority: 1 }}]");
+    with(route, "", &[primary, standby]).replace(&format!("{standby}]"), &entry)
+}
+
 /// Starts a server on an address that has refused connections so far.
 fn start_at(address: SocketAddr) -> Upstream {
     let socket = TcpListener::bind(address).expect("the reserved port");
@@ -129,10 +134,7 @@ async fn a_standby_takes_over_from_a_failing_primary_and_gives_back() {
     for state in [State::Unavailable, State::Maintenance] {
         let primary = Application::new("primary", state);
         let standby = Application::new("standby", State::Well);
-        let config = to(&[primary.address(), standby.address()]).replace(
-            &standby.address().to_string(),
-            &format!("{{ address: \"{}\", priority: 1 }}", standby.address()),
-        );
+        let config = with_standby("", primary.address(), standby.address());
         let proxy = proxy(&config).await;
         all_succeed_until(&proxy, primary.address(), true).await;
         primary.set(State::Well);
@@ -209,6 +211,37 @@ async fn requests_at_an_endpoint_that_hangs_are_served_by_another() {
             .sum("bellwether_ejections_total", &[("detector", "silence")]);
         assert!(found >= 1.0, "{policy}");
     }
+}
+
+/// Clients that wait send no further request that could be evidence. A write is not moved: the endpoint may wake up.
+#[tokio::test]
+async fn a_fixed_number_of_clients_is_not_stuck_at_an_endpoint_that_hangs() {
+    let (good, bad) = (
+        Application::new("good", State::Well),
+        Application::new("bad", State::Well),
+    );
+    let proxy = proxy(&with("", IN_TURN, &[good.address(), bad.address()])).await;
+    for _ in 0..200 {
+        assert_eq!(get(proxy.web(), "/").await.status, 200);
+    }
+    bad.set(State::Hanging);
+    let mut writes = Vec::new();
+    for _ in 0..2 {
+        let mut write = Client::connect(proxy.web()).await;
+        write
+            .send("PUT /key HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n")
+            .await;
+        writes.push(write);
+    }
+    eventually("both writes", || good.got("/key") + bad.got("/key") == 2).await;
+    let client = || async {
+        for _ in 0..30 {
+            assert_eq!(get(proxy.web(), "/").await.text(), "good");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::join!(client(), client());
+    assert_eq!((good.got("/key"), bad.got("/key")), (1, 1));
 }
 
 #[tokio::test]
@@ -354,20 +387,68 @@ async fn a_write_that_broke_behind_a_sidecar_is_not_repeated() {
     }
 }
 
+#[tokio::test]
+async fn a_report_that_an_application_has_copied_repeats_no_write() {
+    let away = Upstream::refuses();
+    let outbound = sidecar(away.address(), "    retry: off\n").await;
+    let report = ask(outbound.web(), "POST", "/", "", b"x").await;
+    let copied = [
+        "x-bellwether-rejected",
+        "x-bellwether-outcome",
+        "x-bellwether-reporter",
+    ]
+    .map(|name| {
+        format!(
+            "{name}: {}\r\n",
+            report.fields.get(name).expect("a part of the report")
+        )
+    })
+    .concat();
+    let relays =
+        [(); 2].map(|()| Upstream::sends(format!("HTTP/1.1 503 x\r\ncontent-length: 0\r\n{copied}\r\n")));
+    let caller = proxy(&to(&[relays[0].address(), relays[1].address()])).await;
+    assert_eq!(ask(caller.web(), "POST", "/pay", "", b"x").await.status, 503);
+    assert_eq!(relays[0].requests() + relays[1].requests(), 1);
+}
+
+/// No other endpoint gets these requests, so nothing shows that they are overdue.
+#[tokio::test]
+async fn long_polls_at_a_lone_primary_eject_nobody() {
+    let (primary, standby) = (
+        Application::new("a", State::Well),
+        Application::new("b", State::Well),
+    );
+    let proxy = proxy(&with_standby("", primary.address(), standby.address())).await;
+    for _ in 0..100 {
+        assert_eq!(get(proxy.web(), "/").await.status, 200);
+    }
+    let mut polls = Vec::new();
+    for _ in 0..14 {
+        let mut poll = Client::connect(proxy.web()).await;
+        poll.send("GET /poll HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        polls.push(poll);
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+    assert_eq!((ejections(&proxy).await, standby.got("/poll")), (0.0, 0));
+    // The control: a page that is usually quick.
+    primary.set(State::Hanging);
+    let mut requests = Vec::new();
+    eventually_async("an ejection", || {
+        requests.push(tokio::spawn(get(proxy.web(), "/")));
+        is_out(&proxy, primary.address())
+    })
+    .await;
+    for answer in join_all(requests).await {
+        assert_eq!(answer.expect("it ends").text(), "b");
+    }
+}
+
 /// The last proxy knows only of its own attempt.
 #[tokio::test]
 async fn not_executed_from_behind_is_not_passed_on_after_an_attempt_that_may_have_been() {
     let (bad, away) = (Upstream::resets(), Upstream::refuses());
     let behind = sidecar(away.address(), "").await;
-    let config = with(
-        "    retry: { retry_on: [reset] }\n",
-        "",
-        &[bad.address(), behind.web()],
-    )
-    .replace(
-        &behind.web().to_string(),
-        &format!("{{ address: \"{}\", priority: 1 }}", behind.web()),
-    );
+    let config = with_standby("    retry: { retry_on: [reset] }\n", bad.address(), behind.web());
     let caller = proxy(&config).await;
     let answer = ask(caller.web(), "POST", "/", "idempotency-key: 1\r\n", b"x").await;
     assert_eq!(answer.fields.get("x-bellwether-outcome"), Some("unknown"));

@@ -48,6 +48,11 @@ impl Traits {
         Self { marks }
     }
 
+    /// Hash of the page alone.
+    pub(crate) const fn page(&self) -> u64 {
+        self.marks[LEVELS - 1]
+    }
+
     /// Traits that make all calls alike, where they have neither a page nor a caller.
     #[must_use]
     pub fn none() -> Self {

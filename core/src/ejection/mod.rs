@@ -138,6 +138,8 @@ struct EjectionHistory {
     trials: (u32, Moment),
     /// True if the endpoint was ejected for [`EjectionCause::Silence`].
     is_for_silence: bool,
+    /// Start of the first request that got no response before the last ejection for silence.
+    silent_since: Moment,
 }
 
 /// Standing of an endpoint, for the picker.
@@ -322,15 +324,23 @@ impl Ejection {
         self.trial.store(u64::MAX, Ordering::Relaxed);
     }
 
-    /// Records that the endpoint was ejected because requests wait there in vain.
-    pub fn fell_silent(&self) {
+    /// Records that the endpoint was ejected because requests wait there in vain, the first of which began at `since`.
+    pub fn fell_silent(&self, since: Moment) {
+        self.lock().silent_since = since;
         // Ordering: Relaxed; a lone value.
         self.silences.store(SILENT, Ordering::Relaxed);
     }
 
-    /// True if the endpoint is out and known to hang, so that overdue requests should not wait for it.
+    /// True if an overdue request that `began` then should go to another endpoint, because this one hangs. A request from
+    /// before the silence may be its cause, or a long poll, and would do the same elsewhere: it stays, unless its page
+    /// `is_quick`.
     #[must_use]
-    pub fn is_silent(&self, now: Moment) -> bool {
+    pub fn lets_go(&self, began: Moment, is_quick: bool, now: Moment) -> bool {
+        self.is_silent(now) && (is_quick || began > self.lock().silent_since)
+    }
+
+    /// True if the endpoint is out and known to hang.
+    fn is_silent(&self, now: Moment) -> bool {
         self.silences.load(Ordering::Relaxed) >= SILENT && self.standing(now) != EjectionStatus::In
     }
 
@@ -693,7 +703,10 @@ impl Probe {
             _ => ejection.silences.store(0, Ordering::Relaxed),
         }
         match hint {
-            _ if self.is_trial => ejection.tried(settings, &mut history, hint, now),
+            // A stream that has lasted until a probe is due has passed that too.
+            _ if self.is_trial && (hint.is_some() || now < end_of(self.word)) => {
+                ejection.tried(settings, &mut history, hint, now)
+            }
             Some(_) if self.early => Conclusion::Released,
             None => {
                 ejection.put_in(&mut history, now);

@@ -309,51 +309,76 @@ impl<'a> Comparison<'a> {
 
     /// Finding from requests in a row that were not served, while siblings served theirs.
     fn unserved(&self, index: usize, own: &Own) -> Option<OutlierEvidence> {
-        let stats = self.members[index].stats;
-        let Unserved {
-            count,
-            all,
-            first,
-            began,
-            trouble,
-            ..
-        } = stats.streak.unserved();
-        if count < threshold(self.settings, trouble)? || own.window.slow + own.window.failed == 0 {
+        let member = &self.members[index];
+        let row = member.stats.streak.unserved();
+        if row.count == 0 || own.window.slow + own.window.failed == 0 {
+            return None;
+        }
+        // Clients that wait send nothing more, and a fixed number of them soon all wait here. Then each further second
+        // counts like a request.
+        let seconds = self.now.since(row.first).as_secs().min(60) as u32;
+        let stuck = if row.silent.min(member.waiting) >= 2 {
+            2 + seconds
+        } else {
+            0
+        };
+        let least = threshold(self.settings, row.trouble)?;
+        if row.count.max(stuck) < least {
             return None;
         }
         // An overdue request has waited for a second; other trouble is judged at once.
-        let since = if trouble == Trouble::Silence { began } else { first };
+        let is_overdue = row.trouble == Trouble::Silence || row.trouble.is_long_wait();
+        let since = if is_overdue && stuck <= row.count {
+            row.began
+        } else {
+            row.first
+        };
+        let (weight, others) = if let Some(others) = self.unserved_elsewhere(index, since) {
+            (row.count, others)
+        } else if let Some(usual) = self.unserved_alone(index, own, &row) {
+            (row.telling, usual)
+        } else {
+            // No endpoint serves requests: that says nothing about this one, now or later.
+            member.stats.streak.clear_unserved();
+            return None;
+        };
+        let weight = weight.max(stuck);
+        let (limit, _) = member.stats.limits(self.settings, self.now);
+        (statistics::surprise(weight, weight, others) >= limit).then_some(OutlierEvidence::Unserved {
+            trouble: row.trouble,
+            count: row.all,
+            others,
+        })
+    }
+
+    /// Share of unserved requests on the siblings that have served one `since` then, and have no such trouble now.
+    fn unserved_elsewhere(&self, index: usize, since: Moment) -> Option<f64> {
         let (mut window, mut just_now) = (Sum::default(), Sum::default());
-        let serving = self.siblings(index).filter(|(other, _)| other.served() > since);
-        for (_, other) in serving.take(SAMPLE) {
+        let serves = |(other, _): &(&Streak, &Own)| other.served() > since && other.unserved().silent == 0;
+        for (_, other) in self.siblings(index).filter(serves).take(SAMPLE) {
             window.add(other.standard);
             just_now.add(other.just_now);
         }
-        // An idle standby shows nothing. A 429 may be right everywhere, and so needs a real comparison.
-        let is_untried = |(other, known): (&Streak, &Own)| known.just_now.slow == 0 && other.failures() == 0;
+        (window.total > 0).then(|| window.unserved_share().max(just_now.unserved_share()))
+    }
+
+    /// Share that is taken for usual if the only alternative is an idle standby, which shows nothing. A 429 may be right
+    /// everywhere, and so needs a real comparison.
+    fn unserved_alone(&self, index: usize, own: &Own, row: &Unserved) -> Option<f64> {
+        self.siblings(index)
+            .find(|(other, known)| known.just_now.slow == 0 && other.failures() == 0)?;
         let before = Sum {
             failed: own.window.failed.into(),
-            slow: own.window.slow.saturating_sub(all).into(),
-            total: own.window.total.saturating_sub(all).into(),
+            slow: own.window.slow.saturating_sub(row.all).into(),
+            total: own.window.total.saturating_sub(row.all).into(),
         };
-        let others = match trouble {
-            _ if window.total > 0 => window.unserved_share().max(just_now.unserved_share()),
-            Trouble::Silence if before.total > 0 && self.siblings(index).any(is_untried) => {
-                before.unserved_share().max(LEAST_SHARE_ALONE)
+        match row.trouble {
+            Trouble::Silence | Trouble::LongWait(_) => {
+                (before.total > 0).then(|| before.unserved_share().max(LEAST_SHARE_ALONE))
             }
-            Trouble::Failure | Trouble::Refusal if self.siblings(index).any(is_untried) => 0.5,
-            _ => {
-                // No endpoint serves requests: that says nothing about this one, now or later.
-                stats.streak.clear_unserved();
-                return None;
-            }
-        };
-        let (limit, _) = stats.limits(self.settings, self.now);
-        (statistics::surprise(count, count, others) >= limit).then_some(OutlierEvidence::Unserved {
-            trouble,
-            count,
-            others,
-        })
+            Trouble::Failure | Trouble::Refusal => Some(0.5),
+            Trouble::Pushback => None,
+        }
     }
 
     /// Finding from the share of requests that were not served. Their number must stand out too: a balancer that spreads
@@ -374,6 +399,7 @@ impl<'a> Comparison<'a> {
         }
         let others = siblings.unserved_share();
         let qualifies = self.now.since(latest) <= JUST_NOW
+            && !trouble.is_long_wait()
             && siblings.total > 0
             && u64::from(count) * u64::from(self.pool.serving - 1) >= 4 * siblings.slow
             && own.lately.slow_rate() >= 4.0 * others

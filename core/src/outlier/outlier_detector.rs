@@ -58,6 +58,8 @@ pub struct JudgedEndpoint<'a> {
     pub ejection: &'a Ejection,
     /// True if the endpoint could serve as far as other policies than this one are concerned.
     pub available: bool,
+    /// Number of attempts that wait for a response now.
+    pub waiting: u32,
     /// Last times to the first byte, where latency is compared; none from before the last return.
     pub recent: Option<&'a Recent>,
 }
@@ -324,6 +326,25 @@ impl Correlated {
     }
 }
 
+/// Checks that the cap allows one more ejection.
+fn has_room(
+    settings: &OutlierSettings,
+    members: &[JudgedEndpoint<'_>],
+    member: &JudgedEndpoint<'_>,
+    finding: &OutlierEvidence,
+) -> Result<(), Withheld> {
+    let share = match finding.is_statistical() || settings.is_cap_strict {
+        true => settings.max_ejection_percent,
+        false => 1.0,
+    };
+    let cap = Cap::new(members.len(), share);
+    let out = members.iter().filter(|other| other.ejection.is_out()).count();
+    // Ejecting an endpoint that is unavailable anyway leaves as many as before.
+    let left =
+        members.iter().filter(|other| other.is_available()).count() + usize::from(!member.is_available());
+    cap.admit(out, left)
+}
+
 /// Ejects a member, or reports once why not.
 #[expect(
     clippy::too_many_arguments,
@@ -340,21 +361,15 @@ fn rule(
     rng: &mut Prng,
 ) -> Option<OutlierVerdict> {
     let member = &members[index];
-    let share = match finding.is_statistical() || settings.is_cap_strict {
-        true => settings.max_ejection_percent,
-        false => 1.0,
-    };
-    let cap = Cap::new(members.len(), share);
-    let out = members.iter().filter(|other| other.ejection.is_out()).count();
-    // Ejecting an endpoint that is unavailable anyway leaves as many as before.
-    let left =
-        members.iter().filter(|other| other.is_available()).count() + usize::from(!member.is_available());
     let healthy = if score.suspends() {
         Err(Withheld::SelfHealth)
     } else {
         Ok(())
     };
-    let ruling = match healthy.and(objection).and_then(|()| cap.admit(out, left)) {
+    let ruling = match healthy
+        .and(objection)
+        .and_then(|()| has_room(settings, members, member, &finding))
+    {
         Err(reason) => {
             if !member.stats.withhold(reason) {
                 return None;
@@ -366,12 +381,17 @@ fn rule(
             let ejected = member
                 .ejection
                 .eject(&settings.ejection, cause, settings.mode, now, rng)?;
+            let unserved = member.stats.streak.unserved();
             member.stats.clear(now);
             let may_pass_probes =
                 finding.is_statistical() || matches!(finding, OutlierEvidence::Streak { .. });
             member.stats.falls(may_pass_probes, now);
             if finding.is_silence() {
-                member.ejection.fell_silent();
+                member.ejection.fell_silent(if unserved.count > 0 {
+                    unserved.first
+                } else {
+                    Moment::ZERO
+                });
             }
             match settings.mode {
                 Mode::Enforce => EjectionDecision::Ejected(ejected),

@@ -140,10 +140,18 @@ impl EndpointStats {
         began: Moment,
         now: Moment,
     ) -> bool {
-        if choice == Choice::Sole || self.is_outdated(began) {
+        let is_comparable = match choice {
+            Choice::Balanced => true,
+            Choice::Key(_) => !trouble.is_long_wait(),
+            Choice::Sole => false,
+        };
+        if !is_comparable || self.is_outdated(began) {
             return false;
         }
-        if matches!(trouble, Trouble::Silence | Trouble::Pushback) {
+        if matches!(
+            trouble,
+            Trouble::Silence | Trouble::LongWait(_) | Trouble::Pushback
+        ) {
             self.window.record(CallResult::Slow, now);
         }
         let count = self.streak.not_served(trouble, choice, began, now);
@@ -472,7 +480,7 @@ impl EndpointStats {
 /// Number of requests in a row with this trouble from which on an endpoint can be ejected; none if that is switched off.
 pub(super) fn threshold(settings: &OutlierSettings, trouble: Trouble) -> Option<u32> {
     let threshold = match trouble {
-        Trouble::Silence | Trouble::Refusal => settings.consecutive_local_errors,
+        Trouble::Silence | Trouble::LongWait(_) | Trouble::Refusal => settings.consecutive_local_errors,
         Trouble::Pushback | Trouble::Failure => settings.consecutive_gateway_errors,
     };
     threshold.map(NonZeroU32::get)

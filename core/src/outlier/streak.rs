@@ -1,4 +1,4 @@
-//! What has happened at an endpoint since it last served a request, with the times.
+//! Failures and unserved requests of an endpoint since its last success, with the times.
 //!
 //! Counts alone cannot tell whether two endpoints failed in the same seconds, or whether one worked while another did not.
 //! A success costs three relaxed loads; everything else is rare.
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::{Choice, Trouble};
 use crate::moment::Moment;
+use crate::pages::Page;
 
 /// Precision of the time of the last success, so that a busy endpoint does not write it with each one.
 const GRAIN: Duration = Duration::from_millis(10);
@@ -36,7 +37,11 @@ pub(super) struct Streak {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Unserved {
     pub(super) count: u32,
-    /// The same with those that were too much alike to count.
+    /// Number of them that were not [`Trouble::LongWait`].
+    pub(super) telling: u32,
+    /// Number with [`Trouble::Silence`], however close together they began.
+    pub(super) silent: u32,
+    /// Number with those that were too much alike to count.
     pub(super) all: u32,
     /// Starts of the first and the last one that was counted.
     pub(super) first: Moment,
@@ -82,9 +87,9 @@ impl Streak {
         began: Moment,
         now: Moment,
     ) -> Option<u32> {
-        let key = match choice {
-            Choice::Key(key) => Some(key),
-            Choice::Balanced | Choice::Sole => None,
+        let key = match (choice, trouble) {
+            (Choice::Key(key), _) | (_, Trouble::LongWait(Page(key))) => Some(key),
+            _ => None,
         };
         let served = self.served();
         let mut row = self.lock();
@@ -93,11 +98,15 @@ impl Streak {
         let before = if row.began > served { row.count } else { 0 };
         let is_alike = began.since(row.began) < APART || (key.is_some() && key == row.key);
         row.all = if before > 0 { row.all.saturating_add(1) } else { 1 };
+        let is_silent =
+            trouble == Trouble::Silence && began > served && (before == 0 || key.is_none() || key != row.key);
+        row.silent = if before > 0 { row.silent } else { 0 } + u32::from(is_silent);
         if began <= served || (before > 0 && is_alike) {
             return None;
         }
         *row = Unserved {
             count: before.saturating_add(1),
+            telling: if before > 0 { row.telling } else { 0 } + u32::from(!trouble.is_long_wait()),
             first: if before > 0 { row.first } else { began },
             began,
             key,

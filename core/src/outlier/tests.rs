@@ -66,6 +66,7 @@ impl Fleet {
                 stats,
                 ejection,
                 available: self.available[index],
+                waiting: 0,
                 recent: Some(&self.recent[index]),
             })
             .collect()

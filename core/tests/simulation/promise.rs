@@ -62,7 +62,7 @@ fn defaults(policy: BalancePolicy, priorities: &[u8], rate: f64) -> Settings {
 /// What clients and operators see of a fault.
 #[derive(Debug)]
 struct Seen {
-    /// Requests that may be repeated and were lost.
+    /// GETs that were lost.
     lost: usize,
     /// Endpoints that are out ten seconds after the end, and whether the breaker is open then.
     trace: (Vec<usize>, bool),
@@ -83,7 +83,7 @@ fn with_fault(settings: Settings, fault: Fault, failing: usize, (from, to): (f64
         (from, &set(fault)),
         (to, &set(Fault::None)),
         (to + 10.0, &|sim| {
-            *later.borrow_mut() = Some((sim.out(), sim.is_open(), sim.sent.clone()))
+            *later.borrow_mut() = Some((sim.out(), sim.is_open(), sim.sent.clone()));
         }),
     ];
     let sim = run(settings, to + 30.0, script, seed);
@@ -325,7 +325,7 @@ fn an_outage_of_all_ejects_nobody_then_or_afterwards() {
 fn what_is_the_nature_of_a_request_ejects_nobody_and_is_executed_once() {
     for policy in POLICIES {
         for page in [Page::Takes(1_500), Page::Takes(25_000), Page::OverQuota] {
-            for (share, rate) in [(0.02, 50.0), (0.3, 5.0), (0.3, 50.0), (0.9, 50.0)] {
+            for (share, rate) in [(0.02, 50.0), (0.3, 5.0), (0.3, 50.0), (0.9, 50.0), (1.0, 3.0)] {
                 for priorities in [&[0, 0][..], &[0; 3], &[0, 1]] {
                     let mut settings = defaults(policy, priorities, rate);
                     settings.clients.broken = (share, Page::Fine);

@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use bellwether_core::budget::Spent;
 use bellwether_core::limit::{RequestClass, wait_until};
-use bellwether_core::pick::{AttemptNeeds, Probing};
 use bellwether_core::retry::RetryState;
 use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::{Deadline, Moment, Phase, Reason, TerminatedBy};
@@ -37,7 +36,9 @@ use super::worker::Worker;
 use attempt::Attempt;
 
 use bellwether_cluster::pool::Held;
-use bellwether_cluster::{Ask, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection, Tried};
+use bellwether_cluster::{
+    Ask, AwaitingReturn, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection, Tried,
+};
 use bellwether_headers::Headers;
 use bellwether_message::template::TemplateValues;
 use bellwether_net::{Io, PeerInfo};
@@ -167,7 +168,6 @@ impl ConnectionCx {
         self.admit()?;
         let worker = Rc::clone(&self.worker);
         let wheel = &worker.tools.wheel;
-        let announced = cluster.settings.proxy_protocol.is_some();
         let is_hashing = cluster.balancer.policy().is_hashing();
         let hash = is_hashing.then(|| self.hash(&cluster)).flatten();
         let (mut tried, mut seat, mut last) = (Tried::new(), None, None);
@@ -179,11 +179,7 @@ impl ConnectionCx {
             let ask = Ask {
                 tried: &tried,
                 among: destination.among.as_ref(),
-                needs: AttemptNeeds {
-                    // A failed probe is retried on another endpoint, and the client does not notice.
-                    probing: Probing::WhenDue,
-                    ..retries.needs(hash, &mut worker.rng.borrow_mut())
-                },
+                needs: retries.needs_of_connection(hash),
                 priority: Priority::Normal,
                 request_class: RequestClass::Lasting,
                 guard: None,
@@ -201,43 +197,26 @@ impl ConnectionCx {
             let picked = match (picked, last) {
                 (Ok(picked), _) => picked,
                 (Err(_), Some(last)) => {
-                    self.phase = Phase::Connect;
-                    let outage = cluster
-                        .refusing_since()
-                        .filter(|_| last == Reason::ConnectFailed && cluster.leadership.is_none());
-                    let pause = outage.and_then(|since| retries.wait_for_return(since, None, wheel.now()));
-                    waiting = waiting.or_else(|| cluster.await_return());
-                    // The error of the last attempt is more informative.
-                    let pause = pause.filter(|_| waiting.is_some()).ok_or(last)?;
-                    wheel.sleep_until(wheel.now().plus(pause)).await;
+                    self.wait_for_return(&cluster, &mut retries, &mut waiting, last)
+                        .await?;
                     tried.clear();
                     continue;
                 }
                 (Err(reason), None) => return Err(reason),
             };
             let index = picked.index;
-            if retries.has_waited()
-                && !cluster.endpoints[index]
-                    .state
-                    .last_response
-                    .may_reconnect(wheel.recent())
-            {
+            let last_response = &cluster.endpoints[index].state.last_response;
+            if retries.has_waited() && !last_response.may_reconnect(wheel.recent()) {
                 retries.pass_over();
                 tried.push(u32::try_from(index).unwrap_or(u32::MAX));
                 continue;
             }
             let lease = destination.lease_at(index);
-            self.attempts += 1;
-            self.phase = Phase::Connect;
-            self.asked = Some((Arc::clone(&cluster), index));
-            let mut attempt = Attempt::begin(&cluster, picked, world.generation, &worker, wheel.recent());
-            let began = wheel.now();
-            let client = announced.then_some(&self.peer);
-            let connecting = worker.pools.dedicated(&cluster, index, client);
-            match while_leading(lease.as_ref(), wheel, connecting).await {
-                Some(Ok((io, held))) => {
-                    attempt.connected();
-                    self.connect = Some(wheel.now().since(began));
+            match self
+                .open(&cluster, picked, lease.as_ref(), world.generation)
+                .await
+            {
+                Ok((io, held, attempt)) => {
                     return Ok(Connected {
                         leg: Leg::new(io),
                         cluster,
@@ -248,16 +227,72 @@ impl ConnectionCx {
                         _seat: seat,
                     });
                 }
-                Some(Err(error)) => {
-                    tracing::debug!(endpoint = %cluster.endpoints[index].label, %error, "no connection");
-                    attempt.failed(&error);
-                    last = Some(error.reason());
-                    tried.push(u32::try_from(index).unwrap_or(u32::MAX));
-                }
-                // Another one leads meanwhile, or the same one again.
-                None => last = Some(Reason::LeaderChanged),
+                Err(reason) => last = Some(reason),
+            }
+            if last != Some(Reason::LeaderChanged) {
+                tried.push(u32::try_from(index).unwrap_or(u32::MAX));
             }
             retries.not_connected();
+        }
+    }
+
+    /// Waits a moment if all endpoints refuse connections. Otherwise the error is that of the `last` attempt, which says
+    /// more than that no endpoint is left.
+    async fn wait_for_return(
+        &mut self,
+        cluster: &Cluster,
+        retries: &mut RetryState<'_>,
+        waiting: &mut Option<AwaitingReturn>,
+        last: Reason,
+    ) -> Result<(), Reason> {
+        self.phase = Phase::Connect;
+        let wheel = &self.worker.tools.wheel;
+        let outage = cluster
+            .refusing_since()
+            .filter(|_| last == Reason::ConnectFailed && cluster.leadership.is_none());
+        let pause = outage
+            .and_then(|since| retries.wait_for_return(since, None, wheel.now()))
+            .ok_or(last)?;
+        *waiting = Some(
+            waiting
+                .take()
+                .or_else(|| cluster.state.await_return())
+                .ok_or(last)?,
+        );
+        wheel.sleep_until(wheel.now().plus(pause)).await;
+        Ok(())
+    }
+
+    /// Connects to an endpoint.
+    async fn open(
+        &mut self,
+        cluster: &Arc<Cluster>,
+        picked: Picked,
+        lease: Option<&LeaseGuard>,
+        generation: u64,
+    ) -> Result<(Io, Held, Attempt), Reason> {
+        let (worker, index) = (Rc::clone(&self.worker), picked.index);
+        let wheel = &worker.tools.wheel;
+        self.attempts += 1;
+        self.phase = Phase::Connect;
+        self.asked = Some((Arc::clone(cluster), index));
+        let mut attempt = Attempt::begin(cluster, picked, generation, &worker, wheel.recent());
+        let began = wheel.now();
+        let client = cluster.settings.proxy_protocol.map(|_| &self.peer);
+        let connecting = worker.pools.dedicated(cluster, index, client);
+        match while_leading(lease, wheel, connecting).await {
+            Some(Ok((io, held))) => {
+                attempt.connected();
+                self.connect = Some(wheel.now().since(began));
+                Ok((io, held, attempt))
+            }
+            Some(Err(error)) => {
+                tracing::debug!(endpoint = %cluster.endpoints[index].label, %error, "no connection");
+                attempt.failed(&error);
+                Err(error.reason())
+            }
+            // Another one leads meanwhile, or the same one again.
+            None => Err(Reason::LeaderChanged),
         }
     }
 

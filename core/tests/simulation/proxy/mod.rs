@@ -72,7 +72,7 @@ pub struct Sim {
     pub gentle_losses: u32,
     /// First attempts by key and server.
     pub homes: BTreeMap<(u64, usize), u32>,
-    /// Requests that might have been repeated and got no good response: their arrival, and how they ended.
+    /// GETs that got no good response: their arrival, and how they ended.
     pub lost: Vec<(Moment, &'static str)>,
     /// Requests that more than one server has executed.
     pub repeated: u32,
@@ -170,6 +170,10 @@ enum Last {
     Failure(&'static str),
 }
 
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "facts that are true or not on their own"
+)]
 struct Attempt {
     number: u16,
     server: usize,
@@ -184,6 +188,8 @@ struct Attempt {
     has_failed_before: bool,
     choice: Choice,
     is_overdue: bool,
+    /// The page is known to be quick.
+    is_quick: bool,
 }
 
 /// An event of the simulation.
@@ -540,6 +546,7 @@ impl Sim {
                 ejection: &endpoint.ejection,
                 available: availability.is_available()
                     || availability.is_removed_only_by(OpinionSource::Ejection),
+                waiting: endpoint.load.waiting(),
                 recent: None,
             }
         };

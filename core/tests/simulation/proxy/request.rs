@@ -20,7 +20,7 @@ use bellwether_core::{AttemptOutcome, Origin, Reason};
 use super::{Attempt, Event, IDLE, Last, Request, Rights, Sim, Trial, View};
 use crate::settings::Rule;
 use crate::trace::Note;
-use crate::world::Step;
+use crate::world::{Page, Step};
 
 /// An endpoint, the rights of a probe, and the role in which it is asked.
 type Chosen = (usize, Option<Rights>, &'static str);
@@ -64,6 +64,7 @@ impl Sim {
             veto: None,
             seen: 0,
         });
+        request.retries.set_safe(order.get);
         self.requests.push(None);
         if let Some(breaker) = &mut self.breaker {
             match breaker.admit(self.now, &mut self.rng, self.trace.get_mut()) {
@@ -198,7 +199,9 @@ impl Sim {
         let has_other =
             (0..self.endpoints.len()).any(|other| other != server && !self.out().contains(&other));
         if attempt.is_overdue
-            && self.endpoints[server].ejection.is_silent(self.now)
+            && self.endpoints[server]
+                .ejection
+                .lets_go(attempt.started, attempt.is_quick, self.now)
             && !request.forwarded
             && request.retries.may_move()
             && has_other
@@ -244,7 +247,13 @@ impl Sim {
             .arbiter
             .availability()
             .is_down_by(OpinionSource::Ejection)
-            && (endpoint.stats).not_served(&settings, Trouble::Silence, attempt.choice, attempt.started, now)
+            && (endpoint.stats).not_served(
+                &settings,
+                Trouble::overdue(Default::default(), attempt.is_quick),
+                attempt.choice,
+                attempt.started,
+                now,
+            )
         {
             self.judge_suspect(server);
         }
@@ -370,6 +379,7 @@ impl Sim {
                 false => Choice::Balanced,
             },
             is_overdue: false,
+            is_quick: !matches!(request.order.page, Page::Takes(_)),
         });
         self.sent[server] += 1;
         let pause = blame::next_look(self.now.since(request.arrived));
@@ -818,7 +828,7 @@ impl Sim {
         assert!(request.attempts.is_empty(), "no attempt outlives its request");
         self.alive -= 1;
         let success = matches!(how, "ok" | "left");
-        if request.order.repeatable && how != "ok" {
+        if request.order.get && how != "ok" {
             self.lost.push((request.arrived, how));
         }
         self.stats.failed += u64::from(!success);
@@ -912,7 +922,7 @@ impl Sim {
         };
         match ejection {
             Some(trial) if kind.is_unconnected() => {
-                self.judge(server, trial, verdict, EjectionCause::Connections)
+                self.judge(server, trial, verdict, EjectionCause::Connections);
             }
             Some(trial) => self.judge(server, trial, verdict, EjectionCause::Answers),
             None => self.count(server, &attempted),

@@ -1,0 +1,122 @@
+//! Pages: how long each kind of request usually takes.
+//!
+//! A long poll and a slow page look like an endpoint that hangs. Where no other endpoint gets the same requests, only a page
+//! that is known to be quicker tells them apart. A small table of hashes is enough: a page that it has forgotten is merely not
+//! known. A busy cluster samples, so that most requests pay one comparison.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::blame::LEAST_PATIENCE;
+use crate::breaker::Traits;
+use crate::moment::Moment;
+use crate::rng::scramble;
+
+const SLOTS: usize = 128;
+/// Least time between two samples of quick responses.
+const SAMPLE_AFTER: Duration = Duration::from_millis(5);
+/// Low bits of a slot, and their largest value: the number of quick responses that must make up for a slow one.
+const DOUBT: u32 = 0xf;
+/// Next bits: the time of the slowest of these responses in [`STEP`]s, where all bits stand for any longer one.
+const SLOWEST: u32 = 0xff0;
+const STEP: Duration = Duration::from_millis(250);
+/// The other bits are those of the page.
+const PAGE: u32 = !(DOUBT | SLOWEST);
+
+/// A method and a path without its IDs, and the length of the query in parameters, because `?wait=30s` makes another page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Page(pub(crate) u32);
+
+impl Page {
+    /// Page of a request.
+    #[must_use]
+    pub fn of(method: &str, path: &str, query: Option<&str>) -> Self {
+        let parameters = query.map_or(0, |query| query.split('&').count()) as u64;
+        Self(scramble(Traits::of(method, path, ()).page().wrapping_add(parameters)) as u32)
+    }
+}
+
+/// Pages of one cluster, shared by all workers. Ordering: Relaxed throughout; a sample that loses a race is lost.
+#[derive(Debug, Default)]
+pub struct QuickPages {
+    next_sample: AtomicU64,
+    /// Allocated with the first response.
+    slots: OnceLock<Box<[AtomicU32; SLOTS]>>,
+}
+
+impl QuickPages {
+    /// Records a good response whose head came after `took`.
+    #[inline]
+    pub fn record(&self, page: impl FnOnce() -> Page, took: Duration, now: Moment) {
+        if took >= LEAST_PATIENCE || now.as_nanos() >= self.next_sample.load(Ordering::Relaxed) {
+            self.sample(page(), took, now);
+        }
+    }
+
+    #[cold]
+    fn sample(&self, Page(page): Page, took: Duration, now: Moment) {
+        self.next_sample
+            .store(now.plus(SAMPLE_AFTER).as_nanos(), Ordering::Relaxed);
+        let slots = self
+            .slots
+            .get_or_init(|| Box::new([const { AtomicU32::new(0) }; SLOTS]));
+        let slot = &slots[page as usize % SLOTS];
+        let before = slot.load(Ordering::Relaxed);
+        let known = if before & PAGE == page & PAGE {
+            before & !PAGE
+        } else {
+            0
+        };
+        let known = if took >= LEAST_PATIENCE {
+            let steps = took.div_duration_f32(STEP).ceil() as u32;
+            (known & SLOWEST).max(steps.min(SLOWEST >> 4) << 4) | DOUBT
+        } else if known & DOUBT > 1 {
+            known - 1
+        } else {
+            0
+        };
+        slot.store(page & PAGE | known, Ordering::Relaxed);
+    }
+
+    /// True if the latest responses for the page came several times sooner than `waited`.
+    #[must_use]
+    pub fn is_quicker(&self, Page(page): Page, waited: Duration) -> bool {
+        let slot = self
+            .slots
+            .get()
+            .map(|slots| slots[page as usize % SLOTS].load(Ordering::Relaxed));
+        slot.is_some_and(|slot| {
+            slot & PAGE == page & PAGE
+                && slot & SLOWEST != SLOWEST
+                && waited >= 3 * STEP * ((slot & SLOWEST) >> 4)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_quick_once_it_was_and_long_after_it_was_slow() {
+        let (pages, mut now) = (QuickPages::default(), Moment::ZERO);
+        let mut record = |path, millis| {
+            now = now.plus(SAMPLE_AFTER);
+            pages.record(|| Page::of("GET", path, None), Duration::from_millis(millis), now);
+        };
+        let is_quick = |path, query| pages.is_quicker(Page::of("GET", path, query), Duration::from_secs(5));
+        assert!(!is_quick("/items/4711", None));
+        record("/items/4711", 10);
+        assert!(is_quick("/items/4712", None));
+        assert!(!is_quick("/items/4712", Some("wait=30s")) && !is_quick("/poll", None));
+        record("/items/4711", 1_500);
+        assert!(is_quick("/items/4711", None));
+        record("/items/4711", 25_000);
+        for _ in 0..DOUBT {
+            assert!(!is_quick("/items/4711", None));
+            record("/items/4711", 10);
+        }
+        assert!(is_quick("/items/4711", None));
+    }
+}

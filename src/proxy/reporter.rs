@@ -1,0 +1,33 @@
+//! The header that tells a proxy's own error response from one that a service has copied.
+//!
+//! A service may do its work, call another one through a Bellwether, and pass that proxy's `not-executed` on. So an error
+//! response names the address at which the request arrived, and only a caller that has connected to that address takes the
+//! report for its own. The header has 16 bits of a hash, which tell a client nothing about the network.
+
+use bellwether_core::hash;
+use bellwether_headers::Headers;
+use bellwether_net::SocketAddress;
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+const REPORTER: HeaderName = HeaderName::from_static("x-bellwether-reporter");
+
+/// Marks an error response to a request that arrived at `local`.
+pub(super) fn sign(local: &SocketAddress, headers: &mut HeaderMap) {
+    headers.insert(REPORTER, mark(local));
+}
+
+/// True if the error response was made by the proxy that listens at `endpoint`.
+pub(super) fn is_first_hand(headers: &Headers, endpoint: &SocketAddress) -> bool {
+    headers
+        .get(REPORTER)
+        .is_some_and(|said| said.as_bytes() == mark(endpoint).as_bytes())
+}
+
+fn mark(address: &SocketAddress) -> HeaderValue {
+    let text = match address.ip() {
+        // A listener for both families sees IPv4 addresses in their IPv6 form.
+        Some(address) => format!("{} {}", address.ip().to_canonical(), address.port()),
+        None => address.to_string(),
+    };
+    HeaderValue::from(hash::of_key(text.as_bytes()) as u16)
+}
