@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::blame::LEAST_PATIENCE;
-use crate::breaker::Traits;
+use crate::breaker::{Traits, is_id};
 use crate::moment::Moment;
 use crate::rng::scramble;
 
@@ -35,6 +35,12 @@ impl Page {
         let parameters = query.map_or(0, |query| query.split('&').count()) as u64;
         Self(scramble(Traits::of(method, path, ()).page().wrapping_add(parameters)) as u32)
     }
+}
+
+/// True if the request has neither an ID nor a query, which could make it far heavier than others for its page.
+#[must_use]
+pub fn is_plain(path: &str, query: Option<&str>) -> bool {
+    query.is_none() && !path.split('/').any(is_id)
 }
 
 /// Pages of one cluster, shared by all workers. Ordering: Relaxed throughout; a sample that loses a race is lost.
@@ -97,6 +103,12 @@ impl QuickPages {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_id_or_a_query_can_make_a_request_heavier_than_its_page() {
+        assert!(is_plain("/", None) && is_plain("/v2/items", None));
+        assert!(!is_plain("/items/17", None) && !is_plain("/report", Some("n=big")));
+    }
 
     #[test]
     fn a_page_is_quick_once_it_was_and_long_after_it_was_slow() {

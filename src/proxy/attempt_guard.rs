@@ -15,7 +15,7 @@ use bellwether_core::ejection::Probe;
 use bellwether_core::heartbeat::ReportedState;
 use bellwether_core::last_response::Reachability;
 use bellwether_core::outlier::{Choice, Trouble};
-use bellwether_core::pages::Page;
+use bellwether_core::pages::{self, Page};
 use bellwether_core::turn::Upload;
 use bellwether_core::{AttemptOutcome, Moment, Origin, Reason, outlier};
 use http::StatusCode;
@@ -343,7 +343,7 @@ impl AttemptGuard {
             && self.may_move
             && self.cluster.endpoints[self.index].state.ejection.lets_go(
                 self.started,
-                self.trouble == Trouble::Silence,
+                self.trouble == Trouble::Silence && pages::is_plain(cx.uri.path(), cx.uri.query()),
                 now,
             )
             && self.cluster.has_other_usable(self.index)

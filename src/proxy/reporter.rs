@@ -5,7 +5,7 @@
 //! report for its own. The header has 16 bits of a hash, which tell a client nothing about the network.
 
 use bellwether_core::hash;
-use bellwether_headers::Headers;
+use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_net::SocketAddress;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -14,6 +14,14 @@ const REPORTER: HeaderName = HeaderName::from_static("x-bellwether-reporter");
 /// Marks an error response to a request that arrived at `local`.
 pub(super) fn sign(local: &SocketAddress, headers: &mut HeaderMap) {
     headers.insert(REPORTER, mark(local));
+}
+
+/// Takes the mark off a response that is only forwarded. A service may have copied it from this very listener.
+#[inline]
+pub(super) fn disown(headers: &mut Headers) {
+    if headers.has(HeaderFlags::OURS) {
+        headers.remove(REPORTER);
+    }
 }
 
 /// True if the error response was made by the proxy that listens at `endpoint`.

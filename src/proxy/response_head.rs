@@ -94,6 +94,7 @@ impl<'a> ResponseWriter<'a> {
             admit::may_last(cx, &head.headers, &mut rest.attempt);
         }
         hygiene::clean_response(&mut head.headers);
+        super::reporter::disown(&mut head.headers);
         if let Some(protocol) = protocol {
             head.headers.insert(header::UPGRADE, protocol);
         }

@@ -407,8 +407,11 @@ async fn a_report_that_an_application_has_copied_repeats_no_write() {
     let relays =
         [(); 2].map(|()| Upstream::sends(format!("HTTP/1.1 503 x\r\ncontent-length: 0\r\n{copied}\r\n")));
     let caller = proxy(&to(&[relays[0].address(), relays[1].address()])).await;
-    assert_eq!(ask(caller.web(), "POST", "/pay", "", b"x").await.status, 503);
+    let answer = ask(caller.web(), "POST", "/pay", "", b"x").await;
+    assert_eq!(answer.status, 503);
     assert_eq!(relays[0].requests() + relays[1].requests(), 1);
+    // The application may have called through the listener by which it is called, and then has the right mark.
+    assert!(answer.fields.get("x-bellwether-reporter").is_none());
 }
 
 /// No other endpoint gets these requests, so nothing shows that they are overdue.
@@ -441,6 +444,39 @@ async fn long_polls_at_a_lone_primary_eject_nobody() {
     for answer in join_all(requests).await {
         assert_eq!(answer.expect("it ends").text(), "b");
     }
+}
+
+#[tokio::test]
+async fn two_slow_requests_eject_no_lone_primary_but_many_for_different_pages_do() {
+    let (primary, standby) = (
+        Application::new("a", State::Well),
+        Application::new("b", State::Well),
+    );
+    let proxy = proxy(&with_standby("", primary.address(), standby.address())).await;
+    for _ in 0..100 {
+        assert_eq!(get(proxy.web(), "/search?q=a").await.status, 200);
+    }
+    primary.set(State::Hanging);
+    let mut waiting = Vec::new();
+    let mut send = async |path: &str| {
+        let mut client = Client::connect(proxy.web()).await;
+        client
+            .send(&format!("GET {path} HTTP/1.1\r\nhost: a\r\n\r\n"))
+            .await;
+        waiting.push(client);
+    };
+    send("/search?q=heavy").await;
+    send("/search?q=heavy").await;
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_eq!(ejections(&proxy).await, 0.0);
+    for letter in ('a'..='z').cycle().take(200) {
+        send(&format!("/wiki/{letter}")).await;
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        if is_out(&proxy, primary.address()).await {
+            return;
+        }
+    }
+    panic!("the primary is never ejected");
 }
 
 /// The last proxy knows only of its own attempt.

@@ -60,7 +60,7 @@ impl Traits {
     }
 }
 
-fn is_id(segment: &str) -> bool {
+pub(crate) fn is_id(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
     segment.len() > LONGEST_NAME || digits > MOST_DIGITS || (digits > 0 && digits == segment.len())
 }

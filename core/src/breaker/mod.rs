@@ -40,6 +40,7 @@ mod verdict;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use alike::is_id;
 use alike::{Alike, MARKS};
 pub use alike::{LazyTraits, Traits};
 pub use kept::BreakerPair;

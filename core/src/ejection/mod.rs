@@ -332,8 +332,8 @@ impl Ejection {
     }
 
     /// True if an overdue request that `began` then should go to another endpoint, because this one hangs. A request from
-    /// before the silence may be its cause, or a long poll, and would do the same elsewhere: it stays, unless its page
-    /// `is_quick`.
+    /// before the silence may be its cause, or a long poll, and would do the same elsewhere: it stays, unless the same
+    /// request `is_quick` otherwise.
     #[must_use]
     pub fn lets_go(&self, began: Moment, is_quick: bool, now: Moment) -> bool {
         self.is_silent(now) && (is_quick || began > self.lock().silent_since)

@@ -327,22 +327,23 @@ impl<'a> Comparison<'a> {
             return None;
         }
         // An overdue request has waited for a second; other trouble is judged at once.
-        let is_overdue = row.trouble == Trouble::Silence || row.trouble.is_long_wait();
-        let since = if is_overdue && stuck <= row.count {
+        let since = if row.trouble.is_overdue() && stuck <= row.count {
             row.began
         } else {
             row.first
         };
         let (weight, others) = if let Some(others) = self.unserved_elsewhere(index, since) {
-            (row.count, others)
+            match row.trouble.is_long_wait() && stuck == 0 {
+                true => (row.count, others.max(LEAST_SHARE_ALONE)),
+                false => (row.count.max(stuck), others),
+            }
         } else if let Some(usual) = self.unserved_alone(index, own, &row) {
-            (row.telling, usual)
+            (row.count, usual)
         } else {
             // No endpoint serves requests: that says nothing about this one, now or later.
             member.stats.streak.clear_unserved();
             return None;
         };
-        let weight = weight.max(stuck);
         let (limit, _) = member.stats.limits(self.settings, self.now);
         (statistics::surprise(weight, weight, others) >= limit).then_some(OutlierEvidence::Unserved {
             trouble: row.trouble,
@@ -354,7 +355,8 @@ impl<'a> Comparison<'a> {
     /// Share of unserved requests on the siblings that have served one `since` then, and have no such trouble now.
     fn unserved_elsewhere(&self, index: usize, since: Moment) -> Option<f64> {
         let (mut window, mut just_now) = (Sum::default(), Sum::default());
-        let serves = |(other, _): &(&Streak, &Own)| other.served() > since && other.unserved().silent == 0;
+        let is_silent = |row: Unserved| row.count > 0 && row.trouble == Trouble::Silence;
+        let serves = |(other, _): &(&Streak, &Own)| other.served() > since && !is_silent(other.unserved());
         for (_, other) in self.siblings(index).filter(serves).take(SAMPLE) {
             window.add(other.standard);
             just_now.add(other.just_now);
@@ -473,7 +475,8 @@ const FAILING: u32 = 3;
 /// Time without a success on any endpoint that is an outage, and no bad luck.
 const OUTAGE: Duration = Duration::from_millis(500);
 
-/// Least share of overdue responses that is taken for usual where an endpoint has only its own past as a standard.
+/// Least share of overdue responses that is taken for usual where an endpoint has only its own past as a standard, or the
+/// pages are not known.
 const LEAST_SHARE_ALONE: f64 = 0.09;
 
 /// Largest number of working siblings that an endpoint is compared with, which bounds the cost in a large cluster.

@@ -38,6 +38,10 @@ impl Trouble {
         matches!(self, Self::LongWait(_))
     }
 
+    pub(super) const fn is_overdue(self) -> bool {
+        matches!(self, Self::Silence | Self::LongWait(_))
+    }
+
     fn write(self, f: &mut fmt::Formatter<'_>, which: fmt::Arguments<'_>, usual: f64) -> fmt::Result {
         let what = match self {
             Self::Silence | Self::LongWait(_) => "got no response in time",

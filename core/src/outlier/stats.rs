@@ -140,18 +140,10 @@ impl EndpointStats {
         began: Moment,
         now: Moment,
     ) -> bool {
-        let is_comparable = match choice {
-            Choice::Balanced => true,
-            Choice::Key(_) => !trouble.is_long_wait(),
-            Choice::Sole => false,
-        };
-        if !is_comparable || self.is_outdated(began) {
+        if choice == Choice::Sole || self.is_outdated(began) {
             return false;
         }
-        if matches!(
-            trouble,
-            Trouble::Silence | Trouble::LongWait(_) | Trouble::Pushback
-        ) {
+        if trouble.is_overdue() || trouble == Trouble::Pushback {
             self.window.record(CallResult::Slow, now);
         }
         let count = self.streak.not_served(trouble, choice, began, now);

@@ -37,9 +37,7 @@ pub(super) struct Streak {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Unserved {
     pub(super) count: u32,
-    /// Number of them that were not [`Trouble::LongWait`].
-    pub(super) telling: u32,
-    /// Number with [`Trouble::Silence`], however close together they began.
+    /// Number of overdue ones that another endpoint could have got as well, however close together they began.
     pub(super) silent: u32,
     /// Number with those that were too much alike to count.
     pub(super) all: u32,
@@ -88,7 +86,7 @@ impl Streak {
         now: Moment,
     ) -> Option<u32> {
         let key = match (choice, trouble) {
-            (Choice::Key(key), _) | (_, Trouble::LongWait(Page(key))) => Some(key),
+            (_, Trouble::LongWait(Page(key))) | (Choice::Key(key), _) => Some(key),
             _ => None,
         };
         let served = self.served();
@@ -98,15 +96,16 @@ impl Streak {
         let before = if row.began > served { row.count } else { 0 };
         let is_alike = began.since(row.began) < APART || (key.is_some() && key == row.key);
         row.all = if before > 0 { row.all.saturating_add(1) } else { 1 };
-        let is_silent =
-            trouble == Trouble::Silence && began > served && (before == 0 || key.is_none() || key != row.key);
+        let is_silent = trouble.is_overdue()
+            && choice == Choice::Balanced
+            && began > served
+            && (before == 0 || key.is_none() || key != row.key);
         row.silent = if before > 0 { row.silent } else { 0 } + u32::from(is_silent);
         if began <= served || (before > 0 && is_alike) {
             return None;
         }
         *row = Unserved {
             count: before.saturating_add(1),
-            telling: if before > 0 { row.telling } else { 0 } + u32::from(!trouble.is_long_wait()),
             first: if before > 0 { row.first } else { began },
             began,
             key,
