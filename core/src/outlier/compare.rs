@@ -332,7 +332,7 @@ impl<'a> Comparison<'a> {
         } else {
             row.first
         };
-        let (weight, others) = if let Some(others) = self.unserved_elsewhere(index, since) {
+        let (weight, others) = if let Some(others) = self.unserved_elsewhere(index, since, stuck > 0) {
             match row.trouble.is_long_wait() && stuck == 0 {
                 true => (row.count, others.max(LEAST_SHARE_ALONE)),
                 false => (row.count.max(stuck), others),
@@ -352,14 +352,18 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Share of unserved requests on the siblings that have served one `since` then, and have no such trouble now.
-    fn unserved_elsewhere(&self, index: usize, since: Moment) -> Option<f64> {
+    /// Share of unserved requests on the siblings that have served one `since` then, and have no such trouble now. If
+    /// the clients `are_stuck`, the siblings get no requests, and that must not count as doubt about them.
+    fn unserved_elsewhere(&self, index: usize, since: Moment, are_stuck: bool) -> Option<f64> {
         let (mut window, mut just_now) = (Sum::default(), Sum::default());
         let is_silent = |row: Unserved| row.count > 0 && row.trouble == Trouble::Silence;
         let serves = |(other, _): &(&Streak, &Own)| other.served() > since && !is_silent(other.unserved());
         for (_, other) in self.siblings(index).filter(serves).take(SAMPLE) {
             window.add(other.standard);
             just_now.add(other.just_now);
+        }
+        if are_stuck && just_now.failed + just_now.slow == 0 {
+            just_now = window;
         }
         (window.total > 0).then(|| window.unserved_share().max(just_now.unserved_share()))
     }
