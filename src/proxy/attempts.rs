@@ -766,6 +766,12 @@ impl<'a> Forwarding<'a> {
         wish: RetryWish,
     ) -> Option<Duration> {
         let now = cx.worker.tools.wheel.recent();
+        let has_broken =
+            exposure == Exposure::Maybe && matches!(trigger, RetryTrigger::Reset | RetryTrigger::Stale);
+        if has_broken && !self.cluster.has_other(endpoint, &self.tried, self.among.as_ref()) {
+            // A process that is dying still accepts connections. One that was tried before may be back by now.
+            self.tried.clear();
+        }
         let end = AttemptResult {
             endpoint,
             exposure,

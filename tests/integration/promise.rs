@@ -278,6 +278,22 @@ async fn a_write_waits_for_the_only_endpoint_to_restart() {
 }
 
 #[tokio::test]
+async fn a_request_that_breaks_returns_to_the_endpoint_that_had_refused_it() {
+    let away = stopped().await;
+    let (address, back) = (away.address(), Arc::new(std::sync::OnceLock::new()));
+    let dying = Upstream::each(move |mut peer| {
+        let back = Arc::clone(&back);
+        async move {
+            peer.request().await?;
+            back.get_or_init(|| start_at(address));
+            Ok(())
+        }
+    });
+    let proxy = proxy(&with_standby("", address, dying.address())).await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "back");
+}
+
+#[tokio::test]
 async fn a_connection_waits_for_the_only_endpoint_to_restart() {
     let away = stopped().await;
     let config = format!(
