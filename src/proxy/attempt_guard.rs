@@ -259,12 +259,18 @@ impl AttemptGuard {
         let is_good = is_success(outcome) && code.is_none_or(|code| is_success(when.of_grpc(code)));
         if let Some(word) = headers.get(REJECTED).filter(|_| !is_good) {
             let reason = Reason::parse(word.as_bytes());
-            let is_about_client =
-                reason.is_none_or(|reason| reported(reason, false) == Ending::RefusedFurtherOn);
-            // A failure from further away is a response of this endpoint like any other.
-            if is_about_client || is_first_hand(headers, &self.cluster.endpoints[self.index].address) {
+            let is_own = is_first_hand(headers, &self.cluster.endpoints[self.index].address);
+            // From further away, a failure is a response like any other, and a refusal is only passed on.
+            let is_refusal = reason.is_none_or(|reason| {
+                matches!(
+                    reported(reason, false),
+                    Ending::RefusedFurtherOn | Ending::AskedForLess
+                )
+            });
+            if is_own || is_refusal {
                 self.grpc = code;
-                return self.believe(reason, now);
+                let is_told = |reason: &Reason| is_own || reported(*reason, false) != Ending::AskedForLess;
+                return self.believe(reason.filter(is_told), now);
             }
         }
         self.cluster.endpoints[self.index]

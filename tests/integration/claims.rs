@@ -173,6 +173,12 @@ async fn etcd_is_asked_over_grpc() {
     .await;
     let leads = etcd.next_leader().await;
     leader_is(&proxy, &addresses[leads]).await;
+    // The leader can be known before every follower has responded.
+    eventually_async("a report of every member", || async {
+        let group = proxy.admin_get("/api/v1/leaders/app").await.json();
+        (0..addresses.len()).all(|index| group["endpoints"][index]["position"].is_string())
+    })
+    .await;
     let group = proxy.admin_get("/api/v1/leaders/app").await.json();
     let epoch = group["leader"]["epoch"].as_str().expect("an epoch");
     assert!(epoch.starts_with("raft_term;"), "{epoch}");
