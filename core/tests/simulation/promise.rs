@@ -196,7 +196,7 @@ fn lost_with_and_without(
             without,
             ..settings.clone()
         };
-        (0..4)
+        (0..12)
             .map(|seed| with_fault(settings.clone(), fault, failing, during, seed).lost)
             .sum()
     };
@@ -235,7 +235,7 @@ fn each_rule_saves_requests_that_are_lost_without_it() {
         (Rule::Sidecar, behind_sidecars, Fault::Refusing, FAULT),
     ] {
         let (lost, control) = lost_with_and_without(rule, &settings, fault, 1, during);
-        assert!(lost == 0 && control > 0, "{rule:?}: {lost}, control {control}");
+        assert!(lost == 0 && control > 3, "{rule:?}: {lost}, control {control}");
     }
 }
 
