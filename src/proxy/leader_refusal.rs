@@ -16,7 +16,9 @@ use bellwether_snapshot::Route;
 impl GroupRequest {
     /// Records a failed connection to an endpoint, for an attempt begun at this moment.
     pub(super) fn unreachable(&mut self, cx: &RequestCx, cluster: &Cluster, index: usize, at: Moment) {
-        self.pass = None;
+        if let Some(pass) = self.pass.take() {
+            pass.failed();
+        }
         let snapshot = self.leadership.group.snapshot();
         let Some(member) = snapshot.member(index, cluster.endpoints[index].state.id) else {
             return;
@@ -84,7 +86,9 @@ impl GroupRequest {
         refusal: MemberRefusal,
         sent_at: Moment,
     ) {
-        self.pass = None;
+        if let Some(pass) = self.pass.take() {
+            pass.failed();
+        }
         let MemberRefusal::NotLeader(hint) = refusal else {
             return self.routing.was_behind();
         };

@@ -306,7 +306,8 @@ impl Hold {
     }
 
     /// Records that a waiting request was sent to the leader, with a body of this size. The result of the first one must
-    /// be reported: [`succeeded`](Self::succeeded), [`skipped`](Self::skipped), or [`failed`](Self::failed) for anything else.
+    /// be reported: [`succeeded`](Self::succeeded), [`skipped`](Self::skipped), [`failed`](Self::failed), or
+    /// [`ended_badly`](Self::ended_badly) for anything else.
     pub fn went(&mut self, body: u64, now: Moment) {
         self.forget(body);
         self.state = match self.state {
@@ -335,10 +336,17 @@ impl Hold {
         }
     }
 
-    /// Records that the first request failed: the others wait until there is a new claim of a leader.
+    /// Records that a request did not reach a leader: the others wait until there is a new claim of one.
     pub fn failed(&mut self) {
         if let HoldState::Canary(since, _) | HoldState::Ramp(since, _) = self.state {
             self.state = HoldState::Holding(since);
+        }
+    }
+
+    /// Records an end that may be the fault of the request itself. Only the first request's stops the others.
+    pub fn ended_badly(&mut self) {
+        if matches!(self.state, HoldState::Canary(_, CanaryStep::Sent)) {
+            self.failed();
         }
     }
 
@@ -660,6 +668,24 @@ mod tests {
         assert_eq!(hold.release(&limits(), 0, at(1001)), 0);
         hold.leader(at(1500));
         assert_eq!(hold.release(&limits(), 0, at(1500)), 1);
+    }
+
+    #[test]
+    fn a_bad_request_stops_the_others_only_as_the_first() {
+        let mut hold = holding();
+        (0..4).for_each(|_| _ = come(&mut hold, 10, 0));
+        hold.leader(at(1000));
+        hold.went(10, at(1000));
+        hold.ended_badly();
+        assert_eq!(hold.release(&limits(), 0, at(1000)), 0);
+        hold.leader(at(1500));
+        hold.went(10, at(1500));
+        hold.succeeded(at(1500));
+        hold.went(10, at(1500));
+        hold.ended_badly();
+        assert_eq!(hold.release(&limits(), 0, at(1500)), 1);
+        hold.failed();
+        assert_eq!(hold.release(&limits(), 0, at(1500)), 0);
     }
 
     #[test]

@@ -66,6 +66,7 @@ enum PassResult {
     Succeeded,
     Skipped,
     Failed,
+    EndedBadly,
 }
 
 /// State of a queue, for people and metrics.
@@ -198,7 +199,7 @@ impl LeaderQueue {
             queue: Arc::clone(this),
             limits: *limits,
             wheel: wheel.clone(),
-            result: PassResult::Failed,
+            result: PassResult::EndedBadly,
         }))
     }
 
@@ -213,8 +214,7 @@ impl LeaderQueue {
             if next.go.send(()).is_err() {
                 // The request left at this moment and has gone nowhere: the next one is the test.
                 inner.under_way -= 1;
-                inner.hold.failed();
-                inner.hold.leader(now);
+                inner.hold.skipped(now);
                 may_go = inner.hold.release(limits, inner.under_way, now);
                 continue;
             }
@@ -274,7 +274,7 @@ impl Drop for Stand {
             Some(waiter) => inner.hold.left(waiter.body, self.why),
             None => {
                 inner.under_way = inner.under_way.saturating_sub(1);
-                inner.hold.failed();
+                inner.hold.ended_badly();
             }
         }
     }
@@ -284,6 +284,11 @@ impl Pass {
     /// Notes that the leader has responded, so that the others may follow.
     pub fn succeeded(mut self) {
         self.result = PassResult::Succeeded;
+    }
+
+    /// Notes that no leader was there, so that the others wait for the next one.
+    pub fn failed(mut self) {
+        self.result = PassResult::Failed;
     }
 
     /// Lets the next request go without waiting for the response to this one.
@@ -301,6 +306,7 @@ impl Drop for Pass {
             PassResult::Succeeded => inner.hold.succeeded(now),
             PassResult::Skipped => inner.hold.skipped(now),
             PassResult::Failed => inner.hold.failed(),
+            PassResult::EndedBadly => inner.hold.ended_badly(),
         }
         self.queue.release(&mut inner, &self.limits, now);
     }
