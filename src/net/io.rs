@@ -108,6 +108,19 @@ impl Io {
         rustix::event::poll(&mut asked, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
+    /// True if the peer has closed its side, or has sent so much that its end could not arrive before more is read.
+    pub fn may_have_closed(&self) -> bool {
+        /// Well below what the smallest usual receive buffer takes.
+        const MUCH: u64 = 16 << 10;
+        let unread = match &self.0 {
+            IoKind::Tcp(stream) => rustix::io::ioctl_fionread(stream).unwrap_or(0),
+            IoKind::TlsServer(stream) => return stream.get_ref().0.may_have_closed(),
+            IoKind::Prefixed(prefixed) => return prefixed.io.may_have_closed(),
+            _ => 0,
+        };
+        unread > MUCH || self.has_peer_closed()
+    }
+
     /// The socket of a plain TCP connection.
     pub(super) const fn as_tcp(&self) -> Option<&TcpStream> {
         match &self.0 {

@@ -119,9 +119,9 @@ impl Tunnel {
         }
     }
 
-    /// True if the peer has closed its side, even behind unread bytes.
-    pub fn has_peer_closed(&self) -> bool {
-        matches!(self, Self::Stream(stream) if stream.io.has_peer_closed())
+    /// True if the peer has closed its side, or if unread bytes could hide that.
+    pub fn may_have_closed(&self) -> bool {
+        matches!(self, Self::Stream(stream) if stream.io.may_have_closed())
     }
 
     /// Makes the coming close a reset, so that the peer does not take the received part for the whole.

@@ -392,6 +392,28 @@ async fn a_connection_waits_for_the_only_endpoint_to_restart() {
 }
 
 #[tokio::test]
+async fn a_connection_whose_bytes_could_hide_its_end_does_not_wait() {
+    let away = stopped().await;
+    let config = format!(
+        "listeners:\n  web: {{ address: 127.0.0.1:0, tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [\"{}\"] }}\n",
+        away.address()
+    );
+    let proxy = proxy(&config).await;
+    let mut client = Client::connect(proxy.web()).await;
+    let body = "x".repeat(40_000);
+    client
+        .send(format!(
+            "PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 40000\r\n\r\n{body}"
+        ))
+        .await;
+    has_been_refused(&proxy).await;
+    let back = start_at(away.address());
+    let line = proxy.logged(|line| line["protocol"] == "TCP").await;
+    assert_eq!(line["reason"], "connect_failed");
+    assert_eq!(back.requests(), 0);
+}
+
+#[tokio::test]
 async fn in_a_longer_outage_requests_do_not_wait() {
     let away = Upstream::refuses();
     let proxy = proxy(&to(&[away.address()])).await;

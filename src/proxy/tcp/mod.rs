@@ -269,7 +269,7 @@ impl ConnectionCx {
         );
         wheel.sleep_until(wheel.now().plus(pause)).await;
         // A client that has given up may have sent newer bytes on another connection.
-        if client.tunnel.has_peer_closed() {
+        if client.tunnel.may_have_closed() {
             Err(last)
         } else {
             Ok(())
