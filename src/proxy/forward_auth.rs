@@ -143,6 +143,7 @@ async fn send(
             proxied: None,
         },
         crowd: Arc::clone(&cx.view.crowd),
+        logins: Rc::clone(&cx.view.logins),
         inbound: Inbound {
             request,
             early: Early::None,

@@ -117,10 +117,21 @@ impl Frontend {
         peer: PeerInfo,
         crowd: Arc<dyn Crowd>,
     ) -> Self {
+        Self::with_logins(worker, source, listener, peer, crowd, Rc::default())
+    }
+
+    fn with_logins(
+        worker: Rc<Worker>,
+        source: World,
+        listener: Arc<Listener>,
+        peer: PeerInfo,
+        crowd: Arc<dyn Crowd>,
+        logins: Rc<login::ConnectionLogins>,
+    ) -> Self {
         let client = peer
             .client()
             .map_or(IpAddr::from([127, 0, 0, 1]), |address| address.ip());
-        let view = ConnectionView::new(source, listener, &peer, client, crowd, Rc::default());
+        let view = ConnectionView::new(source, listener, &peer, client, crowd, logins);
         Self {
             worker,
             peer: Rc::new(peer),
@@ -286,12 +297,13 @@ pub fn resume_transaction(worker: &Rc<Worker>, owned: OwnedTransaction) {
 /// Handles a request of a transaction, or to a login service, like one from a connection.
 #[cold]
 fn send_internal(request: transaction::InternalRequest) -> LocalFuture<Reply<Body>> {
-    let frontend = Frontend::new(
+    let frontend = Frontend::with_logins(
         request.worker,
         request.world,
         request.listener,
         request.peer,
         request.crowd,
+        request.logins,
     );
     frontend.call(request.inbound)
 }

@@ -153,6 +153,7 @@ impl MemberSender {
                 proxied: None,
             },
             crowd: Arc::new(NoConnections),
+            logins: Rc::default(),
             inbound: Inbound {
                 request: Box::new(request),
                 early: Early::None,

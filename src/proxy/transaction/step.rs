@@ -41,6 +41,8 @@ pub(crate) struct InternalRequest {
     pub(crate) listener: Arc<Listener>,
     pub(crate) peer: PeerInfo,
     pub(crate) crowd: Arc<dyn Crowd>,
+    /// Those of the client's connection, if the request may log that in.
+    pub(crate) logins: Rc<crate::login::ConnectionLogins>,
     pub(crate) inbound: Inbound,
 }
 
@@ -148,6 +150,7 @@ impl StepSender {
                 proxied: None,
             },
             crowd: Arc::new(NoConnections),
+            logins: Rc::default(),
             inbound: Inbound {
                 request: Box::new(request.map(RequestBody::Full).into()),
                 early: Early::None,

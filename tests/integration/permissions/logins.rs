@@ -69,6 +69,22 @@ async fn a_login_works_among_several_endpoints_and_stays_with_its_client() {
 }
 
 #[tokio::test]
+async fn a_login_at_a_login_service_stays_with_its_client() {
+    let (login, app) = (mail_server(), Upstream::echo());
+    let config = format!(
+        "listeners: {{ web: '127.0.0.1:0' }}\nroutes: [{{ cluster: app, allow: {{ forward_auth: {{ cluster: login }} }} }}]\n\
+         clusters:\n  app: {{ endpoints: ['{}'] }}\n  login: {{ endpoints: ['{}'] }}\n{ONE_WORKER}",
+        app.address(),
+        login.address()
+    );
+    let proxy = proxy(&config).await;
+    let mut client = Client::connect(proxy.web()).await;
+    log_in(&mut client, "NTLM", "ada").await;
+    assert_eq!(get(proxy.web(), "/").await.status, 401);
+    assert_eq!(client.get("/").await.status, 200);
+}
+
+#[tokio::test]
 async fn the_connection_with_a_login_ends_with_its_client() {
     let server = mail_server();
     let proxy = proxy(&(to(&[server.address()]) + ONE_WORKER)).await;
