@@ -104,7 +104,8 @@ def run(lab: Lab, kind: str, seconds: float, seed: int) -> Audit:
     clusters = {}
     for name, port in zip(BANKS, free_ports(3), strict=True):
         lab.serve(f"bank-{name}", [sys.executable, bank.__file__, port, lab.folder / f"{name}.db"], port)
-        clusters[name] = {"endpoints": [f"127.0.0.1:{port}"]}
+        # Otherwise requests wait for a bank that restarts, and few steps would fail.
+        clusters[name] = {"endpoints": [f"127.0.0.1:{port}"], "limits": {"max_queue": 0}}
     url, fail_over = lab.replicated_postgres() if kind == "failover" else (None, None)
     # Until the failover both databases stay up.
     spared = lab.servers[len(BANKS) :]
