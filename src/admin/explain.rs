@@ -251,6 +251,14 @@ pub fn explain(
     };
     explanation.path = Some(path.clone().into_owned());
     let index = match listener.resolve(snapshot, &view, uri.path()) {
+        Ok(resolved) if resolved.is_denied => {
+            let route = listener.route_at(snapshot, resolved.index);
+            explanation.result = format!(
+                "would be refused with 403: a service could read its headers or query either as those of route `{}`, or not",
+                route.map_or("", |route| &route.name)
+            );
+            return Ok(explanation);
+        }
         Ok(resolved) => resolved.index,
         Err(error) => {
             explanation.result = format!("would be refused with 400: {error}");

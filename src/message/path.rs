@@ -49,6 +49,9 @@ pub enum PathError {
     /// A reading of the path belongs to another route, or to none.
     #[error("a service could read the escapes or semicolons of the path as the path of another route")]
     OtherRoute,
+    /// The method in upper case belongs to another route, which restricts.
+    #[error("a service could read the method in upper case, which belongs to another route")]
+    MethodCase,
     /// The path has more readings than a login service is asked about.
     #[error("the path has too many readings to ask the login service about each")]
     TooManyReadings,

@@ -192,11 +192,11 @@ pub(super) fn enter(
         client_ip: cx.client_ip,
     };
     cx.phase.set(Phase::Route);
-    let (found, is_as_sent) = match is_simple {
-        true => (view.listener.table.find(&request_view), true),
-        false => resolve(view, cx, &request_view, uri.path())?,
+    let simple = is_simple.then(|| view.listener.resolve_simple(&request_view));
+    let (found, is_as_sent) = match simple.flatten() {
+        Some(resolved) => (resolved.index, true),
+        None => resolve(view, cx, &request_view, uri.path())?,
     };
-    let found = by_exact_spelling(view, &request_view, found)?;
     cx.enter_route(route_of(view, cx, found, headers).ok_or(Reason::NoRoute)?);
     let upgrade = match extended.is_some() || seen.any(HeaderFlags::UPGRADE) {
         true => upgrade_asked(cx, found, &request_view, extended.as_deref())?,
@@ -259,29 +259,6 @@ fn offer_as_upgrade(protocol: &str, headers: &mut Headers) {
     }
 }
 
-/// Keeps another spelling of a condition from opening a route with `allow`.
-#[inline]
-fn by_exact_spelling(
-    view: &ConnectionView,
-    request: &RequestView<'_>,
-    found: Option<usize>,
-) -> Result<Option<usize>, Reason> {
-    let (listener, snapshot) = (&view.listener, &view.snapshot);
-    let has_allow = |route: &Route| route.edge.as_ref().is_some_and(|edge| edge.allow.is_some());
-    match found.filter(|index| {
-        listener
-            .table
-            .settings(*index)
-            .is_some_and(|conditions| conditions.is_guard)
-    }) {
-        Some(index) if listener.route_at(snapshot, found).is_some_and(has_allow) => listener
-            .by_exact_spelling(snapshot, request, index)
-            .map(Some)
-            .ok_or(Reason::Denied),
-        _ => Ok(found),
-    }
-}
-
 /// Index of the request's route in its snapshot.
 #[inline]
 fn route_of(view: &ConnectionView, cx: &RequestCx, found: Option<usize>, headers: &Headers) -> Option<u32> {
@@ -291,7 +268,7 @@ fn route_of(view: &ConnectionView, cx: &RequestCx, found: Option<usize>, headers
     }
 }
 
-/// Index in the listener's table for a path that may have several readings, and whether the path is forwarded as it was sent.
+/// Index in the listener's table for a request that may have several readings, and whether its path is forwarded as it was sent.
 #[cold]
 fn resolve(
     view: &ConnectionView,
@@ -300,6 +277,7 @@ fn resolve(
     sent: &str,
 ) -> Result<(Option<usize>, bool), Reason> {
     match view.listener.resolve(&view.snapshot, request, sent) {
+        Ok(resolved) if resolved.is_denied => Err(Reason::Denied),
         Ok(resolved) => Ok((resolved.index, resolved.is_as_sent)),
         Err(error) => Err(bad_request(cx, &error)),
     }

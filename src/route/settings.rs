@@ -206,10 +206,26 @@ impl MatchSettings {
         self.rest_matches_as(view, self.is_guard)
     }
 
-    /// True if a request that matches does so only in a spelling that [`Self::is_guard`] adds.
+    /// False if every request that matches does so for every service.
     #[inline]
+    pub fn has_readings(&self) -> bool {
+        self.is_guard || !self.query.is_empty()
+    }
+
+    /// True if a request that matches does so only in a spelling that [`Self::is_guard`] adds.
     pub fn is_other_spelling(&self, view: &RequestView<'_>) -> bool {
         self.is_guard && !self.rest_matches_as(view, false)
+    }
+
+    /// True if a parameter of the conditions also has a value that does not meet them. Services read the first or the last one.
+    pub fn has_other_value(&self, view: &RequestView<'_>) -> bool {
+        self.query.iter().any(|(name, wanted)| {
+            let is_name = |sent: &[u8]| as_php(sent).eq(as_php(name.as_bytes()));
+            !matches!(wanted, ValueMatch::Present(_))
+                && query_values_where(view.query.unwrap_or_default(), is_name, |value| {
+                    !wanted.matches(value)
+                })
+        })
     }
 
     #[inline]
@@ -275,11 +291,14 @@ impl MatchSettings {
 }
 
 fn header_matches(view: &RequestView<'_>, name: &HeaderName, wanted: &ValueMatch, is_guard: bool) -> bool {
-    // Names of protocols are a list, and their case does not matter.
+    // A list means what its members mean on lines of their own. The case of a protocol does not matter.
     let is_offered = |value: &[u8]| {
-        let mut offers = value.split(|byte| *byte == b',');
-        name == header::UPGRADE
-            && offers.any(|offer| wanted.matches(&offer.trim_ascii().to_ascii_lowercase()))
+        let mut members = value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+        match wanted {
+            _ if name == header::UPGRADE => members.any(|offer| wanted.matches(&offer.to_ascii_lowercase())),
+            ValueMatch::Exact(_) => members.any(|member| wanted.matches(member)),
+            _ => false,
+        }
     };
     match wanted {
         wanted if is_guard && *wanted != ValueMatch::Present(false) => (view.headers.lines()).any(|line| {

@@ -1,10 +1,10 @@
-//! The route of a request whose path has several readings ([`readings`]), and upgrades that would leave the routes.
+//! The route of a request that has several readings, above all by its path ([`readings`]), and upgrades that would leave the routes.
 //!
 //! Requests, `explain` and the `tests:` of a configuration all ask here.
 //!
-//! Invariant: however a service reads the path that it gets, the request has met the restrictions of that reading's route.
+//! Invariant: however a service reads the request that it gets, that has met the restrictions of that reading's route.
 
-use http::header;
+use http::{Method, header};
 
 use super::unchanged::Unchanged as _;
 use super::{Action, Listener, Route, Snapshot};
@@ -22,10 +22,25 @@ pub struct ResolvedPath {
     pub index: Option<usize>,
     /// True if the service gets the path as it was sent, and not the normalised one.
     pub is_as_sent: bool,
+    /// True if the request is denied, because it takes this route in one reading of its headers or query, but not in all.
+    pub is_denied: bool,
 }
 
 impl Listener {
-    /// Finds the route for all readings of a path. `view` has the normalised form of `sent`.
+    /// What [`Self::resolve`] finds for a request with a [simple](path::is_simple) path, if its route is the only one in question.
+    #[inline]
+    pub fn resolve_simple(&self, view: &RequestView<'_>) -> Option<ResolvedPath> {
+        let index = self.table.find(view);
+        let conditions = index.and_then(|index| self.table.settings(index));
+        let has_readings = has_lower_case(view.method) || conditions.is_some_and(MatchSettings::has_readings);
+        (!has_readings).then_some(ResolvedPath {
+            index,
+            is_as_sent: true,
+            is_denied: false,
+        })
+    }
+
+    /// Finds the route for all readings of a request. `view` has the normalised form of the path `sent`.
     ///
     /// # Errors
     /// The readings take routes of which none is the strictest; the request is to be answered with 400.
@@ -52,6 +67,23 @@ impl Listener {
                     index = self.stricter(snapshot, index, other)?;
                 }
             }
+            if has_lower_case(view.method)
+                && let Ok(method) = Method::from_bytes(view.method.as_str().to_ascii_uppercase().as_bytes())
+            {
+                for path in others.iter().map(String::as_str).chain([view.path]) {
+                    let other = self.table.find(&RequestView {
+                        path,
+                        method: &method,
+                        ..*view
+                    });
+                    let restricts = |route: &Route| has_limits(route) || has_allow(route) || refuses(route);
+                    if other != find(path) && self.route_at(snapshot, other).is_some_and(restricts) {
+                        index = self
+                            .stricter(snapshot, index, other)
+                            .or(Err(PathError::MethodCase))?;
+                    }
+                }
+            }
         }
         // Doubled slashes need no refusal, because merging them leaves fewer readings.
         let is_as_sent = match path::difference(sent) {
@@ -72,29 +104,58 @@ impl Listener {
         if others.len() > readings::MAX_FOR_LOGIN && self.route_at(snapshot, index).is_some_and(has_login) {
             return Err(PathError::TooManyReadings);
         }
-        Ok(ResolvedPath { index, is_as_sent })
+        let settled = index.map(|index| self.by_other_conditions(snapshot, view, index));
+        Ok(ResolvedPath {
+            index: settled.map(|(Ok(index) | Err(index))| index),
+            is_as_sent,
+            is_denied: matches!(settled, Some(Err(_))),
+        })
     }
 
-    /// Route for a request that has met the route at `index`, which has `allow`, perhaps only in another spelling. A service may
-    /// read that either way, so the request goes on only to a later route with the same `allow`; none if it is denied.
-    pub fn by_exact_spelling(
+    /// Route for a request that has met the route at `first`, perhaps not in every reading of its headers and query. The request
+    /// takes the first route that it meets as spelled, if each closing route that it could take has that one's `allow`.
+    ///
+    /// # Errors
+    /// A closing route with another `allow`.
+    fn by_other_conditions(
         &self,
         snapshot: &Snapshot,
         view: &RequestView<'_>,
-        mut index: usize,
-    ) -> Option<usize> {
-        while self.table.settings(index)?.is_other_spelling(view) {
-            let mut later = (index + 1..).map_while(|later| Some((later, self.table.settings(later)?)));
-            let (next, _) = later.find(|(_, conditions)| conditions.mismatch(view).is_none())?;
-            if !has_same_allow(
+        first: usize,
+    ) -> Result<usize, usize> {
+        let routes = (first..).map_while(|index| {
+            Some((
+                index,
+                self.table.settings(index)?,
                 self.route_at(snapshot, Some(index))?,
-                self.route_at(snapshot, Some(next))?,
-            ) {
-                return None;
+            ))
+        });
+        let mut taken: Option<(usize, &Route)> = None;
+        let mut passed: Option<&Route> = None;
+        for (index, conditions, route) in routes {
+            if index != first && conditions.mismatch(view).is_some() {
+                continue;
             }
-            index = next;
+            if refuses(route) && !has_allow(route) {
+                return Ok(index);
+            }
+            if passed.is_some_and(|passed| !has_same_allow(passed, route)) {
+                return Err(first);
+            }
+            if taken.is_some_and(|(_, taken)| has_allow(route) && !has_same_allow(taken, route)) {
+                return Err(index);
+            }
+            if taken.is_none() && conditions.is_other_spelling(view) {
+                passed = Some(route);
+                continue;
+            }
+            passed = None;
+            let (chosen, route) = *taken.get_or_insert((index, route));
+            if !conditions.has_other_value(view) || !matches!(route.action, Action::Forward(_)) {
+                return Ok(chosen);
+            }
         }
-        Some(index)
+        taken.map(|(index, _)| index).ok_or(first)
     }
 
     /// True if an upgrade to `h2c` may be passed on. The requests in such a tunnel pass no route, so either the route asks for
@@ -198,9 +259,22 @@ fn forwards_alike(a: &Route, b: &Route) -> bool {
 
 /// True if a route forwards every request, so that another spelling gains a client nothing.
 fn is_open(route: &Route) -> bool {
-    matches!(route.action, Action::Forward(_))
-        && !has_limits(route)
-        && route.edge.as_ref().is_none_or(|edge| edge.allow.is_none())
+    matches!(route.action, Action::Forward(_)) && !has_limits(route) && !has_allow(route)
+}
+
+/// True for a method such as `post`, which some services take for `POST`.
+#[inline]
+fn has_lower_case(method: &Method) -> bool {
+    *method != Method::GET && method.as_str().bytes().any(|byte| byte.is_ascii_lowercase())
+}
+
+/// True if a route responds with an error.
+fn refuses(route: &Route) -> bool {
+    matches!(&route.action, Action::Direct(direct) if direct.status().as_u16() >= 400)
+}
+
+fn has_allow(route: &Route) -> bool {
+    route.edge.as_ref().is_some_and(|edge| edge.allow.is_some())
 }
 
 fn has_same_allow(a: &Route, b: &Route) -> bool {

@@ -59,7 +59,7 @@ fn routes(config: &Config, out: &mut Diagnostics) {
     for (index, route) in config.routes.iter().enumerate() {
         let listeners = empty(route.listeners.as_ref()).map(|at| ("listeners", at));
         if let Some((key, at)) = listeners.or_else(|| empty_condition(&route.matches, &out.sources)) {
-            let effect = format!("route `{}` takes no request", config.route_name(index));
+            let effect = format!("route `{}` admits no request", config.route_name(index));
             warn(
                 key,
                 at,
@@ -71,7 +71,7 @@ fn routes(config: &Config, out: &mut Diagnostics) {
     }
 }
 
-/// Key and position of the first empty condition. A route that has one takes no request.
+/// Key and position of the first empty condition. A route that has one admits no request.
 #[must_use]
 pub fn empty_condition(written: &RouteMatch, sources: &SourceFiles) -> Option<(&'static str, Span)> {
     let calls = written.grpc.as_ref().and_then(|grpc| grpc.method.as_ref());

@@ -71,19 +71,22 @@ fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
         client_ip: CLIENT,
     };
     let resolved = match listener.resolve(snapshot, &view, asks.sent) {
-        Ok(resolved) => resolved,
-        Err(_)
-            if test
-                .expect
-                .status
-                .as_ref()
-                .is_some_and(|status| status.value == 400) =>
-        {
-            return;
-        }
-        Err(error) => {
-            let message = format!("test `{}` fails: the request is refused with 400", request.value);
-            out.push(Diagnostic::error("E0510", message).at(request.span, error.to_string()));
+        Ok(resolved) if !resolved.is_denied => resolved,
+        refused => {
+            let (status, why) = match refused {
+                Ok(_) => (
+                    403,
+                    "a service could read its headers or query in several ways".to_owned(),
+                ),
+                Err(error) => (400, error.to_string()),
+            };
+            if test.expect.status.as_ref().map(|status| status.value) != Some(status) {
+                let message = format!(
+                    "test `{}` fails: the request is refused with {status}",
+                    request.value
+                );
+                out.push(Diagnostic::error("E0510", message).at(request.span, why));
+            }
             return;
         }
     };

@@ -138,6 +138,71 @@ async fn neither_another_spelling_nor_an_empty_condition_opens_a_route_with_allo
 }
 
 #[tokio::test]
+async fn every_reading_of_method_header_and_query_meets_its_restrictions() {
+    let (app, other) = (Upstream::echo(), Upstream::echo());
+    let config = format!(
+        "listeners:\n  web: 127.0.0.1:0\nroutes:
+  - {{ match: {{ path: /upload, method: POST }}, max_body_size: 1B, cluster: app }}
+  - {{ match: {{ path: /apart, method: POST }}, max_body_size: 1B, cluster: other }}
+  - {{ match: {{ headers: {{ x-role: admin }} }}, allow: 10.0.0.0/8, cluster: app }}
+  - {{ match: {{ query: {{ action: login }} }}, cluster: app }}
+  - {{ match: {{ path: /closed }}, allow: 10.0.0.0/8, cluster: app }}
+  - {{ match: {{ path: /gone }}, direct_response: {{ status: 410 }} }}
+  - cluster: app\nclusters:\n  app: {{ endpoints: [{}] }}\n  other: {{ endpoints: [{}] }}\n",
+        app.address(),
+        other.address()
+    );
+    let proxy = proxy(&config).await;
+    for (method, target, fields, status) in [
+        ("post", "/upload", "", 413),
+        ("post", "/apart", "", 400),
+        ("put", "/upload", "", 200),
+        ("PUT", "/", "x-role: user, admin\r\n", 403),
+        ("PUT", "/", "x-role: user, administrator\r\n", 200),
+        ("PUT", "/closed?action=login&action=login", "", 200),
+        ("PUT", "/closed?action=login&action=delete", "", 403),
+        ("PUT", "/closed?+action[]=delete&action=login", "", 403),
+        ("PUT", "/gone?action=login&action=delete", "", 410),
+        ("PUT", "/open?action=login&action=delete", "", 200),
+    ] {
+        let answer = crate::support::client::ask(proxy.web(), method, target, fields, b"12").await;
+        assert_eq!(answer.status, status, "{method} {target} {fields}");
+    }
+}
+
+#[tokio::test]
+async fn a_shared_allow_leaves_grpc_web_to_its_own_route() {
+    let gateway = Upstream::echo();
+    let config = format!(
+        "listeners:\n  web: 127.0.0.1:0\ndefaults: {{ route: {{ allow: 127.0.0.1/32 }} }}\nroutes:
+  - {{ match: {{ grpc: {{ service: a.B }} }}, redirect: {{ path: /native }} }}
+  - cluster: app\nclusters:\n  app: {{ endpoints: [{}] }}\n",
+        gateway.address()
+    );
+    let proxy = proxy(&config).await;
+    for (kind, reaches_gateway) in [("grpc-web+proto", true), ("grpc", false)] {
+        let fields = format!("content-type: application/{kind}\r\n");
+        let answer = crate::support::client::ask(proxy.web(), "POST", "/a.B/Add", &fields, b"").await;
+        assert_eq!(answer.text().contains("/a.B/Add"), reaches_gateway, "{answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_extended_connect_meets_the_routes_for_upgrades() {
+    let config = "listeners:\n  web: 127.0.0.1:0\nroutes:
+  - { match: { headers: { upgrade: websocket } }, direct_response: { status: 410 } }
+  - { direct_response: { status: 404 } }\n";
+    let proxy = proxy(config).await;
+    let mut client = crate::support::h2::H2::connect(proxy.web()).await;
+    assert_eq!(client.get("/").await.status, 404);
+    for (protocol, status) in [("websocket", 410), ("other", 404)] {
+        let request = http::Request::connect(crate::support::h2::uri("/"))
+            .extension(h2::ext::Protocol::from_static(protocol));
+        assert_eq!(client.ask(request.body(&b""[..]).unwrap()).await.status, status);
+    }
+}
+
+#[tokio::test]
 async fn a_blank_secret_opens_no_route_and_a_filled_one_is_not_shown() {
     let app = Upstream::echo();
     let config = format!(
@@ -156,6 +221,20 @@ async fn a_blank_secret_opens_no_route_and_a_filled_one_is_not_shown() {
             status
         );
         assert!(!proxy.admin_get("/api/v1/routes").await.text().contains("Zq9Kp"));
+    }
+}
+
+#[tokio::test]
+async fn a_secret_in_a_closed_path_is_shown_in_no_spelling() {
+    let config = "listeners:\n  web: 127.0.0.1:0\nroutes:
+  - { match: { path: '/hook/${T}' }, allow: 127.0.0.1/32, direct_response: { status: 200 } }\n";
+    for secret in ["ZqAb%2FZqcd%3D", "Zq50%offZqcd", "Zq%41b%3aZqcd"] {
+        let start = crate::support::proxy::Start::new(config).variable("T", secret);
+        let shown = start.start().await.admin_get("/api/v1/routes").await;
+        assert!(
+            shown.text().contains("/hook/") && !shown.text().contains("Zq"),
+            "{shown:?}"
+        );
     }
 }
 
