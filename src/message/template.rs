@@ -7,7 +7,7 @@
 use std::io::{Cursor, Write as _};
 use std::net::IpAddr;
 
-use super::escape::{Spot, Syntax, VALUE, ValueEncoding};
+use super::escape::{Spot, SpotScanner, Syntax, ValueEncoding};
 
 /// Field of a template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -80,6 +80,15 @@ pub struct Template(Box<[TemplatePart]>);
 enum TemplatePart {
     Text(Box<str>),
     Value(ValueSource, ValueEncoding),
+}
+
+impl TemplatePart {
+    fn text(&self) -> &str {
+        match self {
+            Self::Text(text) => text,
+            Self::Value(..) => "",
+        }
+    }
 }
 
 /// Origin of a value.
@@ -177,27 +186,16 @@ impl Template {
     /// Makes the template encode its values for their spots in this kind of text.
     #[must_use]
     pub fn in_syntax(mut self, syntax: Syntax) -> Self {
-        let mut outline = String::new();
-        let mut spans = Vec::with_capacity(self.0.len());
-        for part in &self.0 {
-            let start = outline.len();
-            match part {
-                TemplatePart::Text(text) => outline.push_str(text),
-                TemplatePart::Value(ValueSource::Field(TemplateField::Path), _) => {
-                    outline.extend(['/', VALUE]);
-                }
-                TemplatePart::Value(..) => outline.push(VALUE),
-            }
-            spans.push(start..outline.len());
-        }
-        for (part, span) in self.0.iter_mut().zip(spans) {
-            if let TemplatePart::Value(source, encoding) = part {
-                let spot = Spot {
-                    before: &outline[..span.start],
-                    after: &outline[span.end..],
+        let mut scanner = SpotScanner::new(syntax, self.0.iter().map(TemplatePart::text));
+        for index in 0..self.0.len() {
+            if let TemplatePart::Value(source, _) = self.0[index] {
+                let encoding = scanner.encoding(Spot {
+                    before: self.0[..index].last().map_or("", TemplatePart::text),
+                    after: self.0.get(index + 1).map_or("", TemplatePart::text),
                     is_path: source.is_path(),
-                };
-                *encoding = ValueEncoding::at(syntax, spot);
+                    is_absolute: source == ValueSource::Field(TemplateField::Path),
+                });
+                self.0[index] = TemplatePart::Value(source, encoding);
             }
         }
         self
@@ -331,6 +329,8 @@ pub(super) mod tests {
             path: "/a'&b=c;d%20",
             tls_peer: "x://\"y\" %",
             route: "..",
+            endpoint: "",
+            request_id: "a--",
             ..values()
         };
         for (syntax, text, expected) in [
@@ -361,6 +361,23 @@ pub(super) mod tests {
             ),
             (Cookie, "{path}={path}", "/a'&b%3Dc%3Bd%20=/a'&b=c%3Bd%20"),
             (Json, r#"["{tls_peer}"]"#, r#"["x://\"y\" %"]"#),
+            (
+                Markup,
+                "<p {path} {route}{cluster}>",
+                "<p _a__b_c_d_20 ___ledger>",
+            ),
+            (Markup, "<!--{request_id}>", "<!--a-&#45;>"),
+            (Url, "/{endpoint}/a/{endpoint}/", "/_/a//"),
+            (
+                Markup,
+                "<a href='/{cluster}{path}'>",
+                "<a href='/ledger/a&#39;&amp;b&#61;c;d%20'>",
+            ),
+            (
+                Markup,
+                "<a href={cluster}/{cluster}/{host}>",
+                "<a href=ledger/ledger/shop.example:8080>",
+            ),
             (Markup, "<p>{path}", "<p>/a&#39;&amp;b&#61;c;d%20"),
             (
                 Markup,

@@ -1,4 +1,4 @@
-//! Each user of templates encodes values for its place. The property itself is tested in `message/escape.rs`.
+//! Each user of templates encodes values for its place. The property itself is tested in `message/escape/mod.rs`.
 
 use super::{config, get};
 use crate::support::proxy::proxy;
