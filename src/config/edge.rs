@@ -1,6 +1,6 @@
 //! Settings for clients at the edge, as written: access rules, CORS, compression, sticky cookies and error pages.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::Hash;
 use std::time::Duration;
 
 use super::diagnostic::Diagnostic;
@@ -12,23 +12,8 @@ use super::yaml::{Node, NodeKind};
 /// Entries of `allow`; empty for `off`.
 ///
 /// Other keys take `false` for `off`. Here that would open a route that was meant to be closed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AllowList<T>(pub Many<T>, u64);
-
-impl<T: Hash> AllowList<T> {
-    /// Hashes the entries once, because thousands of routes may inherit thousands of them.
-    pub(crate) fn new(entries: Many<T>) -> Self {
-        let mut hasher = DefaultHasher::new();
-        entries.hash(&mut hasher);
-        Self(entries, hasher.finish())
-    }
-}
-
-impl<T> Hash for AllowList<T> {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.1.hash(state);
-    }
-}
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct AllowList<T>(pub Many<T>);
 
 impl AllowList<AllowEntry> {
     /// Login services of all entries.
@@ -44,7 +29,7 @@ impl<T: Lower + Hash> Lower for AllowList<T> {
     fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
         const UNCLEAR: [&str; 8] = ["false", "true", "no", "none", "never", "null", "all", "off"];
         let is_unclear = match &node.kind {
-            NodeKind::Scalar(scalar) if &*scalar.text == "off" => return Some(Self::new(Many([].into()))),
+            NodeKind::Scalar(scalar) if &*scalar.text == "off" => return Some(Self(Many::default())),
             NodeKind::Scalar(scalar) => UNCLEAR.contains(&&*scalar.text.to_ascii_lowercase()),
             NodeKind::List(list) => list.is_empty(),
             _ => false,
@@ -57,7 +42,7 @@ impl<T: Lower + Hash> Lower for AllowList<T> {
             );
             return None;
         }
-        Many::lower(node, cx).map(Self::new)
+        Many::lower(node, cx).map(Self)
     }
     fn show(&self) -> ShownValue {
         match self.0.is_empty() {

@@ -3,18 +3,20 @@
 //! Each value can have its origin as a comment: `file:line`, `profile` or `default`. A secret that `${…}` has filled in is
 //! shown as it is written, any other as stars, so the output is readable as a configuration, but may have other secrets.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fmt::Write as _;
+use std::hash::Hash;
+use std::sync::Arc;
 
 use super::Document;
 use super::diagnostic::{Diagnostics, Span};
-use super::edge::AllowList;
+use super::policy::Policy;
 use super::route::Route;
-use super::table::{Lower as _, Many, ShownValue};
+use super::table::{Lower, Many, ShownValue, Sp};
 use super::transaction::FORWARDING_KEYS;
 
-/// Length in the file, in bytes, above which an inherited `allow` is shown once, and then as an alias.
-const LONG_LIST: usize = 2048;
+/// Length in the file, in bytes, above which an inherited value is shown once, and then as an alias.
+const LONG_VALUE: usize = 2048;
 
 /// The configuration as YAML.
 ///
@@ -24,7 +26,7 @@ pub fn yaml(document: &Document, only: Option<&str>, origin: bool) -> Result<Str
     let mut writer = Writer {
         found: &document.diagnostics,
         origin,
-        anchors: HashSet::new(),
+        anchors: HashMap::new(),
         out: String::new(),
     };
     let parts: Vec<&str> = only
@@ -157,8 +159,8 @@ fn step(shown: ShownValue, part: &str) -> Result<(ShownValue, Span), String> {
 struct Writer<'a> {
     found: &'a Diagnostics,
     origin: bool,
-    /// Positions of the lists that have been written with an anchor.
-    anchors: HashSet<Span>,
+    /// Values that were set aside, by their position.
+    anchors: HashMap<Span, Anchor>,
     out: String,
 }
 
@@ -185,26 +187,85 @@ impl Writer<'_> {
 
     fn routes(&mut self, document: &Document, depth: usize) {
         for mut route in (0..).map_while(|index| route(document, index)) {
-            let span = route.policy.allow.span;
-            if span.end() - span.start() <= LONG_LIST {
-                self.list(&[(show_route(&route), Span::DEFAULT)], depth);
-                continue;
+            self.set_long_values_aside(&mut route.policy);
+            self.list(&[(show_route(&route), Span::DEFAULT)], depth);
+        }
+    }
+
+    /// Empties the long values of a policy, so that they are not prepared again for each route. `entry` puts them back.
+    fn set_long_values_aside(&mut self, policy: &mut Policy) {
+        self.set_aside(&mut policy.allow.value.0, policy.allow.span);
+        if let Some(cors) = policy.cors.value.as_mut().map(Arc::make_mut) {
+            self.set_list_aside(Some(&mut cors.origins));
+            self.set_list_aside(Some(&mut cors.methods));
+            self.set_list_aside(cors.headers.as_mut());
+            self.set_list_aside(Some(&mut cors.expose));
+        }
+        if let Some(compression) = policy.compression.value.as_mut().map(Arc::make_mut) {
+            self.set_list_aside(compression.types.as_mut());
+        }
+        let operation = Arc::make_mut(&mut policy.operation.value);
+        if let Some(grpc) = &mut operation.grpc {
+            self.set_list_aside(Some(&mut grpc.value.read_methods));
+            self.set_list_aside(Some(&mut grpc.value.idempotent_methods));
+        }
+        self.set_list_aside(
+            operation
+                .graphql
+                .as_mut()
+                .map(|rule| &mut rule.value.persisted_reads),
+        );
+        self.set_list_aside(
+            operation
+                .jsonrpc
+                .as_mut()
+                .map(|rule| &mut rule.value.read_methods),
+        );
+        self.set_list_aside(operation.json.as_mut().map(|rule| &mut rule.value.equals));
+        if let Some(fallback) = policy.fallback.value.as_mut().map(Arc::make_mut)
+            && let Some(page) = &mut fallback.direct_response
+            && let Some(body) = &mut Arc::make_mut(&mut page.value).body
+        {
+            self.set_aside(&mut body.value, body.span);
+        }
+    }
+
+    fn set_list_aside<T: Lower + Hash>(&mut self, list: Option<&mut Sp<Many<T>>>) {
+        if let Some(list) = list {
+            self.set_aside(&mut list.value, list.span);
+        }
+    }
+
+    fn set_aside<T: Lower + Default>(&mut self, value: &mut T, span: Span) {
+        if span.end() - span.start() > LONG_VALUE {
+            let value = std::mem::take(value);
+            self.anchors
+                .entry(span)
+                .or_insert_with(|| Anchor::Due(value.show()));
+        }
+    }
+
+    /// Writes a value that was set aside, or its alias. False for any other value.
+    fn anchored(&mut self, key: &str, span: Span, depth: usize) -> bool {
+        let Some(anchor) = self.anchors.get_mut(&span) else {
+            return false;
+        };
+        let name = match anchor {
+            Anchor::Written(name) => name.clone(),
+            Anchor::Due(_) => format!("{key}-{}-{}", span.file().map_or(0, |file| file.0), span.start()),
+        };
+        let start = format!("{}{key}:", "  ".repeat(depth));
+        match std::mem::replace(anchor, Anchor::Written(name.clone())) {
+            Anchor::Written(_) => self.line(&format!("{start} *{name}"), span),
+            Anchor::Due(ShownValue::List(items)) if !items.is_empty() => {
+                self.line(&format!("{start} &{name}"), span);
+                self.list(&items, depth + 1);
             }
-            let allow = std::mem::replace(&mut route.policy.allow.value, AllowList::new(Many([].into())));
-            let mut shown = show_route(&route);
-            if let ShownValue::Map(rows) = &mut shown {
-                rows.retain(|(key, ..)| key != "allow");
-            }
-            self.list(&[(shown, Span::DEFAULT)], depth);
-            let anchor = format!("allow-{}-{}", span.file().map_or(0, |file| file.0), span.start());
-            let indent = "  ".repeat(depth + 1);
-            if !self.anchors.insert(span) {
-                self.line(&format!("{indent}allow: *{anchor}"), span);
-            } else if let ShownValue::List(entries) = allow.show() {
-                self.line(&format!("{indent}allow: &{anchor}"), span);
-                self.list(&entries, depth + 2);
+            Anchor::Due(single) => {
+                self.line(&format!("{start} &{name} {}", self.scalar(&single, span)), span)
             }
         }
+        true
     }
 
     fn map(&mut self, rows: &[(String, ShownValue, Span)], depth: usize) {
@@ -214,6 +275,10 @@ impl Writer<'_> {
     }
 
     fn entry(&mut self, key: &str, value: &ShownValue, span: Span, depth: usize) {
+        // A block in its short form has the position of its only value.
+        if !matches!(value, ShownValue::Map(_)) && self.anchored(key, span, depth) {
+            return;
+        }
         let indent = "  ".repeat(depth);
         match value {
             ShownValue::Map(rows) if !rows.is_empty() => {
@@ -274,6 +339,13 @@ impl Writer<'_> {
             (ShownValue::Verbatim(text), None) => text.clone(),
         }
     }
+}
+
+/// A long value that routes share.
+enum Anchor {
+    Due(ShownValue),
+    /// With its name.
+    Written(String),
 }
 
 /// Doubles each dollar sign that would not be read as itself.

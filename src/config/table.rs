@@ -12,7 +12,7 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::hash::{Hash, Hasher};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -57,8 +57,29 @@ impl<T> Deref for Sp<T> {
 }
 
 /// A single value or a list: `T+` in the tables. Routes and clusters that inherit it share its items.
-#[derive(Clone, Debug, PartialEq, Eq, Default, Hash)]
-pub struct Many<T>(pub Arc<[Sp<T>]>);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Many<T>(pub Arc<[Sp<T>]>, u64);
+
+impl<T: Hash> Many<T> {
+    /// Hashes the items once, because thousands of routes may inherit thousands of them.
+    fn new(items: Vec<Sp<T>>) -> Self {
+        let mut hasher = DefaultHasher::new();
+        items.hash(&mut hasher);
+        Self(items.into(), hasher.finish())
+    }
+}
+
+impl<T: Hash> Default for Many<T> {
+    fn default() -> Self {
+        Self::new(Vec::new())
+    }
+}
+
+impl<T> Hash for Many<T> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.1.hash(state);
+    }
+}
 
 /// A list: `[T]` in the tables.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Hash)]
@@ -886,18 +907,18 @@ fn show_items<T: Lower>(list: &[Sp<T>]) -> ShownValue {
     ShownValue::List(list.iter().map(|item| (item.value.show(), item.span)).collect())
 }
 
-impl<T: Lower> Lower for Many<T> {
+impl<T: Lower + Hash> Lower for Many<T> {
     fn ty() -> FieldType {
         FieldType::Many(Box::new(T::ty()))
     }
     fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
-        Some(Self(match &node.kind {
-            NodeKind::List(list) => items(list, cx).into(),
-            _ => Arc::new([Sp {
+        Some(Self::new(match &node.kind {
+            NodeKind::List(list) => items(list, cx),
+            _ => vec![Sp {
                 value: T::lower(node, cx)?,
                 span: node.span,
                 key: node.span,
-            }]),
+            }],
         }))
     }
     fn show(&self) -> ShownValue {

@@ -1471,7 +1471,7 @@ impl RegexText {
 
     fn check_size(text: &str) -> Result<(), InvalidText> {
         let is_class = |pair: &&[u8]| matches!(pair, [b'\\', b'w' | b'W' | b'd' | b'D' | b'p' | b'P']);
-        // To ignore case, the parser goes through every character of a class in brackets.
+        // To ignore case, every letter of a class in brackets is looked up.
         let folded = if text.contains("(?i") {
             text.matches('[').count()
         } else {
@@ -1501,7 +1501,11 @@ impl Scalar for RegexText {
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
         Self::check_size(text)?;
-        let syntax = regex_syntax::Parser::new().parse(text);
+        let syntax = regex_syntax::ast::parse::Parser::new().parse(text);
+        let syntax = syntax.map_err(regex_syntax::Error::from).and_then(|mut ast| {
+            heed_case(&mut ast);
+            Ok(regex_syntax::hir::translate::Translator::new().translate(text, &ast)?)
+        });
         let (what, span): (String, Option<(usize, usize)>) = match &syntax {
             Ok(_) => return Ok(Self(text.to_owned())),
             Err(regex_syntax::Error::Parse(error)) => (
@@ -1522,6 +1526,25 @@ impl Scalar for RegexText {
     }
     fn written(&self) -> String {
         self.0.clone()
+    }
+}
+
+/// Removes the flag `i`, which makes large classes slow to translate and no regex invalid.
+fn heed_case(ast: &mut regex_syntax::ast::Ast) {
+    use regex_syntax::ast::{Ast, Flag, FlagsItem, FlagsItemKind, GroupKind};
+    let is_kept = |item: &FlagsItem| item.kind != FlagsItemKind::Flag(Flag::CaseInsensitive);
+    match ast {
+        Ast::Flags(set) => set.flags.items.retain(is_kept),
+        Ast::Group(group) => {
+            if let GroupKind::NonCapturing(flags) = &mut group.kind {
+                flags.items.retain(is_kept);
+            }
+            heed_case(&mut group.ast);
+        }
+        Ast::Repetition(repetition) => heed_case(&mut repetition.ast),
+        Ast::Concat(concat) => concat.asts.iter_mut().for_each(heed_case),
+        Ast::Alternation(alternation) => alternation.asts.iter_mut().for_each(heed_case),
+        _ => {}
     }
 }
 

@@ -32,7 +32,7 @@ static ENCODERS: AtomicUsize = AtomicUsize::new(0);
 #[derive(Debug, PartialEq)]
 pub struct CompressionRules {
     /// Media types in lower case, each with at most one `*`.
-    pub types: Vec<String>,
+    pub types: std::sync::Arc<[String]>,
     /// Smallest known length that is compressed.
     pub min_size: u64,
 }

@@ -1,5 +1,7 @@
 //! Cross-origin resource sharing (Fetch standard, "CORS protocol"): preflights, and the headers of other responses.
 
+use std::sync::Arc;
+
 use bellwether_headers::Headers;
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
@@ -11,11 +13,11 @@ use super::list;
 #[derive(Debug, PartialEq)]
 pub struct CorsRules {
     /// Origins as [`origin_pattern`] returns them.
-    pub origins: Vec<String>,
+    pub origins: Arc<[String]>,
     /// Methods that a preflight may ask for.
-    pub methods: Vec<String>,
+    pub methods: Arc<[String]>,
     /// Request headers that a preflight may ask for; `*` stands for all.
-    pub headers: Vec<String>,
+    pub headers: Arc<[String]>,
     /// Response headers that pages may read.
     pub expose: Option<HeaderValue>,
     /// True if requests may have cookies.

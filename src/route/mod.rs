@@ -12,6 +12,7 @@
 //! Paths are compared unchanged, so they must be normalised (dot segments, doubled slashes, needless escapes); the matched path
 //! must be the one that is forwarded.
 
+mod case;
 mod host;
 mod key;
 mod path;

@@ -24,12 +24,18 @@ pub enum PatternInput {
 #[derive(Clone, Debug)]
 pub struct Pattern(Arc<CompiledPattern>);
 
-#[derive(Debug)]
 struct CompiledPattern {
     source: String,
     segments: Box<str>,
     hir: Hir,
     regex: meta::Regex,
+}
+
+/// Without the automaton, which may take megabytes.
+impl std::fmt::Debug for CompiledPattern {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.source.fmt(f)
+    }
 }
 
 /// Reason why a pattern is refused; the text is the engine's, with its own caret under the error.
@@ -67,7 +73,7 @@ impl Pattern {
     /// # Errors
     /// The syntax is invalid, or the automaton too large.
     pub fn for_input(source: &str, input: PatternInput) -> Result<Self, PatternError> {
-        let hir = regex_syntax::parse(source).map_err(|error| PatternError::Syntax(error.to_string()))?;
+        let hir = super::case::parse(source).map_err(PatternError::Syntax)?;
         let (hir, limit) = match input {
             PatternInput::Path => (for_ascii(&hir), MIB),
             PatternInput::Text => (hir, 10 * MIB),

@@ -20,7 +20,7 @@ use bellwether_core::heartbeat::ReportedState;
 use bytes::{Bytes, BytesMut};
 use http::header::{CONNECTION, HOST, USER_AGENT};
 use http::{HeaderValue, Request, Response, Version};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 
 pub use self::outcome::{CheckOutcome, Checked};
 pub use self::settings::{CheckKind, CheckSettings, Http2Fallback, HttpCheck, MAX_BODY};
@@ -178,7 +178,14 @@ pub async fn fetch(
         let (io, host) = dial(target, port, tls, &[Alpn::Http1]).await?;
         let request = with_own_headers(request, &host)?;
         let mut client = HttpClient::new(io).await.map_err(broken)?;
-        client.fetch(request, most).await.map_err(broken)
+        let (head, body) = client.send(request).await.map_err(broken)?.into_parts();
+        match Limited::new(body, most).collect().await {
+            Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
+            Err(error) if error.is::<LengthLimitError>() => Err(CheckOutcome::Unexpected(
+                format!("an answer longer than {} KiB", most >> 10).into(),
+            )),
+            Err(error) => Err(broken(format!("reading the response: {error}"))),
+        }
     };
     tokio::time::timeout(timeout, fetching)
         .await
@@ -329,7 +336,7 @@ fn judge(response: &Response<BytesMut>, check: &HttpCheck) -> ProtocolResult {
     let outcome = if !is_expected {
         CheckOutcome::Unexpected(format!("status {status}").into())
     } else if let Some(expected) = &check.expect_body
-        && !expected.is_match(response.body())
+        && !expected.matches(response.body())
     {
         CheckOutcome::Unexpected(format!("status {status}, but the body does not match").into())
     } else {
@@ -469,8 +476,11 @@ mod tests {
 
     #[tokio::test]
     async fn the_body_must_match_within_its_first_bytes() {
-        let expecting =
-            |text| with(|check| check.expect_body = Some(regex::bytes::Regex::new(text).unwrap()));
+        let expecting = |text| {
+            with(|check| {
+                check.expect_body = Some(bellwether_route::Pattern::new(&format!("(?s).*{text}.*")).unwrap())
+            })
+        };
         let (target, _heads) = serve(b"HTTP/1.1 200 OK\r\n\r\nstatus: green\n").await;
         assert_eq!(
             outcome(&target, &expecting("status: (green|yellow)")).await,

@@ -7,6 +7,7 @@ use bellwether_core::health;
 use http::{HeaderMap, Method, StatusCode, Uri};
 
 use bellwether_net::tls::{Alpn, ClientTls};
+use bellwether_route::Pattern;
 
 /// Number of bytes of a response body that are examined.
 pub const MAX_BODY: usize = 4 << 10;
@@ -65,8 +66,8 @@ pub struct HttpCheck {
     pub headers: HeaderMap,
     /// Status codes that pass.
     pub expect_status: Vec<RangeInclusive<u16>>,
-    /// Pattern that must occur in the first [`MAX_BODY`] bytes.
-    pub expect_body: Option<regex::bytes::Regex>,
+    /// Pattern that the first [`MAX_BODY`] bytes must match.
+    pub expect_body: Option<Pattern>,
 }
 
 impl HttpCheck {

@@ -432,8 +432,14 @@ fn operation(operation: &Operation, out: &mut Diagnostics) {
         );
     }
     let Some(grpc) = &operation.grpc else { return };
+    let reads: std::collections::HashMap<_, _> = grpc
+        .read_methods
+        .iter()
+        .rev()
+        .map(|read| (&read.value, read))
+        .collect();
     for method in grpc.idempotent_methods.iter() {
-        if let Some(first) = grpc.read_methods.iter().find(|read| read.value == method.value) {
+        if let Some(first) = reads.get(&method.value) {
             out.push(
                 Diagnostic::error("E0106", format!("method `{}` is in two lists", method.value.0))
                     .at(method.span, "here it writes")

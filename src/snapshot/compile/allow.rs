@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use http::Uri;
 
+use super::sharing::once;
 use super::{CompileContext, tls};
 use crate::edge::{AccessRule, AllowedNetworks, LoginService, PasswordRule, TokenRule};
 use crate::{Listener, Snapshot};
@@ -43,13 +44,15 @@ pub(super) fn networks(written: Option<&Many<Cidr>>) -> AllowedNetworks {
 
 /// Compiles the entries of `allow`, once for all routes that inherit them.
 pub(super) fn rules(written: &Sp<AllowList<AllowEntry>>, cx: &mut CompileContext<'_>) -> Arc<[AccessRule]> {
-    if let Some(known) = cx.shared.access_rules.get(&written.span) {
-        return Arc::clone(known);
-    }
-    let rules: Arc<[_]> = written.0.iter().filter_map(|entry| rule(entry, cx)).collect();
-    let rules = cx.shared.running_or(rules);
-    cx.shared.access_rules.insert(written.span, Arc::clone(&rules));
-    rules
+    once(
+        cx,
+        |shared| &mut shared.access_rules,
+        written.span,
+        |cx| {
+            let rules = written.0.iter().filter_map(|entry| rule(entry, cx)).collect();
+            cx.shared.running_or(rules)
+        },
+    )
 }
 
 /// Compiles an entry; none if any of its conditions has an error.

@@ -582,19 +582,11 @@ fn http_check(
     let headers = check_headers(written, cx);
     let expect_body = match &written.expect_body {
         None => None,
-        // The whole value must match, as with all patterns.
-        Some(pattern) => match regex::bytes::Regex::new(&format!(r"\A(?:{})\z", pattern.0)) {
-            Ok(regex) => Some(regex),
-            Err(error) => {
-                cx.error(
-                    "E0307",
-                    "the regex does not compile",
-                    pattern.span,
-                    error.to_string(),
-                );
-                return None;
-            }
-        },
+        Some(pattern) => Some(super::route::pattern_of(
+            pattern,
+            bellwether_route::PatternInput::Text,
+            cx,
+        )?),
     };
     Some(CheckKind::Http(Box::new(HttpCheck {
         method: Method::from_bytes(written.method.0.as_bytes()).unwrap_or(Method::GET),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::sharing::once;
 use super::{CompileContext, allow};
 use crate::Action;
 use crate::edge::{EdgeRules, ErrorPage};
@@ -9,6 +10,7 @@ use bellwether_config::cluster::Cluster;
 use bellwether_config::edge::{Compression, Cors, StatusOr};
 use bellwether_config::policy::{Fallback, Policy};
 use bellwether_config::units::is_token;
+use bellwether_config::{Many, Sp};
 use bellwether_message::compression::{CompressionRules, DEFAULT_TYPES, is_message_stream};
 use bellwether_message::cors::{CorsRules, origin_pattern};
 use bellwether_message::sticky::StickyCookie;
@@ -52,6 +54,44 @@ pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_
 }
 
 fn cors(written: &Cors, cx: &mut CompileContext<'_>) -> CorsRules {
+    let credentials = written.credentials.value;
+    CorsRules {
+        origins: once(
+            cx,
+            |shared| &mut shared.origins,
+            (written.origins.span, credentials),
+            |cx| origins(written, cx),
+        ),
+        methods: once(
+            cx,
+            |shared| &mut shared.names,
+            (written.methods.span, "methods"),
+            |_| written.methods.iter().map(|method| method.0.clone()).collect(),
+        ),
+        headers: match &written.headers {
+            Some(names) => once(
+                cx,
+                |shared| &mut shared.names,
+                (names.span, "headers"),
+                |_| names.iter().map(|name| name.0.clone()).collect(),
+            ),
+            None => ["*".to_owned()].into(),
+        },
+        expose: once(
+            cx,
+            |shared| &mut shared.exposed,
+            written.expose.span,
+            |_| {
+                let exposed: Vec<&str> = written.expose.iter().map(|name| name.0.as_str()).collect();
+                exposed.join(", ").parse().ok().filter(|_| !exposed.is_empty())
+            },
+        ),
+        credentials,
+        max_age: written.max_age.as_secs(),
+    }
+}
+
+fn origins(written: &Cors, cx: &mut CompileContext<'_>) -> Arc<[String]> {
     let mut origins = Vec::new();
     if written.origins.is_empty() {
         cx.error(
@@ -78,28 +118,25 @@ fn cors(written: &Cors, cx: &mut CompileContext<'_>) -> CorsRules {
             ),
         }
     }
-    let exposed: Vec<&str> = written.expose.iter().map(|name| name.0.as_str()).collect();
-    CorsRules {
-        origins,
-        methods: written.methods.iter().map(|method| method.0.clone()).collect(),
-        headers: match &written.headers {
-            Some(names) => names.iter().map(|name| name.0.clone()).collect(),
-            None => vec!["*".to_owned()],
-        },
-        expose: exposed.join(", ").parse().ok().filter(|_| !exposed.is_empty()),
-        credentials: written.credentials.value,
-        max_age: written.max_age.as_secs(),
-    }
+    origins.into()
 }
 
 fn compression(written: &Compression, cx: &mut CompileContext<'_>) -> CompressionRules {
-    let min_size = written.min_size.0;
-    let Some(listed) = &written.types else {
-        return CompressionRules {
-            types: DEFAULT_TYPES.map(str::to_owned).into(),
-            min_size,
-        };
-    };
+    CompressionRules {
+        types: match &written.types {
+            Some(listed) => once(
+                cx,
+                |shared| &mut shared.names,
+                (listed.span, "types"),
+                |cx| media_types(listed, cx),
+            ),
+            None => DEFAULT_TYPES.map(str::to_owned).into(),
+        },
+        min_size: written.min_size.0,
+    }
+}
+
+fn media_types(listed: &Sp<Many<String>>, cx: &mut CompileContext<'_>) -> Arc<[String]> {
     if listed.is_empty() {
         cx.error(
             "E0633",
@@ -108,7 +145,7 @@ fn compression(written: &Compression, cx: &mut CompileContext<'_>) -> Compressio
             "name at least one media type",
         );
     }
-    let types: Vec<String> = listed.iter().map(|name| name.to_ascii_lowercase()).collect();
+    let types: Arc<[String]> = listed.iter().map(|name| name.to_ascii_lowercase()).collect();
     for (name, written) in types.iter().zip(listed.iter()) {
         let has_form = name
             .split_once('/')
@@ -131,7 +168,7 @@ fn compression(written: &Compression, cx: &mut CompileContext<'_>) -> Compressio
             );
         }
     }
-    CompressionRules { types, min_size }
+    types
 }
 
 fn error_page(written: &Fallback) -> Option<ErrorPage> {

@@ -29,7 +29,7 @@ use bellwether_config::units::{self, Pointer, StatusRange};
 use bellwether_config::{Many, Map, Sp, Span};
 use bellwether_message::grpc;
 use bellwether_net::tls::Alpn;
-use bellwether_route::Pattern;
+use bellwether_route::PatternInput;
 
 /// Leader settings of a cluster; none if it has no leader.
 pub(super) fn leadership(
@@ -603,7 +603,7 @@ fn comparison(written: &written::Condition, cx: &mut CompileContext<'_>) -> Opti
         tests.push((values.key, Test::OneOf(values.iter().map(text).collect())));
     }
     if let Some(pattern) = &written.matches {
-        match Pattern::new(&pattern.0) {
+        match cx.shared.pattern(&pattern.0, PatternInput::Text) {
             Ok(regex) => tests.push((pattern.key, Test::Matches(Box::new(regex)))),
             Err(error) => cx.error("E0307", error.to_string(), pattern.span, ""),
         }

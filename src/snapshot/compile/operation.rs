@@ -1,6 +1,7 @@
 //! Rules that tell reads from writes on a route.
 
 use super::CompileContext;
+use super::sharing::{OperationKey, once};
 use bellwether_config::Sp;
 use bellwether_config::leader::Preset;
 use bellwether_config::policy::{self as written, OperationKind, SqlHttp};
@@ -11,6 +12,7 @@ use bellwether_message::operation::{
     ContentRule, GrpcMethods, Idempotency, JsonField, NameSet, Operation, Rules,
 };
 use std::hash::Hash as _;
+use std::sync::Arc;
 
 /// Compiles the rules, and reports problems with a descriptor set. If the configuration has no rule about content, the
 /// one of the upstream system applies, `by_system`, because it is more exact than the method.
@@ -18,17 +20,39 @@ pub(super) fn rules(
     written: &written::Operation,
     by_system: Option<ContentRule>,
     cx: &mut CompileContext<'_>,
-) -> Rules {
-    Rules {
-        fixed: match written.kind.value {
-            OperationKind::Auto => None,
-            OperationKind::Read => Some(Operation::Read),
-            OperationKind::Write => Some(Operation::Write),
+) -> Arc<Rules> {
+    let fixed = match written.kind.value {
+        OperationKind::Auto => None,
+        OperationKind::Read => Some(Operation::Read),
+        OperationKind::Write => Some(Operation::Write),
+    };
+    let client_may_weaken = written.client_may_weaken.value;
+    let key = OperationKey {
+        rules: [
+            written.grpc.as_ref().map(|rule| rule.span),
+            written.graphql.as_ref().map(|rule| rule.span),
+            written.jsonrpc.as_ref().map(|rule| rule.span),
+            written.json.as_ref().map(|rule| rule.span),
+            written.sql_http.as_ref().map(|rule| rule.span),
+        ],
+        kind: written.kind.value,
+        client_may_weaken,
+        has_system_rule: by_system.is_some(),
+    };
+    once(
+        cx,
+        |shared| &mut shared.operation_rules,
+        key,
+        |cx| {
+            let rules = Rules {
+                fixed,
+                client_may_weaken,
+                grpc: written.grpc.as_ref().map(|grpc| methods(grpc, cx)),
+                content: content(written).or(by_system),
+            };
+            cx.shared.operations.share(rules)
         },
-        client_may_weaken: written.client_may_weaken.value,
-        grpc: written.grpc.as_ref().map(|grpc| methods(grpc, cx)),
-        content: content(written).or(by_system),
-    }
+    )
 }
 
 /// Rule about content that follows from the system behind a route.

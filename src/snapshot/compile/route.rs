@@ -8,6 +8,7 @@ use std::time::Duration;
 use bellwether_core::turn;
 use http::{HeaderName, Method};
 
+use super::sharing::once;
 use super::{CompileContext, breaker, cluster, edge, operation, policy, session, transaction};
 use crate::edge::EdgeRules;
 use crate::unchanged::Unchanged as _;
@@ -155,7 +156,7 @@ fn one(
             idle_timeout: chosen(&policy.idle_timeout, Some(turn::IDLE)),
             idle_timeout_stream: chosen(&policy.idle_timeout, Some(turn::IDLE_STREAM)),
             max_duration: policy.max_duration.value,
-            operation: cx.shared.operations.share(operation),
+            operation,
             consistency: policy::consistency(&policy.consistency),
             session,
             ack: session::ack(policy),
@@ -332,7 +333,7 @@ fn normalised(paths: &[Sp<UrlPath>], cx: &mut CompileContext<'_>) -> Option<Vec<
     (all.len() == paths.len()).then_some(all)
 }
 
-fn pattern_of(
+pub(super) fn pattern_of(
     written: &Sp<bellwether_config::units::RegexText>,
     input: PatternInput,
     cx: &mut CompileContext<'_>,
@@ -455,7 +456,13 @@ fn fallback(written: &WrittenFallback, edits: &HeaderEdits, cx: &mut CompileCont
     let to = match (&written.cluster, &written.direct_response) {
         (Some(name), _) => FallbackTo::Cluster(cx.cluster(name)?),
         (None, Some(answer)) => {
-            FallbackTo::Direct(direct(answer, edits, cx).map(|page| cx.shared.fallbacks.share(page))?)
+            let key = (answer.span, edits.content_type().map(str::to_owned));
+            FallbackTo::Direct(once(
+                cx,
+                |shared| &mut shared.pages,
+                key,
+                |cx| direct(answer, edits, cx).map(|page| cx.shared.fallbacks.share(page)),
+            )?)
         }
         // Reported by the check of the configuration.
         (None, None) => return None,
@@ -546,6 +553,16 @@ fn rewrite(written: &Sp<Arc<written::Rewrite>>, cx: &mut CompileContext<'_>) -> 
     } else {
         written.regex.as_ref().and_then(|regex| {
             let pattern = pattern_of(&regex.pattern, PatternInput::Path, cx)?;
+            // Each rewrite has an automaton of its own.
+            if let Err(error) = cx.shared.count_pattern(pattern.memory_usage()) {
+                cx.error(
+                    "E0307",
+                    "the regex does not compile",
+                    regex.pattern.span,
+                    error.to_string(),
+                );
+                return None;
+            }
             let made = PathRewrite::regex(&pattern.as_compiled(), &regex.substitution.value);
             let at = match &made {
                 Err(RewriteError::Group(_) | RewriteError::Dollar) => regex.substitution.span,

@@ -2,24 +2,28 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::hash::Hash;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bellwether_core::breaker::BreakerSettings;
 use bytes::Bytes;
+use http::HeaderValue;
 
+use super::CompileContext;
 use crate::edge::AccessRule;
 use crate::unchanged::Unchanged as _;
 use crate::{Retry, Snapshot};
 use bellwether_cluster::ClusterSettings;
 use bellwether_config::Span;
+use bellwether_config::policy::OperationKind;
 use bellwether_message::direct_response::DirectResponse;
 use bellwether_message::operation::Rules;
 use bellwether_route::{PathMatch, Pattern, PatternError, PatternInput, ValueMatch};
 
 /// Number of different values that are searched. The limit keeps compilation linear if all values differ.
 const MOST_VALUES: usize = 32;
-/// Greatest size of the compiled patterns of all routes, in bytes.
+/// Greatest size of the compiled patterns of all routes and clusters, in bytes.
 const MAX_PATTERN_BYTES: usize = 512 << 20;
 
 /// Settings that the routes and clusters of one compilation share.
@@ -31,8 +35,16 @@ pub(super) struct SharedSettings {
     pub(super) retries: Interner<Retry>,
     pub(super) fallbacks: Interner<DirectResponse>,
     pub(super) operations: Interner<Rules>,
-    /// Entries of `allow`, by the position of their list.
+    // What routes may inherit and may be long, by its position and whatever else the result depends on; see `once`.
     pub(super) access_rules: HashMap<Span, Arc<[AccessRule]>>,
+    /// With `credentials`.
+    pub(super) origins: HashMap<(Span, bool), Arc<[String]>>,
+    /// With the key of the list.
+    pub(super) names: HashMap<(Span, &'static str), Arc<[String]>>,
+    pub(super) exposed: HashMap<Span, Option<HeaderValue>>,
+    /// With the `Content-Type` that the route sets.
+    pub(super) pages: HashMap<(Span, Option<String>), Option<Arc<DirectResponse>>>,
+    pub(super) operation_rules: HashMap<OperationKey, Arc<Rules>>,
     /// Contents of `body_file`.
     pub(super) bodies: HashMap<PathBuf, Bytes>,
     /// Entries of `allow` that several routes of the running snapshot share.
@@ -40,6 +52,31 @@ pub(super) struct SharedSettings {
     running_patterns: Patterns,
     patterns: Patterns,
     pattern_bytes: usize,
+}
+
+/// All that the rules of an `operation` are made from.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct OperationKey {
+    /// Positions of the rules for gRPC and for content.
+    pub(super) rules: [Option<Span>; 5],
+    pub(super) kind: OperationKind,
+    pub(super) client_may_weaken: bool,
+    pub(super) has_system_rule: bool,
+}
+
+/// Compiles a value once for all routes that inherit it, and reports its problems once. The result must be cheap to clone.
+pub(super) fn once<K: Eq + Hash, V: Clone>(
+    cx: &mut CompileContext<'_>,
+    known: fn(&mut SharedSettings) -> &mut HashMap<K, V>,
+    key: K,
+    compile: impl FnOnce(&mut CompileContext<'_>) -> V,
+) -> V {
+    if let Some(value) = known(&mut cx.shared).get(&key) {
+        return value.clone();
+    }
+    let value = compile(cx);
+    known(&mut cx.shared).insert(key, value.clone());
+    value
 }
 
 type Patterns = HashMap<(PatternInput, Box<str>), Pattern>;
@@ -94,17 +131,24 @@ impl SharedSettings {
         if let Some(known) = self.patterns.get(&key) {
             return Ok(known.clone());
         }
-        if self.pattern_bytes > MAX_PATTERN_BYTES {
-            return Err(PatternError::too_large(
-                "the regexes of all routes need",
-                MAX_PATTERN_BYTES,
-            ));
-        }
+        self.count_pattern(0)?;
         let running = self.running_patterns.remove(&key);
         let pattern = running.map_or_else(|| Pattern::for_input(text, input), Ok)?;
-        self.pattern_bytes += pattern.memory_usage();
+        self.count_pattern(pattern.memory_usage())?;
         self.patterns.insert(key, pattern.clone());
         Ok(pattern)
+    }
+
+    /// Adds the bytes of a compiled pattern to those of all, which must not exceed their limit.
+    pub(super) fn count_pattern(&mut self, bytes: usize) -> Result<(), PatternError> {
+        self.pattern_bytes += bytes;
+        match self.pattern_bytes > MAX_PATTERN_BYTES {
+            true => Err(PatternError::too_large(
+                "all regexes together need",
+                MAX_PATTERN_BYTES,
+            )),
+            false => Ok(()),
+        }
     }
 }
 
