@@ -18,7 +18,10 @@ impl<S: Send + Sync> FromRequest<S> for LimitedContent {
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
         let read = Bytes::from_request(request, state).await;
         read.map(Self)
-            .map_err(|rejection| Problem::new(rejection.status().as_u16(), rejection.body_text()))
+            .map_err(|rejection| match rejection.status().as_u16() {
+                413 => Problem::new(413, format!("the body is larger than {} KiB", MAX_BODY >> 10)),
+                status => Problem::new(status, rejection.body_text()),
+            })
     }
 }
 

@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderValue, header};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, broadcast};
 
-use super::context::AdminContext;
+use super::context::{AdminContext, MAX_STREAMS};
 use super::problem::{self, Problem};
 use bellwether_telemetry::{Event, EventKind};
 
@@ -60,7 +60,7 @@ pub(super) async fn events(
     if live {
         let seat = Arc::clone(&context.kept.streams)
             .try_acquire_owned()
-            .map_err(|_none_left| Problem::new(503, "too many readers of events"))?;
+            .map_err(|_none_left| Problem::new(503, format!("all {MAX_STREAMS} streams are taken")))?;
         let (past, live) = context.events.follow(since);
         let follower = EventFollower {
             past: past.into(),

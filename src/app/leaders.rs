@@ -300,8 +300,18 @@ impl LeaderKeeper {
                 LeaderProbe::Refused
             }
             Err(CheckOutcome::Timeout) => LeaderProbe::Timeout,
-            // The response is not valid gRPC.
-            Err(CheckOutcome::Unexpected(_)) => LeaderProbe::Unreadable,
+            // The response is too long, or not valid gRPC.
+            Err(CheckOutcome::Unexpected(why)) => {
+                if self.puzzling.insert(id) {
+                    self.event(
+                        "",
+                        &self.label(leadership, member),
+                        "not_understood",
+                        why.to_string(),
+                    );
+                }
+                LeaderProbe::Unreadable
+            }
             Err(CheckOutcome::Pass | CheckOutcome::Broken(_) | CheckOutcome::Shortage(_)) => {
                 LeaderProbe::Broken
             }

@@ -426,3 +426,51 @@ async fn voters_respond_only_to_their_own_fleet() {
         "{error}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_takes_so_many_connections_and_bytes() {
+    use crate::support::{h2::H2, tls};
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )
+    .unwrap();
+    let site = Site::new();
+    let voter = crate::input_limits::limited(Start::new(&site.config(Some(0), FIRST))).await;
+    let member = tls::client(site.authority.ca(), Some(&site.issued), &["h2"]);
+    let connect =
+        async || Some(H2::over(tls::handshake(site.addresses[0], "fleet", &member).await.ok()?).await);
+    let send = async |connection: &mut H2, length: usize| {
+        let mut body = br#"{"fleet": "other", "request": "status"}"#.to_vec();
+        body.resize(length, b' ');
+        let request = http::Request::post("https://fleet/raft/v1")
+            .body(&body[..])
+            .unwrap();
+        connection.ask(request).await.text()
+    };
+    let mut first = connect().await.unwrap();
+    let (read, refused) = (
+        send(&mut first, 1 << 20).await,
+        send(&mut first, (1 << 20) + 1).await,
+    );
+    assert!(read.contains("other"), "{read}");
+    assert!(refused.contains("longer than 1048576 bytes"), "{refused}");
+    let mut open = vec![first];
+    while let Some(connection) = connect().await {
+        open.push(connection);
+        assert!(open.len() <= 1_024);
+    }
+    // The voter has connections to itself.
+    assert!(open.len() > 1_000);
+    eventually("the limit is named", || {
+        voter.stderr().contains("limit of 1024 connections")
+    })
+    .await;
+    assert_eq!(send(&mut open[0], 100).await, read);
+}

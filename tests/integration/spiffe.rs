@@ -104,6 +104,10 @@ struct Workload {
 
 impl Workload {
     async fn start(config: &str, first: Issue) -> Self {
+        Self::start_by(proxy, config, first).await
+    }
+
+    async fn start_by(proxy: impl AsyncFnOnce(&str) -> Proxy, config: &str, first: Issue) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("agent.sock");
         let (issues, mut task) = (watch::Sender::new(first), JoinSet::new());
@@ -385,4 +389,23 @@ async fn the_sidecar_example_starts_outside_a_pod_and_says_what_it_lacks() {
         eventually(lack, || proxy.stderr().contains(lack)).await;
     }
     assert_eq!(proxy.admin_get("/readyz").await.status, 503);
+}
+
+#[tokio::test]
+async fn a_message_past_the_limit_leaves_the_identity_in_force() {
+    let mut authority = Authority::new("prod");
+    let (_app, server, _) = pair(&mut authority).await;
+    let cluster = format!("    {TLS}\n    connect_timeout: 20s\n");
+    let config = with("", &cluster, &[server.proxy.web()]);
+    let federated = der(Authority::new("other").ca());
+    let mut large = svid(&mut authority, ID);
+    large.federated = (0..1_000)
+        .map(|n| (format!("spiffe://d{n}"), federated.clone()))
+        .collect();
+    let limited = async |config: &str| crate::input_limits::limited(Start::new(config)).await;
+    let caller = Workload::start_by(limited, &config, Ok(large.clone())).await;
+    assert!(caller.proxy.stderr().contains("SVID received"));
+    large.crl = vec![vec![0; 4 << 20]];
+    caller.tell(Ok(large), "more than 4194304 bytes").await;
+    assert!(caller.succeeds().await);
 }

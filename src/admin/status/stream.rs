@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::overview::overview;
-use crate::context::AdminContext;
+use crate::context::{AdminContext, MAX_STREAMS};
 use crate::problem::{self, Problem};
 
 #[derive(Debug, Deserialize)]
@@ -35,7 +35,7 @@ pub(crate) async fn live(
 ) -> Result<Response, Problem> {
     let seat = Arc::clone(&context.kept.streams)
         .try_acquire_owned()
-        .map_err(|_none_left| Problem::new(503, "too many readers of streams"))?;
+        .map_err(|_none_left| Problem::new(503, format!("all {MAX_STREAMS} streams are taken")))?;
     let judged = context.kept.status.judged.subscribe();
     let first = overview(&context, query.name.as_deref())?;
     let head = stream::iter([format!("{first}\n")]);

@@ -11,16 +11,16 @@ use crate::support::proxy::{Proxy, Start};
 use crate::support::upstream::{Peer, Upstream};
 use crate::support::{eventually, eventually_async};
 
-pub(super) struct SliceApi {
-    pub(super) upstream: Upstream,
-    pub(super) state: Arc<Mutex<ApiState>>,
+pub(crate) struct SliceApi {
+    pub(crate) upstream: Upstream,
+    pub(crate) state: Arc<Mutex<ApiState>>,
 }
 
 #[derive(Default)]
-pub(super) struct ApiState {
+pub(crate) struct ApiState {
     pub(super) list: Value,
     /// Status and body for every request.
-    pub(super) refusal: Option<(u16, String)>,
+    pub(crate) refusal: Option<(u16, String)>,
     /// Lines for the newest watch, which ends when this is dropped.
     pub(super) watch: Option<mpsc::UnboundedSender<String>>,
     /// Targets of the requests that were served.
@@ -29,7 +29,7 @@ pub(super) struct ApiState {
 }
 
 impl SliceApi {
-    pub(super) fn start(list: Value) -> Self {
+    pub(crate) fn start(list: Value) -> Self {
         let state = Arc::new(Mutex::new(ApiState {
             list,
             ..ApiState::default()
@@ -48,7 +48,7 @@ impl SliceApi {
         )
     }
 
-    pub(super) fn config(&self, keys: &str) -> String {
+    pub(crate) fn config(&self, keys: &str) -> String {
         let head = "listeners: { web: 127.0.0.1:0 }\nroutes: [{ cluster: orders, retry: off, circuit_breaker: off }]\nclusters:\n";
         head.to_owned() + &self.cluster("orders", keys)
     }
@@ -59,12 +59,12 @@ impl SliceApi {
     }
 
     /// Waits for the watch with this number, counted from 1, and returns its target.
-    pub(super) async fn watch(&self, number: usize) -> String {
+    pub(crate) async fn watch(&self, number: usize) -> String {
         eventually("a watch", || self.state.lock().watches.len() >= number).await;
         self.state.lock().watches[number - 1].clone()
     }
 
-    pub(super) fn say(&self, line: &str) {
+    pub(crate) fn say(&self, line: &str) {
         let watch = self.state.lock().watch.clone().expect("a watch");
         watch.send(format!("{}\n", line.trim())).expect("an open watch");
     }
@@ -129,11 +129,11 @@ pub(super) fn parsed(text: &str) -> Value {
     serde_json::from_str(text).expect("JSON")
 }
 
-pub(super) fn list(slices: &[Value]) -> Value {
+pub(crate) fn list(slices: &[Value]) -> Value {
     json!({ "metadata": { "resourceVersion": "7" }, "items": slices })
 }
 
-pub(super) fn slice(name: &str, version: u32, port: u16, endpoints: &[Value]) -> Value {
+pub(crate) fn slice(name: &str, version: u32, port: u16, endpoints: &[Value]) -> Value {
     json!({
         "metadata": { "name": name, "resourceVersion": version.to_string(), "labels": { "kubernetes.io/service-name": "orders" } },
         "ports": [{ "name": "mesh", "port": port }],
@@ -142,7 +142,7 @@ pub(super) fn slice(name: &str, version: u32, port: u16, endpoints: &[Value]) ->
 }
 
 /// Waits until a cluster has this many members, and returns them.
-pub(super) async fn members(proxy: &Proxy, cluster: &str, count: usize) -> Vec<Value> {
+pub(crate) async fn members(proxy: &Proxy, cluster: &str, count: usize) -> Vec<Value> {
     let read = || async {
         let answer = proxy
             .admin_get(&format!("/api/v1/clusters/{cluster}/endpoints"))

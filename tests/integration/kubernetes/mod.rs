@@ -1,6 +1,6 @@
 //! Discovery by EndpointSlices: which pods are members, and what happens when the API server fails or refuses.
 
-mod api;
+pub(crate) mod api;
 mod rolling;
 
 use rustix::process::Signal;

@@ -6,4 +6,4 @@ mod late_file;
 mod marks;
 mod registers;
 mod roster;
-mod stores;
+pub(crate) mod stores;

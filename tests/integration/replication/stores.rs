@@ -81,13 +81,13 @@ impl Data {
     }
 }
 
-pub(super) struct Stores {
+pub(crate) struct Stores {
     pub(super) servers: [Upstream; 3],
     data: [Arc<Mutex<Data>>; 3],
 }
 
 impl Stores {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let data: [Arc<Mutex<Data>>; 3] = Default::default();
         Self {
             servers: [0, 1, 2].map(|index| server(index, Arc::clone(&data[index]))),
@@ -103,7 +103,7 @@ impl Stores {
         (0..3).for_each(|index| self.at(index).mode = modes[index]);
     }
 
-    pub(super) fn addresses(&self) -> [SocketAddr; 3] {
+    pub(crate) fn addresses(&self) -> [SocketAddr; 3] {
         self.servers.each_ref().map(Upstream::address)
     }
 

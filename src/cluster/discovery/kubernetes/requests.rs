@@ -13,6 +13,8 @@ use crate::kubernetes::{KubernetesApi, KubernetesClient, encoded};
 
 /// Greatest length of a list in bytes.
 const MAX_LIST: usize = 32 << 20;
+/// Greatest number of values in a list. A real one has fewer than two million, and each may take 100 bytes once it is parsed.
+const MAX_VALUES: usize = 3_000_000;
 /// Greatest length of an error response in bytes.
 const MAX_STATUS: usize = 16 << 10;
 /// Time limit for a list, and for the head of a watch.
@@ -78,6 +80,9 @@ impl SliceRequests {
         // Version 0 is served from the cache of the API server, so many proxies do not overload etcd.
         let response = self.get("resourceVersion=0").await?;
         let body = self.in_time(response.whole(MAX_LIST)).await?;
+        if memchr::memchr_iter(b',', &body).count() > MAX_VALUES {
+            return Err(self.malformed(&format!("the list has more than {MAX_VALUES} values")));
+        }
         serde_json::from_slice(&body).map_err(|error| self.malformed(&error))
     }
 

@@ -222,7 +222,7 @@ impl ResponseLines {
             }
             self.searched = self.read.len();
             if self.is_too_long() {
-                return Err("a line is too long".to_owned());
+                return Err(format!("a line is too long: more than {MOST} bytes"));
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => {
