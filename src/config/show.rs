@@ -262,7 +262,7 @@ impl Writer<'_> {
                 self.list(&items, depth + 1);
             }
             Anchor::Due(single) => {
-                self.line(&format!("{start} &{name} {}", self.scalar(&single, span)), span)
+                self.line(&format!("{start} &{name} {}", self.scalar(&single, span)), span);
             }
         }
         true

@@ -1501,11 +1501,16 @@ impl Scalar for RegexText {
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
         Self::check_size(text)?;
-        let syntax = regex_syntax::ast::parse::Parser::new().parse(text);
-        let syntax = syntax.map_err(regex_syntax::Error::from).and_then(|mut ast| {
-            heed_case(&mut ast);
-            Ok(regex_syntax::hir::translate::Translator::new().translate(text, &ast)?)
-        });
+        let syntax = match regex_syntax::ast::parse::Parser::new().parse(text) {
+            Ok(mut ast) => {
+                heed_case(&mut ast);
+                let mut translator = regex_syntax::hir::translate::Translator::new();
+                translator
+                    .translate(text, &ast)
+                    .map_err(regex_syntax::Error::from)
+            }
+            Err(error) => Err(error.into()),
+        };
         let (what, span): (String, Option<(usize, usize)>) = match &syntax {
             Ok(_) => return Ok(Self(text.to_owned())),
             Err(regex_syntax::Error::Parse(error)) => (

@@ -478,7 +478,7 @@ mod tests {
     async fn the_body_must_match_within_its_first_bytes() {
         let expecting = |text| {
             with(|check| {
-                check.expect_body = Some(bellwether_route::Pattern::new(&format!("(?s).*{text}.*")).unwrap())
+                check.expect_body = Some(bellwether_route::Pattern::new(&format!("(?s).*{text}.*")).unwrap());
             })
         };
         let (target, _heads) = serve(b"HTTP/1.1 200 OK\r\n\r\nstatus: green\n").await;

@@ -327,12 +327,12 @@ impl Tokenizer {
             (AttributeValue(kind, quote @ Some(_), url), _) => self.attribute_value(kind, quote, url, byte),
             (_, b'>') => return self.finish_tag(),
             (AttributeName(kind) | AfterAttributeName(kind), _) if is_blank => {
-                self.enter(AfterAttributeName(kind))
+                self.enter(AfterAttributeName(kind));
             }
             (BeforeValue(_), _) if is_blank => {}
             _ if is_blank => self.enter(BeforeAttribute),
             (BeforeValue(kind), b'"' | b'\'') => {
-                self.enter(AttributeValue(kind, Some(byte), UrlState::Start))
+                self.enter(AttributeValue(kind, Some(byte), UrlState::Start));
             }
             (BeforeValue(kind), _) => self.attribute_value(kind, None, UrlState::Start, byte),
             (AttributeValue(kind, _, url), _) => self.attribute_value(kind, None, url, byte),
