@@ -12,14 +12,12 @@ use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::arbiter::OpinionSource;
-use bellwether_core::group::election::{
-    ElectedLease, Election, ElectionAction, ElectionCandidate, LeaseTerm,
-};
+use bellwether_core::group::election::{ElectedLease, Election, ElectionAction, ElectionCandidate};
 use bellwether_core::group::state::tenure::RegistryCount;
 use bellwether_core::group::{Epoch, EpochKind, GroupEvent, GroupPhase};
-use parking_lot::Mutex;
 
 use super::control_cx::ControlContext;
+use super::registry_move::LastElected;
 use bellwether_cluster::group::elected::{ElectionSettings, HandOverOrder, PromisedEndpoint};
 use bellwether_cluster::group::registry::lease::{LeaseStore, LeaseTiming, written_as};
 use bellwether_cluster::group::registry::names::{self, Meant};
@@ -40,9 +38,6 @@ pub(super) struct ElectionTask {
     pub(super) lasts: Duration,
     pub(super) last_elected: LastElected,
 }
-
-/// Last lease of a cluster and its registry. It outlives the task, so that the next one notices a change of the registry.
-pub(super) type LastElected = Arc<Mutex<Option<(Registry, ElectedLease)>>>;
 
 /// Endpoints of the cluster, as candidates and for checks, in the same order.
 #[derive(Default)]
@@ -109,8 +104,8 @@ impl ElectionTask {
         let Some(mut store) = LeaseStore::new(&self.registry, timing) else {
             return;
         };
-        Box::pin(self.await_former_registry(&mut store, timing)).await;
-        let mut election = Election::default();
+        Box::pin(self.enter_registry(&mut store, timing)).await;
+        let mut election = Election::after(self.last_elected.lock().lease.clone());
         let state = &self.report.group.election;
         loop {
             match self.turn(&mut store, &mut election).await {
@@ -132,43 +127,6 @@ impl ElectionTask {
             tokio::select! {
                 () = tokio::time::sleep(next.since(now).max(LEAST_PAUSE)) => {}
                 orders = state.orders() => self.hand_over(&mut store, orders).await,
-            }
-        }
-    }
-
-    /// After a reload that names another registry, waits until the former one has had no leader for a whole lease. Proxies that
-    /// were not reloaded yet still elect there, and an election here would give a second leader.
-    async fn await_former_registry(&self, store: &mut LeaseStore<'_>, timing: LeaseTiming) {
-        let last = self.last_elected.lock().clone();
-        let Some((former, mut known)) = last.filter(|(registry, _)| *registry != self.registry) else {
-            return;
-        };
-        let Some(mut former_store) = LeaseStore::new(&former, timing) else {
-            return;
-        };
-        let why: Arc<str> = format!(
-            "the registry has changed, and the lease in the former one ({}) must run out first: give all proxies the same registry",
-            former.source().name()
-        )
-        .into();
-        let mut free_at = self.control_cx.now().plus(known.lasts * 2);
-        while self.control_cx.now() < free_at {
-            // The same lease shows that only the way to the registry has changed, such as a password or an address.
-            if let Ok((_, Some(lease))) = store.read().await
-                && (&lease.holder, lease.epoch) == (&known.holder, known.epoch)
-            {
-                return;
-            }
-            self.report.group.election.report(Some(Arc::clone(&why)));
-            self.report.say(RegistryMessage::Silent(Arc::clone(&why))).await;
-            tokio::time::sleep(self.lasts.min(known.lasts) / 8).await;
-            if let Ok((_, Some(lease))) = former_store.read().await {
-                free_at = match lease.term {
-                    LeaseTerm::Left(left) => free_at.max(self.control_cx.now().plus(left + lease.lasts)),
-                    LeaseTerm::Renewed(_) if lease.term == known.term => free_at,
-                    LeaseTerm::Renewed(_) => self.control_cx.now().plus(lease.lasts * 2),
-                };
-                known = lease;
             }
         }
     }
@@ -225,7 +183,7 @@ impl ElectionTask {
     async fn read(&self, store: &mut LeaseStore<'_>, election: &mut Election) -> Result<Moment, String> {
         let (asked_at, found) = store.read().await?;
         let mut known = self.report.group.snapshot().view.highest.to_vec();
-        known.extend(self.last_elected.lock().as_ref().map(|(_, lease)| lease.epoch));
+        known.extend(self.last_elected.lock().lease.as_ref().map(|lease| lease.epoch));
         known.extend(found.as_ref().and_then(|lease| self.renumbered(lease, asked_at)));
         election.learn(known);
         election.hear(found, asked_at, self.control_cx.now());
@@ -301,7 +259,7 @@ impl ElectionTask {
             self.report.say(RegistryMessage::Nobody(sent_at)).await;
             return;
         };
-        *self.last_elected.lock() = Some((self.registry.clone(), lease.clone()));
+        self.last_elected.lock().note(lease);
         let promise = election.promise(now);
         let place = electorate
             .candidates

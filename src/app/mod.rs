@@ -20,6 +20,7 @@ mod namespaces;
 mod pending_reload;
 mod pressure;
 mod registries;
+mod registry_move;
 mod reload;
 mod replicas;
 pub mod report;

@@ -15,8 +15,9 @@ use bellwether_core::group::observation::{Observation, ObservationSource, Role};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::elections::{ElectionTask, LastElected};
+use super::elections::ElectionTask;
 use super::leaders::LeaderKeeper;
+use super::registry_move::LastElected;
 use bellwether_cluster::group::Leadership;
 use bellwether_cluster::group::registry::names::{self, Meant};
 use bellwether_cluster::group::registry::{

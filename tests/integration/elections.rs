@@ -503,6 +503,68 @@ async fn another_way_to_the_same_registry_needs_no_wait() {
     works(&proxies[0]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_the_registry_is_another_registry() {
+    let (redis, copy, services) = (Redis::start().await, Redis::start().await, services());
+    let registry = in_redis(&redis, "jobs");
+    let proxies = [
+        in_front_of(&services, &registry).await,
+        in_front_of(&services, &registry).await,
+    ];
+    leader(&proxies[0]).await;
+    for key in ["jobs", "jobs:fence", "jobs:move"] {
+        copy.ask(&["SET", key, redis.ask(&["GET", key]).trim()]);
+    }
+    let stamp = copy.ask(&["GET", "jobs:move"]);
+    proxies[0]
+        .reload(&electing(&services, &in_redis(&copy, "jobs")))
+        .await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(copy.ask(&["GET", "jobs:move"]), stamp, "no second election");
+    assert_eq!(asks(&proxies[0], &services[0]).await.status, 409);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_address_of_the_same_etcd_needs_no_wait() {
+    let (etcd, services) = (Etcd::alone().await, services());
+    let proxies = [
+        in_front_of(&services, &in_etcd(&etcd)).await,
+        in_front_of(&services, &in_etcd(&etcd)).await,
+    ];
+    leader(&proxies[0]).await;
+    let by_name = in_etcd(&etcd).replace("127.0.0.1", "localhost");
+    assert_ne!(by_name, in_etcd(&etcd));
+    proxies[0].reload(&electing(&services, &by_name)).await;
+    sleep(Duration::from_secs(2)).await;
+    works(&proxies[0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_during_a_move_is_not_forgotten() {
+    let (redis, new, services) = (Redis::start().await, Redis::start().await, services());
+    let registry = in_redis(&redis, "jobs");
+    let proxies = [
+        in_front_of(&services, &registry).await,
+        in_front_of(&services, &registry).await,
+    ];
+    leader(&proxies[0]).await;
+    let [moved, staying] = proxies;
+    moved.reload(&electing(&services, &in_redis(&new, "jobs"))).await;
+    redis.ask(&["SET", "jobs:fence", "50"]);
+    eventually_async("the epoch is in use", || async {
+        let epoch = group(&staying).await["leader"]["epoch"].clone();
+        epoch.as_str().is_some_and(|epoch| epoch.ends_with(";50"))
+    })
+    .await;
+    drop(staying);
+    eventually("the election", || {
+        !new.ask(&["GET", "jobs:fence"]).trim().is_empty()
+    })
+    .await;
+    let epoch: u64 = new.ask(&["GET", "jobs:fence"]).trim().parse().expect("a number");
+    assert!(epoch > 50, "{epoch}");
+}
+
 #[test]
 fn check_refuses_two_proxies_with_different_registries() {
     let (folder, services) = (tempfile::tempdir().expect("a folder"), services());

@@ -94,6 +94,8 @@ pub struct Election {
     is_held: bool,
     /// Epochs of leases that this proxy knows from elsewhere: an earlier process, another registry, a token.
     learned: Vec<Epoch>,
+    /// Last lease before this election began, perhaps in another registry.
+    former: Option<ElectedLease>,
     /// Lease in the registry whose epoch is over, and the time from which that may be raised.
     outdated: Option<(ElectedLease, Moment)>,
 }
@@ -108,6 +110,15 @@ struct LastLease {
 }
 
 impl Election {
+    /// Begins after a lease whose epoch no other holder may have.
+    #[must_use]
+    pub fn after(former: Option<ElectedLease>) -> Self {
+        Self {
+            former,
+            ..Self::default()
+        }
+    }
+
     /// Sets the epochs that are known from elsewhere. Only those of leases count: an endpoint may have numbers of its own.
     pub fn learn(&mut self, epochs: impl IntoIterator<Item = Epoch>) {
         use EpochKind::{EtcdKey, FleetLease, K8sLease, RedisLease};
@@ -126,10 +137,11 @@ impl Election {
     fn is_over(&self, lease: &ElectedLease) -> bool {
         let epoch = lease.epoch;
         let is_passed = |known: &Epoch| epoch.term <= known.term && epoch != *known;
-        let is_reused = |last: &LastLease| last.lease.epoch == epoch && last.lease.holder != lease.holder;
+        let is_reused = |last: &ElectedLease| last.epoch == epoch && last.holder != lease.holder;
+        let last = self.last.as_ref().map(|last| &last.lease);
         // Redis counts from 1.
         let is_lost = epoch == Epoch::new(EpochKind::RedisLease, 0);
-        is_lost || self.known().iter().any(is_passed) || self.last.as_ref().is_some_and(is_reused)
+        is_lost || self.known().iter().any(is_passed) || last.or(self.former.as_ref()).is_some_and(is_reused)
     }
 
     /// Lease whose epoch is to be raised above those that are [`known`](Self::known), for the same holder.
@@ -340,6 +352,16 @@ mod tests {
     }
 
     const ALL: [bool; 3] = [true; 3];
+
+    #[test]
+    fn the_epoch_of_a_former_registry_serves_no_other_holder() {
+        for (holder, counts) in [("a", true), ("b", false)] {
+            let mut election = Election::after(Some(left("a", 0)));
+            election.hear(Some(left(holder, 5000)), at(0), at(1));
+            assert_eq!(election.promise(at(1)).is_some(), counts);
+            assert_eq!(election.to_raise(at(5001)).is_none(), counts);
+        }
+    }
 
     #[test]
     fn nobody_is_elected_before_the_registry_has_answered() {

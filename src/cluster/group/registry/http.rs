@@ -118,10 +118,17 @@ impl RegistryServer {
     }
 }
 
+impl RegistryServer {
+    /// True if both have one host and port.
+    pub(super) fn is_at(&self, other: &Self) -> bool {
+        (&self.host, self.port) == (&other.host, other.port)
+    }
+}
+
 impl PartialEq for RegistryServer {
     fn eq(&self, other: &Self) -> bool {
         let tls = |one: &Self| one.tls.as_ref().map(Arc::as_ptr);
-        (&self.host, self.port, tls(self)) == (&other.host, other.port, tls(other))
+        self.is_at(other) && tls(self) == tls(other)
     }
 }
 

@@ -51,6 +51,25 @@ impl Registry {
         }
     }
 
+    /// True if both name one key at one server, whatever their passwords, certificates and further servers are.
+    pub fn is_same_place(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Etcd(a), Self::Etcd(b)) => {
+                a.key == b.key && (a.servers.iter()).any(|a| b.servers.iter().any(|b| a.is_at(b)))
+            }
+            (Self::Redis(a), Self::Redis(b)) => {
+                (&a.key, a.access.database, &a.access.sentinel)
+                    == (&b.key, b.access.database, &b.access.sentinel)
+                    && a.access.addresses.iter().any(|a| b.access.addresses.contains(a))
+            }
+            (Self::Kubernetes(a), Self::Kubernetes(b)) => {
+                (&a.name, &a.api.namespace, &a.api.server) == (&b.name, &b.api.namespace, &b.api.server)
+            }
+            (Self::Raft(a), Self::Raft(b)) => a.cluster == b.cluster && a.client.shares_a_voter(&b.client),
+            _ => self == other,
+        }
+    }
+
     /// Follows the registry until the task is dropped.
     pub async fn follow(&self, pace: RegistryTiming, report: RegistryReports) {
         match self {

@@ -127,6 +127,17 @@ impl<'a> EtcdLeases<'a> {
         Err(UNSETTLED.to_owned())
     }
 
+    /// True if the `other` has the same key, and knows a lease that was just granted here.
+    pub(super) async fn is_also_behind(&mut self, other: &mut EtcdLeases<'_>) -> Result<bool, String> {
+        if self.settings.key != other.settings.key {
+            return Ok(false);
+        }
+        // The read finds a member that responds.
+        self.read().await?;
+        let given = self.ask("/v3/lease/grant", &json!({ "TTL": 5 })).await?;
+        Ok(!other.time(number(&given["ID"])).await?.granted.is_zero())
+    }
+
     pub(super) async fn acquire(&mut self, name: &Arc<str>, above: u64) -> Result<Granted, String> {
         // The key will have a later revision than the last read.
         let offset = above.saturating_sub(self.revision);

@@ -62,6 +62,14 @@ impl<'a> LeaseStore<'a> {
         }
     }
 
+    /// True if this is certainly the `other` store at another address. Only etcd can be asked that.
+    pub async fn is_also_behind(&mut self, other: &mut LeaseStore<'_>) -> bool {
+        match (self, other) {
+            (Self::Etcd(store), LeaseStore::Etcd(other)) => store.is_also_behind(other).await == Ok(true),
+            _ => false,
+        }
+    }
+
     /// Acquires the lease for an endpoint with this name, if it is as it was read.
     /// Its epoch exceeds all that are `known`, whichever registry they are from.
     ///

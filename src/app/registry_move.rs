@@ -1,0 +1,88 @@
+//! The move of an election to another registry, by a reload.
+//!
+//! Proxies that were not reloaded yet still elect in the former registry, so an election in the new one would give a second leader.
+//!
+//! Invariant: a proxy elects in a new registry only after the former one has had no leader for a whole lease, or has proved to be
+//! the same. An equal lease is no proof, because a copy has it too.
+
+use std::sync::Arc;
+
+use bellwether_core::group::election::{ElectedLease, LeaseTerm};
+use parking_lot::Mutex;
+
+use super::elections::ElectionTask;
+use bellwether_cluster::group::registry::lease::{LeaseStore, LeaseTiming};
+use bellwether_cluster::group::registry::{Registry, RegistryMessage};
+
+/// What outlives the task of an election.
+pub(super) type LastElected = Arc<Mutex<ElectionHistory>>;
+
+#[derive(Default)]
+pub(super) struct ElectionHistory {
+    /// Registry in which this proxy has last taken part.
+    registry: Option<Registry>,
+    /// Lease with the highest epoch that it has seen in any.
+    pub(super) lease: Option<ElectedLease>,
+}
+
+impl ElectionHistory {
+    /// Remembers a lease, unless a later one is known.
+    pub(super) fn note(&mut self, lease: &ElectedLease) {
+        let is_later = |known: &ElectedLease| known.epoch.term > lease.epoch.term;
+        if !self.lease.as_ref().is_some_and(is_later) {
+            self.lease = Some(lease.clone());
+        }
+    }
+}
+
+impl ElectionTask {
+    /// Returns when this proxy may elect in `store`.
+    pub(super) async fn enter_registry(&self, store: &mut LeaseStore<'_>, timing: LeaseTiming) {
+        let former = self.last_elected.lock().registry.clone();
+        if let Some(former) = former.filter(|former| !former.is_same_place(&self.registry))
+            && let Some(mut former_store) = LeaseStore::new(&former, timing)
+        {
+            let why = format!(
+                "the registry has changed, and the lease in the former one ({}) must run out first: give all proxies the same registry",
+                former.source().name()
+            );
+            self.await_former(store, &mut former_store, why.into()).await;
+        }
+        self.last_elected.lock().registry = Some(self.registry.clone());
+    }
+
+    async fn await_former(&self, store: &mut LeaseStore<'_>, former: &mut LeaseStore<'_>, why: Arc<str>) {
+        let mut known = self.last_elected.lock().lease.clone();
+        let lasts = known.as_ref().map_or(self.lasts, |lease| lease.lasts);
+        let mut free_at = self.control_cx.now().plus(lasts * 2);
+        let mut in_both = None;
+        while self.control_cx.now() < free_at && !store.is_also_behind(former).await {
+            self.report.group.election.report(Some(Arc::clone(&why)));
+            self.report.say(RegistryMessage::Silent(Arc::clone(&why))).await;
+            if let Ok((_, Some(lease))) = former.read().await {
+                let now = self.control_cx.now();
+                let is_unchanged = known.as_ref().is_some_and(|known| known.term == lease.term);
+                free_at = match lease.term {
+                    LeaseTerm::Left(left) => free_at.max(now.plus(left + lease.lasts)),
+                    LeaseTerm::Renewed(_) if is_unchanged => free_at,
+                    LeaseTerm::Renewed(_) => now.plus(lease.lasts * 2),
+                };
+                self.last_elected.lock().note(&lease);
+                // One renewal that shows in both is written to one registry.
+                if matches!(lease.term, LeaseTerm::Renewed(_))
+                    && store
+                        .read()
+                        .await
+                        .is_ok_and(|(_, found)| found.as_ref() == Some(&lease))
+                    && in_both
+                        .replace(lease.term.clone())
+                        .is_some_and(|before| before != lease.term)
+                {
+                    return;
+                }
+                known = Some(lease);
+            }
+            tokio::time::sleep(self.lasts.min(lasts) / 8).await;
+        }
+    }
+}
