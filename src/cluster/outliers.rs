@@ -230,7 +230,7 @@ impl Cluster {
             .endpoints
             .iter()
             .filter(|endpoint| endpoint.is_usable())
-            .filter_map(|endpoint| endpoint.state.load.estimate(now, f32::INFINITY))
+            .filter_map(|endpoint| endpoint.state.load.response_time(now))
             .take(SAMPLE)
             .collect();
         usual.sort_unstable_by(f32::total_cmp);

@@ -47,7 +47,7 @@ pub struct Load {
     quiet_since: AtomicU64,
     /// Value of `quiet_since` when a page that is usually quick was last overdue.
     stuck_since: AtomicU64,
-    /// Response time of the last success that was not overdue, in milliseconds.
+    /// Response time of the last success that was not overdue, in milliseconds; with [`UNANSWERED`].
     last_good: AtomicU32,
 }
 
@@ -168,6 +168,10 @@ impl Load {
     /// Ends an attempt that was given up because another was faster: the endpoint takes at least `waited`.
     pub fn end_at_least(&self, waited: Duration, now: Moment) {
         self.end_ignored();
+        if self.estimate(now, f32::INFINITY) < Some(waited.as_secs_f32()) {
+            // Ordering: Relaxed; a lone value.
+            self.last_good.fetch_or(UNANSWERED, Ordering::Relaxed);
+        }
         self.observe(waited, now, SampleEffect::OnlyIfSlower);
     }
 
@@ -185,6 +189,8 @@ impl Load {
                 if outcome == AttemptOutcome::Success {
                     // Ordering: Relaxed; a lone value.
                     self.last_good.store(rtt.as_millis() as u32, Ordering::Relaxed);
+                } else {
+                    self.last_good.fetch_and(!UNANSWERED, Ordering::Relaxed);
                 }
                 self.judge(1.0, now);
                 self.observe(rtt, now, SampleEffect::Typical);
@@ -206,7 +212,19 @@ impl Load {
     #[must_use]
     pub fn last_good(&self) -> Duration {
         // Ordering: Relaxed; a lone value.
-        Duration::from_millis(self.last_good.load(Ordering::Relaxed).into())
+        Duration::from_millis((self.last_good.load(Ordering::Relaxed) & !UNANSWERED).into())
+    }
+
+    /// Time in seconds that responses take. Unlike the estimate it does not grow with attempts that were given up, or an
+    /// endpoint that hangs would set its own standard.
+    #[must_use]
+    pub fn response_time(&self, now: Moment) -> Option<f32> {
+        let estimate = self.estimate(now, f32::INFINITY)?;
+        // Ordering: Relaxed; a lone value.
+        Some(match self.last_good.load(Ordering::Relaxed) & UNANSWERED {
+            0 => estimate,
+            _ => self.last_good().as_secs_f32().clamp(FLOOR, estimate),
+        })
     }
 
     /// Number of attempts in flight, of all workers.
@@ -425,6 +443,9 @@ const OUTLIER: f32 = 3.0;
 
 /// Bit of the estimate that is set after such a sample.
 const DOUBTED: u64 = 1 << 63;
+
+/// Bit of `last_good` that is set from an attempt that has raised the estimate without a response, until the next good one.
+const UNANSWERED: u32 = 1 << 31;
 
 /// Shortest time in seconds between two requests that test a silent endpoint.
 const SOONEST_SAMPLE: f32 = 0.25;

@@ -40,7 +40,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use crate::backoff::exponential;
-use crate::blame::FIRST_LOOK;
+use crate::blame::{FIRST_LOOK, patience};
 use crate::mode::Mode;
 use crate::moment::Moment;
 use crate::outcome::AttemptOutcome;
@@ -342,32 +342,38 @@ impl Ejection {
         self.is_silent(now) && (is_quick || began > self.lock().silent_since)
     }
 
-    /// Time for which a read that tests the endpoint waits, where others wait for `usual`.
+    /// Time for which a read that tests the endpoint waits, where the responses of others take `usual`.
     ///
     /// The endpoint may always have been slower than the others, as its `last_good` response shows, or be so after a restart:
     /// the time grows with failed tests. But the test is this proxy's idea, so it ends in time for a retry: within half of
-    /// the request's `limit`, and well before the client of an earlier test left.
+    /// the request's `limit`, and well before the client of an earlier test left. So that a slow endpoint can pass, every
+    /// fourth test leaves the retry only the time that it needs, and none ends before a usual response would have come.
     #[must_use]
     pub fn patience_of_test(
         &self,
-        usual: Duration,
+        usual: Option<Duration>,
         last_good: Duration,
         limit: Option<Duration>,
         now: Moment,
     ) -> Duration {
         let failed = self.silences.load(Ordering::Relaxed).saturating_sub(SILENT);
-        let patient = usual
+        let patient = patience(usual)
             .max(last_good.saturating_mul(3))
             .saturating_mul(1 + (failed / 3).min(3));
         let lost = self
             .lock()
             .lost_test
             .filter(|(_, at)| now.since(*at) < HURRIED_FOR);
+        let for_retry = |limit: Duration| match usual {
+            Some(usual) if failed % 4 == 3 => (limit / 2).min(usual.saturating_mul(2) + limit / 10),
+            _ => limit / 2,
+        };
         let bounds = limit
-            .map(|limit| limit / 2)
+            .map(|limit| limit.saturating_sub(for_retry(limit)))
             .into_iter()
             .chain(lost.map(|(waited, _)| waited / 3));
-        bounds.fold(patient, Duration::min)
+        let least = usual.unwrap_or_default().mul_f32(1.5);
+        bounds.fold(patient, Duration::min).max(least)
     }
 
     /// Records that the client of a test has left after `waited`. True if the endpoint, where others take `usual`, has failed it.

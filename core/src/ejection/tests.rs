@@ -37,7 +37,7 @@ fn a_test_waits_for_a_slow_endpoint_but_not_longer_than_its_clients() {
     let (ejection, millis) = (Ejection::new(), Duration::from_millis);
     out(&ejection, at(0));
     let patience = |last_good, limit: Option<u64>, now| {
-        ejection.patience_of_test(millis(1_000), millis(last_good), limit.map(millis), at(now))
+        ejection.patience_of_test(Some(millis(5)), millis(last_good), limit.map(millis), at(now))
     };
     assert_eq!(
         [
@@ -56,6 +56,14 @@ fn a_test_waits_for_a_slow_endpoint_but_not_longer_than_its_clients() {
         [patience(1_300, None, 29_000), patience(1_300, None, 30_000)],
         [300, 3_900].map(millis)
     );
+}
+
+#[test]
+fn a_test_never_ends_before_a_usual_response() {
+    let (ejection, millis) = (Ejection::new(), Duration::from_millis);
+    out(&ejection, at(0));
+    let patience = ejection.patience_of_test(Some(millis(1_200)), millis(0), Some(millis(2_000)), at(0));
+    assert!((millis(1_700)..millis(1_900)).contains(&patience), "{patience:?}");
 }
 
 #[test]

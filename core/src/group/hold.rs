@@ -673,11 +673,14 @@ mod tests {
     #[test]
     fn a_bad_request_stops_the_others_only_as_the_first() {
         let mut hold = holding();
-        (0..4).for_each(|_| _ = come(&mut hold, 10, 0));
+        come(&mut hold, 10, 0);
+        come(&mut hold, 10, 0);
         hold.leader(at(1000));
         hold.went(10, at(1000));
         hold.ended_badly();
         assert_eq!(hold.release(&limits(), 0, at(1000)), 0);
+        come(&mut hold, 10, 1000);
+        come(&mut hold, 10, 1000);
         hold.leader(at(1500));
         hold.went(10, at(1500));
         hold.succeeded(at(1500));

@@ -40,23 +40,22 @@ impl AttemptGuard {
         let mut is_failed_test = false;
         if let Some(usual) = self.patience() {
             let state = &self.cluster.endpoints[self.index].state;
-            let patience = if self.is_probe() {
-                let limit = cx
-                    .time
-                    .clock
-                    .borrow()
-                    .left(now)
-                    .filter(|_| self.may_move)
-                    .map(|left| left.saturating_add(waited));
-                state
-                    .ejection
-                    .patience_of_test(usual, state.load.last_good(), limit, now)
-            } else {
-                usual
-            };
+            let left = cx.time.clock.borrow().left(now).filter(|_| self.may_move);
+            let response = self.is_probe().then(|| self.cluster.usual_response_time(now));
+            let patience = response.map_or(usual, |response| {
+                let limit = left.map(|left| left.saturating_add(waited));
+                (state.ejection).patience_of_test(response, state.load.last_good(), limit, now)
+            });
             if waited >= patience {
                 is_failed_test = self.is_probe() && (state.ejection.is_silent(now) || patience < usual);
                 self.report_overdue(now);
+                // No other endpoint can make up for this trial, nor for the next one.
+                if left
+                    .zip(response.flatten())
+                    .is_some_and(|(left, needed)| left < needed)
+                {
+                    self.cluster.endpoints[self.index].state.ejection.end_trials();
+                }
             }
         }
         self.is_overdue

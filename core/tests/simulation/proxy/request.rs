@@ -199,7 +199,7 @@ impl Sim {
         let patience = match is_test {
             true => endpoint
                 .ejection
-                .patience_of_test(self.patience(), own, limit, self.now),
+                .patience_of_test(self.usual(), own, limit, self.now),
             false => self.patience(),
         };
         let is_hurried = is_test && (endpoint.ejection.is_silent(self.now) || patience < self.patience());
@@ -233,7 +233,7 @@ impl Sim {
             .endpoints
             .iter()
             .filter(|endpoint| endpoint.arbiter.availability().is_available())
-            .filter_map(|endpoint| endpoint.load.estimate(self.now, f32::INFINITY))
+            .filter_map(|endpoint| endpoint.load.response_time(self.now))
             .collect();
         usual.sort_unstable_by(f32::total_cmp);
         usual
