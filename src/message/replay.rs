@@ -10,6 +10,7 @@
 use std::cell::RefCell;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use bellwether_core::Reason;
@@ -45,6 +46,8 @@ struct ReplaySource {
     finished: bool,
     /// See [`Replay::is_abandoned`].
     has_waited: bool,
+    /// Bytes that [`Replay::catch_up`] has added to `kept`.
+    backlog: Backlog,
     failed: Option<ContentFailure>,
 }
 
@@ -52,6 +55,32 @@ struct ReplaySource {
 const LARGE: usize = 4 * 1024;
 /// Approximate length of the buffers into which small pieces are copied.
 const TAIL: usize = 16 * 1024;
+
+/// More than the sockets of a client and the proxy hold, with the usual settings of Linux.
+const IN_SOCKETS: u64 = 5 << 20;
+/// Greatest number of bytes in all [`Backlog`]s.
+const ALL_BACKLOGS: u64 = 64 << 20;
+static BACKLOGS: AtomicU64 = AtomicU64::new(0);
+
+/// A share of [`ALL_BACKLOGS`]. Ordering: Relaxed; a lone count.
+#[derive(Debug, Default)]
+struct Backlog(u64);
+
+impl Backlog {
+    /// Adds bytes; false if all backlogs are too large then.
+    fn add(&mut self, bytes: u64) -> bool {
+        self.0 += bytes;
+        BACKLOGS.fetch_add(bytes, Ordering::Relaxed) + bytes <= ALL_BACKLOGS
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        if self.0 > 0 {
+            BACKLOGS.fetch_sub(self.0, Ordering::Relaxed);
+        }
+    }
+}
 
 impl ReplaySource {
     /// Keeps a piece for another attempt, or drops all pieces if the limit is exceeded.
@@ -63,6 +92,7 @@ impl ReplaySource {
             self.outgrown = true;
             self.kept = Vec::new();
             self.tail = BytesMut::new();
+            self.backlog = Backlog::default();
             return;
         }
         let is_first = self.kept_bytes == 0;
@@ -77,6 +107,11 @@ impl ReplaySource {
                 self.seal();
             }
         }
+    }
+
+    /// True if another piece can be read ahead, with at most `most` bytes before it.
+    fn wants_more(&self, most: u64) -> bool {
+        !self.finished && !self.outgrown && self.received <= most && !self.body.awaits_continue()
     }
 
     /// Turns the collected small pieces into a large one.
@@ -135,6 +170,7 @@ impl Replay {
             outgrown: false,
             finished: false,
             has_waited: false,
+            backlog: Backlog::default(),
             failed: None,
         };
         Self {
@@ -171,6 +207,26 @@ impl Replay {
             source.has_waited = true;
             source.body.has_client_left()
         })
+    }
+
+    /// Reads and keeps what a client can have sent while its request waited, because the end of its connection arrives only
+    /// behind that. Some services execute a request whose content breaks off. Does not return while a client sends slowly.
+    ///
+    /// # Errors
+    /// The content has failed, or too many requests do this at once.
+    pub async fn catch_up(&self) -> Result<(), Reason> {
+        let Some(source) = &self.source else { return Ok(()) };
+        while source.borrow().wants_more(IN_SOCKETS) {
+            let before = self.received();
+            let after = self
+                .read_ahead(IN_SOCKETS)
+                .await
+                .map_err(ContentFailure::reason)?;
+            if !source.borrow_mut().backlog.add(after - before) {
+                return Err(Reason::Overflow);
+            }
+        }
+        Ok(())
     }
 
     /// Controls whether the present attempt leaves such a client waiting. Content that it sends unasked is still accepted.
@@ -239,11 +295,11 @@ impl Replay {
     /// # Errors
     /// The reason why the content failed.
     pub async fn read_ahead(&self, most: u64) -> Result<u64, ContentFailure> {
-        let wants_more = |source: &&Rc<RefCell<ReplaySource>>| {
-            let source = source.borrow();
-            !source.finished && !source.outgrown && source.received <= most && !source.body.awaits_continue()
-        };
-        let Some(source) = self.source.as_ref().filter(wants_more) else {
+        let Some(source) = self
+            .source
+            .as_ref()
+            .filter(|source| source.borrow().wants_more(most))
+        else {
             return std::future::pending().await;
         };
         let mut reader = ReplayUpload {

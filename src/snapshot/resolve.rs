@@ -27,7 +27,7 @@ pub struct ResolvedPath {
 }
 
 impl Listener {
-    /// What [`Self::resolve`] finds for a request with a [simple](path::is_simple) path, if its route is the only one in question.
+    /// Result of [`Self::resolve`] for a request with a [simple](path::is_simple) path, if its route is the only one in question.
     #[inline]
     pub fn resolve_simple(&self, view: &RequestView<'_>) -> Option<ResolvedPath> {
         let index = self.table.find(view);

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use tokio::io::AsyncWriteExt;
 
 use crate::support::client::{Client, ask, get};
+use crate::support::http1::Framing;
 use crate::support::proxy::{Proxy, proxy, to, with};
 use crate::support::upstream::{Peer, Upstream};
 use crate::support::{eventually, eventually_async};
@@ -309,14 +310,63 @@ async fn a_long_waiting_write_is_not_completed_when_its_client_has_left() {
         .await;
     has_been_refused(&proxy).await;
     drop(client);
-    let back = start_at(away.address());
+    // Like services that execute a request whose content breaks off.
+    let socket = TcpListener::bind(away.address()).expect("the reserved port");
+    let back = Upstream::on(socket, |mut peer| async move {
+        let Some(head) = peer.head().await? else {
+            return Ok(());
+        };
+        peer.record(head, Framing::None, <_>::default(), <_>::default())?;
+        std::future::pending().await
+    });
     let line = proxy.logged(|line| line["path"] == "/old").await;
     assert_eq!(line["reason"], "client_closed");
-    assert!(
-        back.received()
-            .iter()
-            .all(|request| request.body.len() < body.len())
+    assert_eq!(back.requests(), 0);
+}
+
+#[tokio::test]
+async fn a_write_is_not_retried_when_its_client_has_left_during_the_attempt() {
+    // Accepts and says nothing, so the handshake of TLS hangs.
+    let frozen = Upstream::records();
+    let other = Upstream::echo();
+    let config = format!(
+        "listeners:\n  web: 127.0.0.1:0\nroutes: [{{ cluster: app }}]\nclusters:\n  app:\n    connect_timeout: 1s\n    \
+         tls: true\n    endpoints: ['{}', {{ address: '{}', priority: 1 }}]\n",
+        frozen.address(),
+        other.address()
     );
+    let proxy = proxy(&config).await;
+    let mut client = Client::connect(proxy.web()).await;
+    client
+        .send("PUT /old HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\n1")
+        .await;
+    eventually("the handshake", || frozen.connections() > 0).await;
+    drop(client);
+    let line = proxy.logged(|line| line["path"] == "/old").await;
+    assert_eq!(line["reason"], "client_closed");
+    assert_eq!(other.connections(), 0);
+}
+
+#[tokio::test]
+async fn clients_that_give_up_do_not_make_a_hang_usual() {
+    let (primary, standby) = (
+        Application::new("a", State::Well),
+        Application::new("b", State::Well),
+    );
+    let proxy = proxy(&with_standby("", primary.address(), standby.address())).await;
+    for _ in 0..40 {
+        assert_eq!(get(proxy.web(), "/").await.text(), "a");
+    }
+    primary.set(State::Hanging);
+    eventually_async("the primary is out", || async {
+        tokio::spawn(tokio::time::timeout(
+            Duration::from_millis(1_300),
+            get(proxy.web(), "/"),
+        ));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        is_out(&proxy, primary.address()).await
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -83,6 +83,11 @@ pub(super) async fn attempts(
                 Err(reason) => return request.end_without_endpoint(cx, reason),
             },
         };
+        if request.has_waited(cx)
+            && let Err(reason) = Box::pin(look_for_client(cx)).await
+        {
+            return Err(request.fail(cx, reason));
+        }
         let Some(target) = request.target(cx, picked) else {
             continue;
         };
@@ -396,12 +401,16 @@ impl<'a> Forwarding<'a> {
             .is_some_and(|group_request| group_request.is_write())
     }
 
+    /// True if the client has had time to give up: in a queue, or during an attempt.
+    #[inline]
+    fn has_waited(&self, cx: &RequestCx) -> bool {
+        cx.phase.get() == Phase::Queue
+            || (!matches!(self.last, LastResult::None)
+                && cx.worker.tools.wheel.recent().since(self.sent_at) >= NOTICEABLE)
+    }
+
     /// Starts an attempt, and drops the response before it.
     fn begin(&mut self, cx: &mut RequestCx, index: usize) -> Result<(), Reason> {
-        // A client that has given up may have sent a newer write meanwhile, which this one would undo.
-        if cx.phase.get() == Phase::Queue && cx.replay.is_abandoned() {
-            return Err(Reason::ClientClosed);
-        }
         if !matches!(self.last, LastResult::None) {
             self.leave_last(cx);
         }
@@ -582,6 +591,28 @@ async fn wait(cx: &RequestCx, pause: Duration) -> Result<(), TimeLimit> {
     })
     .await
 }
+
+/// Ends a request with content whose client has given up. That may have sent a newer write meanwhile, which this one would undo.
+async fn look_for_client(cx: &RequestCx) -> Result<(), Reason> {
+    // Over HTTP/2 a departure overtakes the content.
+    if cx.version != http::Version::HTTP_2 && !cx.replay.is_abandoned() {
+        let wheel = &cx.worker.tools.wheel;
+        tokio::select! {
+            biased;
+            read = cx.replay.catch_up() => read?,
+            () = wheel.sleep_until(wheel.now().plus(CATCH_UP)) => {}
+        }
+    }
+    if cx.replay.is_abandoned() {
+        return Err(Reason::ClientClosed);
+    }
+    Ok(())
+}
+
+/// Time of an attempt within which no client gives up.
+const NOTICEABLE: Duration = Duration::from_millis(50);
+/// Longest time for which content is read ahead, to see whether its client is still there.
+const CATCH_UP: Duration = Duration::from_millis(500);
 
 /// Drops a response. Its connection is reused if the response is complete.
 fn set_aside(cx: &mut RequestCx, response: UpstreamResponse, exposure: Exposure) {

@@ -41,7 +41,7 @@ pub(crate) struct InternalRequest {
     pub(crate) listener: Arc<Listener>,
     pub(crate) peer: PeerInfo,
     pub(crate) crowd: Arc<dyn Crowd>,
-    /// Those of the client's connection, if the request may log that in.
+    /// Logins of the client's connection, if the request may log that in.
     pub(crate) logins: Rc<crate::login::ConnectionLogins>,
     pub(crate) inbound: Inbound,
 }
