@@ -508,6 +508,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn all_backlogs_together_are_bounded_until_they_end() {
+        let piece = Bytes::from(vec![0; 4 << 20]);
+        let waiting = || Replay::new(RequestBody::Full(piece.clone()), 0, None);
+        let all: Vec<Replay> = (0..16).map(|_| waiting()).collect();
+        for replay in &all {
+            assert_eq!(replay.catch_up().await, Ok(()));
+        }
+        assert_eq!(waiting().catch_up().await, Err(Reason::Overflow));
+        drop(all);
+        assert_eq!(waiting().catch_up().await, Ok(()));
+    }
+
+    #[tokio::test]
     async fn what_was_read_ahead_is_sent_whatever_the_bound() {
         let replay = Replay::new(full(b"hello"), 2, None);
         assert_eq!(replay.gather(5).await.as_deref(), Some(&b"hello"[..]));
