@@ -70,6 +70,9 @@ _bellwether() {
             bellwether,status)
                 cmd="bellwether__subcmd__status"
                 ;;
+            bellwether,stores)
+                cmd="bellwether__subcmd__stores"
+                ;;
             bellwether,transaction)
                 cmd="bellwether__subcmd__transaction"
                 ;;
@@ -101,7 +104,7 @@ _bellwether() {
 
     case "${cmd}" in
         bellwether)
-            opts="-h -V --help --version run demo check config status events breaker endpoint explain leader transaction copies fleet capture schema reload drain undrain quit wait log-level version"
+            opts="-h -V --help --version run demo check config status events breaker endpoint explain leader transaction copies stores fleet capture schema reload drain undrain quit wait log-level version"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -311,12 +314,16 @@ _bellwether() {
             return 0
             ;;
         bellwether__subcmd__copies)
-            opts="-o -c -h --output --admin --admin-token-file --admin-ca --config --help accept skip"
+            opts="-o -c -h --mark --output --admin --admin-token-file --admin-ca --config --help accept skip"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
+                --mark)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 --output)
                     COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
@@ -810,6 +817,48 @@ _bellwether() {
             ;;
         bellwether__subcmd__status)
             opts="-w -o -c -h --watch --output --admin --admin-token-file --admin-ca --config --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --output)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -o)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                --admin)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin-token-file)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin-ca)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                -c)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__stores)
+            opts="-o -c -h --output --admin --admin-token-file --admin-ca --config --help copied"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

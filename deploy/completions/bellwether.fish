@@ -38,6 +38,7 @@ complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "explain" -d '
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "leader" -d 'Show the leader of a cluster and the evidence for it; pause writes for a switchover'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "transaction" -d 'List transactions, show one, or retry, undo or skip its steps'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "copies" -d 'Show the writes that endpoints of replicated clusters lack'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "stores" -d 'Show the stores of registers, or report that a change of them has copied every key'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "fleet" -d 'Show the Raft voters of the fleet, or replace one'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "capture" -d 'Install, show or remove the nftables rules that redirect connections to the proxy'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "schema" -d 'Print the JSON Schema of the configuration'
@@ -135,6 +136,7 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l ad
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -l mark -d 'With accept: refuse if the endpoint was marked again since this mark was shown' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -s o -l output -d 'Format of the output' -r -f -a "text\t''
 json\t''"
 complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
@@ -142,6 +144,13 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -l admin-t
 complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand copies" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand stores" -s o -l output -d 'Format of the output' -r -f -a "text\t''
+json\t''"
+complete -c bellwether -n "__fish_bellwether_using_subcommand stores" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand stores" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand stores" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand stores" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand stores" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -s o -l output -d 'Format of the output' -r -f -a "text\t'Text for people'
 json\t'JSON of the admin API'"
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r

@@ -35,15 +35,22 @@ pub struct EndpointCopiesView {
     pub endpoint: String,
     /// `complete`, `late` or `incomplete`.
     pub state: String,
-    /// Reason why it is incomplete: `missed`, `refused`, `redirected`, `unknown` or `overtaken`.
+    /// Reason why it is incomplete: `added`, `missed`, `refused`, `redirected`, `unknown` or `overtaken`.
     pub cause: Option<String>,
+    /// The same as a sentence.
+    pub explanation: Option<String>,
+    /// Number of its latest mark, which changes whenever there is another reason for one.
+    pub mark: Option<u64>,
+    /// True if it may get reads now. An incomplete endpoint does if there is no better one.
+    #[serde(default)]
+    pub serves_reads: bool,
     /// Number of writes that wait for it.
     pub late_writes: u64,
     /// Size of these writes.
     pub late_bytes: u64,
     /// Age of the oldest one.
     pub oldest_seconds: Option<u64>,
-    /// Request and result of the last delivery of a late write, if it failed.
+    /// Request and result of the last delivery of a late write, if it failed; otherwise of the write that caused the mark.
     pub last_failure: Option<String>,
 }
 
@@ -51,14 +58,14 @@ pub struct EndpointCopiesView {
 #[serde(deny_unknown_fields)]
 struct CopiesTarget {
     endpoint: Arc<str>,
+    mark: Option<u64>,
 }
 
 pub(super) async fn list(State(context): State<Arc<AdminContext>>) -> Response {
-    let endpoints = context
-        .cell
-        .load()
+    let snapshot = context.cell.load();
+    let endpoints = snapshot
         .copy_queues()
-        .flat_map(|(cluster, queue)| view(cluster, queue))
+        .flat_map(|(cluster, queue)| view(&snapshot, cluster, queue))
         .collect();
     problem::ok(&CopiesView { endpoints })
 }
@@ -69,7 +76,7 @@ pub(super) async fn show(
 ) -> Result<Response, Problem> {
     let snapshot = context.cell.load();
     let endpoints = match find(&snapshot, &name) {
-        Ok((cluster, queue)) => view(cluster, queue),
+        Ok((cluster, queue)) => view(&snapshot, cluster, queue),
         Err(_) if snapshot.clusters.iter().any(|cluster| *cluster.name == *name) => Vec::new(),
         Err(problem) => return Err(problem),
     };
@@ -83,7 +90,7 @@ pub(super) async fn command(
 ) -> Result<Response, Problem> {
     let snapshot = context.cell.load();
     let (cluster, queue) = find(&snapshot, &name)?;
-    let CopiesTarget { endpoint } = read(&body)?;
+    let CopiesTarget { endpoint, mark } = read(&body)?;
     if !cluster.members.contains(&endpoint) {
         let problem = Problem::new(
             404,
@@ -94,10 +101,11 @@ pub(super) async fn command(
     let (reply, done) = oneshot::channel();
     let (order, effect, objection) = match command.as_str() {
         "accept" => (
-            CopyOrder::Accept(Arc::clone(&endpoint), reply),
+            CopyOrder::Accept(Arc::clone(&endpoint), mark, reply),
             "complete",
             "is not incomplete",
         ),
+        "skip" if mark.is_some() => return Err(Problem::new(400, "only `accept` takes a mark")),
         "skip" => (
             CopyOrder::Skip(Arc::clone(&endpoint), reply),
             "write_skipped",
@@ -112,6 +120,9 @@ pub(super) async fn command(
     drop(queue.orders.try_send(order));
     match tokio::time::timeout(TIME_LIMIT, done).await {
         Ok(Ok(true)) => {}
+        Ok(Ok(false)) if mark.is_some() && queue.report.borrow().mark_of(&endpoint).is_some() => {
+            return Err(marked_again(&name, &endpoint));
+        }
         Ok(Ok(false)) => return Err(Problem::new(409, format!("{endpoint} {objection}"))),
         Ok(Err(_)) | Err(_) => {
             return Err(Problem::new(503, "the queue of late writes is busy").help("try again"));
@@ -128,8 +139,18 @@ pub(super) async fn command(
         generation: snapshot.generation,
     });
     Ok(problem::ok(&CopiesView {
-        endpoints: view(cluster, queue),
+        endpoints: view(&snapshot, cluster, queue),
     }))
+}
+
+fn marked_again(cluster: &str, endpoint: &str) -> Problem {
+    Problem::new(
+        409,
+        format!("{endpoint} was marked again, and the copy may lack that write"),
+    )
+    .help(format!(
+        "take the new mark from `bellwether copies {cluster}`, and copy the data again"
+    ))
 }
 
 fn find<'a>(
@@ -151,23 +172,37 @@ fn find<'a>(
         })
 }
 
-fn view(cluster: &ReplicatedCluster, queue: &CopyQueue) -> Vec<EndpointCopiesView> {
+fn view(snapshot: &Snapshot, cluster: &ReplicatedCluster, queue: &CopyQueue) -> Vec<EndpointCopiesView> {
     let report = queue.report.borrow();
-    let views = report.members.iter().map(|(member, status)| EndpointCopiesView {
-        cluster: cluster.name.to_string(),
-        endpoint: member.to_string(),
-        state: String::from(match (status.is_incomplete, status.late_writes) {
-            (true, _) => "incomplete",
-            (false, 0) => "complete",
-            (false, _) => "late",
-        }),
-        cause: status.cause.map(|cause| cause.name().to_owned()),
-        late_writes: status.late_writes,
-        late_bytes: status.late_bytes,
-        oldest_seconds: status
-            .oldest
-            .map(|(_, arrived_ms)| wall_millis().saturating_sub(arrived_ms) / 1000),
-        last_failure: report.failures.get(member).cloned(),
-    });
+    let readers = snapshot
+        .cluster(cluster.id)
+        .map(|cluster| report.readers(cluster));
+    let views = report
+        .members
+        .iter()
+        .enumerate()
+        .map(|(index, (member, status))| EndpointCopiesView {
+            cluster: cluster.name.to_string(),
+            endpoint: member.to_string(),
+            state: String::from(match (status.is_incomplete, status.late_writes) {
+                (true, _) => "incomplete",
+                (false, 0) => "complete",
+                (false, _) => "late",
+            }),
+            cause: status.cause.map(|cause| cause.name().to_owned()),
+            explanation: status.cause.map(|cause| cause.explanation().to_owned()),
+            mark: report.mark_of(member),
+            serves_reads: readers.iter().flatten().any(|(reader, _)| *reader == index),
+            late_writes: status.late_writes,
+            late_bytes: status.late_bytes,
+            oldest_seconds: status
+                .oldest
+                .map(|(_, arrived_ms)| wall_millis().saturating_sub(arrived_ms) / 1000),
+            last_failure: (report
+                .failures
+                .get(member)
+                .or_else(|| report.marked_for.get(member)))
+            .cloned(),
+        });
     views.collect()
 }

@@ -40,6 +40,7 @@ mod seats;
 mod security;
 mod serve;
 mod status;
+mod stores;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -69,6 +70,7 @@ pub use security::{AdminToken, Security};
 pub use serve::serve;
 pub use status::board::StatusBoard;
 pub use status::monitor::monitor;
+pub use stores::{ClusterStoresView, StoreView, StoresView};
 pub use transactions::{StepView, TransactionList, TransactionView};
 
 use content::MAX_BODY;
@@ -105,9 +107,7 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/leaders/{cluster}/accept-epoch", post(leaders::accept_epoch))
         .route("/fleet", get(fleet::show))
         .route("/fleet/replace", post(fleet::replace))
-        .route("/copies", get(copies::list))
-        .route("/copies/{cluster}", get(copies::show))
-        .route("/copies/{cluster}/{command}", post(copies::command))
+        .merge(replication_routes())
         .route("/transactions", get(transactions::list))
         .route("/transactions/{id}", get(transactions::show))
         .route("/transactions/{id}/{command}", post(transactions::command))
@@ -134,6 +134,16 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .layer(tower_http::catch_panic::CatchPanicLayer::custom(
             problem::panicked,
         ))
+}
+
+fn replication_routes() -> Router<Arc<AdminContext>> {
+    Router::new()
+        .route("/copies", get(copies::list))
+        .route("/copies/{cluster}", get(copies::show))
+        .route("/copies/{cluster}/{command}", post(copies::command))
+        .route("/stores", get(stores::list))
+        .route("/stores/{cluster}", get(stores::show))
+        .route("/stores/{cluster}/copied", post(stores::copied))
 }
 
 /// Router for `telemetry.metrics.address`: probes and metrics without control, for all clients that reach the address.

@@ -1,18 +1,25 @@
-//! Opens the files of late writes, and gives the queue of each cluster to a worker.
+//! Opens the files of late writes, and gives the queue of each cluster to a worker, as well as each change of stores.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+use bellwether_core::copies::CopyLog;
 
 use super::replicas;
 use super::worker::{Handle, WorkerOrder};
 use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_snapshot::Snapshot;
-use bellwether_snapshot::replication::CopyQueue;
+use bellwether_snapshot::replication::{
+    CopyQueue, EndpointMarks, RegisterSettings, ReplicatedCluster, endpoints_of,
+};
 use bellwether_store::late_writes::LateWrites;
 
-/// Queues without a task, with their files.
-pub(super) struct NewQueues(Vec<(Arc<CopyQueue>, Option<Arc<LateWrites>>)>);
+/// Work of replicated clusters that has no task yet.
+pub(super) struct NewQueues {
+    queues: Vec<(Arc<CopyQueue>, Option<Arc<LateWrites>>)>,
+    changes: Vec<Arc<RegisterSettings>>,
+}
 
 impl NewQueues {
     /// **Blocks** on the files. None if one cannot be used.
@@ -40,19 +47,59 @@ impl NewQueues {
                 out.push(error.at(place(document, &cluster.name), ""));
                 return None;
             }
+            // Marks say nothing about a list without any endpoint that has the data.
+            let mut inherited = CopyLog::default();
+            inherited.inherit(queue.inherited.lock().clone());
+            if replicas::of_copies(&inherited.statuses(), cluster).is_some() {
+                queue.inherited.lock().clear();
+            }
             opened.push((Arc::clone(queue), file));
         }
-        Some(Self(opened))
+        let changes = snapshot
+            .registers()
+            .filter(|(_, settings)| settings.listed.is_change());
+        Some(Self {
+            queues: opened,
+            changes: changes.map(|(_, settings)| Arc::clone(settings)).collect(),
+        })
     }
 
     /// Starts the tasks. Their snapshot must have been published.
     pub(super) fn start(self, workers: &[Handle]) {
-        for ((queue, file), worker) in self.0.into_iter().zip(workers.iter().cycle()) {
+        for (settings, worker) in self.changes.into_iter().zip(workers.iter().cycle()) {
+            worker.send(WorkerOrder::ChangeStores(settings));
+        }
+        for ((queue, file), worker) in self.queues.into_iter().zip(workers.iter().cycle()) {
             let inbox = queue.inbox.lock().take();
             if let Some(inbox) = inbox {
                 worker.send(WorkerOrder::Deliver(queue, file, inbox));
             }
         }
+    }
+}
+
+/// Tells each new queue which of its members were in the cluster that it replaces: one of the same name, or one that is gone.
+/// The others are then new, and lack the earlier writes.
+pub(super) fn inherit(running: &Snapshot, next: &Snapshot) {
+    let served = |cluster: &ReplicatedCluster| -> EndpointMarks {
+        let namesake = running.cluster_named(&cluster.name);
+        let gone = running
+            .clusters
+            .iter()
+            .filter(|old| namesake.is_none() && next.cluster_named(&old.name).is_none());
+        let former: Vec<_> = gone.chain(namesake).collect();
+        let known = (cluster.members.iter()).filter(|member| {
+            former
+                .iter()
+                .any(|old| endpoints_of(old, member).iter().next().is_some())
+        });
+        known.map(|member| (Arc::clone(member), None)).collect()
+    };
+    for (cluster, queue) in next
+        .copy_queues()
+        .filter(|(_, queue)| queue.inbox.lock().is_some())
+    {
+        *queue.inherited.lock() = served(cluster);
     }
 }
 

@@ -154,6 +154,7 @@ impl Supervisor {
         if let Some(compiled) = &compiled {
             compile::check_same_store(&current, &compiled.snapshot, &document, &mut diagnostics);
             copies::check_same_folders(&current, &compiled.snapshot, &document, &mut diagnostics);
+            copies::inherit(&current, &compiled.snapshot);
             replicas::check_reload(&current, &compiled.snapshot, &document, &mut diagnostics);
         }
         let Some(compiled) = compiled.filter(|_| !diagnostics.has_errors()) else {

@@ -49,7 +49,8 @@ pub(super) fn of_copies(known: &[(Arc<str>, CopyStatus)], cluster: &ReplicatedCl
         let mut kept = cluster.members.iter().chain(respelt.iter().map(|(old, _)| old));
         kept.any(|kept| **kept == *member)
     };
-    let sources = known.iter().filter(|(_, status)| !status.has_gap());
+    let all_have_gaps = known.iter().all(|(_, status)| status.has_gap());
+    let sources = known.iter().filter(|(_, status)| status.is_source(all_have_gaps));
     let sources: Vec<&str> = sources.map(|(member, _)| &**member).collect();
     if sources.is_empty() || sources.iter().any(|member| stays(member)) {
         return None;
@@ -83,6 +84,24 @@ fn of_renaming(
             "rename the cluster when `bellwether copies {name}` shows every endpoint as complete"
         ))
     })
+}
+
+/// Objects to the end of a change whose new stores may lack values.
+fn not_copied(name: &str, running: &RegisterSettings) -> Diagnostic {
+    let help = match running.etcd {
+        Some(_) => format!(
+            "keep the change until `bellwether stores {name}` shows that the proxy has copied the keys"
+        ),
+        None => format!(
+            "keep the change, read every key once through the proxy, run `bellwether stores {name} copied`, and reload again"
+        ),
+    };
+    Diagnostic::error(
+        "E0660",
+        format!("the new stores may still lack values of cluster `{name}`"),
+    )
+    .help(help)
+    .note("to go back to the old stores, swap `joining` and `leaving`")
 }
 
 /// Objects to other stores, unless they follow the steps of a change.
@@ -120,12 +139,24 @@ fn of_registers(
     };
     let from = stores(new, next.listed.before);
     let expected = stores(old, running.listed.after);
-    let is_change = next.listed.before != next.listed.after;
-    if from == expected || (is_change && from == stores(old, running.listed.before)) {
+    let wanted = stores(new, next.listed.after);
+    let former = stores(old, running.listed.before);
+    if from == expected {
+        // The opposite change still needs both majorities.
+        let is_early = running.listed.is_change() && wanted != former && !running.allows_end();
+        return is_early.then(|| not_copied(name, running));
+    }
+    // A start can have skipped the copy, and then the change is still open.
+    let is_open = (running.stores.lock().roster.as_ref()).is_some_and(|roster| roster.next.is_some());
+    if next.listed.is_change() && (from == former || (is_open && wanted == expected)) {
         return None;
     }
-    let wanted = stores(new, next.listed.after);
-    let lists = [("joining", &wanted - &expected), ("leaving", &expected - &wanted)];
+    Some(steps(name, &expected, &wanted))
+}
+
+/// Refuses a list, with the steps that lead from the `expected` stores to it.
+fn steps(name: &str, expected: &BTreeSet<String>, wanted: &BTreeSet<String>) -> Diagnostic {
+    let lists = [("joining", wanted - expected), ("leaving", expected - wanted)];
     let keys: Vec<String> = (lists.into_iter())
         .filter(|(_, stores)| !stores.is_empty())
         .map(|(key, stores)| format!("`{key}: [{}]`", Vec::from_iter(stores).join(", ")))
@@ -133,15 +164,14 @@ fn of_registers(
     let help = match keys.is_empty() {
         true => "remove `joining` and `leaving`; these are the stores already".to_owned(),
         false => format!(
-            "list the old and the new stores under `endpoints`, with {} under `replicate`, on all proxies; read every key once; then list only the new stores",
+            "list the old and the new stores under `endpoints`, with {} under `replicate`, on all proxies; follow `bellwether stores {name}` until the keys are copied; then list only the new stores",
             keys.join(" and ")
         ),
     };
-    let error = Diagnostic::error(
+    Diagnostic::error(
         "E0660",
         format!("a majority of these stores could lack values of cluster `{name}`"),
     )
     .help(help)
-    .note("a store that has moved with its data needs only a restart of the proxy");
-    Some(error)
+    .note("a store that has moved with its data needs only a restart of the proxy")
 }

@@ -23,7 +23,7 @@ use bellwether_net::clock::Clock;
 use bellwether_net::tcp::{self, BoundSocket};
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Detached, PeerInfo};
-use bellwether_proxy::{Worker, deliver_copies, resume_transaction};
+use bellwether_proxy::{Worker, change_stores, deliver_copies, resume_transaction};
 use bellwether_server::ListenerCounts;
 use bellwether_server::listener::{Accepting, ConnectionCounts};
 use bellwether_snapshot::Listener;
@@ -95,6 +95,8 @@ pub enum WorkerOrder {
     Resume(Box<OwnedTransaction>),
     /// Deliver the copied writes of a cluster.
     Deliver(Arc<CopyQueue>, Option<Arc<LateWrites>>, mpsc::Receiver<CopyOrder>),
+    /// Follow a change of the stores of a register.
+    ChangeStores(Arc<bellwether_snapshot::replication::RegisterSettings>),
     /// End at once, and cut all remaining connections.
     Stop {
         /// Notified when the worker has ended.
@@ -323,6 +325,7 @@ impl Orders {
                 },
                 WorkerOrder::Resume(owned) => resume_transaction(&self.worker, *owned),
                 WorkerOrder::Deliver(queue, file, inbox) => deliver_copies(&self.worker, queue, file, inbox),
+                WorkerOrder::ChangeStores(settings) => change_stores(&self.worker, settings),
                 WorkerOrder::Sweep => self.sweep(),
                 WorkerOrder::Review => self.worker.reviews.begin(),
                 WorkerOrder::CloseIdle(count) => self.close_idle(count),

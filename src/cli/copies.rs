@@ -18,6 +18,9 @@ pub struct CopiesArgs {
     command: Option<CopiesCommand>,
     /// Address of the endpoint, as in the configuration
     endpoint: Option<String>,
+    /// With accept: refuse if the endpoint was marked again since this mark was shown
+    #[arg(long, requires = "command")]
+    mark: Option<u64>,
     /// Format of the output
     #[arg(short, long, default_value = "text", value_parser = ["text", "json"])]
     output: String,
@@ -42,7 +45,10 @@ pub fn run(args: &CopiesArgs) -> ExitCode {
             .as_ref()
             .map(|name| format!("/{}", name.escape_default()));
         let path = format!("/api/v1/copies{}", cluster.unwrap_or_default());
-        let body = json!({ "endpoint": args.endpoint });
+        let mut body = json!({ "endpoint": args.endpoint });
+        if let Some(mark) = args.mark {
+            body["mark"] = mark.into();
+        }
         let answer = match args.command {
             None => client.get(&path).await,
             Some(CopiesCommand::Accept) => client.send("POST", &format!("{path}/accept"), Some(&body)).await,
@@ -78,9 +84,16 @@ fn line(view: &EndpointCopiesView) -> String {
     }
     if state == "incomplete" {
         let cause = view.cause.as_deref().unwrap_or("missed");
+        let explanation = view.explanation.as_ref().map(|text| format!(" ({text})"));
+        let mark = view.mark.map(|mark| format!(" --mark {mark}"));
         text += &format!(
-            "\n  cause: {cause}; copy the data to it, then run `bellwether copies {cluster} accept {endpoint}`"
+            "\n  cause: {cause}{}\n  copy the data to it, then run `bellwether copies {cluster} accept {endpoint}{}`",
+            explanation.unwrap_or_default(),
+            mark.unwrap_or_default()
         );
+        if view.serves_reads {
+            text += "\n  it serves reads, because no complete endpoint can; they may lack writes";
+        }
     }
     text + "\n"
 }

@@ -18,6 +18,7 @@ pub mod reload;
 pub mod run;
 pub mod schema;
 pub mod status;
+pub mod stores;
 pub mod transaction;
 pub mod wait;
 
@@ -59,6 +60,8 @@ enum Job {
     Transaction(transaction::TransactionArgs),
     /// Show the writes that endpoints of replicated clusters lack
     Copies(copies::CopiesArgs),
+    /// Show the stores of registers, or report that a change of them has copied every key
+    Stores(stores::StoresArgs),
     /// Show the Raft voters of the fleet, or replace one
     Fleet(fleet::FleetArgs),
     /// Install, show or remove the nftables rules that redirect connections to the proxy
@@ -107,6 +110,7 @@ pub fn main() -> ExitCode {
         Some(Job::Explain(args)) => explain::run(&args),
         Some(Job::Leader(args)) => leader::run(&args),
         Some(Job::Copies(args)) => copies::run(&args),
+        Some(Job::Stores(args)) => stores::run(&args),
         Some(Job::Fleet(args)) => fleet::run(&args),
         Some(Job::Transaction(args)) => transaction::run(&args),
         Some(Job::Reload(args)) => reload::run(&args),

@@ -1,6 +1,6 @@
 //! Replication by the proxy, as written.
 
-use super::table::{Many, Sp, object, words};
+use super::table::{Many, Map, Sp, object, words};
 use super::units::{ConfigAddress, OutputPath, Secret, Size};
 
 words! {
@@ -19,7 +19,9 @@ object! {
         versions: Option<Sp<KeptVersions>> = none;
         /// each store of the registers is an etcd of its own
         etcd: Option<Sp<ReplicateEtcd>> = none as "stores that keep `x-bellwether-version`";
-        /// endpoints that are becoming stores of the registers; see [changing the stores](replication.md#changing-the-stores)
+        /// headers, such as credentials, of the requests for the [roster](replication.md#the-roster) of the stores
+        roster_headers: Option<Sp<Map<Secret>>> = none;
+        /// endpoints that lack the earlier writes; see [changing the endpoints](replication.md#changing-the-endpoints) and [changing the stores](replication.md#changing-the-stores)
         joining: Option<Sp<Many<ConfigAddress>>> = none;
         /// endpoints that are ceasing to be stores
         leaving: Option<Sp<Many<ConfigAddress>>> = none;

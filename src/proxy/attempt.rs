@@ -240,6 +240,7 @@ async fn check_out(
     freshness: Freshness,
     guard: &AttemptGuard,
 ) -> Result<Checkout, FailedAttempt> {
+    let _connecting = crate::connecting::Connecting::begin();
     let cluster = call.cluster;
     let client = cluster
         .settings

@@ -28,6 +28,7 @@ mod body;
 mod breaker;
 mod challenge;
 mod compressed;
+mod connecting;
 mod copy;
 mod cx;
 mod edge;
@@ -286,6 +287,15 @@ pub fn deliver_copies(
         queue,
         file,
         inbox,
+    ));
+}
+
+/// Starts the task that follows the change of stores which these settings propose.
+pub fn change_stores(worker: &Rc<Worker>, settings: Arc<bellwether_snapshot::replication::RegisterSettings>) {
+    tokio::task::spawn_local(replication::change_stores(
+        Rc::clone(worker),
+        send_internal,
+        settings,
     ));
 }
 

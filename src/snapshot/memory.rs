@@ -19,6 +19,7 @@ use bellwether_core::Moment;
 use bellwether_core::balance::SavedLoad;
 use bellwether_core::breaker::{self, Breaker, BreakerCause, BreakerState};
 use bellwether_core::budget::{self, Budget};
+use bellwether_core::copies::IncompleteCause;
 use bellwether_core::group::bytes::{from_base64url, to_base64url};
 use bellwether_core::health::HealthVerdict;
 use bellwether_core::{ejection, idle, window};
@@ -39,6 +40,9 @@ pub struct SavedState {
     /// Secret for signing session tokens if no key is configured, in base64url.
     #[serde(default)]
     session_secret: String,
+    /// Endpoints of clusters whose copies have no file, each with the number of its [`IncompleteCause`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    copies: BTreeMap<Arc<str>, BTreeMap<Arc<str>, u8>>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -155,7 +159,14 @@ impl StateStore {
             };
             (Arc::clone(name), record)
         });
+        let copies = known.copy_queues.iter().filter_map(|(name, queue)| {
+            let queue = queue.upgrade().filter(|queue| queue.folder.is_none())?;
+            let marks = queue.marks_to_hand_over().into_iter();
+            let marks = marks.map(|(member, cause)| (member, cause.map_or(0, |cause| cause as u8)));
+            Some((Arc::clone(name), marks.collect()))
+        });
         SavedState {
+            copies: copies.collect(),
             routes: routes.collect(),
             clusters: clusters.collect(),
             session_secret: to_base64url(self.session_secret()),
@@ -170,6 +181,14 @@ impl StateStore {
             && !secret.is_empty()
         {
             self.restore_session_secret(secret);
+        }
+        for (name, marks) in &memory.copies {
+            let marks = marks.iter();
+            let marks = marks.map(|(member, cause)| (Arc::clone(member), IncompleteCause::of_number(*cause)));
+            self.known
+                .lock()
+                .copy_marks
+                .insert(Arc::clone(name), marks.collect());
         }
         let mut breaker = |saved: &OfBreaker| {
             restored_counts.breakers += usize::from(saved.0.state != BreakerState::Closed);

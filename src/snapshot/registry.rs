@@ -71,7 +71,9 @@ pub(super) struct KnownState {
     /// Stores that proxies share, the newest last.
     fleets: Vec<KeptRecord<FleetStore>>,
     /// Queues of copied writes, with the names of their clusters.
-    copy_queues: Vec<(Arc<str>, std::sync::Weak<CopyQueue>)>,
+    pub(super) copy_queues: Vec<(Arc<str>, std::sync::Weak<CopyQueue>)>,
+    /// Marks of the previous process, until the queue of their cluster takes them.
+    pub(super) copy_marks: HashMap<Arc<str>, crate::replication::EndpointMarks>,
 }
 
 /// A record, and the last time at which it was in use.
@@ -187,7 +189,9 @@ impl StateStore {
         cluster: &Arc<str>,
         folder: Option<std::path::PathBuf>,
     ) -> Arc<CopyQueue> {
-        let queues = &mut self.known.lock().copy_queues;
+        let mut state = self.known.lock();
+        let inherited = state.copy_marks.remove(cluster).unwrap_or_default();
+        let queues = &mut state.copy_queues;
         // Ordering: Relaxed; a lone flag.
         let is_open = |queue: Arc<CopyQueue>| !queue.is_closing.load(std::sync::atomic::Ordering::Relaxed);
         queues.retain(|(_, queue)| queue.upgrade().is_some_and(is_open));
@@ -196,7 +200,7 @@ impl StateStore {
             .filter_map(|(_, queue)| queue.upgrade())
             .find(|queue| queue.folder == folder);
         known.unwrap_or_else(|| {
-            let queue = Arc::new(CopyQueue::new(folder));
+            let queue = Arc::new(CopyQueue::new(folder, inherited));
             queues.push((Arc::clone(cluster), Arc::downgrade(&queue)));
             queue
         })

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use bellwether_core::Reason;
-use bellwether_core::copies::{CopyStatus, CopyVerdict};
+use bellwether_core::copies::{self, CopyStatus, CopyVerdict, IncompleteCause};
 use bellwether_core::group::{Member, Set};
 use bellwether_core::register::roster::{ListedStores, Majorities, Places, Roster};
 use bytes::Bytes;
-use http::{HeaderValue, Response};
+use http::{HeaderMap, HeaderValue, Response};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -24,6 +24,8 @@ use bellwether_telemetry::RouteMetrics;
 
 /// Maximum number of clients that wait for their writes to one cluster.
 pub const MAX_WAITING: usize = 10_000;
+/// Age of a late write in milliseconds above which an ending process may not deliver it any more.
+const STUCK_MS: u64 = 1000;
 
 /// All replicated clusters of a snapshot.
 #[derive(Debug)]
@@ -60,6 +62,8 @@ pub enum ReplicationMode {
         queue: Arc<CopyQueue>,
         /// Size of the writes that one member may lack.
         max_late: u64,
+        /// Members that a new log takes to be complete: all but those that join.
+        founders: Places,
     },
     /// Each path is a value that a majority keeps.
     Registers(Arc<RegisterSettings>),
@@ -80,6 +84,8 @@ pub struct RegisterSettings {
     pub stragglers: Vec<Arc<tokio::sync::Semaphore>>,
     /// Set if the stores are etcd.
     pub etcd: Option<EtcdStores>,
+    /// Headers of the requests for the roster.
+    pub roster_headers: HeaderMap,
     /// Places of the members that the configuration names as stores.
     pub listed: ListedStores,
     /// Knowledge from the stores themselves.
@@ -94,6 +100,15 @@ impl RegisterSettings {
         let recorded = self.stores.lock().majorities;
         recorded.unwrap_or_else(|| self.listed.majorities())
     }
+
+    /// True if the stores after the proposed change are known to have every value.
+    pub fn allows_end(&self) -> bool {
+        let known = self.stores.lock();
+        match &known.roster {
+            Some(roster) => known.is_recorded && roster.allows_end(self.listed, &known.ids),
+            None => known.copied.is_some(),
+        }
+    }
 }
 
 /// Result of the last review of the roster.
@@ -103,6 +118,14 @@ pub struct KnownStores {
     pub ids: Vec<Option<String>>,
     /// None if the stores keep none.
     pub roster: Option<Roster>,
+    /// True if a majority has had that roster.
+    pub is_recorded: bool,
+    /// Generation of the roster in which every key has been read, or 0 without a roster.
+    pub copied: Option<u64>,
+    /// Progress of the copy of the keys of etcd, for operators.
+    pub progress: Option<String>,
+    /// True if that copy has met a key which is not one of a register.
+    pub has_foreign_key: bool,
     /// Majorities by that roster.
     pub majorities: Option<Majorities>,
     /// Reason and details for each place whose store has failed.
@@ -223,15 +246,48 @@ pub struct CopyQueue {
     pub report: watch::Sender<CopyReport>,
     /// Asks the task to end.
     pub is_closing: AtomicBool,
+    /// Members that had the writes before this queue began: in the previous process, or in a cluster that it replaces.
+    pub inherited: Mutex<EndpointMarks>,
 }
+
+/// Members, each with the reason why it is incomplete.
+pub type EndpointMarks = Vec<(Arc<str>, Option<IncompleteCause>)>;
 
 /// State of the members of a cluster with copies.
 #[derive(Debug, Clone, Default)]
 pub struct CopyReport {
     /// State of each member.
     pub members: Vec<(Arc<str>, CopyStatus)>,
-    /// Last failure of each member whose deliveries fail. That of an incomplete one stays until it is accepted.
+    /// Last failure of each member whose deliveries fail.
     pub failures: BTreeMap<Arc<str>, String>,
+    /// The write for which a member was marked, if it is known.
+    pub marked_for: BTreeMap<Arc<str>, String>,
+    /// Added to the count of a member's marks, so that the sum is not one that an earlier process has shown.
+    pub first_mark: u64,
+}
+
+impl CopyReport {
+    /// Indices of the members that may serve a read, each with its endpoints.
+    pub fn readers(&self, cluster: &Cluster) -> Vec<(usize, Set)> {
+        let (endpoints, states): (Vec<Set>, Vec<_>) = (self.members.iter())
+            .map(|(member, status)| {
+                let endpoints = endpoints_of(cluster, member);
+                let is_usable = endpoints
+                    .iter()
+                    .any(|place| cluster.endpoints[place.index()].is_usable());
+                (endpoints, (*status, is_usable))
+            })
+            .unzip();
+        let readers = copies::readers(&states);
+        let all = endpoints.into_iter().enumerate();
+        all.filter(|(member, _)| readers.contains(member)).collect()
+    }
+
+    /// Number of the latest mark of a member; none if it is complete.
+    pub fn mark_of(&self, member: &str) -> Option<u64> {
+        let (_, status) = self.members.iter().find(|(name, _)| **name == *member)?;
+        status.is_incomplete.then_some(self.first_mark + status.marks)
+    }
 }
 
 /// An order for the task.
@@ -239,8 +295,8 @@ pub struct CopyReport {
 pub enum CopyOrder {
     /// Deliver this request.
     Write(Bytes, WaitingWriter),
-    /// Mark the member complete, and report whether it was incomplete.
-    Accept(Arc<str>, oneshot::Sender<bool>),
+    /// Mark the member complete, unless its latest mark is another than this one, and report whether that changed it.
+    Accept(Arc<str>, Option<u64>, oneshot::Sender<bool>),
     /// Drop the oldest late write of the member, and report whether there was one.
     Skip(Arc<str>, oneshot::Sender<bool>),
 }
@@ -257,7 +313,7 @@ pub struct WaitingWriter {
 }
 
 impl CopyQueue {
-    pub(crate) fn new(folder: Option<PathBuf>) -> Self {
+    pub(crate) fn new(folder: Option<PathBuf>, inherited: EndpointMarks) -> Self {
         let (orders, inbox) = mpsc::channel(MAX_WAITING);
         Self {
             folder,
@@ -265,11 +321,41 @@ impl CopyQueue {
             inbox: Mutex::new(Some(inbox)),
             report: watch::Sender::default(),
             is_closing: AtomicBool::new(false),
+            inherited: Mutex::new(inherited),
         }
+    }
+
+    /// The marks that hold if the late writes in memory end with this process.
+    pub(crate) fn marks_to_hand_over(&self) -> EndpointMarks {
+        let report = self.report.borrow();
+        let now_ms = bellwether_store::keys::wall_millis();
+        let marks = report.members.iter().map(|(member, status)| {
+            // While the task runs, it still delivers the writes of a member that is only a moment behind.
+            let loss = status.oldest.and_then(|(_, arrived_ms)| {
+                let is_stuck =
+                    report.failures.contains_key(member) || now_ms.saturating_sub(arrived_ms) > STUCK_MS;
+                match self.orders.is_closed() {
+                    true => Some(IncompleteCause::Missed),
+                    false => is_stuck.then_some(IncompleteCause::Unknown),
+                }
+            });
+            let causes = loss.into_iter().chain(status.cause);
+            (Arc::clone(member), causes.max_by_key(|cause| cause.severity()))
+        });
+        marks.collect()
     }
 }
 
 impl Snapshot {
+    /// Clusters of registers, with their settings.
+    pub fn registers(&self) -> impl Iterator<Item = (&Arc<ReplicatedCluster>, &Arc<RegisterSettings>)> {
+        let clusters = self.replication.iter().flat_map(|all| &all.clusters);
+        clusters.filter_map(|cluster| match &cluster.mode {
+            ReplicationMode::Registers(settings) => Some((cluster, settings)),
+            ReplicationMode::Copies { .. } => None,
+        })
+    }
+
     /// Clusters whose writes are copied, with their queues.
     pub fn copy_queues(&self) -> impl Iterator<Item = (&Arc<ReplicatedCluster>, &Arc<CopyQueue>)> {
         let clusters = self.replication.iter().flat_map(|all| &all.clusters);

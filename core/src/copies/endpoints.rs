@@ -1,13 +1,9 @@
 //! The endpoints of a log: changes of the list, their marks, and which of them serve reads.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{CopyChange, CopyLog, CopyStatus, IncompleteCause};
-use crate::moment::Moment;
-
-/// Duration after which a try is stored as one that could outlive this process.
-const STALL: Duration = Duration::from_millis(500);
 
 impl CopyStatus {
     /// True if the endpoint is known to lack a write that it will not get.
@@ -16,23 +12,29 @@ impl CopyStatus {
         self.cause.is_some_and(|cause| !cause.is_doubt())
     }
 
+    /// True if the endpoint is among the best that there are of the data.
+    #[must_use]
+    pub fn is_source(&self, all_have_gaps: bool) -> bool {
+        !self.has_gap() || (all_have_gaps && self.cause != Some(IncompleteCause::Added))
+    }
+
     const fn set_cause(&mut self, cause: Option<IncompleteCause>) {
         self.is_incomplete = cause.is_some();
         self.cause = cause;
     }
 }
 
-/// Endpoints that may serve a read: the complete ones that lack no write, otherwise those that are least behind. Endpoints
-/// in service set the standard. Others that meet it are included, because an ejected endpoint returns only by a request.
+/// Endpoints that may serve a read: those with the lightest mark, and of these the ones that are least behind. Endpoints in
+/// service set the standard. Others that meet it are included, because an ejected endpoint returns only by a request.
 ///
-/// If none is complete, those that are only in doubt take their place; otherwise one write could end all reads.
+/// An endpoint with a gap serves only if all have one; otherwise marks alone could end all reads. An added one never serves.
 #[must_use]
 pub fn readers(endpoints: &[(CopyStatus, bool)]) -> Vec<usize> {
-    let has_complete = endpoints.iter().any(|(status, _)| !status.is_incomplete);
+    let all_have_gaps = endpoints.iter().all(|(status, _)| status.has_gap());
     let rank = |(status, is_usable): &(CopyStatus, bool)| {
         let lacks = status.oldest.map_or(u64::MAX, |(write, _)| write);
-        let may_serve = !status.is_incomplete || !(has_complete || status.has_gap());
-        may_serve.then_some((*is_usable, lacks))
+        let mark = Reverse(status.cause.map(IncompleteCause::severity));
+        (status.is_source(all_have_gaps)).then_some((*is_usable, (mark, lacks)))
     };
     let best = endpoints.iter().filter_map(rank).max();
     (0..endpoints.len())
@@ -51,9 +53,19 @@ impl CopyLog {
         queue.status.set_cause(cause);
     }
 
+    /// Gives a new log the endpoints that are known to have had the earlier writes, with their marks.
+    pub fn inherit(&mut self, endpoints: Vec<(Arc<str>, Option<IncompleteCause>)>) {
+        if self.queues.is_empty() {
+            for (endpoint, cause) in endpoints {
+                self.restore_endpoint(&endpoint, cause);
+                self.changes.push(CopyChange::Marked(endpoint, cause));
+            }
+        }
+    }
+
     /// Sets the endpoints. Unless the log is new, one that is added lacks the earlier writes, so it is incomplete.
     pub fn set_endpoints(&mut self, endpoints: &[Arc<str>]) {
-        let cause = (!self.queues.is_empty()).then_some(IncompleteCause::Missed);
+        let cause = (!self.queues.is_empty()).then_some(IncompleteCause::Added);
         let gone = self.queues.keys().filter(|known| !endpoints.contains(known));
         for endpoint in gone.cloned().collect::<Vec<_>>() {
             while let Some((&write, _)) = self.queues[&endpoint].copies.first_key_value() {
@@ -98,10 +110,9 @@ impl CopyLog {
     }
 
     /// Notes which endpoints have a slow try. The next process would repeat it, without learning when it ends.
-    pub fn note_stalls(&mut self, now: Moment) {
+    pub fn note_stalls(&mut self, stalled: &[&Arc<str>]) {
         for (endpoint, queue) in &mut self.queues {
-            let mut window = queue.copies.values().take(super::WINDOW);
-            let is_stalled = window.any(|copy| copy.is_sending && copy.due.plus(STALL) <= now);
+            let is_stalled = stalled.contains(&endpoint);
             if !queue.status.is_incomplete && queue.is_stalled != is_stalled {
                 queue.is_stalled = is_stalled;
                 self.changes
@@ -110,11 +121,13 @@ impl CopyLog {
         }
     }
 
-    /// Marks an endpoint as incomplete. The first cause stays, unless a certain one follows a doubt.
+    /// Marks an endpoint as incomplete. The first cause stays, unless a more severe one follows.
     pub(super) fn mark(&mut self, endpoint: &Arc<str>, cause: IncompleteCause) {
-        if let Some(queue) = self.queues.get_mut(endpoint)
-            && (queue.status.cause).is_none_or(|known| known.is_doubt() && !cause.is_doubt())
-        {
+        let Some(queue) = self.queues.get_mut(endpoint) else {
+            return;
+        };
+        queue.status.marks += 1;
+        if (queue.status.cause).is_none_or(|known| known.severity() < cause.severity()) {
             queue.status.set_cause(Some(cause));
             self.changes
                 .push(CopyChange::Marked(Arc::clone(endpoint), Some(cause)));

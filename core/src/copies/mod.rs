@@ -8,7 +8,8 @@
 //! * a write that one endpoint has applied stays in the other queues until it is applied or refused there, or exceeds a limit;
 //! * a write that no endpoint applies leaves all queues, so that it cannot block the writes behind it;
 //! * an endpoint is incomplete if a write that another one has, or may have, leaves its queue unapplied, or if a try may be
-//!   applied out of order. Only an operator ends that, and only an operator's `skip` drops a write without it.
+//!   applied out of order. Only an operator ends that, and only an operator's `skip` drops a write without it;
+//! * a doubt stays a doubt: the refusal of a repetition does not show that the first try has failed.
 
 mod endpoints;
 mod outcome;
@@ -78,6 +79,8 @@ pub struct CopyStatus {
     pub is_incomplete: bool,
     /// Reason for that.
     pub cause: Option<IncompleteCause>,
+    /// Number of times that this log has had a reason to mark it.
+    pub marks: u64,
 }
 
 /// A write in a file.
@@ -103,6 +106,8 @@ pub struct CopyLog {
     next: u64,
     changes: Vec<CopyChange>,
     dropped: u64,
+    /// Time from which ages count at the earliest.
+    resumed_ms: u64,
 }
 
 #[derive(Debug, Default)]
@@ -118,7 +123,9 @@ struct QueuedCopy {
     failures: u32,
     /// Tries that reached the endpoint and did not succeed.
     bad_tries: u32,
-    /// Time of the next try, or of the one that runs.
+    /// True if an earlier try may have been applied.
+    is_in_doubt: bool,
+    /// Time of the next try.
     due: Moment,
 }
 
@@ -150,14 +157,19 @@ impl CopyLog {
         };
         for (endpoint, queue) in &mut self.queues {
             if stored.queues.iter().any(|name| **name == **endpoint) {
-                queue.copies.insert(stored.id, QueuedCopy::default());
+                let copy = QueuedCopy {
+                    is_in_doubt: true,
+                    ..QueuedCopy::default()
+                };
+                queue.copies.insert(stored.id, copy);
                 queue.status.late_writes += 1;
                 queue.status.late_bytes += stored.size;
                 logged.queued += 1;
             } else if stored.is_unapplied {
-                logged
-                    .missing
-                    .push((Arc::clone(endpoint), IncompleteCause::Missed));
+                // An endpoint that has left the write in doubt was marked for it then.
+                let doubt = queue.status.cause.filter(|cause| cause.is_doubt());
+                let cause = doubt.unwrap_or(IncompleteCause::Missed);
+                logged.missing.push((Arc::clone(endpoint), cause));
             } else {
                 logged.applied += 1;
             }
@@ -165,6 +177,11 @@ impl CopyLog {
         if logged.queued > 0 {
             self.writes.insert(stored.id, logged);
         }
+    }
+
+    /// Lets the age limit of stored writes count from now. Their times are those of another run of the clock.
+    pub const fn resume(&mut self, now_ms: u64) {
+        self.resumed_ms = now_ms;
     }
 
     /// Numbers a write that has just arrived.
@@ -205,7 +222,6 @@ impl CopyLog {
                 let may_repeat = logged.applied > 0 || logged.precedes.is_some();
                 if !copy.is_sending && copy.due <= now && (copy.failures == 0 || may_repeat) {
                     copy.is_sending = true;
-                    copy.due = now;
                     due.push((Arc::clone(endpoint), write));
                 }
             }
@@ -228,7 +244,14 @@ impl CopyLog {
         let is_bad = !matches!(result, DeliveryResult::Applied | DeliveryResult::Unavailable);
         copy.bad_tries = copy.bad_tries.saturating_add(is_bad.into());
         logged.has_bad_try |= is_bad;
-        logged.is_in_doubt |= matches!(result, DeliveryResult::InDoubt | DeliveryResult::Abandoned);
+        copy.is_in_doubt |= matches!(result, DeliveryResult::InDoubt | DeliveryResult::Abandoned);
+        logged.is_in_doubt |= copy.is_in_doubt;
+        let cause = match result {
+            _ if copy.is_in_doubt => IncompleteCause::Unknown,
+            DeliveryResult::Refused => IncompleteCause::Refused,
+            DeliveryResult::Redirected => IncompleteCause::Redirected,
+            _ => IncompleteCause::Missed,
+        };
         let is_hopeless = is_bad && logged.applied == 0 && copy.bad_tries >= TRIES;
         match result {
             DeliveryResult::Applied => {
@@ -239,8 +262,9 @@ impl CopyLog {
                 self.mark_missing(write);
                 return self.dequeue(endpoint, write);
             }
-            DeliveryResult::Refused => return self.give_up(endpoint, write, IncompleteCause::Refused),
-            DeliveryResult::Redirected => return self.give_up(endpoint, write, IncompleteCause::Redirected),
+            DeliveryResult::Refused | DeliveryResult::Redirected => {
+                return self.give_up(endpoint, write, cause);
+            }
             DeliveryResult::Abandoned => self.mark(endpoint, IncompleteCause::Overtaken),
             DeliveryResult::Failed | DeliveryResult::Unavailable | DeliveryResult::InDoubt => {}
         }
@@ -248,7 +272,7 @@ impl CopyLog {
         let mut copies = self.queues.values().filter_map(|queue| queue.copies.get(&write));
         if is_hopeless && !copies.any(|copy| copy.is_sending && copy.failures == 0) {
             self.dropped += 1;
-            self.give_up(endpoint, write, IncompleteCause::Missed);
+            self.give_up(endpoint, write, cause);
         }
     }
 
@@ -309,7 +333,7 @@ impl CopyLog {
                 && ((status.late_bytes > max_bytes
                     && status.late_bytes - self.on_first_try(&endpoint) > max_bytes)
                     || status.late_writes > MAX_LATE_WRITES
-                    || now_ms.saturating_sub(arrived_ms) > MAX_AGE_MS)
+                    || now_ms.saturating_sub(arrived_ms.max(self.resumed_ms)) > MAX_AGE_MS)
             {
                 self.dropped += 1;
                 self.give_up(&endpoint, write, IncompleteCause::Missed);

@@ -28,6 +28,8 @@ impl DeliveryResult {
             302 | 303 => Self::Redirected,
             // Caches respond like this if they do not have the object, which is the wanted state.
             404 | 410 if matches!(method, "DELETE" | "PURGE" | "BAN") => Self::Applied,
+            // So does the purge module of nginx.
+            412 if matches!(method, "PURGE" | "BAN") => Self::Applied,
             408 | 429 | 503 => Self::Unavailable,
             300..500 => Self::Refused,
             502 => Self::InDoubt,
@@ -49,7 +51,7 @@ impl DeliveryResult {
 /// Reason why an endpoint is incomplete. Files contain the numbers; 0 is a complete endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IncompleteCause {
-    /// The endpoint is new, or a write that it lacked was dropped.
+    /// A write that the endpoint lacked was dropped.
     Missed = 1,
     /// The endpoint has refused a write that another one has applied.
     Refused = 2,
@@ -59,6 +61,8 @@ pub enum IncompleteCause {
     Unknown = 4,
     /// A try may have been applied after later writes.
     Overtaken = 5,
+    /// The endpoint is new, and has none of the earlier writes.
+    Added = 6,
 }
 
 impl IncompleteCause {
@@ -71,6 +75,7 @@ impl IncompleteCause {
             3 => Some(Self::Redirected),
             4 => Some(Self::Unknown),
             5 => Some(Self::Overtaken),
+            6 => Some(Self::Added),
             _ => Some(Self::Missed),
         }
     }
@@ -84,6 +89,33 @@ impl IncompleteCause {
             Self::Redirected => "redirected",
             Self::Unknown => "unknown",
             Self::Overtaken => "overtaken",
+            Self::Added => "added",
+        }
+    }
+
+    /// Sentence for operators.
+    #[must_use]
+    pub const fn explanation(self) -> &'static str {
+        match self {
+            Self::Missed => "a write that it lacked was dropped",
+            Self::Refused => "it has refused a write that another endpoint applied",
+            Self::Redirected => "it has redirected a write that another endpoint applied",
+            Self::Unknown => "it is not known whether it has the same writes as the others",
+            Self::Overtaken => {
+                "a try outlasted its time limit or the process, and may have been applied after later writes"
+            }
+            Self::Added => "it has none of the writes from before it was listed",
+        }
+    }
+
+    /// Grows with the number of writes that the endpoint is likely to lack.
+    #[must_use]
+    pub const fn severity(self) -> u8 {
+        match self {
+            Self::Unknown | Self::Overtaken => 1,
+            Self::Refused | Self::Redirected => 2,
+            Self::Missed => 3,
+            Self::Added => 4,
         }
     }
 

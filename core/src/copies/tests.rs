@@ -104,6 +104,45 @@ fn an_endpoint_is_marked_if_it_may_differ_from_the_others() {
 }
 
 #[test]
+fn the_refusal_of_a_repetition_is_a_doubt() {
+    let mut log = three();
+    write(&mut log, [Applied, InDoubt, Unavailable]);
+    deliver(&mut log, [Refused; 3], at(10));
+    assert_eq!(causes(&log), ["", "unknown", "refused"]);
+
+    let mut restarted = three();
+    restarted.restore_write(&StoredWrite {
+        id: 0,
+        size: 1,
+        arrived_ms: 0,
+        queues: vec!["b".into(), "c".into()],
+        is_unapplied: false,
+    });
+    restarted.resume(2 * MAX_AGE_MS);
+    restarted.trim(100, 3 * MAX_AGE_MS);
+    deliver(&mut restarted, [Applied, Refused, Applied], at(0));
+    assert_eq!(causes(&restarted), ["", "unknown", ""]);
+}
+
+#[test]
+fn marks_alone_leave_a_reader() {
+    use IncompleteCause::{Added, Missed, Overtaken, Refused, Unknown};
+    for (marks, is_first_usable, expected) in [
+        ([Some(Refused), Some(Refused), Some(Missed)], true, &[0, 1][..]),
+        ([Some(Added), Some(Missed), Some(Added)], true, &[1]),
+        ([Some(Refused), Some(Unknown), Some(Overtaken)], true, &[1, 2]),
+        ([None, Some(Unknown), Some(Refused)], true, &[0]),
+        ([None, Some(Unknown), Some(Refused)], false, &[0, 1]),
+    ] {
+        let mut log = CopyLog::default();
+        log.inherit(["a", "b", "c"].map(Arc::from).into_iter().zip(marks).collect());
+        let statuses = log.statuses().into_iter().map(|(_, status)| status);
+        let states: Vec<_> = statuses.zip([is_first_usable, true, true]).collect();
+        assert_eq!(readers(&states), expected, "{marks:?}");
+    }
+}
+
+#[test]
 fn each_endpoint_has_its_own_tries() {
     let mut log = three();
     write(&mut log, [InDoubt, Unavailable, Unavailable]);
@@ -128,7 +167,7 @@ fn a_write_in_doubt_that_grows_too_old_leaves_a_mark() {
 fn endpoints_that_replace_all_others_are_incomplete() {
     let mut log = three();
     log.set_endpoints(&["x".into(), "y".into()]);
-    assert_eq!((causes(&log), serving(&log)), (vec!["missed"; 2], vec![]));
+    assert_eq!((causes(&log), serving(&log)), (vec!["added"; 2], vec![]));
 }
 
 #[test]

@@ -84,6 +84,9 @@ impl<V: Clone> Siblings<V> {
 }
 
 #[cfg(test)]
+mod simulation;
+
+#[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 

@@ -3,7 +3,8 @@
 //! Each store keeps a random ID and the [`Roster`]. The configuration only says where stores are, and proposes changes. So an
 //! empty store, a longer list or a second address of one store cannot make a majority that lacks a value.
 //!
-//! Invariant: one set of stores follows another only through a time in which every request needs a majority of both.
+//! Invariant: one set of stores follows another only through a time in which every request needs a majority of both, and
+//! only after every value has been copied in that time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ pub type Places = u64;
 pub struct StoreSet {
     /// Number of stores.
     pub size: usize,
-    /// IDs of those that have been reached so far. No other has ever counted, so any store can take an open seat.
+    /// IDs of those that have been reached so far. The first other store takes an open seat.
     pub ids: BTreeSet<String>,
 }
 
@@ -64,6 +65,12 @@ pub struct ListedStores {
 }
 
 impl ListedStores {
+    /// True if stores join or leave.
+    #[must_use]
+    pub const fn is_change(self) -> bool {
+        self.before != self.after
+    }
+
     /// Majorities by the list alone, for stores that keep no roster.
     #[must_use]
     pub fn majorities(self) -> Majorities {
@@ -84,6 +91,8 @@ pub struct Roster {
     pub current: StoreSet,
     /// Stores that are to follow them.
     pub next: Option<StoreSet>,
+    /// True if a majority of `next` has every value too.
+    pub is_copied: bool,
 }
 
 impl Roster {
@@ -117,24 +126,59 @@ impl Roster {
             current: before.clone(),
             ..Self::default()
         });
+        let is_opposite = listed.is_change() && roster.current.fits(&after);
+        let has_moved_on = |next: &StoreSet| {
+            next.fits(&before) && (!roster.current.fits(&before) || next.ids.is_subset(&before.ids))
+        };
+        if roster.is_copied && !is_opposite && roster.next.as_ref().is_some_and(has_moved_on) {
+            roster.current = roster.set_next(None).unwrap_or_default();
+        }
         roster.current.admit(&before);
-        let is_proposal = listed.before != listed.after;
-        if roster.current.fits(&after) {
+        if roster.keeps_current(listed, ids) {
             // The opposite change calls off the one that has begun.
-            if !roster.current.fits(&before) && roster.next.take_if(|next| next.fits(&before)).is_some() {
-                roster.generation += 1;
+            let is_joining =
+                roster.current.seats(ids).0 & !listed.before != 0 || !roster.current.fits(&before);
+            if is_joining && roster.next.as_ref().is_some_and(|next| next.fits(&before)) {
+                roster.set_next(None);
             }
             return roster;
         }
         let is_next = roster.next.as_mut().is_some_and(|next| next.admit(&after));
-        if is_proposal && !is_next && before.size == roster.current.size {
-            roster.generation += 1;
-            roster.next = Some(after);
-        } else if let Some(next) = roster.next.take_if(|_| is_next && !is_proposal) {
-            roster.generation += 1;
-            roster.current = next;
+        if listed.is_change() && !is_next && before.size == roster.current.size {
+            roster.set_next(Some(after));
         }
         roster
+    }
+
+    /// Records that every value has been copied since this generation began. Does nothing in another one.
+    pub const fn note_copied(&mut self, generation: u64) {
+        if self.generation == generation && self.next.is_some() && !self.is_copied {
+            self.generation += 1;
+            self.is_copied = true;
+        }
+    }
+
+    /// True if the stores after the proposed change have every value, so that the others need not be listed any more.
+    #[must_use]
+    pub fn allows_end(&self, listed: ListedStores, ids: &[Option<String>]) -> bool {
+        match &self.next {
+            Some(next) => self.is_copied && next.fits(&StoreSet::of(listed.after, ids)),
+            None => self.keeps_current(listed, ids) && self.current.seats(ids).0 & !listed.after == 0,
+        }
+    }
+
+    /// True if the stores after the proposed change can be the current ones. A joining store takes no open seat: the store of
+    /// that seat may have values from before the roster.
+    fn keeps_current(&self, listed: ListedStores, ids: &[Option<String>]) -> bool {
+        let joining = StoreSet::of(listed.after & !listed.before, ids);
+        self.current.fits(&StoreSet::of(listed.after, ids)) && joining.ids.is_subset(&self.current.ids)
+    }
+
+    /// Begins a generation, and returns the stores that were to follow.
+    const fn set_next(&mut self, next: Option<StoreSet>) -> Option<StoreSet> {
+        self.generation += 1;
+        self.is_copied = false;
+        std::mem::replace(&mut self.next, next)
     }
 
     /// Majorities among the listed stores. Those of a proposed change are needed even before it is recorded, so that every
@@ -142,7 +186,7 @@ impl Roster {
     #[must_use]
     pub fn majorities(&self, listed: ListedStores, ids: &[Option<String>]) -> Majorities {
         let unidentified = ids.iter().enumerate().filter(|(_, id)| id.is_none());
-        let proposed = (listed.before != listed.after).then(|| StoreSet::of(listed.after, ids));
+        let proposed = listed.is_change().then(|| StoreSet::of(listed.after, ids));
         let sets = [None, self.next.as_ref(), proposed.as_ref()];
         Majorities {
             sets: sets.map(|set| set.unwrap_or(&self.current).seats(ids)),
@@ -245,12 +289,51 @@ mod tests {
         };
         let called_off = Roster::revise(Some(joint.clone()), opposite, &ids("abcde"));
         assert_eq!((&called_off.current, called_off.next), (&joint.current, None));
+        assert!(!joint.allows_end(listed, &ids("abcde")));
+        assert_eq!(revised(Some(&joint), "cde"), joint, "nothing is copied yet");
+        let joint = copied(joint);
+        assert!(joint.allows_end(listed, &ids("abcde")));
         let done = revised(Some(&joint), "cde");
         assert_eq!(
             (&done.current, &done.next),
             (&revised(None, "cde").current, &None)
         );
         assert_eq!(Roster::revise(Some(done.clone()), listed, &ids("abcde")), done);
+        let too_late = Roster::revise(Some(done), opposite, &ids("abcde"));
+        assert!(
+            !too_late.allows_end(opposite, &ids("abcde")),
+            "it is a change like any other"
+        );
+    }
+
+    fn copied(mut roster: Roster) -> Roster {
+        roster.note_copied(roster.generation);
+        roster
+    }
+
+    fn proposed(known: Roster, before: Places, after: Places, stores: &str) -> (Roster, bool) {
+        let listed = ListedStores { before, after };
+        let roster = Roster::revise(Some(known), listed, &ids(stores));
+        let allows_end = roster.allows_end(listed, &ids(stores));
+        (roster, allows_end)
+    }
+
+    #[test]
+    fn the_next_change_ends_one_that_is_copied() {
+        let (grown, _) = proposed(revised(None, "abc"), 0b00111, 0b11111, "abcde");
+        let (shrunk, _) = proposed(copied(grown), 0b11111, 0b11100, "abcde");
+        assert_eq!(shrunk.current, revised(None, "abcde").current);
+        assert_eq!(shrunk.next, Some(revised(None, "cde").current));
+    }
+
+    #[test]
+    fn stores_that_are_down_neither_skip_the_copy_nor_prevent_a_call_off() {
+        assert!(!proposed(revised(None, "abc"), 0b0111, 0b1011, "abc?").1);
+        let (joint, allows_end) = proposed(revised(None, "ab?"), 0b0111, 0b1011, "ab?d");
+        assert!(!allows_end, "a store that joins takes no open seat");
+        assert_eq!(revised(Some(&copied(joint)), "abd").next, None);
+        let (joint, _) = proposed(revised(None, "abc"), 0b0111, 0b1011, "abcd");
+        assert!(proposed(joint, 0b1011, 0b0111, "abc?").1);
     }
 
     /// Proxies with random lists write to random majorities. True if every majority shares a store with that of every write.

@@ -138,10 +138,24 @@ fn storage(name: &str, cluster: &Cluster, replicate: &Replicate, out: &mut Diagn
 }
 
 fn stores(replicate: &Replicate, out: &mut Diagnostics) {
-    let changes = [&replicate.joining, &replicate.leaving].into_iter().flatten();
-    let mut keys = (changes.map(|list| list.key)).chain(replicate.etcd.as_ref().map(|etcd| etcd.key));
-    if let (None, Some(key)) = (&replicate.versions, keys.next()) {
-        let error = Diagnostic::error("E0209", "only registers have `etcd`, `joining` and `leaving`");
+    let of_registers = [
+        replicate.leaving.as_ref().map(|list| list.key),
+        replicate.etcd.as_ref().map(|etcd| etcd.key),
+        replicate.roster_headers.as_ref().map(|headers| headers.key),
+    ];
+    if let (Some(_), Some(key)) = (&replicate.etcd, of_registers[2]) {
+        let error = Diagnostic::error("E0209", "etcd takes no `roster_headers`");
+        out.push(
+            error
+                .at(key, "")
+                .help("log in with `etcd.user` and `etcd.password`"),
+        );
+    }
+    if let (None, Some(key)) = (&replicate.versions, of_registers.into_iter().flatten().next()) {
+        let error = Diagnostic::error(
+            "E0209",
+            "only registers have `etcd`, `leaving` and `roster_headers`",
+        );
         out.push(error.at(key, "").help("remove it, or add `versions: latest`"));
     }
     if let Some(etcd) = replicate

@@ -1,5 +1,6 @@
 //! One try to deliver a copy, and the meaning of its end.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,9 +8,11 @@ use bellwether_core::Reason;
 use bellwether_core::copies::DeliveryResult;
 use bytes::Bytes;
 use http::Response;
+use tokio::time::Instant;
 
 use super::member::{MemberFailure, MemberSender};
 use super::prepared::PreparedRequest;
+use crate::connecting::{RUNNING_SINCE, RunningSince};
 
 /// Maximum time for which a try outlasts the `timeout` of its route.
 const OVERTIME: Duration = Duration::from_secs(30);
@@ -38,6 +41,7 @@ pub(super) async fn send(
     member: Arc<str>,
     write: u64,
     request: Option<PreparedRequest>,
+    since: RunningSince,
 ) -> EndedCopy {
     let (method, request_line, response) = match request {
         Some(mut request) => {
@@ -49,7 +53,14 @@ pub(super) async fn send(
             );
             // Only a response shows that a try cannot overtake later writes, so it is worth more time than a client has.
             request.timeout += request.timeout.saturating_mul(4).min(OVERTIME);
-            (request.method.clone(), line, sender.send(&member, request).await)
+            let method = request.method.clone();
+            let can_overtake = DeliveryResult::of_timeout(method.as_str()) == DeliveryResult::Abandoned;
+            since.set(can_overtake.then(Instant::now));
+            let response = RUNNING_SINCE
+                .scope(Rc::clone(&since), sender.send(&member, request))
+                .await;
+            since.set(None);
+            (method, line, response)
         }
         None => (
             http::Method::POST,

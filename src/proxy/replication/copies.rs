@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::Reason;
-use bellwether_core::copies::{self, CopyVerdict};
-use bellwether_core::group::Set;
+use bellwether_core::copies::CopyVerdict;
 use bellwether_core::group::fence::WriteOutcome;
 use bellwether_core::retry::Exposure;
 use bytes::Bytes;
@@ -19,7 +18,7 @@ use crate::cx::RequestCx;
 use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_message::reply::OUTCOME;
 use bellwether_snapshot::replication::{
-    CopyOrder, CopyQueue, ReplicatedCluster, ReplicatedRoute, WaitingWriter, endpoints_of,
+    CopyOrder, CopyQueue, ReplicatedCluster, ReplicatedRoute, WaitingWriter,
 };
 use bellwether_snapshot::{Snapshot, Target};
 use bellwether_store::keys::random_hex;
@@ -43,18 +42,8 @@ pub(super) async fn readers(
     else {
         return Err(Reason::CopiesUnavailable);
     };
-    let (endpoints, states): (Vec<Set>, Vec<_>) = (report.members.iter())
-        .map(|(member, status)| {
-            let endpoints = endpoints_of(cluster, member);
-            let is_usable = endpoints
-                .iter()
-                .any(|place| cluster.endpoints[place.index()].is_usable());
-            (endpoints, (*status, is_usable))
-        })
-        .unzip();
-    let allowed = copies::readers(&states)
-        .into_iter()
-        .flat_map(|member| endpoints[member].iter());
+    let readers = report.readers(cluster);
+    let allowed = readers.iter().flat_map(|(_, endpoints)| endpoints.iter());
     Ok(Target::Among(replicated.id, allowed.collect()))
 }
 

@@ -18,6 +18,7 @@ use super::attempt::{EndedCopy, send};
 use super::member::MemberSender;
 use super::prepared::PreparedRequest;
 use super::storage::CopyStorage;
+use crate::connecting::RunningSince;
 use crate::transaction::RequestPath;
 use crate::worker::Worker;
 use bellwether_snapshot::replication::{
@@ -31,6 +32,8 @@ use bellwether_telemetry::CopyMetrics;
 const TICK: Duration = Duration::from_millis(50);
 /// Time for which copies without a client delay the end of a turn. The next process sends them again.
 const GRACE: Duration = Duration::from_secs(2);
+/// Duration after which a try is stored as one that could outlive this process.
+const STALL: Duration = Duration::from_millis(500);
 /// Minimum time between two log lines about the failures of one member.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
@@ -123,8 +126,9 @@ struct CopyDelivery<'a> {
     /// Start of the turn, also by the wall clock. Ages count from it, so that a step of that clock drops no write.
     began: (Instant, u64),
     /// Ends the request of a copy that is dropped, so that a hanging member does not collect them.
-    cancels: BTreeMap<(Arc<str>, u64), AbortHandle>,
+    cancels: BTreeMap<(Arc<str>, u64), (AbortHandle, RunningSince)>,
     logged: BTreeMap<Arc<str>, Instant>,
+    has_complete: bool,
 }
 
 struct CopyClient {
@@ -153,6 +157,7 @@ impl<'a> CopyDelivery<'a> {
             began: (Instant::now(), wall_millis()),
             cancels: BTreeMap::new(),
             logged: BTreeMap::new(),
+            has_complete: true,
         }
     }
 
@@ -160,7 +165,7 @@ impl<'a> CopyDelivery<'a> {
         let mut ticks = tokio::time::interval_at(Instant::now() + TICK, TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (has_file, mut ending): (_, Option<Instant>) = (self.storage.file.is_some(), None);
-        self.set_endpoints().await;
+        self.begin().await;
         loop {
             if ending.is_some() {
                 self.note_stalls();
@@ -193,6 +198,24 @@ impl<'a> CopyDelivery<'a> {
                 }
             }
         }
+    }
+
+    /// Tells a new log which members have the earlier writes.
+    async fn begin(&mut self) {
+        let (cluster, began_ms) = (&self.sender.cluster, self.began.1);
+        self.log.resume(began_ms);
+        self.log
+            .inherit(std::mem::take(&mut *self.queue.inherited.lock()));
+        if let ReplicationMode::Copies { founders, .. } = cluster.mode {
+            let members = cluster.members.iter().enumerate();
+            let founders = members.filter(|(place, _)| founders >> place & 1 == 1);
+            self.log
+                .inherit(founders.map(|(_, member)| (Arc::clone(member), None)).collect());
+        }
+        self.queue
+            .report
+            .send_modify(|report| report.first_mark = began_ms);
+        self.set_endpoints().await;
     }
 
     async fn reconfigure(&mut self) {
@@ -234,7 +257,10 @@ impl<'a> CopyDelivery<'a> {
     }
 
     fn note_stalls(&mut self) {
-        self.log.note_stalls(self.sender.worker.tools.wheel.now());
+        let is_slow = |since: &RunningSince| since.get().is_some_and(|since| since.elapsed() >= STALL);
+        let slow = self.cancels.iter().filter(|(_, (_, since))| is_slow(since));
+        self.log
+            .note_stalls(&slow.map(|((member, _), _)| member).collect::<Vec<_>>());
     }
 
     fn now_ms(&self) -> u64 {
@@ -246,7 +272,11 @@ impl<'a> CopyDelivery<'a> {
         self.reconfigure().await;
         let (has_changed, reply) = match order {
             CopyOrder::Write(request, writer) => return self.admit(request, writer),
-            CopyOrder::Accept(member, reply) => (!reply.is_closed() && self.log.accept(&member), reply),
+            CopyOrder::Accept(member, mark, reply) => {
+                self.publish();
+                let is_latest = mark.is_none() || mark == self.queue.report.borrow().mark_of(&member);
+                (is_latest && !reply.is_closed() && self.log.accept(&member), reply)
+            }
             CopyOrder::Skip(member, reply) => (!reply.is_closed() && self.log.skip(&member), reply),
         };
         self.publish();
@@ -296,6 +326,8 @@ impl<'a> CopyDelivery<'a> {
             );
             let key = (Arc::clone(&member), write);
             let renamings = self.renamings.len();
+            let since = RunningSince::default();
+            let shared = Rc::clone(&since);
             let cancel = self.sending.spawn_local(async move {
                 let request = match (kept, file) {
                     (None, Some(file)) => spawn_blocking(move || file.request(write).ok())
@@ -306,9 +338,9 @@ impl<'a> CopyDelivery<'a> {
                     (kept, _) => kept,
                 };
                 let request = request.as_ref().and_then(PreparedRequest::decode);
-                (renamings, send(&sender, member, write, request).await)
+                (renamings, send(&sender, member, write, request, shared).await)
             });
-            self.cancels.insert(key, cancel);
+            self.cancels.insert(key, (cancel, since));
         }
     }
 
@@ -377,15 +409,7 @@ impl<'a> CopyDelivery<'a> {
     fn report_late(&mut self, ended: &EndedCopy) {
         let member = &ended.member;
         if ended.result == DeliveryResult::Applied {
-            return self.queue.report.send_modify(|report| {
-                if !report
-                    .members
-                    .iter()
-                    .any(|(name, status)| name == member && status.is_incomplete)
-                {
-                    report.failures.remove(member);
-                }
-            });
+            return (self.queue.report).send_modify(|report| drop(report.failures.remove(member)));
         }
         let failure = ended.describe();
         if self.logged.get(member).is_none_or(|at| at.elapsed() > LOG_EVERY) {
@@ -418,11 +442,27 @@ impl<'a> CopyDelivery<'a> {
         }
         self.pass_changes(None);
         let (members, dropped) = (self.log.statuses(), self.log.take_dropped());
+        let has_complete = members.iter().any(|(_, status)| !status.is_incomplete);
+        if std::mem::replace(&mut self.has_complete, has_complete) && !has_complete {
+            let cluster = &*self.sender.cluster.name;
+            tracing::warn!(
+                cluster,
+                "no endpoint is complete, so reads can lack writes; `bellwether copies {cluster}` shows which serve them"
+            );
+        }
         self.count(|metrics| {
             metrics.dropped(dropped);
             metrics.endpoints.clone_from(&members);
         });
-        self.queue.report.send_modify(|report| report.members = members);
+        self.queue.report.send_modify(|report| {
+            let is_behind = |member: &Arc<str>| {
+                members
+                    .iter()
+                    .any(|(name, status)| name == member && status.late_writes > 0)
+            };
+            report.failures.retain(|member, _| is_behind(member));
+            report.members = members;
+        });
     }
 
     /// Passes the changes of the log on to the file. `ended` is the try that has caused them.
@@ -443,17 +483,17 @@ impl<'a> CopyDelivery<'a> {
                     let failure = write.map(|write| (Arc::clone(endpoint), write));
                     self.queue
                         .report
-                        .send_modify(|report| report.failures.extend(failure));
+                        .send_modify(|report| report.marked_for.extend(failure));
                 }
                 CopyChange::Marked(endpoint, None) => {
                     self.queue
                         .report
-                        .send_modify(|report| drop(report.failures.remove(endpoint)));
+                        .send_modify(|report| drop(report.marked_for.remove(endpoint)));
                 }
                 CopyChange::Dequeued(member, write) => {
                     self.cancels
                         .remove(&(Arc::clone(member), *write))
-                        .inspect(AbortHandle::abort);
+                        .inspect(|(cancel, _)| cancel.abort());
                 }
                 CopyChange::Applied(_)
                 | CopyChange::Stalled(..)

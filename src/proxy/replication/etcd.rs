@@ -13,6 +13,30 @@ use super::prepared::PreparedRequest;
 use super::value::{OF_VALUE, VERSION, text_response};
 use bellwether_snapshot::replication::EtcdStores;
 
+/// Maximum number of keys in one listing.
+const PAGE: usize = 256;
+
+/// Keys in the order of their bytes, without the prefix.
+pub(super) struct KeyPage {
+    pub(super) keys: Vec<Vec<u8>>,
+    pub(super) has_more: bool,
+}
+
+/// Forgets the token of a call that fails or is cancelled. An etcd that was restored from a snapshot does not refuse a later
+/// token, but lets its calls hang.
+struct TokenInUse<'a> {
+    known: &'a tokio::sync::Mutex<Option<HeaderValue>>,
+    token: Option<HeaderValue>,
+}
+
+impl Drop for TokenInUse<'_> {
+    fn drop(&mut self) {
+        if let (Some(token), Ok(mut known)) = (&self.token, self.known.try_lock()) {
+            known.take_if(|known| known == token);
+        }
+    }
+}
+
 /// One request to one etcd.
 pub(super) struct EtcdRequest<'a> {
     pub(super) sender: &'a MemberSender,
@@ -41,6 +65,24 @@ impl EtcdRequest<'_> {
             }
             Err(failure) => Err(failure),
         }
+    }
+
+    /// Lists the paths from this one on.
+    pub(super) async fn list(&self, from: &[u8]) -> Result<KeyPage, NoResponse> {
+        let prefix = self.settings.prefix.as_bytes();
+        let key = |path: &[u8]| BASE64_STANDARD.encode([prefix, path].concat());
+        // Paths begin with `/`, and `0` follows that.
+        let range = json!({ "key": key(from), "range_end": key(b"0"), "limit": PAGE, "keys_only": true });
+        let found = self.call("/v3/kv/range", &range).await?;
+        let keys = found["kvs"].as_array().into_iter().flatten().map(|pair| {
+            let key = BASE64_STANDARD.decode(pair["key"].as_str()?).ok()?;
+            Some(key.strip_prefix(prefix)?.to_vec())
+        });
+        let keys: Option<_> = keys.collect();
+        Ok(KeyPage {
+            keys: keys.ok_or_else(|| NoResponse::unsent("its list of keys cannot be read".to_owned()))?,
+            has_more: found["more"] == true,
+        })
     }
 
     async fn get(&self, key: &str) -> Result<Response<Bytes>, NoResponse> {
@@ -95,11 +137,19 @@ impl EtcdRequest<'_> {
     /// Calls etcd, after another login if the token has expired.
     async fn call(&self, path: &str, body: &Value) -> Result<Value, NoResponse> {
         let token = self.token(None).await?;
+        let mut in_use = TokenInUse {
+            known: &self.settings.tokens[self.index],
+            token: token.clone(),
+        };
         match self.post(path, body, token.clone()).await {
+            Ok(result) => {
+                in_use.token = None;
+                Ok(result)
+            }
             Err(failure) if token.is_some() && failure.why.contains("auth") => {
                 self.post(path, body, self.token(token).await?).await
             }
-            result => result,
+            Err(failure) => Err(failure),
         }
     }
 

@@ -3,12 +3,14 @@
 //! ```text
 //! copies     a write waits in `copies` while the task in `delivery` sends it to every member
 //! registers  `registers` (last write wins) and `siblings` (conflicts are kept) ask a majority through `quorum`;
-//!            `roster` says which stores count, and `store` speaks to one of them, through `etcd` if it is one
+//!            `roster` says which stores count, and `store` speaks to one of them, through `etcd` if it is one;
+//!            `change` follows a change of the stores
 //! ```
 //!
 //! Each request to a single member takes the usual request path (`member`), so it has TLS, limits, metrics and a log line.
 
 mod attempt;
+mod change;
 mod copies;
 mod delivery;
 mod etcd;
@@ -30,6 +32,7 @@ use std::sync::Arc;
 use bellwether_core::Reason;
 use bellwether_core::group::Operation;
 
+pub(crate) use self::change::change_stores;
 pub(crate) use self::delivery::deliver;
 use self::member::MemberSender;
 use self::prepared::PreparedRequest;

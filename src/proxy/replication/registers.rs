@@ -124,7 +124,7 @@ async fn get(store: KeyAtStore) -> Result<(usize, StoredValue), StoreFailure> {
     Ok((store.index, store.get().await?))
 }
 
-async fn read(quorum: &Quorum, reads_one: bool) -> Result<Response<Bytes>, StoreFailure> {
+pub(super) async fn read(quorum: &Quorum, reads_one: bool) -> Result<Response<Bytes>, StoreFailure> {
     let seen = if reads_one {
         quorum.one(get).await?
     } else {

@@ -1,14 +1,14 @@
 //! Reads and updates the roster in the stores of a register. [`Roster`] decides which stores count.
 //!
-//! Requests cause the reviews, because stores may need the credentials of a client. Stores that do not take the document of
-//! the roster are counted by the list of endpoints.
+//! Requests cause the reviews, but lend them no headers: stores may keep the data of their callers apart. Stores that do not
+//! take the document of the roster are counted by the list of endpoints.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::Reason;
 use bellwether_core::register::RegisterVersion;
-use bellwether_core::register::roster::{Places, Roster, StoreSet};
+use bellwether_core::register::roster::{ListedStores, Majorities, Places, Roster, StoreSet};
 use http::{HeaderMap, HeaderValue, header};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::store::{KeyAtStore, KeyRequests, NO_VERSION, PATIENCE, StoreFailure, StoredValue};
+use super::store::{KeyAtStore, KeyRequests, NO_VERSION, PATIENCE, StoreFailure, StoredValue, TIME_LIMIT};
 use bellwether_store::keys::random_hex;
 
 /// Version of the document. A change needs a migration and a new file in `tests/stored`.
@@ -26,11 +26,9 @@ const PATH: &str = "/.bellwether-stores-";
 /// Age of the last review at which a request starts another.
 const REFRESH: Duration = Duration::from_secs(2);
 /// Age at which a request waits for that review.
-const EXPIRY: Duration = Duration::from_secs(10);
+pub(super) const EXPIRY: Duration = Duration::from_secs(10);
 /// Minimum time between two reviews that look for a store.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Time limit of each half of a review while too few stores have responded.
-const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 /// True if a client's request names the document of a roster.
 pub(super) fn is_reserved(target: &str) -> bool {
@@ -53,7 +51,13 @@ pub(super) async fn refresh(key: &KeyRequests) {
     }
 }
 
-/// Notes the success of a request. If its review was refused, the stores object to that path and not to the client, and
+/// Reviews the roster, however recent it is.
+pub(super) async fn review_now(key: &KeyRequests) {
+    let turn = Arc::clone(&key.settings.review).lock_owned().await;
+    drop(start_review(key, turn).await);
+}
+
+/// Notes the success of a request. If its review has failed, the stores are up and object to that path, and
 /// further requests need not wait for the same refusal.
 pub(super) fn note_success(key: &KeyRequests) {
     let mut known = key.settings.stores.lock();
@@ -63,7 +67,7 @@ pub(super) fn note_success(key: &KeyRequests) {
     if known.reviewed.replace(Instant::now()).is_none() && known.roster.is_none() {
         tracing::warn!(
             cluster = &*key.sender.cluster.name,
-            "the stores keep no roster, so a start with other stores can lose values; let them take GET and PUT of {}",
+            "the stores keep no roster, so a start with other stores can lose values; let them take GET and PUT of {}, if necessary with `replicate.roster_headers`",
             path(key)
         );
     }
@@ -110,7 +114,7 @@ fn path(key: &KeyRequests) -> String {
 
 /// A review is a task, so that it outlives a request with a short time limit.
 fn start_review(key: &KeyRequests, turn: OwnedMutexGuard<()>) -> JoinHandle<()> {
-    let key = key.other_key(path(key), TIME_LIMIT);
+    let key = KeyRequests::own(key.sender.clone(), Arc::clone(&key.settings), path(key));
     spawn_local(async move {
         let stores = (0..key.sender.cluster.members.len()).map(|index| key.at(index));
         review(&key, stores.collect()).await;
@@ -121,23 +125,62 @@ fn start_review(key: &KeyRequests, turn: OwnedMutexGuard<()>) -> JoinHandle<()> 
 async fn review(key: &KeyRequests, stores: Vec<KeyAtStore>) {
     let settings = &key.settings;
     let listed = settings.listed;
-    let (mut ids, remembered) = {
+    let (mut ids, remembered, copied) = {
         let mut known = settings.stores.lock();
         known.review_began = Some(Instant::now());
         known.ids.resize(stores.len(), None);
-        (known.ids.clone(), known.roster.clone())
+        (known.ids.clone(), known.roster.clone(), known.copied)
     };
-    let latest = |documents: &[RosterDocument]| {
-        let stored = documents.iter().filter_map(|document| document.roster.as_ref());
-        Roster::latest(&stored.chain(&remembered).collect::<Vec<_>>())
-    };
+    let (documents, failures) = read(stores, listed, &ids, remembered.as_ref()).await;
+    ids = with_ids(ids, &documents);
+    let found = latest(&documents, remembered.as_ref());
+    let mut revised = Roster::revise(found.clone(), listed, &ids);
+    if let Some(generation) = copied {
+        revised.note_copied(generation);
+    }
+    let wanted = revised.majorities(listed, &ids);
+    let is_recorded = record(found.as_ref(), &revised, &documents, |roster| {
+        roster.majorities(listed, &ids)
+    })
+    .await;
+    let roster = if is_recorded { Some(revised) } else { found };
+    let majorities = roster.as_ref().map(|roster| {
+        let mut majorities = roster.majorities(listed, &ids);
+        majorities.unidentified |= wanted.counted() & !majorities.counted();
+        majorities
+    });
+    let mut known = settings.stores.lock();
+    if let (Some(roster), Some(majorities)) = (&roster, majorities) {
+        known.reviewed = Some(Instant::now());
+        if known.majorities != Some(majorities) {
+            report(
+                key,
+                roster,
+                majorities.counted() | majorities.unidentified | !listed.after,
+            );
+        }
+    }
+    known.failures = failures.into_iter().filter_map(with_reason).collect();
+    known.is_recorded = is_recorded || (known.is_recorded && known.roster == roster);
+    known.ids = ids;
+    known.roster = roster;
+    known.majorities = majorities;
+}
+
+/// Reads the documents of enough stores, and of the others that are not slow.
+async fn read(
+    stores: Vec<KeyAtStore>,
+    listed: ListedStores,
+    ids: &[Option<String>],
+    remembered: Option<&Roster>,
+) -> (Vec<RosterDocument>, Vec<(usize, StoreFailure)>) {
     let reads = stores.into_iter().map(|store| {
         let id = ids[store.index].clone();
         (store.index, RosterDocument::identify(store, id))
     });
-    let (documents, failures) = collect(reads, |documents| match latest(documents) {
+    collect(reads, |documents| match latest(documents, remembered) {
         Some(roster) => {
-            let majorities = roster.majorities(listed, &with_ids(ids.clone(), documents));
+            let majorities = roster.majorities(listed, &with_ids(ids.to_vec(), documents));
             majorities.are_met(places(documents)).then_some(PATIENCE)
         }
         // A slow store may be the one with the roster.
@@ -146,51 +189,42 @@ async fn review(key: &KeyRequests, stores: Vec<KeyAtStore>) {
             .are_met(places(documents))
             .then_some(2 * PATIENCE),
     })
-    .await;
-    ids = with_ids(ids, &documents);
-    let found = latest(&documents);
-    let revised = Roster::revise(found.clone(), listed, &ids);
-    let wanted = revised.majorities(listed, &ids);
-    let mut is_recorded = false;
-    if wanted.are_met(places(&documents)) {
-        let counted = documents
-            .iter()
-            .filter(|document| wanted.counted() >> document.store.index & 1 == 1);
-        let writes = counted.map(|document| (document.store.index, document.clone().record(revised.clone())));
-        let (holders, _) = collect(writes, |holders| {
-            wanted.are_met(places(holders)).then_some(PATIENCE)
-        })
-        .await;
-        is_recorded = wanted.are_met(places(&holders));
+    .await
+}
+
+fn latest(documents: &[RosterDocument], remembered: Option<&Roster>) -> Option<Roster> {
+    let stored = documents.iter().filter_map(|document| document.roster.as_ref());
+    Roster::latest(&stored.chain(remembered).collect::<Vec<_>>())
+}
+
+fn with_reason((index, failure): (usize, StoreFailure)) -> Option<(usize, (Reason, String))> {
+    match failure {
+        StoreFailure::Failed(reason, detail) => Some((index, (reason, detail))),
+        StoreFailure::Refused(_) => None,
     }
-    let roster = if is_recorded { Some(revised) } else { found };
-    let mut known = settings.stores.lock();
-    let majorities = roster.as_ref().map(|roster| {
-        let mut majorities = roster.majorities(listed, &ids);
-        majorities.unidentified |= wanted.counted() & !majorities.counted();
-        majorities
-    });
-    if let (Some(roster), Some(majorities)) = (&roster, majorities) {
-        // A client without credentials must not put off the next review.
-        if !failures
-            .iter()
-            .any(|(_, failure)| matches!(failure, StoreFailure::Refused(_)))
-        {
-            known.reviewed = Some(Instant::now());
-        }
-        if known.majorities != Some(majorities) {
-            report(key, roster, majorities.counted() | majorities.unidentified);
-        }
+}
+
+/// Writes a roster to the stores that count or have counted. True if enough of them have it.
+async fn record(
+    found: Option<&Roster>,
+    roster: &Roster,
+    documents: &[RosterDocument],
+    majorities: impl Fn(&Roster) -> Majorities,
+) -> bool {
+    // Another proxy can end a change that is copied with the new stores alone. So they have to agree to calling it off.
+    let called_off =
+        found.filter(|found| found.is_copied && found.current == roster.current && !roster.is_copied);
+    let former = found.map_or(0, |found| majorities(found).counted());
+    let needed: Vec<_> = called_off.into_iter().chain([roster]).map(majorities).collect();
+    let are_enough = |documents: &[RosterDocument]| needed.iter().all(|each| each.are_met(places(documents)));
+    if !are_enough(documents) {
+        return false;
     }
-    known.failures = (failures.into_iter())
-        .filter_map(|(index, failure)| match failure {
-            StoreFailure::Failed(reason, detail) => Some((index, (reason, detail))),
-            StoreFailure::Refused(_) => None,
-        })
-        .collect();
-    known.ids = ids;
-    known.roster = roster;
-    known.majorities = majorities;
+    let counted = needed.iter().fold(former, |all, each| all | each.counted());
+    let counted = (documents.iter()).filter(|document| counted >> document.store.index & 1 == 1);
+    let writes = counted.map(|document| (document.store.index, document.clone().record(roster.clone())));
+    let (holders, _) = collect(writes, |holders| are_enough(holders).then_some(PATIENCE)).await;
+    are_enough(&holders)
 }
 
 fn report(key: &KeyRequests, roster: &Roster, accepted: Places) {
@@ -202,6 +236,14 @@ fn report(key: &KeyRequests, roster: &Roster, accepted: Places) {
         next,
         "the roster of the stores is in force"
     );
+    let open_seats = roster.current.size.saturating_sub(roster.current.ids.len());
+    if open_seats > 0 {
+        tracing::warn!(
+            cluster,
+            open_seats,
+            "a store has never been reached, and will count even if it has lost its data; in that case replace it with `replicate.joining` and `replicate.leaving` before it starts"
+        );
+    }
     let members = key.sender.cluster.members.iter().enumerate();
     for (_, endpoint) in members.filter(|(index, _)| accepted >> index & 1 == 0) {
         tracing::warn!(
@@ -302,7 +344,7 @@ impl RosterDocument {
     async fn put(&self) -> Result<bool, StoreFailure> {
         let set = |set: &StoreSet| json!({ "size": set.size, "ids": set.ids });
         let roster = self.roster.as_ref().map(|roster| {
-            json!({ "generation": roster.generation, "current": set(&roster.current), "next": roster.next.as_ref().map(set) })
+            json!({ "generation": roster.generation, "current": set(&roster.current), "next": roster.next.as_ref().map(set), "copied": roster.is_copied })
         });
         let document = json!({ "bellwether_roster": FORMAT, "store": self.id, "roster": roster });
         let value = StoredValue {
@@ -352,6 +394,7 @@ fn read_roster(roster: &Value) -> Option<Roster> {
     Some(Roster {
         generation: roster["generation"].as_u64()?,
         current: set(&roster["current"])?,
+        is_copied: roster["copied"] == true,
         next: match &roster["next"] {
             Value::Null => None,
             next => Some(set(next)?),

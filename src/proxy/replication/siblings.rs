@@ -154,6 +154,12 @@ pub(super) async fn read(quorum: &Quorum, route: &ReplicatedRoute) -> Result<Res
     Ok(format::response(all, route.hides_conflicts))
 }
 
+/// Waits until a majority has every value of the key.
+pub(super) async fn copy(quorum: &Quorum) -> Result<(), StoreFailure> {
+    let documents = quorum.majority(StoreDocument::get).await?;
+    spread(quorum, &documents, &merged(&documents)).await
+}
+
 pub(super) async fn write(
     quorum: &Quorum,
     headers: &HeaderMap,

@@ -10,7 +10,7 @@ use bellwether_core::register::RegisterVersion;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 
-use super::etcd::EtcdRequest;
+use super::etcd::{EtcdRequest, KeyPage};
 use super::member::{MemberSender, NoResponse};
 use super::prepared::PreparedRequest;
 use super::value::{OF_VALUE, VERSION};
@@ -18,6 +18,8 @@ use bellwether_snapshot::replication::RegisterSettings;
 
 /// Time for a store that is slower than the majority, and for one store before the next is asked in its place.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
+/// Time limit of a request that the proxy makes for itself.
+pub(super) const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Fault of a store that does not keep versions.
 pub(super) const NO_VERSION: &str = "a value has no valid x-bellwether-version";
 /// Beginnings of the names of a client's headers that stores do not get. They must return whole values as they were written.
@@ -100,15 +102,23 @@ impl KeyRequests {
         })
     }
 
-    /// Requests for a key of the proxy, with the same credentials.
-    pub(super) fn other_key(&self, target: String, timeout: Duration) -> Rc<Self> {
-        let request = PreparedRequest {
-            method: Method::PUT,
+    /// Requests that the proxy makes for itself. They have no header of any client, so they all reach the same data.
+    pub(super) fn own(sender: MemberSender, settings: Arc<RegisterSettings>, target: String) -> Rc<Self> {
+        let get = PreparedRequest {
+            method: Method::GET,
             target,
-            timeout,
-            ..self.get.clone()
+            headers: settings.roster_headers.clone(),
+            body: Bytes::new(),
+            timeout: TIME_LIMIT,
         };
-        Self::new(self.sender.clone(), Arc::clone(&self.settings), &request)
+        Rc::new(Self {
+            sender,
+            settings,
+            get,
+            is_read: false,
+            writes: Cell::new(0),
+            is_withdrawn: Cell::new(false),
+        })
     }
 
     pub(super) fn at(self: &Rc<Self>, index: usize) -> KeyAtStore {
@@ -220,6 +230,19 @@ impl KeyAtStore {
             status if status.is_success() => Ok(true),
             _ => Err(self.failure(response)),
         }
+    }
+
+    /// The first keys from this one on. Only etcd can tell.
+    pub(super) async fn list(self, from: Vec<u8>) -> Result<KeyPage, StoreFailure> {
+        let settings = self.key.settings.etcd.as_ref();
+        let request = EtcdRequest {
+            sender: &self.key.sender,
+            settings: settings.ok_or_else(|| self.unavailable("it cannot list its keys"))?,
+            index: self.index,
+            request: &self.key.get,
+        };
+        let page = request.list(&from).await;
+        page.map_err(|failure| self.unavailable(&failure.why))
     }
 
     /// Failure of a store that does not keep to the protocol.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bellwether_core::register::roster::{ListedStores, Places};
 use tokio::sync::Semaphore;
 
-use super::{CompileContext, address, policy, session};
+use super::{CompileContext, address, policy, session, traces};
 use crate::replication::{
     EtcdStores, RegisterSettings, ReplicatedCluster, ReplicatedRoute, Replication, ReplicationMode,
 };
@@ -22,6 +22,14 @@ use bellwether_config::{Many, Sp};
 
 /// Requests to one store that may continue after a majority has responded.
 const STRAGGLERS: usize = 64;
+/// Headers that `roster_headers` cannot set.
+const RESERVED: [&str; 5] = [
+    "connection",
+    "content-length",
+    "content-type",
+    "transfer-encoding",
+    "x-bellwether-version",
+];
 
 pub(super) fn clusters(cx: &mut CompileContext<'_>) -> Vec<Arc<ReplicatedCluster>> {
     let mut all = Vec::new();
@@ -68,6 +76,7 @@ fn mode(
         None => ReplicationMode::Copies {
             queue: cx.registry.copy_queue(name, folder),
             max_late: written.max_late.as_ref().map_or(usual, |max| max.0),
+            founders: listed(written, members, cx).before,
         },
         Some(versions) => ReplicationMode::Registers(Arc::new(RegisterSettings {
             keeps_conflicts: versions.value == KeptVersions::All,
@@ -84,6 +93,7 @@ fn mode(
                     .map(|(user, password)| (user.value.clone(), password.value.clone())),
                 tokens: members.iter().map(|_| Default::default()).collect(),
             }),
+            roster_headers: traces::headers(written.roster_headers.as_ref(), &RESERVED, cx),
             listed: listed(written, members, cx),
             stores: Default::default(),
             review: Arc::default(),

@@ -8,6 +8,8 @@ use super::{CompileContext, tls};
 use crate::TraceSettings;
 use bellwether_cluster::collector::{CollectorUrl, TraceCollector};
 use bellwether_config::telemetry::{Propagation, Tracing};
+use bellwether_config::units::Secret;
+use bellwether_config::{Map, Sp};
 use bellwether_message::propagation::TraceFormats;
 use bellwether_net::tls::Alpn;
 
@@ -57,7 +59,7 @@ pub(super) fn settings(cx: &mut CompileContext<'_>) -> Option<Arc<TraceSettings>
 }
 
 fn collector(written: &Tracing, cx: &mut CompileContext<'_>) -> Option<TraceCollector> {
-    let headers = headers(written, cx);
+    let headers = headers(written.headers.as_ref(), &RESERVED, cx);
     let url = CollectorUrl::parse(&written.otlp.0)
         .map_err(|advice| {
             cx.error(
@@ -94,15 +96,20 @@ fn collector(written: &Tracing, cx: &mut CompileContext<'_>) -> Option<TraceColl
     Some(TraceCollector { url, tls, headers })
 }
 
-fn headers(written: &Tracing, cx: &mut CompileContext<'_>) -> HeaderMap {
+/// Fixed headers of requests that the proxy makes.
+pub(super) fn headers(
+    written: Option<&Sp<Map<Secret>>>,
+    reserved: &[&str],
+    cx: &mut CompileContext<'_>,
+) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    for (name, value) in written.headers.iter().flat_map(|map| map.iter()) {
+    for (name, value) in written.iter().flat_map(|map| map.iter()) {
         let problem = match (
             HeaderName::try_from(&name.value),
             HeaderValue::from_str(value.reveal().trim()),
         ) {
             (Err(_), _) => "write letters, digits and `-`",
-            (Ok(name), _) if RESERVED.contains(&name.as_str()) => "the proxy sets this header itself",
+            (Ok(name), _) if reserved.contains(&name.as_str()) => "the proxy sets this header itself",
             (Ok(_), Err(_)) => "its value has a line break or another control character",
             (Ok(name), Ok(mut value)) => {
                 value.set_sensitive(true);

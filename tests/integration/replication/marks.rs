@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use super::stores::Mode::{Dead, Hangs, Responds, Up};
 use super::stores::*;
 use crate::support::client::{ask, get};
-use crate::support::proxy::{Proxy, Start, proxy};
+use crate::support::proxy::{Proxy, Start, proxy, with};
 use crate::support::{eventually, eventually_async};
 
 /// Waits until the stores have these causes of being incomplete.
@@ -155,10 +155,125 @@ async fn all_endpoints_can_be_replaced_only_in_steps() {
     proxy
         .reload(&replaced.replace("endpoints: [", &format!("endpoints: [{}, ", old.addresses()[0])))
         .await;
-    causes_become(&proxy, &new, ["missed"; 3]).await;
+    causes_become(&proxy, &new, ["added"; 3]).await;
     for address in new.addresses() {
         copies_command(&proxy, &["app", "accept", &address.to_string()]);
     }
     proxy.reload(&replaced).await;
     assert_eq!(readers(&proxy).await, "012");
+}
+
+#[tokio::test]
+async fn a_purge_of_an_object_that_a_cache_lacks_is_applied() {
+    let stores = Stores::new();
+    let proxy = proxy(&stores.config("ack: { copies: all, within: 30s }", "true")).await;
+    stores.set([Responds(200), Responds(412), Responds(404)]);
+    assert_eq!(ask(proxy.web(), "PURGE", "/a", "", b"").await.status, 200);
+    causes_become(&proxy, &stores, [""; 3]).await;
+}
+
+#[tokio::test]
+async fn reads_go_on_when_every_endpoint_has_refused_a_write() {
+    let stores = Stores::new();
+    let proxy = proxy(&stores.config("ack: 1", "true")).await;
+    stores.set([Up, Responds(409), Responds(409)]);
+    post(&proxy, "a").await;
+    causes_become(&proxy, &stores, ["", "refused", "refused"]).await;
+    assert!(!copies_command(&proxy, &[]).contains("it serves reads"));
+    stores.set([Responds(409), Up, Up]);
+    post(&proxy, "b").await;
+    causes_become(&proxy, &stores, ["refused"; 3]).await;
+    late_writes_become(&proxy, 0.0).await;
+    stores.set([Up; 3]);
+    assert_eq!(readers(&proxy).await, "012");
+    assert_eq!(copies_command(&proxy, &[]).matches("it serves reads").count(), 3);
+    eventually("it is logged", || {
+        proxy.stderr().contains("no endpoint is complete")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn accept_with_a_mark_does_not_hide_a_later_refusal() {
+    let stores = Stores::new();
+    let proxy = proxy(&stores.config(MAJORITY, "true")).await;
+    let address = stores.addresses()[2].to_string();
+    stores.set([Up, Up, Responds(403)]);
+    let mut marks = Vec::new();
+    for body in ["a", "b"] {
+        post(&proxy, body).await;
+        late_writes_become(&proxy, 0.0).await;
+        let shown = copies_command(&proxy, &[]);
+        marks.push(
+            shown
+                .split("--mark ")
+                .nth(1)
+                .unwrap()
+                .split('`')
+                .next()
+                .unwrap()
+                .to_owned(),
+        );
+    }
+    let accept = |mark: &str| copies_command(&proxy, &["app", "accept", &address, "--mark", mark]);
+    assert!(accept(&marks[0]).contains("was marked again"));
+    assert!(!accept(&marks[1]).contains("incomplete"));
+    causes_become(&proxy, &stores, [""; 3]).await;
+}
+
+#[tokio::test]
+async fn marks_without_a_file_pass_to_a_new_executable() {
+    let stores = Stores::new();
+    let first = proxy(&stores.config("ack: 1", "true")).await;
+    stores.set([Up, Responds(403), Responds(503)]);
+    post(&first, "a").await;
+    causes_become(&first, &stores, ["", "refused", ""]).await;
+    eventually("the late write fails", || {
+        copies_command(&first, &[]).contains(": 503")
+    })
+    .await;
+    let (second, _) = first.replace().await;
+    causes_become(&second, &stores, ["", "refused", "unknown"]).await;
+}
+
+#[tokio::test]
+async fn an_endpoint_that_comes_with_replicate_or_a_new_name_or_is_joining_is_incomplete() {
+    let stores = Stores::new();
+    let (two, last) = (&stores.addresses()[..2], stores.addresses()[2]);
+    let all = stores.config("", "true");
+    let renamed = with("", "    replicate: true\n", two).replace("app", "former");
+    for before in [with("", "", two), renamed] {
+        let proxy = proxy(&before).await;
+        proxy.reload(&all).await;
+        causes_become(&proxy, &stores, ["", "", "added"]).await;
+    }
+    let proxy = proxy(&stores.config("", &format!("{{ joining: '{last}' }}"))).await;
+    causes_become(&proxy, &stores, ["", "", "added"]).await;
+}
+
+#[tokio::test]
+async fn a_try_that_is_still_connecting_leaves_no_mark() {
+    // A listener with a full queue drops further attempts, as a machine does that is off.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let listener = socket.listen(0).unwrap();
+    let dark = listener.local_addr().unwrap();
+    let mut filling = Vec::new();
+    let wait = std::time::Duration::from_millis(200);
+    while let Ok(stream) = std::net::TcpStream::connect_timeout(&dark, wait) {
+        filling.push(stream);
+    }
+    let (stores, folder) = (Stores::new(), tempfile::tempdir().unwrap());
+    let cluster = format!(
+        "    replicate: {}\n    connect_timeout: 20s\n",
+        in_folder(folder.path())
+    );
+    let config = with("    ack: 1\n", &cluster, &[stores.addresses()[0], dark]);
+    let first = proxy(&config).await;
+    post(&first, "a").await;
+    first.signal(Signal::TERM);
+    first.finished().await;
+    let second = proxy(&config).await;
+    late_writes_become(&second, 1.0).await;
+    assert!(!copies_command(&second, &[]).contains("incomplete"));
 }

@@ -1,5 +1,6 @@
 //! Replication by the proxy: copies of writes, and registers.
 
+mod changes;
 mod conflicts;
 mod copies;
 mod late_file;

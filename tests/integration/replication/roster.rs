@@ -11,7 +11,7 @@ use crate::support::etcd::{self, Etcd};
 use crate::support::eventually;
 use crate::support::proxy::{Proxy, Start, proxy, with};
 
-fn config(stores: &[SocketAddr], keys: &str) -> String {
+pub(super) fn config(stores: &[SocketAddr], keys: &str) -> String {
     with("", &format!("    replicate: {{ versions: {keys} }}\n"), stores)
 }
 
@@ -80,11 +80,83 @@ async fn all_stores_are_replaced_in_the_steps_that_a_refused_reload_names() {
             .reload(&config(&[old.addresses(), new.addresses()].concat(), &change))
             .await;
         assert_eq!(get(proxy.web(), "/k").await.text(), "dark");
+        assert_eq!(
+            proxy.admin_post("/api/v1/stores/app/copied", "").await.status,
+            200
+        );
         proxy.reload(&config(&new.addresses(), versions)).await;
         assert_eq!(get(proxy.web(), "/k").await.text(), "dark");
         let behind = Start::new(&config(&old.addresses(), versions)).start().await;
         assert_eq!(put(&behind, "lost").await, 503);
     }
+}
+
+#[tokio::test]
+async fn stores_that_keep_callers_apart_serve_them_all() {
+    for (keys, state) in [
+        ("latest", "no_roster"),
+        ("latest, roster_headers: { authorization: proxy }", "steady"),
+    ] {
+        let stores = Stores::new();
+        (0..3).for_each(|index| stores.at(index).has_tenants = true);
+        let proxy = proxy(&config(&stores.addresses(), keys)).await;
+        for caller in ["alice", "bob"] {
+            let fields = format!("authorization: {caller}\r\n");
+            assert_eq!(
+                ask(proxy.web(), "PUT", "/k", &fields, caller.as_bytes())
+                    .await
+                    .status,
+                204
+            );
+            assert_eq!(ask(proxy.web(), "GET", "/k", &fields, b"").await.text(), caller);
+        }
+        assert!(command(&proxy, "stores", &[]).starts_with(&format!("app  {state}")));
+        for request in stores
+            .servers
+            .iter()
+            .flat_map(crate::support::upstream::Upstream::received)
+        {
+            let is_clients = matches!(request.fields.get("authorization"), Some("alice" | "bob"));
+            assert_eq!(is_clients, request.target == "/k");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_was_never_reached_is_reported() {
+    let stores = Stores::new();
+    stores.set([Up, Up, Dead]);
+    let proxy = proxy(&config(&stores.addresses(), "latest")).await;
+    assert_eq!(put(&proxy, "dark").await, 204);
+    assert!(command(&proxy, "stores", &["app"]).contains("open seats: 1"));
+    eventually("it is logged", || proxy.stderr().contains("never been reached")).await;
+}
+
+#[tokio::test]
+async fn a_token_of_etcd_is_not_used_again_after_its_call_hung() {
+    let logins = std::sync::Arc::new(std::sync::atomic::AtomicU32::new(0));
+    let etcd = crate::support::upstream::Upstream::each(move |mut peer| {
+        let logins = std::sync::Arc::clone(&logins);
+        async move {
+            while let Some(request) = peer.request().await? {
+                let token = match request.fields.get("authorization") {
+                    None => logins.fetch_add(1, std::sync::atomic::Ordering::Relaxed),
+                    Some("0") => std::future::pending().await,
+                    Some(_) => 0,
+                };
+                let body = format!(r#"{{"header":{{}},"succeeded":true,"token":"{token}"}}"#);
+                peer.answer(&request, 200, "", body.as_bytes()).await?;
+            }
+            Ok(())
+        }
+    });
+    let keys = "{ versions: latest, etcd: { prefix: /a, user: b, password: c } }";
+    let cluster = format!("    replicate: {keys}\n");
+    let proxy = proxy(&with("    timeout: 1s\n", &cluster, &[etcd.address()])).await;
+    crate::support::eventually_async("a read succeeds", || async {
+        get(proxy.web(), "/k").await.status == 404
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -37,6 +37,8 @@ pub(super) struct Data {
     pub(super) ignores_write_backs: bool,
     /// Responds 403 for the path of the roster.
     pub(super) refuses_roster: bool,
+    /// Keeps the keys of each `authorization` apart, and responds 401 without one.
+    pub(super) has_tenants: bool,
     /// Does not compare versions.
     pub(super) takes_every_put: bool,
     /// Does not return versions.
@@ -47,10 +49,13 @@ pub(super) struct Data {
 
 impl Data {
     fn serve(&mut self, index: usize, request: &Received) -> Option<(u16, String, Vec<u8>)> {
-        let stored = self.values.get(&request.target);
+        let tenant = request.fields.get("authorization").filter(|_| self.has_tenants);
+        let key = format!("{}{}", tenant.unwrap_or(""), request.target);
+        let stored = self.values.get(&key);
         let status = match (self.mode, request.method.as_str()) {
             (Mode::Dead, _) | (Mode::LosesWrites, "PUT") => return None,
             (Mode::Responds(status), _) => status,
+            _ if self.has_tenants && tenant.is_none() => 401,
             _ if self.refuses_roster && request.target.starts_with("/.") => 403,
             (_, "PUT") if request.body.len() > 6 << 20 => 413,
             (_, "POST") if request.target.starts_with("/status/") => request.target[8..].parse().unwrap(),
@@ -64,8 +69,7 @@ impl Data {
                     412
                 }
                 version => {
-                    self.values
-                        .insert(request.target.clone(), (version.into(), request.body.clone()));
+                    self.values.insert(key, (version.into(), request.body.clone()));
                     204
                 }
             },
@@ -195,9 +199,14 @@ pub(super) async fn late_writes_become(proxy: &Proxy, count: f64) {
 
 /// Runs `bellwether copies`, and returns what it prints.
 pub(super) fn copies_command(proxy: &Proxy, arguments: &[&str]) -> String {
+    command(proxy, "copies", arguments)
+}
+
+/// Runs a command of the program, and returns what it prints.
+pub(super) fn command(proxy: &Proxy, name: &str, arguments: &[&str]) -> String {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_bellwether"));
     let output = command
-        .arg("copies")
+        .arg(name)
         .args(arguments)
         .args(["--admin", &proxy.admin().to_string()])
         .output()
