@@ -159,6 +159,7 @@ pub const CODES: &[(&str, &str)] = &[
     ("W0530", "idempotency keys that can change, or that clients share"),
     ("W0531", "a transaction that a safe method runs"),
     ("W0532", "a secret that is stored with transactions"),
+    ("W0533", "a transaction with gRPC"),
     (
         "W0570",
         "a local endpoint in an election that several machines share",

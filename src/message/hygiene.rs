@@ -156,8 +156,9 @@ const HOP: HeaderFlags = HeaderFlags::OF_CONNECTION
 const OURS: &str = "x-bellwether-";
 
 /// Fields with this prefix that any client may send: they ask for more than a route guarantees, never for less, or are tokens.
-const ANYBODYS: [&str; 4] = [
+const ANYBODYS: [&str; 5] = [
     "x-bellwether-context",
+    "x-bellwether-repeat",
     "x-bellwether-op",
     "x-bellwether-consistency",
     "x-bellwether-session",

@@ -4,7 +4,7 @@
 //! is idempotent (RFC 9110 section 9.2.2), or when the client gave it a key by which the service recognises a repetition; whether
 //! a key is accepted is a setting of the route.
 
-use bellwether_headers::Headers;
+use bellwether_headers::{HeaderFlags, Headers};
 use http::{HeaderName, Method};
 
 /// Condition that allows to repeat a request after it may have been executed.
@@ -20,6 +20,18 @@ pub enum Repeatable {
 
 /// Usual field of the idempotency key.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
+/// Field with which a sender that decides about repetitions itself forbids them to every proxy on the way.
+pub const REPEAT: HeaderName = HeaderName::from_static("x-bellwether-repeat");
+
+/// True if the sender has forbidden repetitions, whatever the route allows.
+#[inline]
+pub fn forbids_repetition(headers: &Headers) -> bool {
+    headers.has(HeaderFlags::OURS)
+        && headers
+            .get(REPEAT)
+            .is_some_and(|value| value.as_bytes() == b"never")
+}
 
 /// Checks whether a request may be repeated. `key` is the route's field for the idempotency key.
 pub fn repeatable(method: &Method, headers: &Headers, key: &HeaderName) -> Repeatable {

@@ -335,6 +335,11 @@ impl Body {
         self.cx.as_deref()
     }
 
+    /// The same, to change what is logged.
+    pub(super) fn context_mut(&mut self) -> Option<&mut RequestCx> {
+        self.cx.as_deref_mut()
+    }
+
     /// A body that the proxy itself has made.
     pub(super) fn local(content: Bytes, mut cx: Box<RequestCx>) -> Self {
         if content.is_empty() {

@@ -9,13 +9,13 @@ use super::cx::RequestCx;
 use super::enter::Entered;
 use bellwether_headers::Headers;
 use bellwether_message::operation::Operation;
-use bellwether_message::repeatable::{Repeatable, repeatable};
+use bellwether_message::repeatable::{Repeatable, forbids_repetition, repeatable};
 use bellwether_snapshot::{FallbackTo, Retry, RetryMethods, Route};
 use bellwether_telemetry::FallbackCause;
 
 /// True if the route's retry settings cover this request.
 pub(super) fn may_repeat(retry: &Retry, method: &Method, entered: &Entered, headers: &Headers) -> bool {
-    if entered.upgrade.is_some() {
+    if entered.upgrade.is_some() || forbids_repetition(headers) {
         return false;
     }
     match &retry.methods {
@@ -32,7 +32,12 @@ pub(super) fn may_be_sent_twice(cx: &RequestCx, route: &Route, entered: &Entered
     match &route.retry {
         Some(retry) if is_false && matches!(retry.methods, RetryMethods::Idempotent) => false,
         Some(retry) => may_repeat(retry, &cx.method, entered, headers),
-        None => !is_false && cx.method.is_idempotent() && entered.upgrade.is_none(),
+        None => {
+            !is_false
+                && cx.method.is_idempotent()
+                && entered.upgrade.is_none()
+                && !forbids_repetition(headers)
+        }
     }
 }
 

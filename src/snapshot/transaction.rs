@@ -6,9 +6,10 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName};
 
 use super::step_route::StepRoutes;
+use super::{Action, Snapshot};
 use bellwether_route::HashKey;
 use bellwether_store::plan::TransactionPlan;
-use bellwether_store::{StoreSettings, TransactionStore};
+use bellwether_store::{StoreSettings, TransactionStore, place_of};
 use bellwether_telemetry::RouteMetrics;
 
 /// The store of transactions with its current settings.
@@ -31,8 +32,14 @@ pub struct TransactionRoute {
     pub secrets: Vec<[HeaderMap; 3]>,
     /// Time for which the client waits.
     pub wait: Duration,
-    /// Names to which the idempotency keys of the route belong.
-    pub scopes: KeyScopes,
+    /// Hash of the route's listeners and its `match`. It is stored, so its form must not change.
+    pub scope: String,
+    /// Place of the route in the configuration, from 1.
+    pub place: usize,
+    /// True if the route has a `name`.
+    pub is_named: bool,
+    /// True if `caller` is written. The default does not tell apart the clients behind a gateway.
+    pub has_caller: bool,
     /// Parts of a request that separate the idempotency keys of clients.
     pub caller: Box<[HashKey]>,
     /// Headers of the client that are sent with every `do`.
@@ -41,13 +48,31 @@ pub struct TransactionRoute {
     pub step_metrics: Vec<Arc<RouteMetrics>>,
 }
 
-/// Names to which the idempotency keys of a route belong. They are part of stored hashes, so their form must not change.
-#[derive(Debug)]
-pub struct KeyScopes {
-    /// The name of the route, or without one a hash of its listeners and its `match`.
-    pub current: String,
-    /// The same hash for a route with a name, which may have had none before.
-    pub unnamed: Option<String>,
-    /// Names `route-N`, under which earlier versions stored the keys of a route without a name.
-    pub places: Vec<String>,
+impl Snapshot {
+    /// The route from which a stored plan comes, if it still exists and can be told from others. A name such as `route-3`
+    /// says little, because routes move.
+    pub fn route_of(&self, plan: &TransactionPlan) -> Option<&Arc<TransactionRoute>> {
+        let routes = self.routes.iter().filter_map(|route| match &route.action {
+            Action::Transaction(transaction) => Some(transaction),
+            _ => None,
+        });
+        let named = routes
+            .clone()
+            .find(|route| route.is_named && route.plan.route == plan.route);
+        let (None, Some(place)) = (named, place_of(&plan.route)) else {
+            return named;
+        };
+        let has_scope = |route: &&Arc<TransactionRoute>| plan.scope.as_ref() == Some(&route.scope);
+        let mut fitting: Vec<_> = routes.clone().filter(has_scope).collect();
+        if fitting.is_empty() {
+            // Its `match` has changed, or an earlier version has stored the plan.
+            fitting.extend(
+                routes.filter(|route| plan.has_steps_of(&route.plan) && !plan.twins.contains(&route.scope)),
+            );
+        }
+        match *fitting {
+            [only] => Some(only),
+            _ => fitting.into_iter().find(|route| route.place == place),
+        }
+    }
 }

@@ -89,6 +89,11 @@ impl Database {
         Ok(Self { queue, access })
     }
 
+    /// True unless the database is PostgreSQL.
+    pub(super) const fn is_file(&self) -> bool {
+        self.access.is_none()
+    }
+
     /// Takes the credentials of a reloaded configuration.
     pub(super) fn reconfigure(&self, location: &StoreLocation) {
         if let (Some(sender), StoreLocation::Postgres(access)) = (&self.access, location) {

@@ -9,12 +9,14 @@
 //! Invariant: a write names the owner and the version that it replaces, so a process that has lost a transaction cannot
 //! change it.
 
+pub mod claims;
 mod clock;
 mod database;
 mod failpoint;
 pub mod keys;
 pub mod late_writes;
 mod lock_files;
+mod places;
 pub mod plan;
 mod postgres;
 mod postgres_stream;
@@ -26,6 +28,7 @@ mod transactions;
 mod upkeep;
 
 pub use database::StoreLocation;
+pub use places::place_of;
 pub use postgres::PostgresAccess;
 pub use running::TransactionSeat;
 pub use sql::StoreError;

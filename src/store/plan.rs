@@ -12,6 +12,12 @@ use serde::{Deserialize, Serialize};
 pub struct TransactionPlan {
     /// Name of the route.
     pub route: String,
+    /// For a route that is called by its place, a hash of its listeners and its `match`. Earlier versions stored none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<String>,
+    /// For such a route, the scopes of the other routes that have steps of the same names and clusters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub twins: Vec<String>,
     /// Steps in their order.
     pub steps: Vec<StepPlan>,
     /// True if the requests of all steps are sent at once.
@@ -75,7 +81,7 @@ pub enum BodyPlan {
 }
 
 /// Part of a target, header or body.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PlanPiece {
     /// Text that is ready to be sent.
@@ -130,16 +136,26 @@ impl TransactionPlan {
         });
         Self {
             route: self.route.clone(),
+            scope: self.scope.clone(),
+            twins: self.twins.clone(),
             steps: steps.collect(),
             ..*self
         }
     }
 
-    /// True if both plans have steps of the same names for the same clusters.
+    /// True if this stored plan has the steps of another: their names, their clusters, and the targets that it still has.
     pub fn has_steps_of(&self, other: &Self) -> bool {
-        let mut pairs = self.steps.iter().zip(&other.steps);
-        self.steps.len() == other.steps.len()
-            && pairs.all(|(own, other)| own.name == other.name && own.cluster == other.cluster)
+        let is_same = |(own, other): (&StepPlan, &StepPlan)| {
+            let own_do = own.request(Verb::Do).filter(|own| !own.target.is_empty());
+            own.name == other.name
+                && own.cluster == other.cluster
+                && own_do.is_none_or(|own| {
+                    other
+                        .request(Verb::Do)
+                        .is_some_and(|other| own.target == other.target)
+                })
+        };
+        self.steps.len() == other.steps.len() && self.steps.iter().zip(&other.steps).all(is_same)
     }
 
     /// Requests of all steps.

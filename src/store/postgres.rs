@@ -149,7 +149,11 @@ fn plain_url(url: &str) -> Result<String, StoreError> {
         .find('?')
         .filter(|_| url.starts_with("postgres"))
     else {
-        return Ok(url.to_owned());
+        let words = url.split(' ').map(|word| match word.trim_end() {
+            "sslmode=verify-ca" | "sslmode=verify-full" => "sslmode=require",
+            _ => word,
+        });
+        return Ok(words.collect::<Vec<_>>().join(" "));
     };
     let (address, query) = url.split_at(after_password + start + 1);
     let mut kept = Vec::new();
@@ -164,6 +168,8 @@ fn plain_url(url: &str) -> Result<String, StoreError> {
                     "remove `{name}`, and name the file in `tls`, which has `ca`, `cert` and `key`"
                 )));
             }
+            // Each of these says what is done anyway.
+            ("schema", "public") | ("gssencmode", "disable") | ("target_session_attrs", "primary") => {}
             (name, _) if IGNORED.contains(&name) => {}
             _ => kept.push(parameter),
         }

@@ -26,9 +26,9 @@ pub struct TransactionRecord {
     pub id: String,
     /// Hash of the client's request, to detect a key that comes with another one.
     pub fingerprint: String,
-    /// Hash of the user or of the credentials that may read the response; none if the key is enough.
+    /// Sender of the request; none if an earlier version has written the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub requester: Option<String>,
+    pub caller: Option<StoredCaller>,
     /// Start, by [`TransactionStore::now_ms`](crate::TransactionStore::now_ms).
     pub began_ms: u64,
     /// Steps as configured at the start.
@@ -48,6 +48,17 @@ pub struct TransactionRecord {
     pub last_command: Option<(String, Option<String>)>,
 }
 
+/// The sender of a request, as salted hashes by name. A part without a value has an empty hash.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct StoredCaller {
+    /// The user as `user@ISSUER`, and the headers from a login service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub verified: BTreeMap<String, String>,
+    /// Headers that may give rights.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub credentials: BTreeMap<String, String>,
+}
+
 /// Data of the client and of responses from which requests are made.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct StepInputs {
@@ -61,6 +72,9 @@ pub struct StepInputs {
     pub values: BTreeMap<String, String>,
     /// True if every `do` has headers of the client that are not stored.
     pub passes_headers: bool,
+    /// Idempotency keys that other transactions have generated for a `do` that had none, by step.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub given_keys: BTreeMap<usize, String>,
 }
 
 /// Names and values of headers.
@@ -186,25 +200,32 @@ impl TransactionRecord {
         }
     }
 
-    /// True if the same key begins a new transaction: this one was undone, but not because a service refused its content.
+    /// True if the same key begins a new transaction: this one was undone without an effect that stays, and not because a
+    /// service refused its content.
     pub(super) fn releases_key(&self) -> bool {
         if self.progress.state != TransactionState::Undone {
             return false;
         }
+        // A pivot in doubt is only undone by an operator who knows that it was not executed.
+        let pivot = self.plan.rules().pivot();
+        let mut steps = self.plan.steps.iter().zip(&self.progress.steps).enumerate();
+        let has_stayed = steps.any(|(index, (plan, step))| {
+            plan.request(Verb::Undo).is_none()
+                && Some(index) != pivot
+                && matches!(step.state, StepState::Done | StepState::InDoubt)
+        });
         let Some(AbortCause::Refused(refused)) = self.progress.cause else {
-            return true;
+            return !has_stayed;
         };
-        // Renewed credentials may be accepted, but must not repeat an effect that has stayed.
-        let mut steps = self.plan.steps.iter().zip(&self.progress.steps);
-        matches!(
-            self.replies.get(&refused),
-            Some(StepReply::Response {
-                status: 401 | 403 | 500..,
-                ..
-            })
-        ) && !steps.any(|(plan, step)| {
-            plan.request(Verb::Undo).is_none() && matches!(step.state, StepState::Done | StepState::InDoubt)
-        })
+        // Renewed credentials may be accepted.
+        !has_stayed
+            && matches!(
+                self.replies.get(&refused),
+                Some(StepReply::Response {
+                    status: 401 | 403 | 500..,
+                    ..
+                })
+            )
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {

@@ -8,10 +8,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::clock::StoreClock;
+use super::clock::{NEVER, StoreClock};
 use super::database::{Database, StoreLocation};
 use super::failpoint;
 use super::keys::{random_hex, wall_millis};
+use super::places::KnownPlaces;
 use super::record::{StoredCommand, TransactionRecord};
 use super::running::{RunningTransactions, TransactionSeat};
 use super::sql::{SqlPurpose, SqlRows, SqlStatement, SqlValue, StoreError};
@@ -19,8 +20,6 @@ use bellwether_telemetry::TransactionMetrics;
 
 /// Bytes that a row and its index entries take besides the record.
 const ROW_OVERHEAD: usize = 256;
-/// Maximum number of keys that a request may have had before.
-const FORMER_KEYS: usize = 10;
 
 /// Statement that replaces a record, with further assignments. It accepts the new version too, because a commit whose
 /// response was lost may have written it.
@@ -70,6 +69,8 @@ pub(super) struct StoreStatus {
     pub(super) lease_ends: Option<Instant>,
     /// Time of the store; none before the first contact.
     pub(super) clock: Option<StoreClock>,
+    /// Places of routes without a name that have transactions.
+    pub(super) places: KnownPlaces,
     /// Size of the results that the total in the database does not include yet.
     pub(super) added_size: i64,
     /// True if the process is about to end, and takes no transaction over.
@@ -165,32 +166,6 @@ impl TransactionStore {
         owned.term.is_some() && owned.term == self.term()
     }
 
-    /// Stores a new transaction. Returns false if another one has the key, or one of the former keys.
-    pub async fn begin(
-        &self,
-        owned: &OwnedTransaction,
-        key: &str,
-        former: &[String],
-    ) -> Result<bool, StoreError> {
-        const INSERT: &str =
-            "insert into bellwether_transactions (id, key, route, state, stuck, owner, version, size, record)
-            values ($1, $2, $3, 'doing', 0, $4, 1, 0, $5) on conflict (key) do nothing returning version";
-        const INSERT_UNLESS: &str =
-            "insert into bellwether_transactions (id, key, route, state, stuck, owner, version, size, record)
-            select $1, $2, $3, 'doing', 0, $4, 1, 0, $5 where not exists
-            (select 1 from bellwether_transactions where key in ($6, $7, $8, $9, $10, $11, $12, $13, $14, $15))
-            on conflict (key) do nothing returning version";
-        let record = &owned.record;
-        let text = serde_json::to_string(record)?;
-        let parameters = [&record.id, key, &record.plan.route, self.owner(), &text];
-        let mut parameters = Vec::from(parameters.map(SqlValue::from));
-        if former.is_empty() {
-            return self.write(SqlPurpose::Begin, INSERT, parameters).await;
-        }
-        parameters.extend(padded(former));
-        self.write(SqlPurpose::Begin, INSERT_UNLESS, parameters).await
-    }
-
     /// Stores the state of a transaction. Returns false if another process has taken it over. After an error the call can
     /// be repeated with the same state.
     pub async fn replace(
@@ -201,11 +176,12 @@ impl TransactionStore {
         let record = &mut owned.record;
         record.update(coordinator);
         let text = serde_json::to_string(record)?;
-        let ended = coordinator
-            .is_over()
-            .then(|| self.status.lock().clock.map_or(0, StoreClock::now));
+        let ended = coordinator.is_over().then(|| match record.progress.state {
+            TransactionState::Unknown => NEVER,
+            _ => self.stamp(),
+        });
         // An unknown transaction is never deleted, so it must not push results out.
-        let size = match ended.is_some() && record.progress.state != TransactionState::Unknown {
+        let size = match ended.is_some_and(|ended| ended != NEVER) {
             true => i64::try_from(text.len() + ROW_OVERHEAD).unwrap_or(0),
             false => 0,
         };
@@ -245,19 +221,6 @@ impl TransactionStore {
     pub async fn by_id(&self, id: &str) -> Result<Option<TransactionRecord>, StoreError> {
         const SELECT: &str = "select id, record from bellwether_transactions where id = $1";
         Ok(self.records(SELECT, vec![id.into()]).await?.pop())
-    }
-
-    /// Reads the transaction that has this key.
-    pub async fn by_key(&self, key: &str) -> Result<Option<TransactionRecord>, StoreError> {
-        const SELECT: &str = "select id, record from bellwether_transactions where key = $1";
-        Ok(self.records(SELECT, vec![key.into()]).await?.pop())
-    }
-
-    /// Reads the transactions that have one of the former keys of a request.
-    pub async fn by_former_keys(&self, keys: &[String]) -> Result<Vec<TransactionRecord>, StoreError> {
-        const SELECT: &str = "select id, record from bellwether_transactions
-            where key in ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
-        self.records(SELECT, padded(keys).collect()).await
     }
 
     /// Reads the newest transactions that match. Done and undone ones are sought among the last 10,000 results, because
@@ -305,6 +268,17 @@ impl TransactionStore {
         Ok(!rows.is_empty())
     }
 
+    /// True if keys can be read without a lease, as from a file on a full disk.
+    pub fn is_local(&self) -> bool {
+        self.opened.get().is_some_and(|(database, _)| database.is_file())
+    }
+
+    /// Time from which a result that ends now is kept.
+    pub(super) fn stamp(&self) -> i64 {
+        let wall = wall_millis().cast_signed();
+        self.status.lock().clock.map_or(wall, |clock| clock.stamp(wall))
+    }
+
     pub(super) fn owner(&self) -> &str {
         self.opened.get().map_or("", |(_, owner)| owner)
     }
@@ -342,7 +316,7 @@ impl TransactionStore {
             .await
     }
 
-    async fn write(
+    pub(super) async fn write(
         &self,
         purpose: SqlPurpose,
         text: &'static str,
@@ -364,17 +338,12 @@ impl TransactionStore {
             return Ok(Vec::new());
         }
         let rows = self.execute(text, parameters).await?;
-        let records = rows.iter().map(|row| {
-            TransactionRecord::parse(row[1].text()).map_err(|why| {
-                StoreError::new(format!("the record of {} cannot be read: {why}", row[0].text()))
-            })
-        });
-        records.collect()
+        rows.iter().map(|row| parse_row(row)).collect()
     }
 }
 
-/// Parameters for a list of keys, so that one prepared statement serves all lengths.
-fn padded(keys: &[String]) -> impl Iterator<Item = SqlValue> {
-    debug_assert!(keys.len() <= FORMER_KEYS);
-    (0..FORMER_KEYS).map(|index| SqlValue::Text(keys.get(index).cloned()))
+/// Reads a row that begins with an ID and a record.
+pub(super) fn parse_row(row: &[SqlValue]) -> Result<TransactionRecord, StoreError> {
+    TransactionRecord::parse(row[1].text())
+        .map_err(|why| StoreError::new(format!("the record of {} cannot be read: {why}", row[0].text())))
 }

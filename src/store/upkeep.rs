@@ -11,13 +11,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::clock::StoreClock;
+use super::clock::{NEVER, StoreClock};
 use super::database::{Database, StoreLocation};
 use super::keys::{random_hex, wall_millis};
 use super::lock_files::OwnerLock;
 use super::record::TransactionRecord;
-use super::sql::{SqlPurpose, StoreError};
-use super::transactions::{OwnedTransaction, StoreSettings, TransactionStore};
+use super::sql::{SqlPurpose, SqlValue, StoreError};
+use super::transactions::{OwnedTransaction, StoreSettings, TransactionStore, parse_row};
 
 /// Interval of the upkeep.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -42,6 +42,8 @@ pub struct StoreUpkeep {
     unreadable: BTreeSet<String>,
     /// Number of results that the next statement deletes at most.
     deleted_at_once: u16,
+    /// ID up to which unknown transactions have been converted; none when all have been.
+    converted_to: Option<String>,
 }
 
 impl StoreUpkeep {
@@ -65,6 +67,7 @@ impl StoreUpkeep {
             lock,
             unreadable: BTreeSet::new(),
             deleted_at_once: DELETED_AT_ONCE,
+            converted_to: Some(String::new()),
         })
     }
 
@@ -83,8 +86,7 @@ impl StoreUpkeep {
         const RENEW: &str =
             "update bellwether_owners set renewed = extract(epoch from clock_timestamp()) * 1000
             where id = $1 returning renewed";
-        const NEWEST: &str =
-            "select coalesce(max(ended), $1) from bellwether_transactions where ended is not null";
+        const NEWEST: &str = "select coalesce(max(ended), $1) from bellwether_transactions where ended < $2";
         let store = &self.store;
         if let Some((database, _)) = store.opened.get() {
             database.reconfigure(&settings.location);
@@ -103,9 +105,10 @@ impl StoreUpkeep {
             }
         }
         if self.lock.is_some() && store.status.lock().clock.is_none() {
-            time = store
-                .execute(NEWEST, vec![wall_millis().cast_signed().into()])
-                .await?;
+            let wall = wall_millis().cast_signed();
+            let rows = store.execute(NEWEST, vec![wall.into(), NEVER.into()]).await?;
+            let newest = rows.first().map_or(wall, |row| row[0].integer());
+            store.status.lock().clock = Some(StoreClock::of_file(newest, wall));
         }
         if let Some(row) = time.first() {
             let mut status = store.status.lock();
@@ -120,6 +123,8 @@ impl StoreUpkeep {
             status.term += 1;
         }
         store.status.lock().lease_ends = self.lock.is_none().then(|| started + LEASE);
+        // The store reports its failures, and the next round tries again.
+        drop(store.read_places().await);
         Ok(())
     }
 
@@ -194,13 +199,16 @@ impl StoreUpkeep {
         else {
             return Ok(());
         };
+        if self.converted_to.is_some() {
+            drop(self.convert_unknown().await);
+        }
         let excess = self
             .total_size()
             .await?
             .saturating_sub_unsigned(settings.max_size);
         let remember = u64::try_from(settings.remember.as_millis()).unwrap_or(u64::MAX);
-        let expired = clock.at_least().saturating_sub_unsigned(remember);
-        let before = if excess > 0 { i64::MAX } else { expired };
+        let expired = clock.expired(remember, wall_millis().cast_signed());
+        let before = if excess > 0 { NEVER } else { expired };
         let limit = self.deleted_at_once;
         let parameters = [before, expired, excess, limit.into()];
         let deleted = self
@@ -224,6 +232,40 @@ impl StoreUpkeep {
             self.store.wake.notify_one();
         }
         self.total_size().await.map(drop)
+    }
+
+    /// Brings the unknown transactions that an earlier version has ended into today's form: they never expire, and keep no
+    /// request, which can contain secrets.
+    async fn convert_unknown(&mut self) -> Result<(), StoreError> {
+        const SELECT: &str = "select id, record, version, size from bellwether_transactions
+            where state = 'unknown' and id > $1 and ended + 0 < $2 order by id limit 100";
+        const UPDATE: &str = "update bellwether_transactions set record = $3, ended = $4, size = 0
+            where id = $1 and version = $2 and ended + 0 < $4 returning id";
+        let parameters = vec![SqlValue::Text(self.converted_to.clone()), NEVER.into()];
+        let rows = self.store.execute(SELECT, parameters).await?;
+        let store = &self.store;
+        let updates = rows.iter().map(|row| async move {
+            let mut record = parse_row(row)?;
+            record.plan = Arc::new(record.plan.outline());
+            let text = serde_json::to_string(&record)?;
+            let parameters = vec![
+                row[0].text().into(),
+                row[2].integer().into(),
+                text.as_str().into(),
+                NEVER.into(),
+            ];
+            if !store
+                .execute_for(SqlPurpose::Erase, UPDATE, parameters)
+                .await?
+                .is_empty()
+            {
+                store.status.lock().added_size -= row[3].integer();
+            }
+            Ok::<_, StoreError>(())
+        });
+        join_all(updates).await;
+        self.converted_to = rows.last().map(|last| last[0].text().to_owned());
+        Ok(())
     }
 
     /// Lets other processes take over at once. No transaction may run here any more.

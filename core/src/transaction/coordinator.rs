@@ -224,6 +224,14 @@ impl Coordinator {
         }
     }
 
+    /// Extends the pause after the failure that was just reported, because the service asks for that.
+    pub fn postpone(&mut self, step: usize, pause: Duration, now: Moment) {
+        if self.progress.steps[step].failures > 0 {
+            let retry_at = &mut self.timings[step].retry_at;
+            *retry_at = now.plus(pause.min(MAX_PAUSE)).max(*retry_at);
+        }
+    }
+
     /// Applies the command of an operator.
     ///
     /// # Errors

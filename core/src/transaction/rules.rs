@@ -115,7 +115,7 @@ impl StepResult {
         }
     }
 
-    /// Meaning of a response, whose headers can say more than its status. `settled_by` has the statuses that the
+    /// Meaning of a response, whose headers and trailers can say more than its status. `settled_by` has the statuses that the
     /// configuration declares as final for this request.
     pub fn of_response<'a>(
         verb: Verb,
@@ -126,10 +126,15 @@ impl StepResult {
         use TransactionState::{Confirming, Doing, Done, Undoing, Undone, Unknown};
         let state = header("x-bellwether-transaction")
             .and_then(|value| TransactionState::from_name(value.split_once("; state=")?.1));
+        let is_grpc = header("grpc-status").is_some()
+            || header("content-type").is_some_and(|kind| kind.starts_with("application/grpc"));
         match (state, Self::of_status(verb, status)) {
             (Some(Doing | Confirming | Undoing), _) => Self::Running,
             (Some(Unknown), _) => Self::InDoubt,
             (Some(Done), result) => result,
+            // gRPC has the result in `grpc-status`, and does not say whether a call that failed has had an effect.
+            (_, Self::Done) if is_grpc && header("grpc-status") != Some("0") => Self::InDoubt,
+            (None, Self::Done) if settled_by.contains(&status) => Self::Done,
             (_, Self::Refused | Self::Conflict) if settled_by.contains(&status) => match verb {
                 Verb::Do => Self::Declined,
                 Verb::Confirm | Verb::Undo => Self::Done,

@@ -1,6 +1,6 @@
 //! Warnings about transactions that are valid, but can run by mistake, run twice, or store a secret.
 
-use bellwether_core::transaction::caller::{is_credential, is_token, user_header};
+use bellwether_core::transaction::caller::{is_credential, is_descriptive, is_token, user_rank};
 use bellwether_core::transaction::placeholder::{self, TextPart};
 
 use crate::Sp;
@@ -23,12 +23,13 @@ pub(super) fn check(
             Diagnostic::warning("W0530", "a route with a transaction has no `name`")
                 .at(
                     key,
-                    "its idempotency keys belong to its `match`, and are lost when that changes",
+                    "its transactions are recognised by its `match` or its steps, which can change",
                 )
                 .help("give the route a `name`; the keys that are stored by then are still found"),
         );
     }
     methods(route, key, out);
+    grpc(route, key, transaction, out);
     callers(policy, key, transaction, out);
     secrets(transaction, out);
 }
@@ -54,27 +55,46 @@ fn methods(route: &Route, key: Span, out: &mut Diagnostics) {
     }
 }
 
+fn grpc(route: &Route, key: Span, transaction: &Transaction, out: &mut Diagnostics) {
+    let requests = transaction
+        .steps
+        .iter()
+        .flat_map(|step| step.requests().into_iter().flatten());
+    let mut headers = requests.flat_map(|request| request.headers.iter().flat_map(|map| map.iter()));
+    let has_grpc_step = headers.any(|(name, value)| {
+        name.eq_ignore_ascii_case("content-type") && value.reveal().starts_with("application/grpc")
+    });
+    if route.matches.grpc.is_some() || has_grpc_step {
+        out.push(
+            Diagnostic::warning("W0533", "transactions do not support gRPC")
+                .at(
+                    key,
+                    "clients get no trailers, and every call that fails leaves its step in doubt",
+                )
+                .help("use plain HTTP for the route and its steps"),
+        );
+    }
+}
+
 fn callers(policy: &Policy, key: Span, transaction: &Transaction, out: &mut Diagnostics) {
     let entries = || policy.allow.0.iter();
     let names_user = |login: &Sp<crate::edge::ForwardAuth>| {
-        let names: Vec<String> = login
-            .copy
-            .iter()
-            .map(|name| name.0.to_ascii_lowercase())
-            .collect();
-        user_header(&names.iter().map(String::as_str)).is_some()
+        let mut names = login.copy.iter();
+        names.any(|name| user_rank(&name.0.to_ascii_lowercase()).is_some())
     };
     let has_user = entries().any(|entry| entry.users.is_some() || entry.jwt.is_some())
         || policy.allow.logins().any(names_user);
-    if has_user {
-        return;
-    }
+    // A verified user keeps the keys of the token with which that user has logged in.
     let token = transaction.caller.iter().find(|part| match &part.value {
-        RequestKey::Header(name) | RequestKey::Cookie(name) | RequestKey::Query(name) => is_token(name),
+        RequestKey::Header(name) if ["authorization", "cookie"].contains(&&*name.to_ascii_lowercase()) => {
+            !has_user
+        }
+        RequestKey::Cookie(name) => !has_user && is_token(&name.to_ascii_lowercase()),
+        RequestKey::Header(name) | RequestKey::Query(name) => is_token(&name.to_ascii_lowercase()),
         _ => false,
     });
     let mut passed = transaction.pass.iter().flat_map(|names| names.iter());
-    let passed = passed.find(|name| is_credential(&name.0.to_ascii_lowercase()));
+    let passed = passed.find(|name| !is_descriptive(&name.0.to_ascii_lowercase()));
     let checked = passed
         .map(|name| name.span)
         .or(policy.allow.logins().next().map(|_| key));
@@ -83,13 +103,13 @@ fn callers(policy: &Policy, key: Span, transaction: &Transaction, out: &mut Diag
             token.span,
             "a request that is repeated with a renewed token is executed again",
         ),
-        (None, Some(at)) if !transaction.caller.is_written() => Diagnostic::warning(
+        (None, Some(at)) if !has_user && !transaction.caller.is_written() => Diagnostic::warning(
             "W0530",
             "clients have credentials, but no `caller` tells them apart",
         )
         .at(
             at,
-            "they share their idempotency keys, and with other credentials a key gets only a summary",
+            "they share their idempotency keys, and with other credentials a key gets 409",
         ),
         _ => return,
     };

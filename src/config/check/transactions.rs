@@ -283,12 +283,12 @@ impl StepCheck<'_> {
             );
         }
         for status in request.settled_by.iter().flat_map(|statuses| statuses.iter()) {
-            if !(400..500).contains(&status.value) || matches!(status.value, 401 | 408 | 425 | 429) {
+            if !matches!(status.value, 202 | 400..500) || matches!(status.value, 401 | 408 | 425 | 429) {
                 self.error(
                     "E0312",
                     format!("status {} cannot settle a request", status.value),
                     status.span,
-                    "remove it: only a 4xx other than 401, 408, 425 and 429 can",
+                    "remove it: only 202, or a 4xx other than 401, 408, 425 and 429 can",
                 );
             }
         }
@@ -298,7 +298,10 @@ impl StepCheck<'_> {
             }
         }
         for (name, value) in request.headers.iter().flat_map(|map| map.iter()) {
-            headers::of_step(name, self.out);
+            // A `do` without `repeat` has no key of its own, and some services require one.
+            if !name.eq_ignore_ascii_case("idempotency-key") {
+                headers::of_step(name, self.out);
+            }
             if value.reveal().contains(char::is_control) {
                 self.error(
                     "E0314",

@@ -44,6 +44,7 @@ use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, AwaitingReturn, Cluster, Picked, Tried};
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::deadline;
+use bellwether_message::repeatable::forbids_repetition;
 use bellwether_route::{combined_hash, first_hash};
 use bellwether_snapshot::{ClusterId, RetryMethods, Route, Target};
 use bellwether_telemetry::{CloseReason, RetryResult};
@@ -456,7 +457,11 @@ impl<'a> Forwarding<'a> {
             early,
         };
         let may_hedge = !self.is_retry && !self.is_write();
-        let plan = self.route.hedge.as_deref().filter(|_| may_hedge);
+        let plan = self
+            .route
+            .hedge
+            .as_deref()
+            .filter(|_| may_hedge && !forbids_repetition(self.head.headers));
         if let Some(plan) = plan.filter(|plan| hedge::is_covered(plan, cx, &request, &target)) {
             let ask = Ask {
                 needs: AttemptNeeds::of_copy(self.hash),

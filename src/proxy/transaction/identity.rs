@@ -1,116 +1,261 @@
-//! The names under which the idempotency key of a request is stored, and who may read its response.
+//! The keys of a request in the store, and whether a stored transaction is that of its caller.
 //!
-//! Invariant: no credential is part of a key unless `caller` names it, so a renewed token finds the same transaction.
+//! The first key is a hash of the route's name, `caller` and the idempotency key, so other settings and other versions do
+//! not change it. Who has sent the request is stored beside it, in named parts.
+//!
+//! Invariant: if a request is neither certainly a repetition nor certainly another one, it is not executed and gets no result.
 
-use bellwether_core::transaction::caller::{is_credential, is_token, user_header};
-use http::header;
+use std::collections::BTreeMap;
+
+use bellwether_core::transaction::caller::{is_credential, is_descriptive, is_token, user_rank};
+use http::header::{AUTHORIZATION, COOKIE};
 
 use crate::cx::RequestCx;
-use bellwether_headers::Headers;
+use bellwether_headers::{Headers, ValueRef};
+use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_route::{HashKey, KeySource, key_parts};
-use bellwether_snapshot::Route;
 use bellwether_snapshot::transaction::TransactionRoute;
+use bellwether_snapshot::{Route, Snapshot};
+use bellwether_store::claims::second_key;
 use bellwether_store::keys::digest;
-use bellwether_store::record::TransactionRecord;
+use bellwether_store::record::{StoredCaller, TransactionRecord};
+use bellwether_store::{TransactionStore, place_of};
 
-/// The idempotency key of a request, and its caller.
-pub(super) struct RequestIdentity {
-    /// Key of a new transaction in the store.
-    pub(super) key: String,
-    /// Keys that the same request had before its route was named or moved, or before users were part of keys.
-    pub(super) former_keys: Vec<String>,
-    /// Hash of the verified user, or else of the credentials of a client that `caller` does not identify.
-    pub(super) requester: Option<String>,
-    /// True if only the verified user tells this caller from others.
-    needs_requester: bool,
+/// Relation of a request to a stored transaction with its idempotency key, from the one that decides first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CallerMatch {
+    /// The same caller on the same route.
+    Same,
+    /// Perhaps the same.
+    Uncertain,
+    /// Another verified user, or another route.
+    Other,
 }
 
-impl RequestIdentity {
-    /// Identifies a request. A key that was generated for it (`is_new`) cannot be in the store.
+/// The idempotency key of a request, and its caller.
+pub(super) struct RequestIdentity<'a> {
+    transaction: &'a TransactionRoute,
+    headers: &'a Headers,
+    /// The idempotency key, which is not stored and salts the hashes.
+    salt: Vec<u8>,
+    /// First key of a new transaction, followed by those under other names that the route may have had.
+    pub(super) keys: Vec<String>,
+    /// Name that outlasts the token in `caller`, if `allow` has verified its user.
+    pub(super) alias: Option<String>,
+    pub(super) caller: StoredCaller,
+    /// Names of the parts that name the user, the most stable first.
+    users: Vec<String>,
+    /// True if the configuration has a `caller`, and the request a value for it.
+    has_caller: bool,
+}
+
+impl<'a> RequestIdentity<'a> {
+    /// Identifies a request.
     pub(super) fn of(
         cx: &RequestCx,
         route: &Route,
-        transaction: &TransactionRoute,
+        transaction: &'a TransactionRoute,
+        store: &TransactionStore,
         source: &KeySource<'_>,
+        headers: &'a Headers,
         key: &[u8],
-        is_new: bool,
     ) -> Self {
-        let parts = |keys: &[HashKey]| {
-            let mut parts = Vec::new();
-            key_parts(keys, source, |part| parts.extend_from_slice(part));
-            parts
-        };
-        let caller = parts(&transaction.caller);
-        let has_caller = transaction.caller.iter().any(|part| {
+        let has_value = |part: &HashKey| {
             !matches!(part, HashKey::Host | HashKey::Path | HashKey::Route)
-                && parts(std::slice::from_ref(part)) != u64::MAX.to_le_bytes()
-        });
-        let user = verified_user(cx, route);
-        let without_user = |scope: &String| digest(&[scope.as_bytes(), &caller, key]);
-        let current = |scope: &String| {
-            let Some(user) = &user else {
-                return without_user(scope);
-            };
-            let mut lasting = transaction.caller.to_vec();
-            lasting.retain(|part| !matches!(part, HashKey::Header(name) if is_token(name.as_str())));
-            digest(&[scope.as_bytes(), &parts(&lasting), key, user.as_bytes()])
+                && values(std::slice::from_ref(part), source) != u64::MAX.to_le_bytes()
         };
-        let scopes = &transaction.scopes;
-        let mut former_keys = Vec::new();
-        if !is_new {
-            former_keys.extend(scopes.unnamed.iter().map(current));
-            former_keys.extend(user.as_ref().map(|_| without_user(&scopes.current)));
-            former_keys.extend(scopes.places.iter().map(without_user));
+        let mut this = Self {
+            transaction,
+            headers,
+            salt: key.to_vec(),
+            keys: Vec::new(),
+            alias: None,
+            caller: StoredCaller::default(),
+            users: Vec::new(),
+            has_caller: transaction.has_caller && transaction.caller.iter().any(has_value),
+        };
+        this.add_verified(cx, route);
+        this.add_credentials(cx, route);
+        let first_key = |route: &str| {
+            let caller = values(&transaction.caller, &KeySource { route, ..*source });
+            digest(&[route.as_bytes(), &caller, key])
+        };
+        let places = match headers.contains_key(IDEMPOTENCY_KEY) {
+            true => store.places_for(transaction.place, transaction.is_named),
+            false => Vec::new(),
+        };
+        let former = places.iter().map(|place| format!("route-{place}"));
+        this.keys.push(first_key(&route.name));
+        this.keys.extend(
+            former
+                .filter(|name| **name != *route.name)
+                .map(|name| first_key(&name)),
+        );
+        if let Some(user) = this.users.first()
+            && transaction.caller.iter().any(is_renewed)
+        {
+            let mut lasting = transaction.caller.to_vec();
+            lasting.retain(|part| !is_renewed(part));
+            let owner = transaction.plan.scope.as_deref().unwrap_or(&route.name);
+            let user = this.caller.verified[user].as_bytes();
+            this.alias = Some(digest(&[owner.as_bytes(), &values(&lasting, source), key, user]));
         }
-        Self {
-            key: current(&scopes.current),
-            former_keys,
-            needs_requester: user.is_some() && !has_caller,
-            requester: match has_caller {
-                true => user,
-                false => user.or_else(|| credentials(route, transaction, source.headers, key)),
-            },
+        this
+    }
+
+    /// Adds the user that `allow` has verified, and what else a login service says about the caller.
+    fn add_verified(&mut self, cx: &RequestCx, route: &Route) {
+        let Some(edge) = &cx.edge else { return };
+        let mut users = Vec::new();
+        if let Some(user) = edge.user.as_ref().filter(|user| !user.is_empty()) {
+            let rules = route.edge.as_ref().and_then(|rules| rules.allow.as_ref());
+            let jwt = rules.and_then(|rules| rules.get(edge.admitted_by)?.jwt.as_ref());
+            // No header has such a name.
+            let name = format!("user@{}", jwt.map_or("", |jwt| &jwt.issuer));
+            let hash = self.hash(vec![user.as_bytes()]);
+            self.caller.verified.insert(name.clone(), hash);
+            self.users.push(name);
+        }
+        for name in edge.identity.keys().filter(|name| !is_token(name.as_str())) {
+            let lines = edge.identity.get_all(name).iter();
+            let hash = self.hash(lines.map(http::HeaderValue::as_bytes).collect());
+            if !hash.is_empty() {
+                users.extend(user_rank(name.as_str()).map(|rank| (rank, name.to_string())));
+            }
+            if !is_descriptive(name.as_str()) {
+                self.caller.verified.insert(name.to_string(), hash);
+            }
+        }
+        users.sort_unstable();
+        let users = users.into_iter().map(|(_, name)| name);
+        self.users
+            .extend(users.filter(|name| self.caller.verified.contains_key(name)));
+    }
+
+    /// Adds the headers by which a service or `allow` may tell callers apart.
+    fn add_credentials(&mut self, cx: &RequestCx, route: &Route) {
+        let has_allow = route.edge.as_ref().is_some_and(|edge| edge.allow.is_some());
+        let present = if has_allow {
+            self.headers.to_map()
+        } else {
+            http::HeaderMap::new()
+        };
+        let checked = present.keys().filter(|name| is_credential(name.as_str()));
+        let passed = self.transaction.pass.iter();
+        let passed = passed.filter(|name| !is_descriptive(name.as_str()));
+        for name in checked.chain(passed).chain([&AUTHORIZATION]) {
+            // The login service has set it, or it has a password, which a fast hash would not protect.
+            let is_verified = cx
+                .edge
+                .as_ref()
+                .is_some_and(|edge| edge.identity.contains_key(name))
+                && !is_token(name.as_str())
+                || name == AUTHORIZATION && self.caller.verified.contains_key("user@");
+            if !is_verified {
+                let hash = self.header(name.as_str());
+                self.caller.credentials.insert(name.to_string(), hash);
+            }
         }
     }
 
-    /// True if the response in this record is for this caller.
-    pub(super) fn may_read(&self, record: &TransactionRecord) -> bool {
-        match record.requester {
-            Some(_) => record.requester == self.requester,
-            None => !self.needs_requester,
+    fn header(&self, name: &str) -> String {
+        self.hash(self.headers.get_all(name).map(ValueRef::as_bytes).collect())
+    }
+
+    /// Hash of the values of a part; empty if there is none.
+    fn hash(&self, values: Vec<&[u8]>) -> String {
+        let mut parts: Vec<_> = values.into_iter().filter(|value| !value.is_empty()).collect();
+        if parts.is_empty() {
+            return String::new();
         }
+        parts.push(&self.salt);
+        digest(&parts)
+    }
+
+    /// Keys that the request gets where the first one is taken, in the order of `keys`.
+    pub(super) fn second_keys(&self) -> Vec<String> {
+        let scope = self.transaction.plan.scope.as_deref().unwrap_or("");
+        let user = self.users.first();
+        let kind = [scope.as_bytes(), user.map_or(&[][..], String::as_bytes)];
+        let owner = user.map_or("", |name| &self.caller.verified[name]);
+        self.keys
+            .iter()
+            .map(|first| second_key(first, &kind, owner))
+            .collect()
+    }
+
+    /// Compares the request with a transaction that has one of its keys.
+    pub(super) fn compare(
+        &self,
+        known: &TransactionRecord,
+        fingerprint: &str,
+        snapshot: &Snapshot,
+    ) -> CallerMatch {
+        let (own, plan) = (&self.transaction.plan, &known.plan);
+        let is_same_request = known.fingerprint == fingerprint;
+        let by_route = match snapshot.route_of(plan) {
+            _ if place_of(&plan.route).is_none() => CallerMatch::Same,
+            Some(route) if route.plan.route != own.route => CallerMatch::Other,
+            Some(_) if is_same_request || plan.route == own.route => CallerMatch::Same,
+            Some(route) if plan.scope.as_ref() == Some(&route.scope) => CallerMatch::Same,
+            None if is_same_request && !plan.twins.contains(&self.transaction.scope) => {
+                CallerMatch::Uncertain
+            }
+            Some(_) | None => CallerMatch::Other,
+        };
+        by_route.max(self.compare_caller(known.caller.as_ref()))
+    }
+
+    fn compare_caller(&self, known: Option<&StoredCaller>) -> CallerMatch {
+        let own = &self.caller.verified;
+        let is_same = match known {
+            // Earlier versions stored nothing, and gave the response to whoever had the key.
+            None => self.has_caller || self.users.is_empty(),
+            Some(known) => {
+                let agrees = |(name, hash): (&String, &String)| own.get(name).is_none_or(|own| own == hash);
+                let is_known =
+                    |name: &&String| known.verified.get(*name).is_some_and(|hash| !hash.is_empty());
+                match self.users.iter().find(is_known) {
+                    Some(user) if own[user] != known.verified[user] => return CallerMatch::Other,
+                    // Equal names can be users of two tenants.
+                    Some(_) => known.verified.iter().all(agrees),
+                    None if self.has_caller && !has_user(&known.verified) => true,
+                    None => known.verified.iter().all(agrees) && self.has_credentials_of(known),
+                }
+            }
+        };
+        if is_same {
+            CallerMatch::Same
+        } else {
+            CallerMatch::Uncertain
+        }
+    }
+
+    /// True if the request has the stored credentials. Two requests without any are alike only if nobody was verified.
+    fn has_credentials_of(&self, known: &StoredCaller) -> bool {
+        let mut credentials = known.credentials.iter();
+        credentials.all(|(name, hash)| self.header(name) == *hash)
+            && (known.credentials.values().any(|hash| !hash.is_empty())
+                || !has_user(&known.verified) && self.users.is_empty())
     }
 }
 
-/// Hash of the user that `allow` has verified. Equal names from a file, an issuer and a login service are different users.
-fn verified_user(cx: &RequestCx, route: &Route) -> Option<String> {
-    let edge = cx.edge.as_ref()?;
-    let rule = route.edge.as_ref()?.allow.as_ref()?.get(edge.admitted_by)?;
-    let names: Vec<&str> = edge.identity.keys().map(http::HeaderName::as_str).collect();
-    let login = user_header(&names.into_iter())
-        .and_then(|name| edge.identity.get(name))
-        .map_or(&[][..], http::HeaderValue::as_bytes);
-    let name = edge.user.as_deref().unwrap_or("");
-    let issuer = rule.jwt.as_ref().map_or("", |jwt| &jwt.issuer);
-    (!name.is_empty() || !login.is_empty()).then(|| digest(&[issuer.as_bytes(), name.as_bytes(), login]))
+fn has_user(verified: &BTreeMap<String, String>) -> bool {
+    let mut parts = verified.iter();
+    parts.any(|(name, hash)| !hash.is_empty() && (name.contains('@') || user_rank(name).is_some()))
 }
 
-/// Hash of the credentials that a service or `allow` may check. The key, which is not stored, is its salt.
-fn credentials(
-    route: &Route,
-    transaction: &TransactionRoute,
-    headers: &Headers,
-    key: &[u8],
-) -> Option<String> {
-    let has_allow = route.edge.as_ref().is_some_and(|edge| edge.allow.is_some());
-    let headers = headers.to_map();
-    let checked = headers.iter().filter(|(name, _)| {
-        *name == header::AUTHORIZATION
-            || (has_allow || transaction.pass.contains(name)) && is_credential(name.as_str())
-    });
-    let mut lines: Vec<[&[u8]; 2]> = checked
-        .map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()])
-        .collect();
-    lines.sort_unstable();
-    (!lines.is_empty()).then(|| digest(&[&[key], lines.as_flattened()].concat()))
+/// True for a part of `caller` with which a user logs in.
+fn is_renewed(part: &HashKey) -> bool {
+    match part {
+        HashKey::Header(name) => name == AUTHORIZATION || name == COOKIE,
+        HashKey::Cookie(name) => is_token(&name.to_ascii_lowercase()),
+        _ => false,
+    }
+}
+
+fn values(parts: &[HashKey], source: &KeySource<'_>) -> Vec<u8> {
+    let mut values = Vec::new();
+    key_parts(parts, source, |part| values.extend_from_slice(part));
+    values
 }

@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::driver::TransactionDriver;
-use self::identity::RequestIdentity;
+use self::identity::{CallerMatch, RequestIdentity};
 use self::result::PROBLEM;
 use self::step::StepSender;
 pub(crate) use self::step::{InternalRequest, NoConnections, RequestPath};
@@ -38,9 +38,10 @@ use bellwether_headers::Headers;
 use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_snapshot::Route;
 use bellwether_snapshot::transaction::{ConfiguredStore, TransactionRoute};
+use bellwether_store::claims::KeyClaim;
 use bellwether_store::plan::BodyPlan;
 use bellwether_store::record::{StepInputs, TransactionRecord};
-use bellwether_store::{OwnedTransaction, StoreError, keys};
+use bellwether_store::{OwnedTransaction, keys};
 
 /// Header of a response to a request whose key was known.
 const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
@@ -78,8 +79,15 @@ pub(crate) fn serve<'a>(
                 .map_or(Reason::BodyTooLarge, |failure| failure.reason())
         })?;
         let source = entered.key_source(cx, route, headers);
-        let is_new = !headers.contains_key(IDEMPOTENCY_KEY);
-        let identity = RequestIdentity::of(cx, route, transaction, &source, key.as_bytes(), is_new);
+        let identity = RequestIdentity::of(
+            cx,
+            route,
+            transaction,
+            &store.store,
+            &source,
+            headers,
+            key.as_bytes(),
+        );
         let request = TransactionRequest {
             store: &store,
             transaction,
@@ -123,7 +131,7 @@ struct TransactionRequest<'a> {
     transaction: &'a Arc<TransactionRoute>,
     headers: &'a Headers,
     body: Bytes,
-    identity: RequestIdentity,
+    identity: RequestIdentity<'a>,
     fingerprint: String,
     /// Headers for the response.
     added: HeaderMap,
@@ -133,57 +141,78 @@ struct TransactionRequest<'a> {
 
 impl TransactionRequest<'_> {
     async fn run(mut self, cx: &mut RequestCx, path: RequestPath) -> Result<Response<Bytes>, Reason> {
+        let mut claim = self.first_claim().await;
         // The transaction that has the key can release it before it is read.
-        for _ in 0..3 {
-            let refusal = match self.prepare(cx, path) {
-                Ok(driver) => match self.begin(cx, driver).await {
+        for _ in 0..4 {
+            let attempt = claim.and_then(|claim| Ok((self.prepare(cx, path)?, claim)));
+            let refusal = match attempt {
+                Ok((driver, claim)) => match self.begin(cx, driver, claim).await {
                     Ok(Some(record)) => return result::respond(cx, &record, self.added),
                     Ok(None) => None,
                     Err(reason) if cx.refusal.outcome.is_some() => return Err(reason),
                     // A full store can still be read.
                     Err(reason) => Some(reason),
                 },
-                Err(Reason::TransactionsUnavailable) => break,
+                Err(Reason::TransactionsUnavailable) if !self.store.store.is_local() => break,
                 Err(reason) if !self.headers.contains_key(IDEMPOTENCY_KEY) => return Err(reason),
                 // A known key gets its result, even if a new transaction would be refused.
                 Err(reason) => Some(reason),
             };
-            let Ok(Ok(known)) = timeout(STORE_TIMEOUT, self.find()).await else {
+            let mut second = self.identity.second_keys();
+            let Ok(Ok(known)) = timeout(STORE_TIMEOUT, self.store.store.by_keys(&second)).await else {
                 break;
             };
-            match (known, refusal) {
-                (Some(known), _) if known.fingerprint != self.fingerprint => return Err(Reason::KeyReused),
-                (Some(known), _) => {
-                    let mut record = self.follow(known).await;
-                    if !self.identity.may_read(&record) {
-                        result::withhold(&mut record, &mut self.added);
-                    }
+            let first = self.identity.keys[0].clone();
+            let holder = known.iter().find(|(key, _)| *key == first);
+            let holder = holder.map(|(_, record)| record.id.clone());
+            let compared = known.into_iter().map(|(_, record)| {
+                let relation = self
+                    .identity
+                    .compare(&record, &self.fingerprint, &cx.view.snapshot);
+                (relation, record)
+            });
+            let closest =
+                compared.min_by_key(|(relation, record)| (*relation, record.fingerprint != self.fingerprint));
+            match (closest, refusal) {
+                (None | Some((CallerMatch::Other, _)), Some(reason)) => return Err(reason),
+                (None | Some((CallerMatch::Other, _)), None) => {}
+                (Some((_, known)), _) if known.fingerprint != self.fingerprint => {
+                    return Err(Reason::KeyReused);
+                }
+                (Some((CallerMatch::Uncertain, known)), _) => {
+                    return Ok(result::withheld(cx, &known, self.added));
+                }
+                (Some((CallerMatch::Same, known)), _) => {
+                    let record = self.follow(known).await;
                     self.added.insert(REPLAYED, HeaderValue::from_static("true"));
                     return result::respond(cx, &record, self.added);
                 }
-                (None, Some(reason)) => return Err(reason),
-                (None, None) => {}
             }
+            claim = Ok(KeyClaim::Beside {
+                first,
+                second: second.swap_remove(0),
+                holder,
+            });
         }
         Err(Reason::TransactionsUnavailable)
     }
 
-    /// Reads the transaction that has the key of this request. Former keys that belong to other routes are given up.
-    async fn find(&mut self) -> Result<Option<TransactionRecord>, StoreError> {
-        let (store, plan) = (&self.store.store, &self.transaction.plan);
-        let known = store.by_key(&self.identity.key).await?;
-        if known.is_some() || self.identity.former_keys.is_empty() {
-            return Ok(known);
+    /// Claim of a request whose key is probably new. A user whose token is in `caller` keeps the key of the first token.
+    async fn first_claim(&mut self) -> Result<KeyClaim, Reason> {
+        let keys = &mut self.identity.keys;
+        if let Some(alias) = &self.identity.alias {
+            let read = timeout(STORE_TIMEOUT, self.store.store.key_of_alias(alias, &keys[0])).await;
+            let Ok(Ok(first)) = read else {
+                return Err(Reason::TransactionsUnavailable);
+            };
+            if first != keys[0] {
+                keys.insert(0, first);
+            }
         }
-        let former = store.by_former_keys(&self.identity.former_keys).await?;
-        let known = former.into_iter().find(|known| {
-            known.plan.has_steps_of(plan) && known.fingerprint == self.fingerprint
-                || known.plan.route == plan.route
-        });
-        if known.is_none() {
-            self.identity.former_keys.clear();
-        }
-        Ok(known)
+        Ok(match self.headers.contains_key(IDEMPOTENCY_KEY) {
+            true => KeyClaim::Unused(keys.clone()),
+            false => KeyClaim::Random(keys[0].clone()),
+        })
     }
 
     /// Creates a transaction that is not stored yet.
@@ -211,7 +240,7 @@ impl TransactionRequest<'_> {
         let record = TransactionRecord {
             id: store.new_id().ok_or(Reason::TransactionsUnavailable)?,
             fingerprint: self.fingerprint.clone(),
-            requester: self.identity.requester.clone(),
+            caller: Some(self.identity.caller.clone()),
             began_ms: store.now_ms(),
             plan: Arc::clone(plan),
             progress: coordinator.progress().clone(),
@@ -223,6 +252,7 @@ impl TransactionRequest<'_> {
                     .then(|| (kept(["content-type", "content-encoding"]), self.body[..].into())),
                 values,
                 passes_headers: !passed.is_empty(),
+                given_keys: BTreeMap::new(),
             },
             replies: BTreeMap::new(),
             history: Vec::new(),
@@ -249,14 +279,14 @@ impl TransactionRequest<'_> {
         &self,
         cx: &mut RequestCx,
         mut driver: TransactionDriver,
+        claim: KeyClaim,
     ) -> Result<Option<TransactionRecord>, Reason> {
         let (report, stored) = oneshot::channel();
         let (client, result) = oneshot::channel();
         driver.client = Some(client);
         let first = driver.owned.record.clone();
-        let (key, former) = (self.identity.key.clone(), self.identity.former_keys.clone());
         tokio::task::spawn_local(async move {
-            let stored = driver.store.begin(&driver.owned, &key, &former).await;
+            let stored = driver.store.begin(&driver.owned, &claim).await;
             let is_new = matches!(stored, Ok(true));
             drop(report.send(stored));
             if is_new {

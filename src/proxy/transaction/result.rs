@@ -42,6 +42,18 @@ pub(super) fn respond(
         TransactionState::Undone | TransactionState::Unknown => {
             headers.insert(OUTCOME, HeaderValue::from_static(state.name()));
             match (reply, record.progress.cause) {
+                // A refusal or a redirect would say that nothing has happened.
+                (Some(StepReply::Response { status: ..500, .. }), _)
+                    if state == TransactionState::Unknown =>
+                {
+                    Ok(summary(record, StatusCode::BAD_GATEWAY))
+                }
+                (Some(reply), _) if state == TransactionState::Unknown => {
+                    replay(record, reply).map_err(|reason| match reason.status() {
+                        500.. => reason,
+                        _ => Reason::UpstreamReset,
+                    })
+                }
                 (Some(reply), _) => replay(record, reply),
                 (None, Some(AbortCause::Operator)) => Ok(summary(record, StatusCode::CONFLICT)),
                 // A crash or the deadline came before any response.
@@ -61,15 +73,20 @@ pub(super) fn respond(
     }
 }
 
-/// Leaves only the status of the stored response, for a request that may come from another caller.
-pub(super) fn withhold(record: &mut TransactionRecord, added: &mut HeaderMap) {
-    for reply in record.replies.values_mut() {
-        if let StepReply::Response { body, .. } = reply {
-            *body = None;
-        }
-    }
-    let why = "the key was first used with other credentials, so its response is withheld";
-    added.insert(PROBLEM, HeaderValue::from_static(why));
+/// Makes the response for a request that may or may not come from the caller of this transaction. The ID is for operators.
+pub(super) fn withheld(
+    cx: &RequestCx,
+    record: &TransactionRecord,
+    mut headers: HeaderMap,
+) -> Response<Bytes> {
+    const WHY: &str =
+        "the key was first used by a caller who may be another one; this request was not executed";
+    let body = json!({ "transaction": record.id, "problem": WHY });
+    let mut response = json_response(&body, StatusCode::CONFLICT);
+    headers.insert(PROBLEM, HeaderValue::from_static(WHY));
+    cx.request_id.write(&mut headers);
+    response.headers_mut().extend(headers);
+    response
 }
 
 fn replay(record: &TransactionRecord, reply: &StepReply) -> Result<Response<Bytes>, Reason> {
@@ -105,6 +122,10 @@ fn summary(record: &TransactionRecord, status: StatusCode) -> Response<Bytes> {
         .map(|(plan, step)| (plan.name.clone(), step.state.name().into()))
         .collect();
     let body = json!({ "transaction": record.id, "state": record.progress.state.name(), "steps": steps });
+    json_response(&body, status)
+}
+
+fn json_response(body: &serde_json::Value, status: StatusCode) -> Response<Bytes> {
     let mut response = Response::new(format!("{body}\n").into());
     *response.status_mut() = status;
     let headers = response.headers_mut();

@@ -5,24 +5,25 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bellwether_core::Reason;
 use bellwether_core::shed::Priority;
 use bellwether_core::transaction::{StepResult, Verb};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use http_body::Body as _;
 
 use super::compose::{self, MAX_BODY};
 use crate::body::Body;
 use crate::worker::{Crowd, Worker};
 use bellwether_message::deadline::DEADLINE;
-use bellwether_message::repeatable::IDEMPOTENCY_KEY;
+use bellwether_message::repeatable::{IDEMPOTENCY_KEY, REPEAT};
 use bellwether_message::request_id::REQUEST_ID;
 use bellwether_net::PeerInfo;
 use bellwether_snapshot::cell::World;
 use bellwether_snapshot::transaction::TransactionRoute;
-use bellwether_snapshot::{Action, Listener, Snapshot};
-use bellwether_store::plan::StepPlan;
+use bellwether_snapshot::{Listener, Snapshot};
+use bellwether_store::plan::{PlanPiece, RequestPlan, StepPlan, TransactionPlan};
 use bellwether_store::record::{StepReply, TransactionRecord};
 use bellwether_wire::{Early, Inbound, LocalFuture, Reply, RequestBody};
 
@@ -30,6 +31,9 @@ use bellwether_wire::{Early, Inbound, LocalFuture, Reply, RequestBody};
 pub(super) const TRANSACTION: HeaderName = HeaderName::from_static("x-bellwether-transaction");
 /// Header with the step and its verb.
 const STEP: HeaderName = HeaderName::from_static("x-bellwether-step");
+
+/// Header or trailer with the result of a gRPC call.
+const GRPC_STATUS: &str = "grpc-status";
 
 /// Entry into the request path. It is passed as a function because that path also leads here.
 pub(crate) type RequestPath = fn(InternalRequest) -> LocalFuture<Reply<Body>>;
@@ -64,6 +68,10 @@ pub(super) struct StepEnd {
     pub(super) is_truncated: bool,
     /// Status or reason, for operators.
     pub(super) note: String,
+    /// Pause for which the service asks.
+    pub(super) retry_after: Option<Duration>,
+    /// Key under which another transaction works on the request.
+    pub(super) given_key: Option<String>,
 }
 
 impl StepSender {
@@ -74,14 +82,19 @@ impl StepSender {
         step: usize,
         verb: Verb,
     ) -> impl Future<Output = StepEnd> + use<> {
-        let reply = self
-            .request(record, &record.plan.steps[step], verb)
-            .map(self.path);
+        let reply = self.request(record, step, verb).map(self.path);
         let plan = record.plan.steps[step].request(verb);
         let settled_by = plan.map(|plan| plan.settled_by.clone()).unwrap_or_default();
+        let shown = plan.and_then(|plan| shown_path(plan, &record.id, &self.worker.reader.current()));
         async move {
             match reply {
-                Ok(reply) => read(reply.await, verb, &settled_by).await,
+                Ok(reply) => {
+                    let mut reply = reply.await;
+                    if let Some(cx) = reply.body.context_mut() {
+                        cx.uri = shown.unwrap_or_default();
+                    }
+                    read(reply, verb, &settled_by).await
+                }
                 Err(why) => StepEnd {
                     note: format!("not sent: {why}"),
                     ..StepEnd::failure(StepResult::NotExecuted, Reason::NoUpstream)
@@ -93,9 +106,10 @@ impl StepSender {
     fn request(
         &self,
         record: &TransactionRecord,
-        step: &StepPlan,
+        index: usize,
         verb: Verb,
     ) -> Result<InternalRequest, String> {
+        let step = &record.plan.steps[index];
         let current = self.worker.reader.current();
         let (Some(store), Some(plan)) = (&current.transactions, step.request(verb)) else {
             return Err("the request does not exist".to_owned());
@@ -108,25 +122,10 @@ impl StepSender {
         }
         headers.extend(configured);
         if plan.has_secrets {
-            let secrets = self.secrets(&current, &record.plan.route, step, verb);
+            let secrets = self.secrets(&current, &record.plan, step, verb);
             headers.extend(secrets.ok_or("its `headers` are no longer in the configuration")?);
         }
-        for (name, value) in [
-            (TRANSACTION, record.id.clone()),
-            (REQUEST_ID, record.id.clone()),
-            // The timeout of a route would begin after the upload, and the service would not be told about it.
-            (DEADLINE, plan.timeout_ms.to_string()),
-            (STEP, format!("{}.{}", step.name, verb.name())),
-            (
-                IDEMPOTENCY_KEY,
-                format!("{}-{}-{}", record.id, step.name, verb.name()),
-            ),
-        ] {
-            headers.insert(
-                name,
-                HeaderValue::try_from(value).map_err(|error| error.to_string())?,
-            );
-        }
+        label(headers, record, index, verb, plan)?;
         // In an overload, transactions that are decided end first.
         let priority = if verb == Verb::Do {
             Priority::Normal
@@ -159,16 +158,22 @@ impl StepSender {
     }
 
     /// Headers that are not stored. The current configuration comes first, so that renewed credentials are used.
-    fn secrets(&self, current: &Snapshot, route: &str, step: &StepPlan, verb: Verb) -> Option<HeaderMap> {
-        let configured = current.routes.iter().find_map(|known| match &known.action {
-            Action::Transaction(transaction) if *known.name == *route => Some(transaction),
-            _ => None,
-        });
-        configured.into_iter().chain(&self.route).find_map(|route| {
-            let is_same = |known: &StepPlan| known.name == step.name && known.cluster == step.cluster;
-            let secrets = &route.secrets[route.plan.steps.iter().position(is_same)?][verb as usize];
-            (!secrets.is_empty()).then(|| secrets.clone())
-        })
+    fn secrets(
+        &self,
+        current: &Snapshot,
+        plan: &TransactionPlan,
+        step: &StepPlan,
+        verb: Verb,
+    ) -> Option<HeaderMap> {
+        current
+            .route_of(plan)
+            .into_iter()
+            .chain(&self.route)
+            .find_map(|route| {
+                let is_same = |known: &StepPlan| known.name == step.name && known.cluster == step.cluster;
+                let secrets = &route.secrets[route.plan.steps.iter().position(is_same)?][verb as usize];
+                (!secrets.is_empty()).then(|| secrets.clone())
+            })
     }
 }
 
@@ -179,8 +184,86 @@ impl StepEnd {
             reply: StepReply::Failure(reason.name().to_owned()),
             is_truncated: false,
             note: reason.name().to_owned(),
+            retry_after: None,
+            given_key: None,
         }
     }
+}
+
+/// Adds the headers that tell the service and the proxies on the way which request this is.
+fn label(
+    headers: &mut HeaderMap,
+    record: &TransactionRecord,
+    index: usize,
+    verb: Verb,
+    plan: &RequestPlan,
+) -> Result<(), String> {
+    let step = &record.plan.steps[index];
+    // Proxies take a key as the permission to repeat a request, so a `do` that must run once has none.
+    let key = match verb != Verb::Do || step.repeats {
+        true => Some(format!("{}-{}-{}", record.id, step.name, verb.name())),
+        false => record.inputs.given_keys.get(&index).cloned(),
+    };
+    if let Some(key) = key.and_then(|key| key.try_into().ok()) {
+        headers.entry(IDEMPOTENCY_KEY).or_insert(key);
+    }
+    headers.insert(REPEAT, HeaderValue::from_static("never"));
+    for (name, value) in [
+        (TRANSACTION, record.id.clone()),
+        (REQUEST_ID, record.id.clone()),
+        // The timeout of a route would begin after the upload, and the service would not be told about it.
+        (DEADLINE, plan.timeout_ms.to_string()),
+        (STEP, format!("{}.{}", step.name, verb.name())),
+    ] {
+        headers.insert(
+            name,
+            HeaderValue::try_from(value).map_err(|error| error.to_string())?,
+        );
+    }
+    Ok(())
+}
+
+/// Path of a request for the access log and for traces: without values of the client or of services, and without secrets.
+fn shown_path(plan: &RequestPlan, id: &str, snapshot: &Snapshot) -> Option<Uri> {
+    let pieces = plan.target.iter().map(|piece| match piece {
+        PlanPiece::Text(text) => snapshot.mask.text(text),
+        PlanPiece::Id => id.into(),
+        PlanPiece::Scalar(_) | PlanPiece::Value(_) => "*".into(),
+    });
+    pieces.collect::<String>().parse().ok()
+}
+
+/// Status in the last frame of a gRPC-Web response, which has its trailers there.
+fn grpc_web_status(mut content: &[u8]) -> Option<HeaderValue> {
+    loop {
+        let (&[flags, a, b, c, d], rest) = content.split_first_chunk()?;
+        let (frame, rest) = rest.split_at_checked(u32::from_be_bytes([a, b, c, d]) as usize)?;
+        if flags == 0x80 {
+            let mut lines = str::from_utf8(frame).ok()?.lines();
+            return lines.find_map(|line| line.strip_prefix("grpc-status:")?.trim().parse().ok());
+        }
+        content = rest;
+    }
+}
+
+/// Reads a body up to the limit. Also returns whether it broke off, and the gRPC status in its trailers.
+async fn read_body(body: &mut Body) -> (Vec<u8>, bool, Option<HeaderValue>) {
+    let mut content = Vec::new();
+    let mut is_truncated = false;
+    let mut grpc_status = None;
+    while content.len() <= MAX_BODY && !is_truncated {
+        match poll_fn(|task| Pin::new(&mut *body).poll_frame(task)).await {
+            Some(Ok(frame)) => {
+                content.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+                grpc_status = frame
+                    .trailers_ref()
+                    .and_then(|trailers| trailers.get(GRPC_STATUS).cloned());
+            }
+            Some(Err(_)) => is_truncated = true,
+            None => break,
+        }
+    }
+    (content, is_truncated, grpc_status)
 }
 
 async fn read(reply: Reply<Body>, verb: Verb, settled_by: &[u16]) -> StepEnd {
@@ -188,38 +271,46 @@ async fn read(reply: Reply<Body>, verb: Verb, settled_by: &[u16]) -> StepEnd {
     if let Some(cx) = body.context()
         && let Some(reason) = cx.record.reason
     {
-        let result = if cx.may_have_acted() {
-            StepResult::InDoubt
-        } else {
-            StepResult::NotExecuted
+        let result = match cx.may_have_acted() {
+            true => StepResult::InDoubt,
+            false => StepResult::NotExecuted,
         };
         return StepEnd::failure(result, reason);
     }
-    let mut content = Vec::new();
-    let mut is_truncated = false;
-    while content.len() <= MAX_BODY && !is_truncated {
-        match poll_fn(|task| Pin::new(&mut body).poll_frame(task)).await {
-            Some(Ok(frame)) => content.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
-            Some(Err(_)) => is_truncated = true,
-            None => break,
-        }
-    }
+    let (content, is_truncated, mut grpc_status) = read_body(&mut body).await;
     let status = head.status.as_u16();
     let headers = head.headers.to_map();
-    let result = StepResult::of_response(verb, status, settled_by, |name| headers.get(name)?.to_str().ok());
+    let is_grpc_web = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/grpc-web");
+    if headers.get("content-type").is_some_and(is_grpc_web) {
+        grpc_status = grpc_status.or_else(|| grpc_web_status(&content));
+    }
+    let header = |name: &str| {
+        let trailer = grpc_status.as_ref().filter(|_| name == GRPC_STATUS);
+        trailer.or_else(|| headers.get(name))?.to_str().ok()
+    };
+    let result = StepResult::of_response(verb, status, settled_by, header);
+    // Another transaction is asked as often as the pauses allow, so that its result comes soon.
+    let is_running = result == StepResult::Running;
+    let retry_after = header("retry-after").filter(|_| !is_running);
+    let retry_after = retry_after.and_then(|seconds| seconds.parse().ok().map(Duration::from_secs));
+    let given_key = header("idempotency-key")
+        .filter(|_| is_running)
+        .map(str::to_owned);
+    // Without a key, a repetition would begin a second transaction there.
+    let result = if is_running && given_key.is_none() {
+        StepResult::InDoubt
+    } else {
+        result
+    };
     if head.status.is_success() && result != StepResult::Done {
         // If this stays the last response, the client must not get its 2xx.
         return StepEnd {
             note: format!("{status}, but not done"),
+            retry_after,
+            given_key,
             ..StepEnd::failure(result, Reason::UpstreamTimeout)
         };
     }
-    let is_kept = |name: &str| {
-        !matches!(
-            name,
-            "set-cookie" | "date" | "content-length" | "trailer" | "idempotent-replayed"
-        ) && !name.starts_with("x-bellwether-")
-    };
     StepEnd {
         result,
         reply: StepReply::Response {
@@ -230,7 +321,17 @@ async fn read(reply: Reply<Body>, verb: Verb, settled_by: &[u16]) -> StepEnd {
         },
         is_truncated,
         note: status.to_string(),
+        retry_after,
+        given_key,
     }
+}
+
+/// True for a header of a response that is stored for the client.
+fn is_kept(name: &str) -> bool {
+    !matches!(
+        name,
+        "set-cookie" | "date" | "content-length" | "trailer" | "idempotent-replayed"
+    ) && !name.starts_with("x-bellwether-")
 }
 
 #[derive(Debug)]

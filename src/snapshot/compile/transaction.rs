@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
 use super::{CompileContext, cluster, policy, tls};
 use crate::step_route::StepRoutes;
-use crate::transaction::{ConfiguredStore, KeyScopes, TransactionRoute};
+use crate::transaction::{ConfiguredStore, TransactionRoute};
 use crate::{Listener, Snapshot};
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::json::{JsonPart, JsonTemplate};
@@ -20,10 +20,7 @@ use bellwether_config::{Document, effective};
 use bellwether_message::path;
 use bellwether_message::repeatable::is_idempotent;
 use bellwether_store::plan::{BodyPlan, PlanPiece, RequestPlan, StepPlan, TransactionPlan};
-use bellwether_store::{PostgresAccess, StoreLocation, StoreSettings, keys};
-
-/// Number of places by which a route without a name may have moved since an earlier version stored its keys.
-const MOVED_BY: usize = 4;
+use bellwether_store::{PostgresAccess, StoreLocation, StoreSettings, keys, place_of};
 
 /// The configured store, which is not opened here.
 pub(super) fn store(
@@ -88,6 +85,22 @@ pub(super) fn route(
     let answer = written.answer.as_ref();
     let pass = written.pass.iter().flat_map(|names| names.iter());
     let recorder = cx.registry.recorder();
+    let routes = &cx.document.config.routes;
+    let is_own = |other: &Route| std::ptr::eq(other, route);
+    let place = 1 + routes.iter().position(|other| is_own(other)).unwrap_or(0);
+    let is_by_place = place_of(name).is_some();
+    let is_twin = |other: &Arc<Transaction>| {
+        let mut pairs = other.steps.iter().zip(&steps);
+        other.steps.len() == steps.len()
+            && pairs.all(|(other, own): (_, &StepPlan)| {
+                other.name.value == own.name && other.cluster.value == own.cluster
+            })
+    };
+    let twins = routes
+        .iter()
+        .filter(|other| is_by_place && !is_own(other) && other.transaction.as_deref().is_some_and(is_twin))
+        .map(|other| scope(other))
+        .collect();
     TransactionRoute {
         step_metrics: steps
             .iter()
@@ -95,6 +108,8 @@ pub(super) fn route(
             .collect(),
         plan: Arc::new(TransactionPlan {
             route: name.to_owned(),
+            scope: is_by_place.then(|| scope(route)),
+            twins,
             answer: answer.and_then(|answer| steps.iter().position(|step| step.name == answer.value)),
             steps,
             together: written.together.value,
@@ -102,14 +117,17 @@ pub(super) fn route(
             repeat_for_ms: millis(written.repeat_for.value),
         }),
         secrets,
-        scopes: scopes(route, cx.document),
+        scope: scope(route),
+        place,
+        is_named: route.name.is_some(),
+        has_caller: written.caller.is_written(),
         wait: written.wait.value,
         caller: cluster::hash_keys(Some(&written.caller), cx).into(),
         pass: pass.filter_map(|name| name.0.parse().ok()).collect(),
     }
 }
 
-fn scopes(route: &Route, document: &Document) -> KeyScopes {
+fn scope(route: &Route) -> String {
     let mut words: Vec<String> = route
         .listeners
         .iter()
@@ -117,24 +135,7 @@ fn scopes(route: &Route, document: &Document) -> KeyScopes {
         .map(|name| name.value.clone())
         .collect();
     written_words(route.matches.value.show(), &mut words);
-    let unnamed = keys::digest(&words.iter().map(String::as_bytes).collect::<Vec<_>>());
-    let mut routes = document.config.routes.iter();
-    let place = 1 + routes
-        .position(|other| std::ptr::eq(&raw const other.value, route))
-        .unwrap_or(0);
-    let (current, unnamed, moved_by) = match &route.name {
-        Some(name) => (name.value.clone(), Some(unnamed), 0),
-        None => (unnamed, None, MOVED_BY),
-    };
-    let places = place.saturating_sub(moved_by).max(1)..=place + moved_by;
-    KeyScopes {
-        places: places
-            .map(|place| format!("route-{place}"))
-            .filter(|name| *name != current)
-            .collect(),
-        current,
-        unnamed,
-    }
+    keys::digest(&words.iter().map(String::as_bytes).collect::<Vec<_>>())[..16].to_owned()
 }
 
 /// Adds the keys and values that are in the file, so that a new key with a default changes nothing.

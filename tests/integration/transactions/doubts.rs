@@ -1,6 +1,9 @@
 //! Steps whose effect is unknown, with services that behave as real ones do.
 
 use super::shop::*;
+use crate::support::h2::H2Upstream;
+use crate::support::proxy::proxy;
+use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async};
 
 /// Loses the response to the charge, and lets its repetitions meet this status.
@@ -110,4 +113,87 @@ pub(super) async fn keeps_unknown(mut shop: Shop) {
 #[tokio::test]
 async fn an_unknown_transaction_is_never_deleted() {
     keeps_unknown(Shop::new()).await;
+}
+
+#[tokio::test]
+async fn a_sidecar_repeats_no_step() {
+    for (request, key) in [
+        ("POST /invoices", None),
+        (
+            "{ request: PUT /invoices, repeat: false, headers: { idempotency-key: k } }",
+            Some("k"),
+        ),
+    ] {
+        let (shop, service) = (Shop::new(), Upstream::answers(503, ""));
+        let sidecar = proxy(&format!(
+            "listeners: {{ web: '127.0.0.1:0' }}\nroutes: [{{ cluster: app }}]\nclusters: {{ app: {{ endpoints: ['{}'] }} }}\n",
+            service.address()
+        ))
+        .await;
+        let example = ONCE
+            .replace("POST /invoices", request)
+            .replace("127.0.0.1:9001", &sidecar.web().to_string());
+        let proxy = shop.proxy(&example).await;
+        assert_eq!(
+            outcome(&post(proxy.web(), "/invoices", "a").await),
+            (503, "unknown")
+        );
+        // Sidecars of earlier versions repeat whatever has a key.
+        assert_eq!(service.only().fields.get("idempotency-key"), key);
+    }
+}
+
+#[tokio::test]
+async fn a_grpc_call_is_done_only_with_status_0() {
+    for (status, expected) in [("0", (200, "")), ("9", (504, "unknown"))] {
+        let service = H2Upstream::each(move |_request, mut respond| async move {
+            let head = http::Response::builder().header("content-type", "application/grpc");
+            let mut body = respond.send_response(head.body(()).unwrap(), false).unwrap();
+            let mut trailers = http::HeaderMap::new();
+            trailers.insert("grpc-status", status.parse().unwrap());
+            body.send_trailers(trailers).unwrap();
+        });
+        let shop = Shop::new();
+        let cluster = format!("[{}], protocol: http2", service.address());
+        let example = ONCE
+            .replace(r#"["127.0.0.1:9001"]"#, &cluster)
+            .replace("POST /invoices", "{ request: POST /invoices, content: none }");
+        let proxy = shop.proxy(&example).await;
+        assert_eq!(outcome(&post(proxy.web(), "/invoices", "a").await), expected);
+    }
+}
+
+#[tokio::test]
+async fn an_unknown_result_does_not_look_like_a_refusal() {
+    for fault in [Fault::LoseResponseThen(402), Fault::Status(303)] {
+        let shop = Shop::new();
+        shop.fail("invoice.do", fault);
+        let example = with(ONCE, "deadline: 2s").replace("POST /invoices", "PUT /invoices");
+        let proxy = shop.proxy(&example).await;
+        assert_eq!(
+            outcome(&result(proxy.web(), "/invoices", "a").await),
+            (502, "unknown")
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_service_can_ask_for_a_pause_and_its_202_can_be_declared_final() {
+    for (status, expected) in [(202, (202, "")), (429, (429, "undone"))] {
+        let head = format!("HTTP/1.1 {status} Later\r\nretry-after: 30\r\ncontent-length: 0\r\n\r\n");
+        let (shop, service) = (Shop::new(), Upstream::sends(head));
+        let example = with(ONCE, "deadline: 2s")
+            .replace(
+                "POST /invoices",
+                "{ request: 'POST /cards/{request:/card}', settled_by: 202 }",
+            )
+            .replace("127.0.0.1:9001", &service.address().to_string());
+        let proxy = shop.proxy(&example).await;
+        assert_eq!(outcome(&post(proxy.web(), "/invoices", "a").await), expected);
+        assert_eq!(service.only().target, "/cards/tok_secret");
+        let line = proxy
+            .logged(|line| line["route"] == "create_invoice/invoice")
+            .await;
+        assert_eq!(line["path"], "/cards/*");
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::shop::*;
 use crate::support::client::{self, Answer};
+use crate::support::postgres::Postgres;
 use crate::support::proxy::{Proxy, Start};
 use crate::support::upstream::Upstream;
 
@@ -63,7 +64,7 @@ async fn other_credentials_get_neither_the_response_nor_a_second_execution() {
         invoice(&proxy, "Bearer bob").await,
         post(proxy.web(), "/invoices", "a").await,
     ] {
-        assert_eq!((other.status, other.fields.get("location")), (201, None));
+        assert_eq!((other.status, other.fields.get("location")), (409, None));
         assert!(other.fields.has("x-bellwether-problem") && !other.text().contains("invoice-"));
     }
     assert_eq!(invoice(&proxy, "Bearer ann").await.body, first.body);
@@ -131,4 +132,201 @@ async fn refused_credentials_release_the_key_unless_an_effect_has_stayed() {
     post(proxy.web(), "/orders", "a").await;
     shop.repair("stock.do");
     assert_eq!(post(proxy.web(), "/orders", "a").await.status, 401);
+}
+
+/// A login service for which `authorization` is `TENANT.USER.ANYTHING`.
+fn login_service() -> Upstream {
+    Upstream::each(|mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            let token = request.fields.get("authorization").unwrap_or("..").to_owned();
+            let parts: Vec<_> = token.split('.').collect();
+            let (tenant, user) = (parts[0], parts[1]);
+            let fields = format!("x-org-uid: {tenant}\r\nx-user: {user}\r\nx-email: {user}@{tenant}\r\n");
+            peer.answer(&request, 200, &fields, b"").await?;
+        }
+        Ok(())
+    })
+}
+
+fn with_login(login: &Upstream, copy: &str) -> String {
+    let allow = format!("allow: {{ forward_auth: {{ cluster: login, copy: [{copy}] }} }}");
+    ONCE.replace(NAME, &format!("{NAME}{allow}\n    "))
+        + &format!("  login: {{ endpoints: ['{}'] }}\n", login.address())
+}
+
+async fn keeps_the_keys_of_users(shop: Shop) {
+    let login = login_service();
+    let proxy = shop.proxy(&with_login(&login, "x-email")).await;
+    let (ann, bob) = (invoice(&proxy, "t.ann.1").await, invoice(&proxy, "t.bob.1").await);
+    assert_ne!(ann.body, bob.body);
+    for (example, token) in [
+        (with_login(&login, "x-email, x-user"), 2),
+        (with_login(&login, "x-user"), 1),
+        (ONCE.to_owned(), 1),
+    ] {
+        proxy.reload(&shop.config(&example)).await;
+        assert_eq!(invoice(&proxy, &format!("t.ann.{token}")).await.body, ann.body);
+        assert_eq!(invoice(&proxy, &format!("t.bob.{token}")).await.body, bob.body);
+    }
+    assert_eq!(invoice(&proxy, "t.bob.3").await.status, 409);
+    assert_eq!(shop.server.requests(), 2);
+
+    let by_token = with(&with_login(&login, "x-user"), "caller: header:authorization");
+    proxy.reload(&shop.config(&by_token)).await;
+    assert_eq!(
+        invoice(&proxy, "t.ann.1").await.body,
+        invoice(&proxy, "t.ann.2").await.body
+    );
+    assert_eq!(shop.server.requests(), 3);
+}
+
+#[tokio::test]
+async fn edits_of_allow_lose_no_key_of_a_user() {
+    keeps_the_keys_of_users(Shop::new()).await;
+    let postgres = Postgres::start(None).await;
+    keeps_the_keys_of_users(Shop::with_postgres(&postgres.url())).await;
+}
+
+#[tokio::test]
+async fn a_second_key_is_found_when_the_first_is_free_again() {
+    let (shop, login) = (Shop::new(), login_service());
+    let proxy = shop.proxy(&with_login(&login, "x-user")).await;
+    shop.fail("invoice.do", Fault::LoseResponse);
+    let ann = id_of(&invoice(&proxy, "t.ann").await);
+    let bob = invoice(&proxy, "t.bob").await;
+    assert_eq!(
+        order(&proxy, &ann, "undo", r#"{"reason": "not executed"}"#)
+            .await
+            .status,
+        200
+    );
+    settled(&proxy).await;
+    assert_eq!(invoice(&proxy, "t.bob").await.body, bob.body);
+    assert_eq!(invoice(&proxy, "t.ann").await.status, 201);
+    assert_eq!(shop.server.requests(), 3);
+}
+
+#[tokio::test]
+async fn equal_names_in_two_tenants_are_not_one_user() {
+    let (shop, login) = (Shop::new(), login_service());
+    let example = with_login(&login, "x-org-uid, x-user");
+    let proxy = shop.proxy(&example).await;
+    for (token, status) in [("a.admin", 201), ("a.bob", 201), ("b.admin", 409)] {
+        assert_eq!(invoice(&proxy, token).await.status, status);
+    }
+    proxy
+        .reload(&shop.config(&with(&example, "caller: header:x-org-uid")))
+        .await;
+    assert_ne!(
+        invoice(&proxy, "a.admin").await.body,
+        invoice(&proxy, "b.admin").await.body
+    );
+    assert_eq!(shop.server.requests(), 4);
+}
+
+#[tokio::test]
+async fn every_passed_header_counts_unless_it_only_describes_the_request() {
+    let shop = Shop::new();
+    let proxy = shop
+        .proxy(&with(ONCE, "pass: [x-access, x-correlation-id]"))
+        .await;
+    for (index, (access, status)) in [("ann", 201), ("bob", 409), ("ann", 201)].into_iter().enumerate() {
+        let fields = format!("idempotency-key: a\r\nx-access: {access}\r\nx-correlation-id: {index}\r\n");
+        assert_eq!(
+            client::ask(proxy.web(), "POST", "/invoices", &fields, b"")
+                .await
+                .status,
+            status
+        );
+    }
+    assert_eq!(shop.requests(), "invoice.do");
+}
+
+#[tokio::test]
+async fn keys_follow_a_route_that_is_moved_far_or_edited() {
+    let shop = Shop::new();
+    let unnamed = ONCE.replace(NAME, "");
+    let paid = post(shop.proxy(&unnamed).await.web(), "/invoices", "a").await;
+    for example in [unnamed, ONCE.replace("method: POST", "method: [POST, PUT]")] {
+        let above = (0..40).map(|n| format!("  - {{ match: {{ path: /{n} }}, cluster: billing }}\n"));
+        let example = example.replace(
+            "routes:\n",
+            &format!("routes:\n{}", above.collect::<Vec<_>>().concat()),
+        );
+        assert_eq!(
+            post(shop.proxy(&example).await.web(), "/invoices", "a")
+                .await
+                .body,
+            paid.body
+        );
+    }
+    assert_eq!(shop.requests(), "invoice.do");
+}
+
+#[tokio::test]
+async fn a_route_gets_neither_the_keys_nor_the_secrets_of_one_that_had_its_place() {
+    let shop = Shop::new();
+    let route = |name: &str| {
+        format!(
+            "  - match: {{ method: POST, headers: {{ authorization: {name} }} }}
+    transaction:
+      wait: 0s
+      steps: [{{ name: a, cluster: billing, confirm: {{ request: POST /a, headers: {{ x-key: {name} }} }} }}]\n"
+        )
+    };
+    let routes =
+        |names: [&str; 2]| ONCE.replace("routes:\n", &format!("routes:\n{}", names.map(route).concat()));
+    shop.fail("a.confirm", Fault::Status(503));
+    let proxy = shop.proxy(&routes(["ann", "bob"])).await;
+    let ann = id_of(&invoice(&proxy, "ann").await);
+    shop.received("a.confirm").await;
+    drop(proxy);
+    shop.repair("a.confirm");
+    let proxy = shop.proxy(&routes(["bob", "ann"])).await;
+    settled(&proxy).await;
+    assert!(
+        shop.server
+            .received()
+            .iter()
+            .all(|request| request.fields.get("x-key") == Some("ann"))
+    );
+    let bob = id_of(&invoice(&proxy, "bob").await);
+    assert_ne!(bob, ann);
+    for (name, id) in [("ann", ann), ("bob", bob)] {
+        assert_eq!(id_of(&invoice(&proxy, name).await), id);
+    }
+}
+
+#[tokio::test]
+async fn rows_have_the_keys_and_the_times_by_which_earlier_versions_find_them() {
+    let login = login_service();
+    let unnamed = with_login(&login, "x-user").replace(NAME, "");
+    let shop = Shop::new();
+    let proxy = shop.proxy(&unnamed).await;
+    post(proxy.web(), "/invoices", "long ago").await;
+    drop(proxy);
+    let file = rusqlite::Connection::open(&shop.file).unwrap();
+    let before: i64 = file
+        .query_row(
+            "update bellwether_transactions set ended = ended - 1000000000 returning ended + 1000000000",
+            [],
+            |row| row.get(0),
+        )
+        .unwrap();
+    let proxy = shop.proxy(&unnamed).await;
+    assert_eq!(invoice(&proxy, "t.ann").await.status, 201);
+    // The hash of `route-1`, no certificate, and `a`.
+    let select =
+        "select ended from bellwether_transactions where key = 'ba5ef1d54fe373233b42e56fc227361ede9bbee9'";
+    assert!(file.query_row(select, [], |row| row.get::<_, i64>(0)).unwrap() >= before);
+}
+
+#[tokio::test]
+async fn a_failure_does_not_release_the_key_of_an_effect_that_has_stayed() {
+    let shop = Shop::new();
+    let stays = with(ORDER, "deadline: 1s").replace("DELETE /orders/{transaction}", "none");
+    let proxy = shop.proxy(&stays).await;
+    shop.fail("stock.do", Fault::Status(429));
+    let first = result(proxy.web(), "/orders", "a").await;
+    assert_eq!(id_of(&result(proxy.web(), "/orders", "a").await), id_of(&first));
 }

@@ -244,7 +244,7 @@ async fn an_unknown_transaction_is_never_deleted() {
 }
 
 #[tokio::test]
-async fn results_and_transactions_age_by_the_clock_of_the_database() {
+async fn a_proxy_whose_clock_is_ahead_of_the_database_deletes_no_result() {
     let postgres = Postgres::start(None).await;
     // The proxy is a year ahead of this database.
     postgres.sql(
@@ -255,9 +255,13 @@ async fn results_and_transactions_age_by_the_clock_of_the_database() {
     let shop = Shop::with_postgres(&postgres.url());
     let proxy = shop.proxy(ONCE).await;
     let first = post(proxy.web(), "/invoices", "a").await;
-    let in_database_time = "select greatest(ended, (record::json->>'began_ms')::bigint)
+    let in_database_time = "select (record::json->>'began_ms')::bigint
         < extract(epoch from clock_timestamp()) * 1000 + 60000 from bellwether_transactions";
     assert_eq!(postgres.sql(in_database_time), "t");
+    // If it is the database that is wrong, the result must outlast the correction.
+    let by_later_clock =
+        "select ended > extract(epoch from now()) * 1000 - 60000 from bellwether_transactions";
+    assert_eq!(postgres.sql(by_later_clock), "t");
     let second = shop.proxy(ONCE).await;
     assert_eq!(post(second.web(), "/invoices", "a").await.body, first.body);
 }
@@ -268,7 +272,7 @@ async fn the_urls_of_managed_services_connect() {
     let postgres = Postgres::start(Some(&authority.issue("db", &["db.test"]))).await;
     for query in [
         "sslmode=require&channel_binding=require",
-        "sslmode=verify-full&keepalives=1&keepalives_idle=30&pgbouncer=true",
+        "sslmode=verify-full&keepalives=1&keepalives_idle=30&pgbouncer=true&schema=public&gssencmode=disable",
     ] {
         let mut shop = Shop::new();
         shop.store = format!(

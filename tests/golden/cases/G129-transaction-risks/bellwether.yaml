@@ -19,3 +19,8 @@ routes:
       repeat_for: 10s
       steps:
         - { name: order, cluster: app, do: { request: POST /orders, settled_by: [402, 401, 500] } }
+  - name: calls
+    match: { grpc: { service: shop.Orders } }
+    transaction:
+      steps:
+        - { name: call, cluster: app, do: { request: POST /shop.Pay/Charge, settled_by: 202 } }
