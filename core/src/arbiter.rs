@@ -162,6 +162,12 @@ impl Arbiter {
         Moment::from_nanos(self.entered.load(Ordering::Relaxed))
     }
 
+    /// Ends the slow start.
+    pub fn set_warm(&self) {
+        // Ordering: Relaxed; a lone value.
+        self.entered.store(0, Ordering::Relaxed);
+    }
+
     /// Sets the share of its weight that the endpoint asked for. A negative or non-finite value is a bug of the caller
     /// and counts as 1.0.
     pub fn set_share(&self, share: f32) {

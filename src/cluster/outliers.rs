@@ -518,6 +518,9 @@ impl Cluster {
             stats.clear(event_cx.now);
         }
         self.show_ejection(index, "returned", why, event_cx);
+        if endpoint.state.ejection.was_for_silence() {
+            endpoint.state.arbiter.set_warm();
+        }
         self.log(index, "back in service", why, event_cx.now);
         self.report_event(index, "ejected", "available", "returned", why, event_cx);
     }
