@@ -67,10 +67,9 @@ static BACKLOGS: AtomicU64 = AtomicU64::new(0);
 struct Backlog(u64);
 
 impl Backlog {
-    /// Adds bytes; false if all backlogs are too large then.
-    fn add(&mut self, bytes: u64) -> bool {
+    fn add(&mut self, bytes: u64) {
         self.0 += bytes;
-        BACKLOGS.fetch_add(bytes, Ordering::Relaxed) + bytes <= ALL_BACKLOGS
+        BACKLOGS.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
@@ -110,8 +109,8 @@ impl ReplaySource {
     }
 
     /// True if another piece can be read ahead, with at most `most` bytes before it.
-    fn wants_more(&self, most: u64) -> bool {
-        !self.finished && !self.outgrown && self.received <= most && !self.body.awaits_continue()
+    fn has_more(&self, most: u64) -> bool {
+        !self.finished && !self.outgrown && self.received <= most
     }
 
     /// Turns the collected small pieces into a large one.
@@ -210,23 +209,28 @@ impl Replay {
     }
 
     /// Reads and keeps what a client can have sent while its request waited, because the end of its connection arrives only
-    /// behind that. Some services execute a request whose content breaks off. Does not return while a client sends slowly.
+    /// behind that. Some services execute a request whose content breaks off. Does not return while a client sends slowly,
+    /// and reads less if too many requests do this at once.
     ///
     /// # Errors
-    /// The content has failed, or too many requests do this at once.
-    pub async fn catch_up(&self) -> Result<(), Reason> {
+    /// The reason why the content failed.
+    pub async fn catch_up(&self) -> Result<(), ContentFailure> {
         let Some(source) = &self.source else { return Ok(()) };
-        while source.borrow().wants_more(IN_SOCKETS) {
+        // A client that waits to be asked may have lost patience, and have sent its content unasked.
+        self.withhold_continue(true);
+        while source.borrow().has_more(IN_SOCKETS) && BACKLOGS.load(Ordering::Relaxed) < ALL_BACKLOGS {
             let before = self.received();
-            let after = self
-                .read_ahead(IN_SOCKETS)
-                .await
-                .map_err(ContentFailure::reason)?;
-            if !source.borrow_mut().backlog.add(after - before) {
-                return Err(Reason::Overflow);
+            let read = std::future::poll_fn(|task| match self.poll_piece(task) {
+                Poll::Pending if before == 0 && self.awaits_continue() => Poll::Ready(false),
+                polled => polled.map(|()| true),
+            });
+            if !read.await || self.failure().is_some() {
+                break;
             }
+            let more = self.received() - before;
+            source.borrow_mut().backlog.add(more);
         }
-        Ok(())
+        self.failure().map_or(Ok(()), Err)
     }
 
     /// Controls whether the present attempt leaves such a client waiting. Content that it sends unasked is still accepted.
@@ -295,26 +299,31 @@ impl Replay {
     /// # Errors
     /// The reason why the content failed.
     pub async fn read_ahead(&self, most: u64) -> Result<u64, ContentFailure> {
-        let Some(source) = self
+        let has_more = self
             .source
             .as_ref()
-            .filter(|source| source.borrow().wants_more(most))
-        else {
+            .is_some_and(|source| source.borrow().has_more(most));
+        if !has_more || self.awaits_continue() {
             return std::future::pending().await;
+        }
+        std::future::poll_fn(|task| self.poll_piece(task)).await;
+        self.failure().map_or_else(|| Ok(self.received()), Err)
+    }
+
+    /// Reads one piece and keeps it, whatever the limit.
+    fn poll_piece(&self, task: &mut Context<'_>) -> Poll<()> {
+        let Some(source) = &self.source else {
+            return Poll::Ready(());
         };
         let mut reader = ReplayUpload {
             source: self.source.clone(),
             next: usize::MAX,
             trailers_sent: false,
         };
-        std::future::poll_fn(|task| {
-            let keep = std::mem::replace(&mut source.borrow_mut().keep, usize::MAX);
-            let polled = Pin::new(&mut reader).poll_frame(task);
-            source.borrow_mut().keep = keep;
-            polled.map(drop)
-        })
-        .await;
-        self.failure().map_or_else(|| Ok(self.received()), Err)
+        let keep = std::mem::replace(&mut source.borrow_mut().keep, usize::MAX);
+        let polled = Pin::new(&mut reader).poll_frame(task);
+        source.borrow_mut().keep = keep;
+        polled.map(drop)
     }
 
     /// Reason why the client's content failed, if it did.
@@ -515,9 +524,10 @@ mod tests {
         for replay in &all {
             assert_eq!(replay.catch_up().await, Ok(()));
         }
-        assert_eq!(waiting().catch_up().await, Err(Reason::Overflow));
+        let last = waiting();
+        assert_eq!((last.catch_up().await, last.received()), (Ok(()), 0));
         drop(all);
-        assert_eq!(waiting().catch_up().await, Ok(()));
+        assert_eq!((last.catch_up().await, last.received()), (Ok(()), 4 << 20));
     }
 
     #[tokio::test]
