@@ -362,8 +362,10 @@ impl Body {
     pub(super) fn upstream(mut streaming: Box<Streaming>, mut cx: Box<RequestCx>) -> Self {
         if let Some(route) = cx.view.snapshot.routes.get(cx.route_index()) {
             let has_length = streaming.size_hint().exact().is_some() && !cx.is_grpc;
-            if has_length && cx.permit.is_some() {
-                cx.permit = None;
+            match &mut cx.permit {
+                Some(_) if has_length => cx.permit = None,
+                Some(permit) => permit.spare_short_response(cx.worker.tools.wheel.recent()),
+                None => {}
             }
             let idle = if has_length {
                 route.idle_timeout

@@ -103,6 +103,8 @@ pub(super) struct RequestPermit {
     /// Index of the entry of `allow` that has admitted the request.
     pub(super) admitted_by: Option<usize>,
     pub(super) schedule: ReviewSchedule,
+    /// Time before which a withdrawal does not end the request.
+    pub(super) spared_until: Moment,
 }
 
 /// Places that a request holds under limits.

@@ -598,18 +598,25 @@ async fn wait(cx: &RequestCx, pause: Duration) -> Result<(), TimeLimit> {
 }
 
 /// Ends a request with content whose client has given up. That may have sent a newer write meanwhile, which this one would undo.
-async fn look_for_client(cx: &RequestCx) -> Result<(), Reason> {
+/// Also ends one whose permission has been withdrawn meanwhile.
+async fn look_for_client(cx: &mut RequestCx) -> Result<(), Reason> {
     // Over HTTP/2 a departure overtakes the content.
     if cx.version != http::Version::HTTP_2 && !cx.replay.is_abandoned() {
         let wheel = &cx.worker.tools.wheel;
         tokio::select! {
             biased;
-            read = cx.replay.catch_up() => read?,
+            read = cx.replay.catch_up() => read.map_err(bellwether_message::replay::ContentFailure::reason)?,
             () = wheel.sleep_until(wheel.now().plus(CATCH_UP)) => {}
         }
     }
     if cx.replay.is_abandoned() {
         return Err(Reason::ClientClosed);
+    }
+    if let Some(mut permit) = cx.permit.take() {
+        if std::future::poll_fn(|task| std::task::Poll::Ready(permit.is_withdrawn(cx, task))).await {
+            return Err(Reason::Denied);
+        }
+        cx.permit = Some(permit);
     }
     Ok(())
 }

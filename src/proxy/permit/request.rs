@@ -39,6 +39,7 @@ impl RequestPermit {
             headers,
             admitted_by,
             schedule: ReviewSchedule::default(),
+            spared_until: bellwether_core::Moment::ZERO,
         })
     }
 
@@ -50,7 +51,12 @@ impl RequestPermit {
             let age = cx.worker.tools.wheel.now().since(cx.started);
             let now = cx.worker.since_epoch(cx.started.plus(age));
             if !self.holds(cx, if age < GRACE { now.saturating_sub(age) } else { now }) {
-                return true;
+                let left = self.spared_until.since(cx.started.plus(age));
+                if left.is_zero() {
+                    return true;
+                }
+                self.schedule.again_after(left, &cx.worker);
+                continue;
             }
             let expiry = self
                 .token()
@@ -62,6 +68,11 @@ impl RequestPermit {
             }
         }
         false
+    }
+
+    /// Lets a response that has just begun end by itself, as that of a unary call does: the call has been executed.
+    pub(crate) fn spare_short_response(&mut self, now: bellwether_core::Moment) {
+        self.spared_until = now.plus(Duration::from_millis(250));
     }
 
     fn token(&self) -> Option<BearerToken<'_>> {
