@@ -14,7 +14,7 @@ use super::elections::ElectionTask;
 use bellwether_cluster::group::registry::lease::{LeaseStore, LeaseTiming};
 use bellwether_cluster::group::registry::{Registry, RegistryMessage};
 
-/// What outlives the task of an election.
+/// History that outlives the task of an election.
 pub(super) type LastElected = Arc<Mutex<ElectionHistory>>;
 
 #[derive(Default)]

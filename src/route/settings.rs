@@ -220,11 +220,10 @@ impl MatchSettings {
     /// True if a parameter of the conditions also has a value that does not meet them. Services read the first or the last one.
     pub fn has_other_value(&self, view: &RequestView<'_>) -> bool {
         self.query.iter().any(|(name, wanted)| {
-            let is_name = |sent: &[u8]| as_php(sent).eq(as_php(name.as_bytes()));
-            !matches!(wanted, ValueMatch::Present(_))
-                && query_values_where(view.query.unwrap_or_default(), is_name, |value| {
-                    !wanted.matches(value)
-                })
+            let is_name = |sent: &[u8]| is_alike_parameter(sent, name, wanted);
+            query_values_where(view.query.unwrap_or_default(), is_name, |value| {
+                !wanted.matches(value)
+            })
         })
     }
 
@@ -296,7 +295,10 @@ fn header_matches(view: &RequestView<'_>, name: &HeaderName, wanted: &ValueMatch
         let mut members = value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
         match wanted {
             _ if name == header::UPGRADE => members.any(|offer| wanted.matches(&offer.to_ascii_lowercase())),
-            ValueMatch::Exact(_) => members.any(|member| wanted.matches(member)),
+            // The members of `Accept` and its relatives are alternatives, of which the service chooses one.
+            ValueMatch::Exact(_) if !name.as_str().starts_with("accept") => {
+                members.any(|member| wanted.matches(member))
+            }
             _ => false,
         }
     };
@@ -313,22 +315,29 @@ fn header_matches(view: &RequestView<'_>, name: &HeaderName, wanted: &ValueMatch
     }
 }
 
-/// Name of a query parameter as PHP reads it: without leading spaces, up to a NUL or an index, and with `_` for some signs.
-fn as_php(name: &[u8]) -> impl Iterator<Item = u8> {
+/// Name of a query parameter as PHP reads it: without leading spaces, up to a NUL, and with `_` for some signs; and its indexes.
+fn as_php(name: &[u8]) -> (impl Iterator<Item = u8>, &[u8]) {
     let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
     let index = name
         .iter()
         .position(|byte| *byte == b'[')
         .filter(|open| name[*open..].contains(&b']'));
-    let name = name[..index.unwrap_or(name.len())].trim_ascii_start();
-    name.iter()
-        .map(|byte| if b". [".contains(byte) { b'_' } else { *byte })
+    let (name, indexes) = name.split_at(index.unwrap_or(name.len()));
+    let signs = |byte: &u8| if b". [".contains(byte) { b'_' } else { *byte };
+    (name.trim_ascii_start().iter().map(signs), indexes)
+}
+
+/// True if PHP takes a parameter for the one of a condition, or for a list in it. Any further index makes it present.
+fn is_alike_parameter(sent: &[u8], name: &str, wanted: &ValueMatch) -> bool {
+    let ((sent, sent_indexes), (name, indexes)) = (as_php(sent), as_php(name.as_bytes()));
+    let is_part = |rest: &[u8]| matches!(rest, b"" | b"[]") || matches!(wanted, ValueMatch::Present(_));
+    sent.eq(name) && sent_indexes.strip_prefix(indexes).is_some_and(is_part)
 }
 
 fn query_matches(view: &RequestView<'_>, name: &str, wanted: &ValueMatch, is_guard: bool) -> bool {
     let is_lenient = is_guard && *wanted != ValueMatch::Present(false);
     let is_name =
-        |sent: &[u8]| sent == name.as_bytes() || (is_lenient && as_php(sent).eq(as_php(name.as_bytes())));
+        |sent: &[u8]| sent == name.as_bytes() || (is_lenient && is_alike_parameter(sent, name, wanted));
     let mut found = false;
     let query = view.query.unwrap_or_default();
     let stopped = query_values_where(query, is_name, |value| {

@@ -50,13 +50,28 @@ impl Listener {
         view: &RequestView<'_>,
         sent: &str,
     ) -> Result<ResolvedPath, PathError> {
-        let find = |path: &str| self.table.find(&RequestView { path, ..*view });
-        let matched = find(view.path);
+        let read = |path: &str, method: &Method| {
+            let view = RequestView {
+                path,
+                method,
+                ..*view
+            };
+            match self
+                .table
+                .find(&view)
+                .map(|first| self.by_other_conditions(snapshot, &view, first))
+            {
+                Some(Err(closing)) => (Some(closing), true),
+                found => (found.and_then(Result::ok), false),
+            }
+        };
+        let find = |path: &str| read(path, view.method);
+        let (matched, mut is_denied) = find(view.path);
         let mut others = readings::of(view.path);
         let mut index = matched;
-        if self.reaches_service(snapshot, matched) {
+        if !is_denied && self.reaches_service(snapshot, matched) {
             for reading in &others {
-                let other = find(reading);
+                let (other, denies) = find(reading);
                 let is_earlier = other.is_some() && other < matched;
                 let route = self.route_at(snapshot, matched);
                 let names_path = |other: &Route| !is_open(other) && !other.path.matches("/");
@@ -65,19 +80,17 @@ impl Listener {
                     || !route.is_some_and(|route| spells_out(&route.path, view.path, reading, is_named))
                 {
                     index = self.stricter(snapshot, index, other)?;
+                    is_denied |= denies;
                 }
             }
             if has_lower_case(view.method)
                 && let Ok(method) = Method::from_bytes(view.method.as_str().to_ascii_uppercase().as_bytes())
             {
                 for path in others.iter().map(String::as_str).chain([view.path]) {
-                    let other = self.table.find(&RequestView {
-                        path,
-                        method: &method,
-                        ..*view
-                    });
+                    let (other, denies) = read(path, &method);
+                    is_denied |= denies;
                     let restricts = |route: &Route| has_limits(route) || has_allow(route) || refuses(route);
-                    if other != find(path) && self.route_at(snapshot, other).is_some_and(restricts) {
+                    if other != find(path).0 && self.route_at(snapshot, other).is_some_and(restricts) {
                         index = self
                             .stricter(snapshot, index, other)
                             .or(Err(PathError::MethodCase))?;
@@ -92,8 +105,9 @@ impl Listener {
             PathDifference::Slashes(_) if self.merge_slashes => false,
             PathDifference::Slashes(doubled) => {
                 let more = readings::of(&doubled);
-                let takes_route =
-                    |path: &String| others.contains(path) || [matched, index].contains(&find(path));
+                let takes_route = |path: &String| {
+                    others.contains(path) || [(matched, false), (index, false)].contains(&find(path))
+                };
                 let is_same = takes_route(&doubled) && more.iter().all(takes_route);
                 if is_same {
                     others = more;
@@ -104,16 +118,16 @@ impl Listener {
         if others.len() > readings::MAX_FOR_LOGIN && self.route_at(snapshot, index).is_some_and(has_login) {
             return Err(PathError::TooManyReadings);
         }
-        let settled = index.map(|index| self.by_other_conditions(snapshot, view, index));
         Ok(ResolvedPath {
-            index: settled.map(|(Ok(index) | Err(index))| index),
+            index,
             is_as_sent,
-            is_denied: matches!(settled, Some(Err(_))),
+            is_denied,
         })
     }
 
     /// Route for a request that has met the route at `first`, perhaps not in every reading of its headers and query. The request
-    /// takes the first route that it meets as spelled, if each closing route that it could take has that one's `allow`.
+    /// takes the first route that it meets as spelled, if each closing route that it could take has that one's `allow`, or admits
+    /// the client's address.
     ///
     /// # Errors
     /// A closing route with another `allow`.
@@ -142,11 +156,12 @@ impl Listener {
             if passed.is_some_and(|passed| !has_same_allow(passed, route)) {
                 return Err(first);
             }
-            if taken.is_some_and(|(_, taken)| has_allow(route) && !has_same_allow(taken, route)) {
+            let closes = has_allow(route) && !admits_address(route, view);
+            if taken.is_some_and(|(_, taken)| closes && !has_same_allow(taken, route)) {
                 return Err(index);
             }
             if taken.is_none() && conditions.is_other_spelling(view) {
-                passed = Some(route);
+                passed = passed.or(Some(route).filter(|_| closes));
                 continue;
             }
             passed = None;
@@ -275,6 +290,17 @@ fn refuses(route: &Route) -> bool {
 
 fn has_allow(route: &Route) -> bool {
     route.edge.as_ref().is_some_and(|edge| edge.allow.is_some())
+}
+
+/// True if a route's `allow` asks this client for nothing but its address.
+fn admits_address(route: &Route, view: &RequestView<'_>) -> bool {
+    let rules = route.edge.as_ref().and_then(|edge| edge.allow.as_deref());
+    rules.unwrap_or_default().iter().any(|rule| {
+        rule.users.is_none()
+            && rule.jwt.is_none()
+            && rule.login.is_none()
+            && rule.networks.admit(view.client_ip)
+    })
 }
 
 fn has_same_allow(a: &Route, b: &Route) -> bool {

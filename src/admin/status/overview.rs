@@ -220,7 +220,7 @@ impl OverviewBuilder<'_> {
 
     fn route(&self, route: &Route) -> Value {
         json!({
-            "match": route.path.to_string(),
+            "match": self.snapshot.mask.quotation(&route.path.to_string()),
             "clusters": self.clusters_of(route),
             "traffic": self.traffic(&route.metrics.recent.sum()),
             "failures": route.metrics.recent.failures(),

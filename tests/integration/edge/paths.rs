@@ -115,6 +115,7 @@ async fn neither_another_spelling_nor_an_empty_condition_opens_a_route_with_allo
     let config = format!(
         "listeners:\n  web: 127.0.0.1:0\nroutes:
   - {{ match: {{ path: /report, query: {{ view_mode: public }} }}, allow: 127.0.0.1/32, cluster: app }}
+  - {{ match: {{ path: /report }}, allow: 10.0.0.0/8, cluster: app }}
   - {{ match: {{ path_prefix: /admin, host: [] }}, allow: 127.0.0.1/32, cluster: app }}
   - {{ match: {{ headers: {{ upgrade: websocket }} }}, allow: 10.0.0.0/8, cluster: app }}
   - cluster: app\nclusters:\n  app: {{ endpoints: [{}] }}\n",
@@ -145,7 +146,10 @@ async fn every_reading_of_method_header_and_query_meets_its_restrictions() {
   - {{ match: {{ path: /upload, method: POST }}, max_body_size: 1B, cluster: app }}
   - {{ match: {{ path: /apart, method: POST }}, max_body_size: 1B, cluster: other }}
   - {{ match: {{ headers: {{ x-role: admin }} }}, allow: 10.0.0.0/8, cluster: app }}
+  - {{ match: {{ headers: {{ x-canary: '1' }} }}, allow: 127.0.0.1/32, cluster: other }}
+  - {{ match: {{ query: {{ 'filter[deleted]': 'true' }} }}, direct_response: {{ status: 403 }} }}
   - {{ match: {{ query: {{ action: login }} }}, cluster: app }}
+  - {{ match: {{ path_prefix: /admin }}, allow: 10.0.0.0/8, cluster: app }}
   - {{ match: {{ path: /closed }}, allow: 10.0.0.0/8, cluster: app }}
   - {{ match: {{ path: /gone }}, direct_response: {{ status: 410 }} }}
   - cluster: app\nclusters:\n  app: {{ endpoints: [{}] }}\n  other: {{ endpoints: [{}] }}\n",
@@ -164,6 +168,11 @@ async fn every_reading_of_method_header_and_query_meets_its_restrictions() {
         ("PUT", "/closed?+action[]=delete&action=login", "", 403),
         ("PUT", "/gone?action=login&action=delete", "", 410),
         ("PUT", "/open?action=login&action=delete", "", 200),
+        ("PUT", "/", "x_canary: 1\r\n", 200),
+        ("PUT", "/admin%2Fusers", "x_canary: 1\r\n", 403),
+        ("PUT", "/admin%2Fusers?action=login&action=x", "", 403),
+        ("PUT", "/?filter[active]=true&filter=true", "", 200),
+        ("PUT", "/?+filter[deleted]=true", "", 403),
     ] {
         let answer = crate::support::client::ask(proxy.web(), method, target, fields, b"12").await;
         assert_eq!(answer.status, status, "{method} {target} {fields}");
@@ -228,9 +237,17 @@ async fn a_blank_secret_opens_no_route_and_a_filled_one_is_not_shown() {
 async fn a_secret_in_a_closed_path_is_shown_in_no_spelling() {
     let config = "listeners:\n  web: 127.0.0.1:0\nroutes:
   - { match: { path: '/hook/${T}' }, allow: 127.0.0.1/32, direct_response: { status: 200 } }\n";
-    for secret in ["ZqAb%2FZqcd%3D", "Zq50%offZqcd", "Zq%41b%3aZqcd"] {
+    for secret in ["Zq%2Fa", "ZqAb%2FZqcd%3D", "Zq50%offZqcd", "Zq%41b%3aZqcd"] {
         let start = crate::support::proxy::Start::new(config).variable("T", secret);
-        let shown = start.start().await.admin_get("/api/v1/routes").await;
+        let proxy = start.start().await;
+        assert!(
+            !proxy
+                .admin_get("/api/v1/overview")
+                .await
+                .text()
+                .contains("/hook/Zq")
+        );
+        let shown = proxy.admin_get("/api/v1/routes").await;
         assert!(
             shown.text().contains("/hook/") && !shown.text().contains("Zq"),
             "{shown:?}"
