@@ -72,9 +72,6 @@ pub struct StepInputs {
     pub values: BTreeMap<String, String>,
     /// True if every `do` has headers of the client that are not stored.
     pub passes_headers: bool,
-    /// Idempotency keys that other transactions have generated for a `do` that had none, by step.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub given_keys: BTreeMap<usize, String>,
 }
 
 /// Names and values of headers.

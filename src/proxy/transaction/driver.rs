@@ -139,9 +139,6 @@ impl TransactionDriver {
             .metrics()
             .step_ended(&record.plan.route, name, verb, end.result);
         record.note(self.store.now_ms(), format!("{name}.{}", verb.name()), end.note);
-        if let Some(key) = end.given_key.filter(|_| verb == Verb::Do) {
-            record.inputs.given_keys.insert(step, key);
-        }
         self.coordinator.report(step, end.result, now);
         if let Some(pause) = end.retry_after {
             self.coordinator.postpone(step, pause, now);

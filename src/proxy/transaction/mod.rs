@@ -252,7 +252,6 @@ impl TransactionRequest<'_> {
                     .then(|| (kept(["content-type", "content-encoding"]), self.body[..].into())),
                 values,
                 passes_headers: !passed.is_empty(),
-                given_keys: BTreeMap::new(),
             },
             replies: BTreeMap::new(),
             history: Vec::new(),

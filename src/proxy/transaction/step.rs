@@ -70,8 +70,6 @@ pub(super) struct StepEnd {
     pub(super) note: String,
     /// Pause for which the service asks.
     pub(super) retry_after: Option<Duration>,
-    /// Key under which another transaction works on the request.
-    pub(super) given_key: Option<String>,
 }
 
 impl StepSender {
@@ -185,7 +183,6 @@ impl StepEnd {
             is_truncated: false,
             note: reason.name().to_owned(),
             retry_after: None,
-            given_key: None,
         }
     }
 }
@@ -199,14 +196,10 @@ fn label(
     plan: &RequestPlan,
 ) -> Result<(), String> {
     let step = &record.plan.steps[index];
-    // Proxies take a key as the permission to repeat a request, so a `do` that must run once has none.
-    let key = match verb != Verb::Do || step.repeats {
-        true => Some(format!("{}-{}-{}", record.id, step.name, verb.name())),
-        false => record.inputs.given_keys.get(&index).cloned(),
-    };
-    if let Some(key) = key.and_then(|key| key.try_into().ok()) {
+    if let Ok(key) = format!("{}-{}-{}", record.id, step.name, verb.name()).try_into() {
         headers.entry(IDEMPOTENCY_KEY).or_insert(key);
     }
+    // Proxies would take the key as the permission to repeat the request.
     headers.insert(REPEAT, HeaderValue::from_static("never"));
     for (name, value) in [
         (TRANSACTION, record.id.clone()),
@@ -293,21 +286,11 @@ async fn read(reply: Reply<Body>, verb: Verb, settled_by: &[u16]) -> StepEnd {
     let is_running = result == StepResult::Running;
     let retry_after = header("retry-after").filter(|_| !is_running);
     let retry_after = retry_after.and_then(|seconds| seconds.parse().ok().map(Duration::from_secs));
-    let given_key = header("idempotency-key")
-        .filter(|_| is_running)
-        .map(str::to_owned);
-    // Without a key, a repetition would begin a second transaction there.
-    let result = if is_running && given_key.is_none() {
-        StepResult::InDoubt
-    } else {
-        result
-    };
     if head.status.is_success() && result != StepResult::Done {
         // If this stays the last response, the client must not get its 2xx.
         return StepEnd {
             note: format!("{status}, but not done"),
             retry_after,
-            given_key,
             ..StepEnd::failure(result, Reason::UpstreamTimeout)
         };
     }
@@ -322,7 +305,6 @@ async fn read(reply: Reply<Body>, verb: Verb, settled_by: &[u16]) -> StepEnd {
         is_truncated,
         note: status.to_string(),
         retry_after,
-        given_key,
     }
 }
 

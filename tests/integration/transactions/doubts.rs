@@ -118,10 +118,10 @@ async fn an_unknown_transaction_is_never_deleted() {
 #[tokio::test]
 async fn a_sidecar_repeats_no_step() {
     for (request, key) in [
-        ("POST /invoices", None),
+        ("POST /invoices", "-invoice-do"),
         (
             "{ request: PUT /invoices, repeat: false, headers: { idempotency-key: k } }",
-            Some("k"),
+            "k",
         ),
     ] {
         let (shop, service) = (Shop::new(), Upstream::answers(503, ""));
@@ -138,8 +138,12 @@ async fn a_sidecar_repeats_no_step() {
             outcome(&post(proxy.web(), "/invoices", "a").await),
             (503, "unknown")
         );
-        // Sidecars of earlier versions repeat whatever has a key.
-        assert_eq!(service.only().fields.get("idempotency-key"), key);
+        let sent = service.only();
+        assert!(
+            sent.fields
+                .get("idempotency-key")
+                .is_some_and(|sent| sent.ends_with(key))
+        );
     }
 }
 
