@@ -24,8 +24,9 @@ use bellwether_cluster::health::reason;
 use bellwether_snapshot::StateStore;
 use bellwether_snapshot::memory::{RestoredCounts, SavedState, address_of};
 
-/// Version of the format. Other versions are not read, because a start without state is better than a wrong interpretation.
-const VERSION: u32 = 1;
+/// Version of the format. Later versions are not read, because a start without state is better than a wrong interpretation.
+/// Version 2 adds the marks of copies. A state without any is written as version 1, which earlier executables read.
+const VERSION: u32 = 2;
 /// Maximum size in bytes. Five thousand endpoints need about two million.
 const MOST: usize = 32 << 20;
 
@@ -42,7 +43,7 @@ pub(super) struct HandoverState {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unusable {
     /// The state was written by another version of the program.
-    #[error("it is of version {0}, this binary reads version {VERSION}")]
+    #[error("it is of version {0}, this binary reads version 1 to {VERSION}")]
     Version(u32),
     /// The state is not valid.
     #[error("it cannot be read: {0}")]
@@ -76,9 +77,10 @@ impl Supervisor {
 
     /// Serialized state for the next process. If that fails, it is empty, and the log has the reason.
     pub(super) fn handover_state(&self) -> Vec<u8> {
+        let memory = self.registry.save(self.clock.now());
         let handover_state = HandoverState {
-            version: VERSION,
-            memory: self.registry.save(self.clock.now()),
+            version: if memory.has_copies() { VERSION } else { 1 },
+            memory,
             overrides: override_timers::save(&self.admin),
         };
         handover_state.write().unwrap_or_else(|error| {
@@ -123,7 +125,7 @@ impl HandoverState {
             return Err(Unusable::Large(bytes.len()));
         }
         let Versioned { version } = serde_json::from_slice(bytes)?;
-        if version != VERSION {
+        if !(1..=VERSION).contains(&version) {
             return Err(Unusable::Version(version));
         }
         Ok(serde_json::from_slice(bytes)?)
@@ -319,6 +321,17 @@ mod tests {
         assert_eq!(registry.members("app").map(|members| members.len()), Some(2));
     }
 
+    /// Copies to two endpoints, of which the second has refused a write.
+    #[test]
+    fn a_state_of_version_2_keeps_the_marks_of_copies() {
+        let stored = include_bytes!("../../tests/stored/state-2.json");
+        let read = HandoverState::read(stored).expect("it is read");
+        assert!(read.memory.has_copies());
+        let json = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).expect("JSON");
+        let written = json(&read.write().expect("it is small"));
+        assert_eq!(written["memory"]["copies"], json(stored)["memory"]["copies"]);
+    }
+
     /// Written by the released 0.1.0: a route whose breaker is open for 115 s more, and one that has failed seven times in a row.
     #[test]
     fn what_the_release_before_has_kept_is_read() {
@@ -352,7 +365,7 @@ mod tests {
         let refused = |bytes: &[u8]| HandoverState::read(bytes).expect_err("refused").to_string();
         assert_eq!(
             refused(br#"{"version":7,"engine":"steam"}"#),
-            "it is of version 7, this binary reads version 1"
+            "it is of version 7, this binary reads version 1 to 2"
         );
         assert!(refused(b"hello").starts_with("it cannot be read"));
         assert!(refused(br#"{"version":1}"#).contains("missing field"));

@@ -45,6 +45,14 @@ pub struct SavedState {
     copies: BTreeMap<Arc<str>, BTreeMap<Arc<str>, u8>>,
 }
 
+impl SavedState {
+    /// True if it has the endpoints of copies, which version 1 of the format lacks.
+    #[must_use]
+    pub fn has_copies(&self) -> bool {
+        !self.copies.is_empty()
+    }
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RouteRecord {
