@@ -167,6 +167,29 @@ impl<'a> BearerToken<'a> {
         })
     }
 
+    /// The claims as JSON, without those that are known to change when the token is renewed.
+    pub fn lasting_claims(&self) -> String {
+        const RENEWED: [&str; 12] = [
+            "exp",
+            "iat",
+            "nbf",
+            "jti",
+            "auth_time",
+            "nonce",
+            "at_hash",
+            "sid",
+            "session_state",
+            "uti",
+            "aio",
+            "rh",
+        ];
+        let claims = self.claims.as_object().into_iter().flatten();
+        let lasting: std::collections::BTreeMap<_, _> = claims
+            .filter(|(name, _)| !RENEWED.contains(&name.as_str()))
+            .collect();
+        serde_json::to_string(&lasting).unwrap_or_default()
+    }
+
     /// Checks that the token was made to grant access, and not for another purpose such as a logout (RFC 8725 §3.11, §3.12).
     /// Without `types` it may have a general type or none.
     ///
@@ -240,4 +263,20 @@ fn is_same_type(one: &str, other: &str) -> bool {
         }
     }
     !one.is_empty() && short(one).eq_ignore_ascii_case(short(other))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_keeps_the_lasting_claims_and_another_organisation_does_not() {
+        let of = |claims: &str| {
+            let token = format!("e30.{}.", BASE64_URL_SAFE_NO_PAD.encode(claims));
+            BearerToken::parse(&token).expect("a token").lasting_claims()
+        };
+        let first = of(r#"{"sub":"job","org":"a","exp":1,"jti":"x"}"#);
+        assert_eq!(first, of(r#"{"org":"a","sub":"job","exp":2,"jti":"y"}"#));
+        assert_ne!(first, of(r#"{"sub":"job","org":"b","exp":1,"jti":"x"}"#));
+    }
 }

@@ -71,6 +71,18 @@ impl TransactionStore {
                 &keys[0],
                 keys[1..].iter().map(String::as_str).collect(),
             ),
+            // The lock keeps the holder from releasing the first key, which this caller could then take at another proxy.
+            KeyClaim::Beside {
+                first,
+                second,
+                holder: Some(holder),
+            } if !self.is_local() => (
+                insert_row!(
+                    "exists (select 1 from bellwether_transactions where key = $6 and id = $7 for share)"
+                ),
+                second,
+                vec![first, holder],
+            ),
             KeyClaim::Beside {
                 first,
                 second,
@@ -107,8 +119,8 @@ impl TransactionStore {
             .collect()
     }
 
-    /// Returns the first key that was given with this alias, which is `key` for a new one. An alias is a row that expires
-    /// like a result, and that is nobody's transaction.
+    /// Returns the first key that was given with this alias, which is `key` for a new one. An alias is a row that is
+    /// nobody's transaction.
     pub async fn key_of_alias(&self, alias: &str, key: &str) -> Result<String, StoreError> {
         const UPSERT: &str =
             "insert into bellwether_transactions (id, route, state, stuck, owner, version, ended, size, record)

@@ -182,14 +182,17 @@ impl StoreUpkeep {
         Ok(recovered)
     }
 
-    /// Deletes results that are too old, and the oldest ones above the size limit. An unknown transaction is no result.
+    /// Deletes results that are too old, and the oldest ones above the size limit. An unknown transaction is no result, and
+    /// an alias stays as long as its transaction.
     pub async fn forget(&mut self, settings: &StoreSettings) -> Result<(), StoreError> {
         // The last condition spares a transaction that an operator has just opened again; `+ 0` keeps it from using an index.
         const DELETE: &str = "delete from bellwether_transactions where id in (
             select id from (
                 select id, ended, sum(size) over (order by ended, id) - size as older from (
-                    select id, ended, size from bellwether_transactions
-                    where ended < $1 and state <> 'unknown' order by ended limit $4
+                    select id, ended, size from bellwether_transactions as kept
+                    where ended < $1 and state <> 'unknown' and (state <> 'alias' or not exists (
+                        select 1 from bellwether_transactions where key between kept.record and kept.record || '1'
+                    )) order by ended limit $4
                 ) as oldest
             ) as summed where ended < $2 or older < $3
         ) and ended + 0 > 0 returning size, ended";

@@ -12,6 +12,8 @@ use http::header::{AUTHORIZATION, COOKIE};
 
 use crate::cx::RequestCx;
 use bellwether_headers::{Headers, ValueRef};
+use bellwether_message::jwt::BearerToken;
+use bellwether_message::list;
 use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_route::{HashKey, KeySource, key_parts};
 use bellwether_snapshot::transaction::TransactionRoute;
@@ -115,6 +117,14 @@ impl<'a> RequestIdentity<'a> {
             let hash = self.hash(vec![user.as_bytes()]);
             self.caller.verified.insert(name.clone(), hash);
             self.users.push(name);
+            // `caller` keeps tokens apart, and one subject can have them for several organisations.
+            if jwt.is_some()
+                && self.transaction.caller.iter().any(is_renewed)
+                && let Some(token) = list::credentials(self.headers, "bearer").and_then(BearerToken::parse)
+            {
+                let hash = self.hash(vec![token.lasting_claims().as_bytes()]);
+                self.caller.verified.insert("(claims)".to_owned(), hash);
+            }
         }
         for name in edge.identity.keys().filter(|name| !is_token(name.as_str())) {
             let lines = edge.identity.get_all(name).iter();
@@ -218,8 +228,8 @@ impl<'a> RequestIdentity<'a> {
                 match self.users.iter().find(is_known) {
                     Some(user) if own[user] != known.verified[user] => return CallerMatch::Other,
                     // Equal names can be users of two tenants.
-                    Some(_) => known.verified.iter().all(agrees),
-                    None if self.has_caller && !has_user(&known.verified) => true,
+                    Some(_) => known.verified.iter().all(agrees) && self.passes_alike(known),
+                    None if self.has_caller && !has_user(&known.verified) => self.passes_alike(known),
                     None => known.verified.iter().all(agrees) && self.has_credentials_of(known),
                 }
             }
@@ -229,6 +239,21 @@ impl<'a> RequestIdentity<'a> {
         } else {
             CallerMatch::Uncertain
         }
+    }
+
+    /// True if the headers in `pass` that name a user or are credentials have the stored values. A token may have been renewed, and a signature
+    /// be another, but neither may be missing.
+    fn passes_alike(&self, known: &StoredCaller) -> bool {
+        self.transaction.pass.iter().all(|name| {
+            let (name, own) = (name.as_str(), self.header(name.as_str()));
+            known
+                .credentials
+                .get(name)
+                .is_none_or(|hash| match is_token(name) || name.contains("sign") {
+                    true => hash.is_empty() || !own.is_empty(),
+                    false => user_rank(name).is_none() && !is_credential(name) || *hash == own,
+                })
+        })
     }
 
     /// True if the request has the stored credentials. Two requests without any are alike only if nobody was verified.

@@ -330,3 +330,44 @@ async fn a_failure_does_not_release_the_key_of_an_effect_that_has_stayed() {
     let first = result(proxy.web(), "/orders", "a").await;
     assert_eq!(id_of(&result(proxy.web(), "/orders", "a").await), id_of(&first));
 }
+
+#[tokio::test]
+async fn a_renewed_token_finds_an_unknown_transaction_after_results_have_expired() {
+    let postgres = Postgres::start(None).await;
+    for mut shop in [Shop::new(), Shop::with_postgres(&postgres.url())] {
+        shop.store += ", remember: 1s";
+        shop.fail("invoice.do", Fault::LoseResponse);
+        let login = login_service();
+        let example = with(&with_login(&login, "x-user"), "caller: header:authorization");
+        let proxy = shop.proxy(&example).await;
+        let unknown = id_of(&invoice(&proxy, "t.ann.1").await);
+        let done = id_of(&invoice(&proxy, "t.bob.1").await);
+        crate::support::eventually_async("the later result is deleted", || async {
+            view(&proxy, &done).await["status"] == 404
+        })
+        .await;
+        assert_eq!(id_of(&invoice(&proxy, "t.ann.2").await), unknown);
+        assert_eq!(shop.server.requests(), 2);
+    }
+}
+
+#[tokio::test]
+async fn one_caller_gets_no_response_that_other_passed_credentials_have_caused() {
+    let shop = Shop::new();
+    let example = with(
+        &with(ONCE, "caller: header:x-tenant"),
+        "pass: [authorization, x-user]",
+    );
+    let proxy = shop.proxy(&example).await;
+    for (fields, status) in [
+        ("authorization: 1\r\nx-user: ann\r\n", 201),
+        ("authorization: 2\r\nx-user: ann\r\n", 201),
+        ("x-user: ann\r\n", 409),
+        ("authorization: 1\r\nx-user: bob\r\n", 409),
+    ] {
+        let fields = format!("idempotency-key: a\r\nx-tenant: t\r\n{fields}");
+        let answer = client::ask(proxy.web(), "POST", "/invoices", &fields, b"").await;
+        assert_eq!(answer.status, status, "{fields}");
+    }
+    assert_eq!(shop.server.requests(), 1);
+}
