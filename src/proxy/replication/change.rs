@@ -139,7 +139,7 @@ async fn copy_key(root: Rc<KeyRequests>, path: String) -> Result<(), String> {
     let work = async {
         match root.settings.keeps_conflicts {
             true => siblings::copy(&quorum).await,
-            false => registers::read(&quorum, false).await.map(drop),
+            false => registers::copy(&quorum).await,
         }
     };
     // A query can contain a password.

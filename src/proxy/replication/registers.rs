@@ -150,6 +150,19 @@ pub(super) async fn read(quorum: &Quorum, reads_one: bool) -> Result<Response<By
     ))
 }
 
+/// Brings a key to the new stores, unless it is a document of `versions: all`, whose versions count in each store separately.
+pub(super) async fn copy(quorum: &Quorum) -> Result<(), StoreFailure> {
+    let seen = quorum.majority(get).await?;
+    if seen
+        .iter()
+        .any(|(_, value)| super::siblings_format::decode(&value.body).is_some())
+    {
+        let why = "it belongs to a cluster with `versions: all` under the same prefix";
+        return Err(StoreFailure::Failed(Reason::UpstreamProtocol, why.to_owned()));
+    }
+    read(quorum, false).await.map(drop)
+}
+
 async fn write(quorum: &Quorum, mut value: StoredValue) -> Result<Response<Bytes>, StoreFailure> {
     let latest = quorum
         .majority(get)

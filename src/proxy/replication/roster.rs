@@ -40,8 +40,15 @@ pub(super) async fn refresh(key: &KeyRequests) {
     let settings = &key.settings;
     let is_valid = || is_younger(settings.stores.lock().reviewed, EXPIRY);
     if !is_valid() {
+        let asked = Instant::now();
         let turn = Arc::clone(&settings.review).lock_owned().await;
-        if !is_valid() {
+        // Requests that have waited together share a review, even one that fails.
+        let is_shared = settings
+            .stores
+            .lock()
+            .review_began
+            .is_some_and(|began| began >= asked);
+        if !is_valid() && !is_shared {
             drop(start_review(key, turn).await);
         }
     } else if !is_younger(settings.stores.lock().review_began, REFRESH)
@@ -65,12 +72,16 @@ pub(super) fn note_success(key: &KeyRequests) {
         return;
     }
     if known.reviewed.replace(Instant::now()).is_none() && known.roster.is_none() {
-        tracing::warn!(
-            cluster = &*key.sender.cluster.name,
-            "the stores keep no roster, so a start with other stores can lose values; let them take GET and PUT of {}, if necessary with `replicate.roster_headers`",
-            path(key)
-        );
+        warn_of_no_roster(key);
     }
+}
+
+fn warn_of_no_roster(key: &KeyRequests) {
+    tracing::warn!(
+        cluster = &*key.sender.cluster.name,
+        "the stores keep no roster, so a start with other stores can lose values; let them take GET and PUT of {}, if necessary with `replicate.roster_headers`",
+        path(key)
+    );
 }
 
 fn is_younger(time: Option<Instant>, age: Duration) -> bool {
@@ -131,8 +142,12 @@ async fn review(key: &KeyRequests, stores: Vec<KeyAtStore>) {
         known.ids.resize(stores.len(), None);
         (known.ids.clone(), known.roster.clone(), known.copied)
     };
-    let (documents, failures) = read(stores, listed, &ids, remembered.as_ref()).await;
+    let (mut documents, mut failures) = read(stores, listed, &ids, remembered.as_ref()).await;
     ids = with_ids(ids, &documents);
+    for copy in take_copies(&mut documents, listed, &mut ids) {
+        let why = "it joins, but is a copy of another store; empty it";
+        failures.push((copy.index, copy.unavailable(why)));
+    }
     let found = latest(&documents, remembered.as_ref());
     let mut revised = Roster::revise(found.clone(), listed, &ids);
     if let Some(generation) = copied {
@@ -160,11 +175,45 @@ async fn review(key: &KeyRequests, stores: Vec<KeyAtStore>) {
             );
         }
     }
+    if roster.is_none()
+        && listed.majorities().are_met(refusing(&failures))
+        && known.reviewed.replace(Instant::now()).is_none()
+    {
+        warn_of_no_roster(key);
+    }
     known.failures = failures.into_iter().filter_map(with_reason).collect();
     known.is_recorded = is_recorded || (known.is_recorded && known.roster == roster);
     known.ids = ids;
     known.roster = roster;
     known.majorities = majorities;
+}
+
+/// Removes the joining stores that have the ID of a listed one. They would take its seat with older values.
+fn take_copies(
+    documents: &mut Vec<RosterDocument>,
+    listed: ListedStores,
+    ids: &mut [Option<String>],
+) -> Vec<KeyAtStore> {
+    let joins = |place: usize| listed.before >> place & 1 == 0;
+    let is_copy = |place: &usize| {
+        joins(*place)
+            && ids[*place].is_some()
+            && (0..ids.len()).any(|other| !joins(other) && ids[other] == ids[*place])
+    };
+    let copies: Vec<usize> = (0..ids.len()).filter(is_copy).collect();
+    for place in &copies {
+        ids[*place] = None;
+    }
+    let removed = documents.extract_if(.., |document| copies.contains(&document.store.index));
+    removed.map(|document| document.store).collect()
+}
+
+/// Stores that are up, and refuse the path of the roster.
+fn refusing(failures: &[(usize, StoreFailure)]) -> Places {
+    let refusals = failures
+        .iter()
+        .filter(|(_, failure)| matches!(failure, StoreFailure::Refused(_)));
+    refusals.fold(0, |all, (place, _)| all | 1 << place)
 }
 
 /// Reads the documents of enough stores, and of the others that are not slow.
@@ -178,7 +227,7 @@ async fn read(
         let id = ids[store.index].clone();
         (store.index, RosterDocument::identify(store, id))
     });
-    collect(reads, |documents| match latest(documents, remembered) {
+    collect(reads, |documents, refused| match latest(documents, remembered) {
         Some(roster) => {
             let majorities = roster.majorities(listed, &with_ids(ids.to_vec(), documents));
             majorities.are_met(places(documents)).then_some(PATIENCE)
@@ -186,7 +235,7 @@ async fn read(
         // A slow store may be the one with the roster.
         None => listed
             .majorities()
-            .are_met(places(documents))
+            .are_met(places(documents) | refused)
             .then_some(2 * PATIENCE),
     })
     .await
@@ -223,7 +272,7 @@ async fn record(
     let counted = needed.iter().fold(former, |all, each| all | each.counted());
     let counted = (documents.iter()).filter(|document| counted >> document.store.index & 1 == 1);
     let writes = counted.map(|document| (document.store.index, document.clone().record(roster.clone())));
-    let (holders, _) = collect(writes, |holders| are_enough(holders).then_some(PATIENCE)).await;
+    let (holders, _) = collect(writes, |holders, _| are_enough(holders).then_some(PATIENCE)).await;
     are_enough(&holders)
 }
 
@@ -266,10 +315,10 @@ fn with_ids(mut ids: Vec<Option<String>>, documents: &[RosterDocument]) -> Vec<O
     ids
 }
 
-/// Waits for all stores. `limit` shortens the time once the documents so far are enough.
+/// Waits for all stores. `limit` shortens the time once the documents and refusals so far are enough.
 async fn collect<F>(
     asks: impl Iterator<Item = (usize, F)>,
-    limit: impl Fn(&[RosterDocument]) -> Option<Duration>,
+    limit: impl Fn(&[RosterDocument], Places) -> Option<Duration>,
 ) -> (Vec<RosterDocument>, Vec<(usize, StoreFailure)>)
 where
     F: Future<Output = Result<RosterDocument, StoreFailure>> + 'static,
@@ -281,7 +330,7 @@ where
     }
     let (mut documents, mut failures) = (Vec::new(), Vec::new());
     while let Ok(Some(Ok((index, result)))) = timeout_at(
-        began + limit(&documents).unwrap_or(TIME_LIMIT),
+        began + limit(&documents, refusing(&failures)).unwrap_or(TIME_LIMIT),
         running.join_next(),
     )
     .await

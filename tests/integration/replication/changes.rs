@@ -153,3 +153,41 @@ async fn going_back_needs_a_copy_only_after_the_change_has_ended() {
     proxy.reload(&format!("{}# again\n", config(old, "latest"))).await;
     has_all(&proxy, &["/early", "/late"]).await;
 }
+
+#[tokio::test]
+async fn a_joining_store_that_is_a_copy_takes_no_seat() {
+    let (old, new) = (Stores::new(), Stores::new());
+    let (from, to) = (&old.addresses()[..1], &new.addresses()[..1]);
+    let proxy = proxy(&config(from, "latest")).await;
+    write_all(&proxy, &["/before"]).await;
+    let snapshot = old.at(0).values.clone();
+    new.at(0).values = snapshot;
+    write_all(&proxy, &["/after"]).await;
+    let keys = format!("latest, joining: {to:?}, leaving: {from:?}");
+    proxy.reload(&config(&[to, from].concat(), &keys)).await;
+    assert_eq!(get(proxy.web(), "/after").await.status, 503);
+    is_refused(&proxy, &config(to, "latest")).await;
+    new.at(0).values.clear();
+    eventually_async("the emptied store joins", || async {
+        get(proxy.web(), "/after").await.text() == "/after"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_copy_stops_at_a_key_of_a_cluster_that_keeps_conflicts() {
+    let servers: [Etcd; 2] = tokio::join!(Etcd::alone(), Etcd::alone()).into();
+    let addresses = servers.each_ref().map(|server| server.addresses()[0]);
+    let (old, new) = addresses.split_at(1);
+    let carts = config(old, "all, etcd: /shop").replace("app", "carts");
+    write_all(&proxy(&carts).await, &["/cart"]).await;
+    let proxy = proxy(&config(old, "latest, etcd: /shop")).await;
+    write_all(&proxy, &["/setting"]).await;
+    proxy.reload(&change("latest, etcd: /shop", old, new)).await;
+    crate::support::eventually("the key is named", || {
+        proxy
+            .stderr()
+            .contains("/cart: it belongs to a cluster with `versions: all`")
+    })
+    .await;
+}

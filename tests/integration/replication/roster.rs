@@ -247,3 +247,13 @@ async fn three_etcds_keep_registers_while_one_is_dead() {
     servers[1].signal(0, Signal::KILL);
     get(latest.web(), "/k").await.is_refusal(503, "no_quorum");
 }
+
+#[tokio::test]
+async fn a_store_that_hangs_holds_up_no_request_where_the_others_refuse_the_roster() {
+    let stores = Stores::new();
+    (0..3).for_each(|index| stores.at(index).has_tenants = true);
+    stores.set([Up, Up, Mode::Hangs]);
+    let proxy = proxy(&stores.config("timeout: 8s", "{ versions: latest }")).await;
+    let answer = ask(proxy.web(), "PUT", "/k", "authorization: ann\r\n", b"1").await;
+    assert_eq!(answer.status, 204);
+}
