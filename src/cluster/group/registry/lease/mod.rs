@@ -62,10 +62,11 @@ impl<'a> LeaseStore<'a> {
         }
     }
 
-    /// True if this is certainly the `other` store at another address. Only etcd can be asked that.
+    /// True if this is certainly the `other` store at another address.
     pub async fn is_also_behind(&mut self, other: &mut LeaseStore<'_>) -> bool {
         match (self, other) {
             (Self::Etcd(store), LeaseStore::Etcd(other)) => store.is_also_behind(other).await == Ok(true),
+            (Self::Redis(store), LeaseStore::Redis(other)) => store.is_also_behind(other).await,
             _ => false,
         }
     }

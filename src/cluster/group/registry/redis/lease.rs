@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::group::election::ElectedLease;
+use bellwether_net::Address;
 use redis::{Cmd, Value};
 
 use super::answers::{self, LeaseServer, SENTINEL, TRANSACTION, Trouble};
@@ -82,6 +83,29 @@ impl<'a> RedisLeases<'a> {
             }
         }
         Err(troubles.join("; "))
+    }
+
+    /// True if the `other` has the same key, and an address that resolves to the same socket.
+    pub(in super::super) async fn is_also_behind(&self, other: &RedisLeases<'_>) -> bool {
+        let (a, b) = (self.settings, other.settings);
+        if (&a.key, a.access.database, &a.access.sentinel) != (&b.key, b.access.database, &b.access.sentinel)
+        {
+            return false;
+        }
+        let (own, others) = (self.sockets().await, other.sockets().await);
+        own.iter().any(|socket| others.contains(socket))
+    }
+
+    async fn sockets(&self) -> Vec<std::net::SocketAddr> {
+        let mut sockets = Vec::new();
+        for address in &self.settings.access.addresses {
+            if let Address::Tcp { host, port } = address {
+                let lookup = tokio::net::lookup_host((host.as_str(), *port));
+                let found = tokio::time::timeout(self.timing.pace.timeout, lookup).await;
+                sockets.extend(found.into_iter().flatten().flatten());
+            }
+        }
+        sockets
     }
 
     async fn try_read(&mut self) -> Result<(Moment, Option<ElectedLease>), String> {
