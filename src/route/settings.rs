@@ -323,6 +323,10 @@ fn as_php(name: &[u8]) -> (impl Iterator<Item = u8>, &[u8]) {
         .position(|byte| *byte == b'[')
         .filter(|open| name[*open..].contains(&b']'));
     let (name, indexes) = name.split_at(index.unwrap_or(name.len()));
+    // Text after the last complete index is ignored.
+    let complete = (indexes.split_inclusive(|byte| *byte == b']'))
+        .take_while(|index| index.starts_with(b"[") && index.ends_with(b"]"));
+    let indexes = &indexes[..complete.map(<[u8]>::len).sum()];
     let signs = |byte: &u8| if b". [".contains(byte) { b'_' } else { *byte };
     (name.trim_ascii_start().iter().map(signs), indexes)
 }
@@ -330,7 +334,12 @@ fn as_php(name: &[u8]) -> (impl Iterator<Item = u8>, &[u8]) {
 /// True if PHP takes a parameter for the one of a condition, or for a list in it. Any further index makes it present.
 fn is_alike_parameter(sent: &[u8], name: &str, wanted: &ValueMatch) -> bool {
     let ((sent, sent_indexes), (name, indexes)) = (as_php(sent), as_php(name.as_bytes()));
-    let is_part = |rest: &[u8]| matches!(rest, b"" | b"[]") || matches!(wanted, ValueMatch::Present(_));
+    let indexes = indexes.strip_suffix(b"[]").unwrap_or(indexes);
+    let is_list = |rest: &[u8]| {
+        rest.iter()
+            .all(|byte| byte.is_ascii_digit() || b"[]".contains(byte))
+    };
+    let is_part = |rest: &[u8]| is_list(rest) || matches!(wanted, ValueMatch::Present(_));
     sent.eq(name) && sent_indexes.strip_prefix(indexes).is_some_and(is_part)
 }
 

@@ -62,7 +62,7 @@ impl Listener {
                 .map(|first| self.by_other_conditions(snapshot, &view, first))
             {
                 Some(Err(closing)) => (Some(closing), true),
-                found => (found.and_then(Result::ok), false),
+                found => (found.and_then(Result::ok).flatten(), false),
             }
         };
         let find = |path: &str| read(path, view.method);
@@ -136,7 +136,7 @@ impl Listener {
         snapshot: &Snapshot,
         view: &RequestView<'_>,
         first: usize,
-    ) -> Result<usize, usize> {
+    ) -> Result<Option<usize>, usize> {
         let routes = (first..).map_while(|index| {
             Some((
                 index,
@@ -150,8 +150,8 @@ impl Listener {
             if index != first && conditions.mismatch(view).is_some() {
                 continue;
             }
-            if refuses(route) && !has_allow(route) {
-                return Ok(index);
+            if refuses(route) {
+                return Ok(Some(index));
             }
             if passed.is_some_and(|passed| !has_same_allow(passed, route)) {
                 return Err(first);
@@ -165,12 +165,16 @@ impl Listener {
                 continue;
             }
             passed = None;
-            let (chosen, route) = *taken.get_or_insert((index, route));
-            if !conditions.has_other_value(view) || !matches!(route.action, Action::Forward(_)) {
-                return Ok(chosen);
+            let (chosen, own) = *taken.get_or_insert((index, route));
+            // A route to another service says nothing about what this one may be asked.
+            let is_settled = !conditions.has_other_value(view)
+                && !conditions.is_other_spelling(view)
+                && route.action.clusters() == own.action.clusters();
+            if is_settled || !matches!(own.action, Action::Forward(_)) {
+                return Ok(Some(chosen));
             }
         }
-        taken.map(|(index, _)| index).ok_or(first)
+        passed.map_or(Ok(taken.map(|(index, _)| index)), |_| Err(first))
     }
 
     /// True if an upgrade to `h2c` may be passed on. The requests in such a tunnel pass no route, so either the route asks for
@@ -220,12 +224,8 @@ impl Listener {
     ) -> Result<Option<usize>, PathError> {
         match (self.route_at(snapshot, one), self.route_at(snapshot, other)) {
             _ if one == other => Ok(one),
-            (Some(a), Some(b))
-                if forwards_alike(a, b) && (is_open(b) || (!has_limits(b) && has_same_allow(a, b))) =>
-            {
-                Ok(one)
-            }
-            (Some(a), Some(b)) if forwards_alike(a, b) && is_open(a) => Ok(other),
+            (Some(a), Some(b)) if covers(a, b) => Ok(one),
+            (Some(a), Some(b)) if covers(b, a) => Ok(other),
             (Some(_), None) if self.passes_unrouted() => Ok(one),
             (None, Some(b)) if is_open(b) => Ok(one),
             _ => Err(PathError::OtherRoute),
@@ -260,6 +260,15 @@ fn spells_out(condition: &PathMatch, path: &str, reading: &str, is_closed_by_nam
                     && readings::signs(path).all(is_named))
         }
     }
+}
+
+/// True if route `a` forwards like `b`, and asks all that `b` asks.
+fn covers(a: &Route, b: &Route) -> bool {
+    let max_body = |route: &Route| route.edge.as_ref().and_then(|edge| edge.max_body);
+    forwards_alike(a, b)
+        && (!has_allow(b) || has_same_allow(a, b))
+        && !has_own_limits(b)
+        && max_body(b).is_none_or(|most| max_body(a).is_some_and(|own| own <= most))
 }
 
 /// True if both routes send a request to the same service, with the same edits.
@@ -309,11 +318,15 @@ fn has_same_allow(a: &Route, b: &Route) -> bool {
 }
 
 fn has_limits(route: &Route) -> bool {
+    has_own_limits(route) || route.edge.as_ref().is_some_and(|edge| edge.max_body.is_some())
+}
+
+/// True if a route has limits that no other route can stand in for.
+fn has_own_limits(route: &Route) -> bool {
     !route.rate_limits.is_empty()
         || route.shared_limits.is_some()
         || route.max_in_flight.is_some()
         || route.fault.is_some()
-        || route.edge.as_ref().is_some_and(|edge| edge.max_body.is_some())
 }
 
 fn has_login(route: &Route) -> bool {

@@ -173,9 +173,36 @@ async fn every_reading_of_method_header_and_query_meets_its_restrictions() {
         ("PUT", "/admin%2Fusers?action=login&action=x", "", 403),
         ("PUT", "/?filter[active]=true&filter=true", "", 200),
         ("PUT", "/?+filter[deleted]=true", "", 403),
+        ("PUT", "/?filter[deleted]x=true", "", 403),
+        ("PUT", "/?filter[deleted][0]=true", "", 403),
     ] {
         let answer = crate::support::client::ask(proxy.web(), method, target, fields, b"12").await;
         assert_eq!(answer.status, status, "{method} {target} {fields}");
+    }
+}
+
+#[tokio::test]
+async fn inherited_restrictions_change_no_reading() {
+    let (app, other) = (Upstream::echo(), Upstream::echo());
+    let config = format!(
+        "listeners:\n  web: 127.0.0.1:0\ndefaults: {{ route: {{ allow: 127.0.0.1/32, max_body_size: 1MiB }} }}\nroutes:
+  - {{ match: {{ query: {{ debug_mode: '1' }} }}, direct_response: {{ status: 410 }} }}
+  - {{ match: {{ query: {{ action: login }} }}, cluster: app }}
+  - {{ match: {{ headers: {{ x-canary: '1' }} }}, cluster: other }}
+  - {{ match: {{ path: /closed }}, direct_response: {{ status: 410 }} }}
+  - {{ match: {{ path: /cart }}, rate_limit: 1000/s, cluster: app }}
+  - cluster: app\nclusters:\n  app: {{ endpoints: [{}] }}\n  other: {{ endpoints: [{}] }}\n",
+        app.address(),
+        other.address()
+    );
+    let proxy = proxy(&config).await;
+    for (target, fields, status) in [
+        ("/?debug.mode=1", "", 410),
+        ("/closed?action=login&action=delete", "x-canary: 1\r\n", 410),
+        ("/closed?action=login", "x-canary: 1\r\n", 200),
+        ("/cart;jsessionid=1", "", 200),
+    ] {
+        assert_eq!(get(&proxy, target, fields).await.status, status, "{target}");
     }
 }
 
