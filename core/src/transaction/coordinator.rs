@@ -228,12 +228,7 @@ impl Coordinator {
     pub fn postpone(&mut self, step: usize, pause: Duration, now: Moment) {
         if self.progress.steps[step].failures > 0 {
             let retry_at = &mut self.timings[step].retry_at;
-            let mut asked = now.plus(pause.min(MAX_PAUSE));
-            if self.progress.state == TransactionState::Doing {
-                // A last try in time may still end a doubt.
-                asked = asked.min(self.deadline.minus(Duration::from_millis(500)));
-            }
-            *retry_at = asked.max(*retry_at);
+            *retry_at = now.plus(pause.min(MAX_PAUSE)).max(*retry_at);
         }
     }
 

@@ -190,7 +190,7 @@ async fn inherited_restrictions_change_no_reading() {
   - {{ match: {{ query: {{ action: login }} }}, cluster: app }}
   - {{ match: {{ headers: {{ x-canary: '1' }} }}, cluster: other }}
   - {{ match: {{ path: /closed }}, direct_response: {{ status: 410 }} }}
-  - {{ match: {{ path: /cart }}, rate_limit: 1000/s, cluster: app }}
+  - {{ match: {{ path: /cart }}, rate_limit: {{ rate: 1000/s }}, cluster: app }}
   - cluster: app\nclusters:\n  app: {{ endpoints: [{}] }}\n  other: {{ endpoints: [{}] }}\n",
         app.address(),
         other.address()
