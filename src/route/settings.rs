@@ -323,21 +323,30 @@ fn as_php(name: &[u8]) -> (impl Iterator<Item = u8>, &[u8]) {
         .position(|byte| *byte == b'[')
         .filter(|open| name[*open..].contains(&b']'));
     let (name, indexes) = name.split_at(index.unwrap_or(name.len()));
-    // Text after the last complete index is ignored.
-    let complete = (indexes.split_inclusive(|byte| *byte == b']'))
-        .take_while(|index| index.starts_with(b"[") && index.ends_with(b"]"));
-    let indexes = &indexes[..complete.map(<[u8]>::len).sum()];
     let signs = |byte: &u8| if b". [".contains(byte) { b'_' } else { *byte };
     (name.trim_ascii_start().iter().map(signs), indexes)
+}
+
+/// Indexes without the text after the last complete one, which PHP ignores.
+fn complete(indexes: &[u8]) -> &[u8] {
+    let whole = (indexes.split_inclusive(|byte| *byte == b']'))
+        .take_while(|index| index.starts_with(b"[") && index.ends_with(b"]"));
+    &indexes[..whole.map(<[u8]>::len).sum()]
 }
 
 /// True if PHP takes a parameter for the one of a condition, or for a list in it. Any further index makes it present.
 fn is_alike_parameter(sent: &[u8], name: &str, wanted: &ValueMatch) -> bool {
     let ((sent, sent_indexes), (name, indexes)) = (as_php(sent), as_php(name.as_bytes()));
+    // A condition for `a[0].x` is not written for PHP.
+    let sent_indexes = if complete(indexes) == indexes {
+        complete(sent_indexes)
+    } else {
+        sent_indexes
+    };
     let indexes = indexes.strip_suffix(b"[]").unwrap_or(indexes);
     let is_list = |rest: &[u8]| {
         rest.iter()
-            .all(|byte| byte.is_ascii_digit() || b"[]".contains(byte))
+            .all(|byte| byte.is_ascii_digit() || b"[] \t\r\n".contains(byte))
     };
     let is_part = |rest: &[u8]| is_list(rest) || matches!(wanted, ValueMatch::Present(_));
     sent.eq(name) && sent_indexes.strip_prefix(indexes).is_some_and(is_part)

@@ -74,7 +74,9 @@ impl Listener {
                 let (other, denies) = find(reading);
                 let is_earlier = other.is_some() && other < matched;
                 let route = self.route_at(snapshot, matched);
-                let names_path = |other: &Route| !is_open(other) && !other.path.matches("/");
+                let names_path = |other: &Route| {
+                    !route.is_some_and(|route| self.asks_all(route, other)) && !other.path.matches("/")
+                };
                 let is_named = self.route_at(snapshot, other).is_some_and(names_path);
                 if is_earlier
                     || !route.is_some_and(|route| spells_out(&route.path, view.path, reading, is_named))
@@ -215,6 +217,18 @@ impl Listener {
         }
     }
 
+    /// True if route `a` asks of a request all that `b` asks.
+    fn asks_all(&self, a: &Route, b: &Route) -> bool {
+        let max_body = |route: &Route| {
+            let own = route.edge.as_ref().and_then(|edge| edge.max_body);
+            own.unwrap_or(self.max_body).unwrap_or(u64::MAX)
+        };
+        matches!(b.action, Action::Forward(_))
+            && (!has_allow(b) || has_same_allow(a, b))
+            && !has_own_limits(b)
+            && max_body(a) <= max_body(b)
+    }
+
     /// Of two routes, the one that asks all that the other asks. A path without a route is closed.
     fn stricter(
         &self,
@@ -224,8 +238,10 @@ impl Listener {
     ) -> Result<Option<usize>, PathError> {
         match (self.route_at(snapshot, one), self.route_at(snapshot, other)) {
             _ if one == other => Ok(one),
-            (Some(a), Some(b)) if covers(a, b) => Ok(one),
-            (Some(a), Some(b)) if covers(b, a) => Ok(other),
+            (Some(a), Some(b)) if forwards_alike(a, b) && self.asks_all(a, b) => Ok(one),
+            (Some(a), Some(b)) if forwards_alike(a, b) && self.asks_all(b, a) && promises_alike(a, b) => {
+                Ok(other)
+            }
             (Some(_), None) if self.passes_unrouted() => Ok(one),
             (None, Some(b)) if is_open(b) => Ok(one),
             _ => Err(PathError::OtherRoute),
@@ -262,13 +278,9 @@ fn spells_out(condition: &PathMatch, path: &str, reading: &str, is_closed_by_nam
     }
 }
 
-/// True if route `a` forwards like `b`, and asks all that `b` asks.
-fn covers(a: &Route, b: &Route) -> bool {
-    let max_body = |route: &Route| route.edge.as_ref().and_then(|edge| edge.max_body);
-    forwards_alike(a, b)
-        && (!has_allow(b) || has_same_allow(a, b))
-        && !has_own_limits(b)
-        && max_body(b).is_none_or(|most| max_body(a).is_some_and(|own| own <= most))
+/// True if a request has the same guarantees of a leader on both routes.
+fn promises_alike(a: &Route, b: &Route) -> bool {
+    a.consistency == b.consistency && a.ack == b.ack && std::sync::Arc::ptr_eq(&a.operation, &b.operation)
 }
 
 /// True if both routes send a request to the same service, with the same edits.

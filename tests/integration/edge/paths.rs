@@ -207,6 +207,32 @@ async fn inherited_restrictions_change_no_reading() {
 }
 
 #[tokio::test]
+async fn the_limits_in_force_decide_between_readings() {
+    let (app, other) = (Upstream::echo(), Upstream::echo());
+    let config = format!(
+        "listeners:\n  web: 127.0.0.1:0\ndefaults: {{ route: {{ max_body_size: 1B }} }}\nroutes:
+  - {{ match: {{ path_regex: '.*[.]zip' }}, max_body_size: off, cluster: app }}
+  - {{ match: {{ path_regex: '/api/users/[a-zA-Z0-9.%]+' }}, cluster: other }}
+  - {{ match: {{ query: {{ 'users[0].role': admin }} }}, direct_response: {{ status: 403 }} }}
+  - {{ match: {{ path_prefix: /api }}, cluster: app }}
+  - cluster: app\nclusters:\n  app: {{ endpoints: [{}] }}\n  other: {{ endpoints: [{}] }}\n",
+        app.address(),
+        other.address()
+    );
+    let proxy = proxy(&config).await;
+    for (target, body, status) in [
+        ("/a.zip", "12", 200),
+        ("/len.jsp;.zip", "12", 413),
+        ("/api/users/ada%40example.org", "1", 200),
+        ("/?users[0].name=admin", "1", 200),
+        ("/?users[0].role=admin", "1", 403),
+    ] {
+        let answer = crate::support::client::ask(proxy.web(), "PUT", target, "", body.as_bytes()).await;
+        assert_eq!(answer.status, status, "{target}");
+    }
+}
+
+#[tokio::test]
 async fn a_shared_allow_leaves_grpc_web_to_its_own_route() {
     let gateway = Upstream::echo();
     let config = format!(
