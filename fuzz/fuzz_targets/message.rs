@@ -11,7 +11,7 @@
 pub mod direct_response;
 #[path = "../../src/message/edits.rs"]
 pub mod edits;
-#[path = "../../src/message/escape.rs"]
+#[path = "../../src/message/escape/mod.rs"]
 pub mod escape;
 #[path = "../../src/message/forwarded.rs"]
 pub mod forwarded;
