@@ -420,17 +420,11 @@ impl Ejection {
         now: Moment,
     ) -> Conclusion {
         if let Some(hint) = failure {
-            // A trial at a silent endpoint keeps its client waiting, so there are fewer and fewer. The first ones find a server
-            // that was only busy with one request.
-            let is_costly = history
-                .lost_test
-                .is_some_and(|(_, at)| now.since(at) < HURRIED_FOR);
-            let least = match self.silences.load(Ordering::Relaxed).checked_sub(SILENT) {
-                Some(failed @ ..=EARLY_TRIALS) if self.is_silent(now) && !is_costly => {
-                    FIRST_LOOK * failed / 2
-                }
-                Some(_) if self.is_silent(now) => LONGEST_TRIAL_PAUSE,
-                _ => PUT_OFF,
+            // A trial at a silent endpoint keeps its client waiting, so there are fewer of them.
+            let least = if self.is_silent(now) {
+                LONGEST_TRIAL_PAUSE
+            } else {
+                PUT_OFF
             };
             let next = now.plus(hint.clamp(least, LONGEST_TRIAL_PAUSE));
             history.trials.0 = 0;
@@ -736,8 +730,6 @@ const MAX_RELAPSES: u32 = 7;
 const PUT_OFF: Duration = Duration::from_secs(1);
 /// Longest time between two trials, whatever the endpoint asks for.
 const LONGEST_TRIAL_PAUSE: Duration = Duration::from_secs(4);
-/// Number of failed trials at a silent endpoint that a short pause follows.
-const EARLY_TRIALS: u32 = 4;
 /// Time of nothing but successful trials that is enough where requests are rare; up to three times that after relapses.
 const TRIALS_FOR: Duration = Duration::from_secs(2);
 /// Time for which tests are short after one has lost its client. Short tests cannot show that a slow endpoint works.
