@@ -63,10 +63,12 @@ pub(super) async fn show(
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
     let snapshot = context.cell.load();
-    let (cluster, settings) = find(&snapshot, &name)?;
-    Ok(problem::ok(&StoresView {
-        clusters: vec![view(cluster, settings)],
-    }))
+    let clusters = match find(&snapshot, &name) {
+        Ok((cluster, settings)) => vec![view(cluster, settings)],
+        Err(_) if snapshot.clusters.iter().any(|cluster| *cluster.name == *name) => Vec::new(),
+        Err(problem) => return Err(problem),
+    };
+    Ok(problem::ok(&StoresView { clusters }))
 }
 
 /// Takes the word of an operator that every key has been read since the change began.
