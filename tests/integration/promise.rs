@@ -281,7 +281,8 @@ async fn a_write_waits_for_the_only_endpoint_to_restart() {
 #[tokio::test]
 async fn a_waiting_write_that_is_longer_than_what_is_read_ahead_arrives_whole() {
     let away = stopped().await;
-    let proxy = proxy(&to(&[away.address()])).await;
+    let start = crate::support::proxy::Start::new(&to(&[away.address()]));
+    let proxy = crate::input_limits::limited(start).await;
     let body: Vec<u8> = (0..8 << 20).map(|at: u32| (at % 251) as u8).collect();
     let restart = async {
         has_been_refused(&proxy).await;
