@@ -332,7 +332,11 @@ impl<'a> Comparison<'a> {
         } else {
             row.first
         };
-        let (weight, others) = if let Some(others) = self.unserved_elsewhere(index, since, stuck > 0) {
+        // The sibling may have served its last request just before the clients got stuck here.
+        let idle = (stuck > 0 && row.trouble == Trouble::Silence && self.waits_only_at(index))
+            .then(|| self.unserved_elsewhere(index, Moment::ZERO, true));
+        let elsewhere = self.unserved_elsewhere(index, since, stuck > 0);
+        let (weight, others) = if let Some(others) = elsewhere.or(idle.flatten()) {
             match row.trouble.is_long_wait() && stuck == 0 {
                 true => (row.count, others.max(LEAST_SHARE_ALONE)),
                 false => (row.count.max(stuck), others),
@@ -350,6 +354,13 @@ impl<'a> Comparison<'a> {
             count: row.all,
             others,
         })
+    }
+
+    /// True if no request waits at a sibling, and none has had trouble just now.
+    fn waits_only_at(&self, index: usize) -> bool {
+        let mut members = self.members.iter().enumerate();
+        members.all(|(other, member)| other == index || member.waiting == 0)
+            && (self.siblings(index)).all(|(_, other)| other.just_now.failed + other.just_now.slow == 0)
     }
 
     /// Share of unserved requests on the siblings that have served one `since` then, and have no such trouble now. If

@@ -40,6 +40,7 @@ struct Fleet {
     hosts: Vec<(EndpointStats, Ejection)>,
     recent: Vec<Recent>,
     available: Vec<bool>,
+    waiting: Vec<u32>,
     outlier_detector: OutlierDetector,
     rng: Prng,
 }
@@ -53,6 +54,7 @@ impl Fleet {
                 .collect(),
             recent: (0..size).map(|_| Recent::new()).collect(),
             available: vec![true; size],
+            waiting: vec![0; size],
             outlier_detector: OutlierDetector::new(),
             rng: Prng::new(11),
         }
@@ -66,7 +68,7 @@ impl Fleet {
                 stats,
                 ejection,
                 available: self.available[index],
-                waiting: 0,
+                waiting: self.waiting[index],
                 recent: Some(&self.recent[index]),
             })
             .collect()
@@ -154,6 +156,24 @@ fn a_row_is_held_against_who_fails_alone() {
             assert_eq!((before, after), (None, Some(rounds)), "{detector}, one of {size}");
             assert_eq!(fleet.out(), [1]);
         }
+    }
+}
+
+/// The clients send nothing more, so the sibling cannot show that it still works.
+#[test]
+fn an_endpoint_at_which_all_clients_are_stuck_is_ejected_beside_an_idle_one() {
+    let settings = OutlierSettings::default();
+    for (at_sibling, out) in [(0, vec![1]), (1, vec![])] {
+        let mut fleet = Fleet::new(2);
+        fleet.rounds(&settings, 100, &[], FailureStage::Other, at(1_000));
+        fleet.waiting = vec![at_sibling, 2];
+        for began in [1_005, 1_025] {
+            let (began, now) = (at(began), at(began + 1_000));
+            let stats = &fleet.hosts[1].0;
+            assert!(!stats.not_served(&settings, Trouble::Silence, Choice::Balanced, began, now));
+        }
+        fleet.sweep(&settings, at(3_000));
+        assert_eq!(fleet.out(), out);
     }
 }
 
