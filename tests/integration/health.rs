@@ -757,9 +757,14 @@ async fn scenario_15_a_starved_proxy_ejects_nobody_until_it_is_well_again() {
         score(&proxy).await >= 4.0
     })
     .await;
-    for _ in 0..20 {
-        get(proxy.web(), "/").await;
-    }
+    // An unwell proxy forgets the failures each second, so no fixed number of requests is enough.
+    eventually_async("a finding", || async {
+        for _ in 0..20 {
+            get(proxy.web(), "/").await;
+        }
+        proxy.metrics().await.sum("bellwether_ejections_total", &[]) >= 1.0
+    })
+    .await;
     let metrics = proxy.metrics().await;
     assert_eq!(
         metrics.sum("bellwether_ejections_total", &[("enforced", "true")]),
