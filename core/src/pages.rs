@@ -64,12 +64,9 @@ impl QuickPages {
     fn sample(&self, Page(page): Page, took: Duration, now: Moment) {
         self.next_sample
             .store(now.plus(SAMPLE_AFTER).as_nanos(), Ordering::Relaxed);
-        let slots = self
-            .slots
-            .get_or_init(|| Box::new([const { AtomicU32::new(0) }; SLOTS]));
-        let slot = &slots[page as usize % SLOTS];
+        let slot = self.slot(page);
         let before = slot.load(Ordering::Relaxed);
-        let known = if before & PAGE == page & PAGE {
+        let known = if before & PAGE == page & PAGE && before & DOUBT != 0 {
             before & !PAGE
         } else {
             0
@@ -85,18 +82,40 @@ impl QuickPages {
         slot.store(page & PAGE | known, Ordering::Relaxed);
     }
 
+    /// Records that a client gave up on a page. One that was never answered counts as slow until it is.
+    #[cold]
+    pub fn abandoned(&self, page: Page) {
+        if self.slowest(page).is_none() {
+            self.slot(page.0)
+                .store(page.0 & PAGE | SLOWEST, Ordering::Relaxed);
+        }
+    }
+
     /// True if the latest responses for the page came within half of `waited`.
     #[must_use]
-    pub fn is_quicker(&self, Page(page): Page, waited: Duration) -> bool {
-        let slot = self
-            .slots
-            .get()
-            .map(|slots| slots[page as usize % SLOTS].load(Ordering::Relaxed));
-        slot.is_some_and(|slot| {
-            slot & PAGE == page & PAGE
-                && slot & SLOWEST != SLOWEST
-                && waited >= 2 * STEP * ((slot & SLOWEST) >> 4)
+    pub fn is_quicker(&self, page: Page, waited: Duration) -> bool {
+        self.slowest(page).is_some_and(|slowest| waited / 2 >= slowest)
+    }
+
+    /// True if the page is known, and `waited` is no unusual time for it.
+    #[must_use]
+    pub fn is_slow(&self, page: Page, waited: Duration) -> bool {
+        self.slowest(page).is_some_and(|slowest| waited / 2 < slowest)
+    }
+
+    fn slowest(&self, Page(page): Page) -> Option<Duration> {
+        let slot = self.slots.get()?[page as usize % SLOTS].load(Ordering::Relaxed);
+        (slot & PAGE == page & PAGE).then(|| match slot & SLOWEST {
+            SLOWEST => Duration::MAX,
+            steps => STEP * (steps >> 4),
         })
+    }
+
+    fn slot(&self, page: u32) -> &AtomicU32 {
+        let slots = self
+            .slots
+            .get_or_init(|| Box::new([const { AtomicU32::new(0) }; SLOTS]));
+        &slots[page as usize % SLOTS]
     }
 }
 
@@ -108,6 +127,18 @@ mod tests {
     fn an_id_or_a_query_can_make_a_request_heavier_than_its_page() {
         assert!(is_plain("/", None) && is_plain("/v2/items", None));
         assert!(!is_plain("/items/17", None) && !is_plain("/report", Some("n=big")));
+    }
+
+    #[test]
+    fn a_page_that_no_client_has_waited_for_is_slow_until_it_is_answered() {
+        let (pages, page) = (QuickPages::default(), Page::of("GET", "/report", None));
+        let is_slow = |seconds| pages.is_slow(page, Duration::from_secs(seconds));
+        assert!(!is_slow(1));
+        pages.abandoned(page);
+        assert!(is_slow(600));
+        pages.record(|| page, Duration::from_secs(2), Moment::ZERO);
+        pages.abandoned(page);
+        assert!(is_slow(3) && !is_slow(4));
     }
 
     #[test]

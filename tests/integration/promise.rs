@@ -246,6 +246,43 @@ async fn a_fixed_number_of_clients_is_not_stuck_at_an_endpoint_that_hangs() {
 }
 
 #[tokio::test]
+async fn no_read_tests_a_single_worker_that_is_busy_with_a_page_known_to_be_slow() {
+    let single_worker = || {
+        let worker = Arc::new(tokio::sync::Mutex::new(()));
+        Upstream::each(move |mut peer| {
+            let worker = Arc::clone(&worker);
+            async move {
+                while let Some(request) = peer.request().await? {
+                    let _busy = worker.lock().await;
+                    if request.target == "/report" {
+                        tokio::time::sleep(Duration::from_secs(3)).await;
+                    }
+                    peer.answer(&request, 200, "", b"").await?;
+                }
+                Ok(())
+            }
+        })
+    };
+    let servers = [single_worker(), single_worker()];
+    let proxy = proxy(&to(&[servers[0].address(), servers[1].address()])).await;
+    for target in ["/", "/", "/", "/", "/report"] {
+        assert_eq!(get(proxy.web(), target).await.status, 200);
+    }
+    let seen = |server: &Upstream| server.received().len();
+    let before = servers.each_ref().map(seen);
+    let report = tokio::spawn(get(proxy.web(), "/report"));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for _ in 0..20 {
+        assert_eq!(get(proxy.web(), "/").await.status, 200);
+        tokio::time::sleep(Duration::from_millis(25)).await;
+    }
+    let mut got = [0, 1].map(|index| seen(&servers[index]) - before[index]);
+    got.sort_unstable();
+    assert!(report.is_finished() || got == [1, 20], "{got:?}");
+    assert_eq!(ejections(&proxy).await, 0.0);
+}
+
+#[tokio::test]
 async fn long_polls_and_one_clients_429_eject_nobody() {
     let (one, other) = (
         Application::new("a", State::Well),

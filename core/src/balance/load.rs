@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{moment::Moment, outcome::AttemptOutcome};
+use crate::{blame::FIRST_LOOK, moment::Moment, outcome::AttemptOutcome};
 
 /// Shared record of one endpoint.
 #[derive(Debug)]
@@ -47,6 +47,8 @@ pub struct Load {
     quiet_since: AtomicU64,
     /// Value of `quiet_since` when a page that is usually quick was last overdue.
     stuck_since: AtomicU64,
+    /// Value of `quiet_since` when a page that is known to be slow last explained the silence.
+    busy_since: AtomicU64,
     /// Response time of the last success that was not overdue, in milliseconds; with [`UNANSWERED`].
     last_good: AtomicU32,
 }
@@ -75,6 +77,7 @@ impl Load {
             waiting: AtomicU32::new(0),
             quiet_since: AtomicU64::new(0),
             stuck_since: AtomicU64::new(u64::MAX),
+            busy_since: AtomicU64::new(u64::MAX),
             last_good: AtomicU32::new(0),
         }
     }
@@ -151,6 +154,16 @@ impl Load {
         self.stuck_since.store(since, Ordering::Relaxed);
     }
 
+    /// Records that a page which is known to be slow has waited since `asked`. That explains the present silence, unless the
+    /// endpoint has responded to others meanwhile: a server with one worker could not.
+    pub fn seems_busy(&self, asked: Moment) {
+        // Ordering: Relaxed; a pick is a guess anyway.
+        let since = self.quiet_since.load(Ordering::Relaxed);
+        if since <= asked.plus(FIRST_LOOK).as_nanos() {
+            self.busy_since.store(since, Ordering::Relaxed);
+        }
+    }
+
     /// Forgets response times and successes, because the endpoint is a new process, or as good as one.
     pub fn forget(&self) {
         // Ordering: Relaxed; lone values.
@@ -171,6 +184,10 @@ impl Load {
         if self.estimate(now, f32::INFINITY) < Some(waited.as_secs_f32()) {
             // Ordering: Relaxed; a lone value.
             self.last_good.fetch_or(UNANSWERED, Ordering::Relaxed);
+            // A worker goes on with a slow page that nobody waits for, so this sample needs no second one to count.
+            if self.is_present_silence(&self.busy_since) {
+                self.estimate.fetch_or(DOUBTED, Ordering::Relaxed);
+            }
         }
         self.observe(waited, now, SampleEffect::OnlyIfSlower);
     }
@@ -266,7 +283,7 @@ impl Load {
     /// True if the endpoint should get a request although `other` is cheaper. Requests that wait make it look busy, and only a
     /// further one shows whether they wait for an event or the endpoint hangs. That comes soon if it `is_harmless` to lose
     /// it, and less often the longer the silence lasts. No other request is risked where the endpoint [seems
-    /// stuck](Load::seems_stuck).
+    /// stuck](Load::seems_stuck). Where it only [seems busy](Load::seems_busy), the sample would wait behind the slow page.
     #[must_use]
     pub(super) fn needs_sample(&self, other: &Self, is_harmless: impl FnOnce() -> bool, now: Moment) -> bool {
         let silence = self.silence(now);
@@ -276,17 +293,23 @@ impl Load {
         let Some(usual) = other.estimate(now, f32::INFINITY) else {
             return false;
         };
-        let least = if is_harmless() {
-            SOONEST_SAMPLE
-        } else if self.stuck_since.load(Ordering::Relaxed) == self.quiet_since.load(Ordering::Relaxed) {
+        let is_harmless = is_harmless();
+        if !is_harmless && self.is_present_silence(&self.stuck_since) {
             return false;
-        } else {
-            MEMORY.as_secs_f32()
+        }
+        let least = match is_harmless && !self.is_present_silence(&self.busy_since) {
+            true => SOONEST_SAMPLE,
+            false => MEMORY.as_secs_f32(),
         };
         let pause = (silence / 4.0).clamp(least, MEMORY.as_secs_f32());
         // Ordering: Relaxed; a lone value.
         let picked = Moment::from_nanos(self.picked.load(Ordering::Relaxed));
         now.since(picked).as_secs_f32().min(silence) >= pause.max(3.0 * usual)
+    }
+
+    fn is_present_silence(&self, since: &AtomicU64) -> bool {
+        // Ordering: Relaxed; a pick is a guess anyway.
+        since.load(Ordering::Relaxed) == self.quiet_since.load(Ordering::Relaxed)
     }
 
     /// Time in seconds for which attempts have waited without any response; 0 if none waits.
@@ -447,8 +470,9 @@ const DOUBTED: u64 = 1 << 63;
 /// Bit of `last_good` that is set from an attempt that has raised the estimate without a response, until the next good one.
 const UNANSWERED: u32 = 1 << 31;
 
-/// Shortest time in seconds between two requests that test a silent endpoint.
-const SOONEST_SAMPLE: f32 = 0.25;
+/// Shortest time in seconds between two requests that test a silent endpoint. It is above [`FIRST_LOOK`], so that a slow
+/// page can explain the silence first.
+const SOONEST_SAMPLE: f32 = 0.28;
 
 /// Share of successes of an endpoint without recent failures.
 const FAULTLESS: u64 = pack(1.0, 0);

@@ -11,6 +11,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use bellwether_core::Moment;
 use bellwether_core::balance::BalancePolicy;
 use bellwether_core::breaker::BreakerSettings;
 use bellwether_core::health::HealthSettings;
@@ -390,6 +391,30 @@ fn what_is_the_nature_of_a_request_ejects_nobody_and_is_executed_once() {
                 }
             }
         }
+    }
+}
+
+#[test]
+fn no_read_is_sent_to_wait_behind_the_slow_page_of_a_single_worker() {
+    // GETs that are lost or executed twice, the 50 or so slow ones among them if clients do not wait for those.
+    let harmed = |patience, without| -> u32 {
+        let mut settings = defaults(BalancePolicy::PeakEwma, &[0; 3], 25.0);
+        (settings.pace, settings.without) = (Duration::from_millis(5), without);
+        settings.clients.posts = 0.0;
+        settings.clients.broken = (0.004, Page::Takes(3_000));
+        settings.clients.patience = Some(Duration::from_secs(patience));
+        let one_worker = |sim: &mut Sim| {
+            for server in &mut sim.servers {
+                server.free_at = Some(Moment::ZERO);
+            }
+        };
+        let runs = (0..4).map(|seed| run(settings.clone(), 120.0, &[(0.0, &one_worker)], seed));
+        runs.map(|sim| sim.lost.len() as u32 + sim.repeated).sum()
+    };
+    for patience in [1, 5] {
+        let (harmed, control) = (harmed(patience, None), harmed(patience, Some(Rule::Busy)));
+        println!("clients wait {patience} s: {harmed} of 12,000 lost or repeated, control {control}");
+        assert!(2 * harmed < control, "{patience} s: {harmed}, control {control}");
     }
 }
 

@@ -46,6 +46,8 @@ pub enum Rule {
     Silence,
     /// A silent endpoint gets further requests.
     Floor,
+    /// A slow page explains the silence of its endpoint.
+    Busy,
     /// `Retry-After` binds only the endpoint that sent it.
     WaitBindsOne,
     /// A request that all endpoints refuse waits.

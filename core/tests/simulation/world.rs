@@ -66,6 +66,8 @@ pub struct Server {
     unwell: Moment,
     /// The middle of its response times.
     pub pace: Duration,
+    /// Set if it has only one worker: the time at which that is free again.
+    pub free_at: Option<Moment>,
     /// Connections in the proxy's pool that ended with the last process.
     stale: u32,
     /// Until when the pool has not noticed.
@@ -112,6 +114,7 @@ impl Server {
             since: Moment::ZERO,
             unwell: Moment::ZERO,
             pace,
+            free_at: None,
             stale: 0,
             unnoticed: Moment::ZERO,
             listed,
@@ -185,6 +188,18 @@ impl Server {
 
     /// Determines the steps of a request that is sent now.
     pub fn serve(&mut self, page: Page, now: Moment, rng: &mut Prng) -> Plan {
+        let mut plan = self.plan(page, now, rng);
+        if let Some(free_at) = &mut self.free_at {
+            let queued = free_at.since(now);
+            for (after, _) in plan.iter_mut().skip(1).flatten() {
+                *after += queued;
+                *free_at = now.plus(*after);
+            }
+        }
+        plan
+    }
+
+    fn plan(&mut self, page: Page, now: Moment, rng: &mut Prng) -> Plan {
         let connect = Duration::from_micros(100 + u64::from(rng.below(400)));
         if self.stale > 0 && now < self.unnoticed && rng.chance(0.7) {
             self.stale -= 1;

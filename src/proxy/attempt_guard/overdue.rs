@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bellwether_core::blame::Ending;
 use bellwether_core::outlier::{Choice, Trouble};
+use bellwether_core::pages::Page;
 use bellwether_core::{AttemptOutcome, Moment, pages};
 
 use super::AttemptGuard;
@@ -73,6 +74,11 @@ impl AttemptGuard {
     #[cold]
     pub(super) fn given_up(&mut self, now: Moment) {
         let waited = now.since(self.asked);
+        if let (Trouble::LongWait(page), Ending::ClientLeft | Ending::TimedOut) = (self.trouble, self.ending)
+            && page != Page::default()
+        {
+            self.cluster.state.pages.abandoned(page);
+        }
         let is_evidence = match self.ending {
             Ending::ClientLeft | Ending::ClientDeadlineShort if self.is_probe() => {
                 let usual = self.cluster.usual_response_time(now);
@@ -90,11 +96,14 @@ impl AttemptGuard {
     }
 
     fn look_up_page(&mut self, cx: &RequestCx, now: Moment) {
-        let page = cx.page();
-        self.trouble = Trouble::overdue(
-            page,
-            self.cluster.state.pages.is_quicker(page, now.since(self.asked)),
-        );
+        let (page, pages, waited) = (cx.page(), &self.cluster.state.pages, now.since(self.asked));
+        self.trouble = Trouble::overdue(page, pages.is_quicker(page, waited));
+        if self.is_waiting && pages.is_slow(page, waited) {
+            self.cluster.endpoints[self.index]
+                .state
+                .load
+                .seems_busy(self.asked);
+        }
     }
 
     /// Reports a body that has stopped coming.

@@ -598,6 +598,9 @@ impl Sim {
         });
         if change.is_return() {
             endpoint.load.forget();
+            if endpoint.ejection.was_for_silence() {
+                endpoint.arbiter.set_warm();
+            }
         }
         let out = endpoint.exile.borrow().until.is_some();
         let said = endpoint

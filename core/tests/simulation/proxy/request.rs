@@ -194,6 +194,9 @@ impl Sim {
             .now
             .since(attempt.started.plus(attempt.rtt.unwrap_or_default()));
         let endpoint = &self.endpoints[server];
+        if !attempt.is_quick && self.settings.has(Rule::Busy) {
+            endpoint.load.seems_busy(attempt.started);
+        }
         let is_test = attempt.rights.ejection.is_some() && attempt.rtt.is_none();
         let (own, limit) = (endpoint.load.last_good(), Some(self.settings.timeout));
         let patience = match is_test {
