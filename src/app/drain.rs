@@ -280,6 +280,9 @@ impl Supervisor {
             tracing::warn!("a successor is being started already");
             return;
         }
+        if let Some(cluster) = super::registry_move::unfinished(&self.cell.load()) {
+            return self.not_replaced(&NotReplaced::RegistryMoves(cluster.to_string()));
+        }
         let mut handover = Handover::new(self.handover_state());
         for (key, socket) in self.sockets.copies() {
             if let Err(error) = handover.add(key, socket) {

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use super::elections::ElectionTask;
 use bellwether_cluster::group::registry::lease::{LeaseStore, LeaseTiming};
 use bellwether_cluster::group::registry::{Registry, RegistryMessage};
+use bellwether_snapshot::Snapshot;
 
 /// History that outlives the task of an election.
 pub(super) type LastElected = Arc<Mutex<ElectionHistory>>;
@@ -35,6 +36,15 @@ impl ElectionHistory {
     }
 }
 
+/// A cluster whose election still waits for its former registry, of which a new process would know nothing.
+pub(super) fn unfinished(snapshot: &Snapshot) -> Option<Arc<str>> {
+    snapshot.clusters.iter().find_map(|cluster| {
+        let leadership = cluster.leadership.as_ref()?;
+        (leadership.election.is_some() && leadership.group.election.is_moving())
+            .then(|| Arc::clone(&cluster.name))
+    })
+}
+
 impl ElectionTask {
     /// Returns when this proxy may elect in `store`.
     pub(super) async fn enter_registry(&self, store: &mut LeaseStore<'_>, timing: LeaseTiming) {
@@ -46,8 +56,10 @@ impl ElectionTask {
                 "the registry has changed, and the lease in the former one ({}) must run out first: give all proxies the same registry",
                 former.source().name()
             );
+            self.report.group.election.set_moving(true);
             self.await_former(store, &mut former_store, why.into()).await;
         }
+        self.report.group.election.set_moving(false);
         self.last_elected.lock().registry = Some(self.registry.clone());
     }
 

@@ -161,6 +161,11 @@ pub enum NotReplaced {
     /// The new process was not ready in time, and was stopped.
     #[error("the new process was not ready after {} s and was stopped", .0.as_secs())]
     TooSlow(Duration),
+    /// The election of this cluster is moving to another registry.
+    #[error(
+        "the election of `{0}` is moving to another registry, and a new process could elect a second leader: reload all proxies, wait until `bellwether leader {0}` shows a leader, and try again"
+    )]
+    RegistryMoves(String),
     /// The communication failed.
     #[error("the exchange with the new process failed: {0}")]
     Broken(#[from] io::Error),

@@ -466,6 +466,11 @@ async fn a_proxy_that_is_given_another_registry_waits_for_the_others() {
         bellwether(&proxies[0], &["app"]).contains("the registry has changed")
     })
     .await;
+    proxies[0].signal(Signal::USR2);
+    eventually("a replacement is refused", || {
+        proxies[0].stderr().contains("is moving to another registry")
+    })
+    .await;
     sleep(Duration::from_secs(5)).await;
     assert_eq!(redis.ask(&["DBSIZE"]).trim(), "0", "no second election");
     assert_eq!(asks(&proxies[0], &services[0]).await.status, 409);

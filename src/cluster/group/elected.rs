@@ -2,6 +2,7 @@
 //! orders of operators.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bellwether_core::Moment;
@@ -27,6 +28,8 @@ pub struct ElectionSettings {
 pub struct ElectionState {
     promise: Mutex<Option<PromisedEndpoint>>,
     trouble: Mutex<Option<Arc<str>>>,
+    /// Ordering: Relaxed; a lone value.
+    is_moving: AtomicBool,
     orders: Mutex<Vec<HandOverOrder>>,
     ordered: Notify,
 }
@@ -63,6 +66,16 @@ impl ElectionState {
     /// Stores the reason why nobody can be elected.
     pub fn report(&self, trouble: Option<Arc<str>>) {
         *self.trouble.lock() = trouble;
+    }
+
+    /// True while this proxy waits for the lease in a former registry to run out.
+    pub fn is_moving(&self) -> bool {
+        self.is_moving.load(Ordering::Relaxed)
+    }
+
+    /// Stores whether this proxy waits for that.
+    pub fn set_moving(&self, is_moving: bool) {
+        self.is_moving.store(is_moving, Ordering::Relaxed);
     }
 
     /// Orders that another endpoint leads, and returns the result.
