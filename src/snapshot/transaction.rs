@@ -66,9 +66,14 @@ impl Snapshot {
         let mut fitting: Vec<_> = routes.clone().filter(has_scope).collect();
         if fitting.is_empty() {
             // Its `match` has changed, or an earlier version has stored the plan.
-            fitting.extend(
-                routes.filter(|route| plan.has_steps_of(&route.plan) && !plan.twins.contains(&route.scope)),
-            );
+            let has_steps = |route: &&Arc<TransactionRoute>| {
+                plan.has_steps_of(&route.plan) && !plan.twins.contains(&route.scope)
+            };
+            fitting.extend(routes.clone().filter(has_steps));
+        }
+        if fitting.is_empty() && plan.scope.is_none() {
+            // Its steps were edited at the upgrade, so only the place is left, by which the earlier version went.
+            fitting.extend(routes.filter(|route| route.place == place && plan.shares_step_with(&route.plan)));
         }
         match *fitting {
             [only] => Some(only),

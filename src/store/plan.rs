@@ -158,6 +158,14 @@ impl TransactionPlan {
         self.steps.len() == other.steps.len() && self.steps.iter().zip(&other.steps).all(is_same)
     }
 
+    /// True if both plans have a step of one name and cluster.
+    pub fn shares_step_with(&self, other: &Self) -> bool {
+        let is_in_other = |own: &StepPlan| {
+            (other.steps.iter()).any(|other| own.name == other.name && own.cluster == other.cluster)
+        };
+        self.steps.iter().any(is_in_other)
+    }
+
     /// Requests of all steps.
     pub fn requests(&self) -> impl Iterator<Item = &RequestPlan> {
         self.steps.iter().flat_map(|step| step.requests.iter().flatten())

@@ -6,18 +6,20 @@
 //! Invariant: if a request is neither certainly a repetition nor certainly another one, it is not executed and gets no result.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bellwether_core::transaction::caller::{is_credential, is_descriptive, is_token, user_rank};
 use http::header::{AUTHORIZATION, COOKIE};
 
 use crate::cx::RequestCx;
+use crate::enter::Entered;
 use bellwether_headers::{Headers, ValueRef};
 use bellwether_message::jwt::BearerToken;
 use bellwether_message::list;
 use bellwether_message::repeatable::IDEMPOTENCY_KEY;
-use bellwether_route::{HashKey, KeySource, key_parts};
+use bellwether_route::{HashKey, KeySource, RequestView, key_parts};
 use bellwether_snapshot::transaction::TransactionRoute;
-use bellwether_snapshot::{Route, Snapshot};
+use bellwether_snapshot::{Action, Route};
 use bellwether_store::claims::second_key;
 use bellwether_store::keys::digest;
 use bellwether_store::record::{StoredCaller, TransactionRecord};
@@ -199,13 +201,22 @@ impl<'a> RequestIdentity<'a> {
         &self,
         known: &TransactionRecord,
         fingerprint: &str,
-        snapshot: &Snapshot,
+        cx: &RequestCx,
+        entered: &Entered,
     ) -> CallerMatch {
         let (own, plan) = (&self.transaction.plan, &known.plan);
         let is_same_request = known.fingerprint == fingerprint;
-        let by_route = match snapshot.route_of(plan) {
+        let by_route = match cx.view.snapshot.route_of(plan) {
             _ if place_of(&plan.route).is_none() => CallerMatch::Same,
-            Some(route) if route.plan.route != own.route => CallerMatch::Other,
+            Some(route) if route.plan.route != own.route => {
+                // A route that was put in front of that one gets the repetitions of its requests.
+                let is_new_here = is_same_request && !plan.twins.contains(&self.transaction.scope);
+                match is_new_here && self.matches(route, cx, entered) {
+                    true if plan.has_steps_of(own) => CallerMatch::Same,
+                    true => CallerMatch::Uncertain,
+                    false => CallerMatch::Other,
+                }
+            }
             Some(_) if is_same_request || plan.route == own.route => CallerMatch::Same,
             Some(route) if plan.scope.as_ref() == Some(&route.scope) => CallerMatch::Same,
             None if is_same_request && !plan.twins.contains(&self.transaction.scope) => {
@@ -214,6 +225,26 @@ impl<'a> RequestIdentity<'a> {
             Some(_) | None => CallerMatch::Other,
         };
         by_route.max(self.compare_caller(known.caller.as_ref()))
+    }
+
+    /// True if the request meets the conditions of another route of its listener too.
+    fn matches(&self, other: &Arc<TransactionRoute>, cx: &RequestCx, entered: &Entered) -> bool {
+        let (listener, snapshot) = (&cx.view.listener, &cx.view.snapshot);
+        let view = RequestView {
+            host: entered.host(),
+            path: entered.path(),
+            query: entered.query(),
+            method: &cx.method,
+            headers: self.headers,
+            client_ip: cx.client_ip,
+        };
+        (0..listener.table.len()).any(|index| {
+            let action = listener
+                .route_at(snapshot, Some(index))
+                .map(|route| &route.action);
+            matches!(action, Some(Action::Transaction(route)) if Arc::ptr_eq(route, other))
+                && listener.table.mismatch(index, &view).is_none()
+        })
     }
 
     fn compare_caller(&self, known: Option<&StoredCaller>) -> CallerMatch {

@@ -99,7 +99,7 @@ pub(crate) fn serve<'a>(
             until: Instant::now() + transaction.wait,
         };
         cx.phase.set(Phase::Headers);
-        request.run(cx, path).await
+        request.run(cx, entered, path).await
     })
 }
 
@@ -140,7 +140,12 @@ struct TransactionRequest<'a> {
 }
 
 impl TransactionRequest<'_> {
-    async fn run(mut self, cx: &mut RequestCx, path: RequestPath) -> Result<Response<Bytes>, Reason> {
+    async fn run(
+        mut self,
+        cx: &mut RequestCx,
+        entered: &Entered,
+        path: RequestPath,
+    ) -> Result<Response<Bytes>, Reason> {
         let mut claim = self.first_claim().await;
         // The transaction that has the key can release it before it is read.
         for _ in 0..4 {
@@ -166,9 +171,7 @@ impl TransactionRequest<'_> {
             let holder = known.iter().find(|(key, _)| *key == first);
             let holder = holder.map(|(_, record)| record.id.clone());
             let compared = known.into_iter().map(|(_, record)| {
-                let relation = self
-                    .identity
-                    .compare(&record, &self.fingerprint, &cx.view.snapshot);
+                let relation = self.identity.compare(&record, &self.fingerprint, cx, entered);
                 (relation, record)
             });
             let closest =

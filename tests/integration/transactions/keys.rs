@@ -264,6 +264,58 @@ async fn keys_follow_a_route_that_is_moved_far_or_edited() {
 }
 
 #[tokio::test]
+async fn a_narrower_route_that_is_put_first_does_not_execute_a_repetition() {
+    let shop = Shop::new();
+    let unnamed = ONCE.replace(NAME, "");
+    let proxy = shop.proxy(&unnamed).await;
+    assert_eq!(invoice(&proxy, "ann").await.status, 201);
+    for (step, status) in [("invoice", 201), ("other", 409)] {
+        let narrower = format!(
+            "routes:
+  - match: {{ method: POST, path: /invoices, headers: {{ authorization: ann }} }}
+    transaction: {{ steps: [{{ name: {step}, cluster: billing, do: POST /invoices }}] }}\n"
+        );
+        proxy
+            .reload(&shop.config(&unnamed.replace("routes:\n", &narrower)))
+            .await;
+        assert_eq!(invoice(&proxy, "ann").await.status, status);
+    }
+    assert_eq!(shop.requests(), "invoice.do");
+}
+
+#[tokio::test]
+async fn a_transaction_of_an_earlier_version_gets_its_secrets_from_a_route_whose_steps_were_edited() {
+    let shop = Shop::new();
+    let route = |more: &str| {
+        let route = format!(
+            "routes:
+  - match: {{ method: POST }}
+    transaction:
+      wait: 0s
+      steps: [{{ name: a, cluster: billing, confirm: {{ request: POST /a, headers: {{ x-key: k }} }} }}{more}]\n"
+        );
+        ONCE.replace("routes:\n", &route)
+    };
+    shop.fail("a.confirm", Fault::Status(503));
+    let proxy = shop.proxy(&route("")).await;
+    invoice(&proxy, "ann").await;
+    shop.received("a.confirm").await;
+    drop(proxy);
+    let as_before = "update bellwether_transactions set record = json_remove(record, '$.plan.scope')";
+    let store = rusqlite::Connection::open(&shop.file).unwrap();
+    assert_eq!(store.execute(as_before, []).unwrap(), 1);
+    drop(store);
+    shop.repair("a.confirm");
+    settled(
+        &shop
+            .proxy(&route(", { name: b, cluster: billing, confirm: POST /b }"))
+            .await,
+    )
+    .await;
+    assert!(!shop.requests().contains("b.confirm"));
+}
+
+#[tokio::test]
 async fn a_route_gets_neither_the_keys_nor_the_secrets_of_one_that_had_its_place() {
     let shop = Shop::new();
     let route = |name: &str| {
