@@ -78,6 +78,7 @@ pub(super) struct TransactionQuery {
 struct InterventionBody {
     step: Option<String>,
     reason: Option<String>,
+    if_state: Option<String>,
 }
 
 pub(super) async fn list(
@@ -142,7 +143,19 @@ pub(super) async fn command(
     let body: InterventionBody = content::read(&body)?;
     let store = store(&context)?;
     let record = find(&store, &id).await?;
+    let state = record.progress.state;
+    if let Some(expected) = body.if_state.as_ref().filter(|word| *word != state.name()) {
+        return Err(match TransactionState::from_name(expected) {
+            Some(_) => Problem::new(
+                409,
+                format!("the transaction is {}, not {expected}", state.name()),
+            ),
+            None => Problem::new(400, "`if_state` is no state")
+                .help("states: doing, confirming, undoing, unknown"),
+        });
+    }
     let command = StoredCommand {
+        is_for_undecided: state == TransactionState::Doing,
         token: keys::random_hex(16)
             .ok_or_else(|| Problem::new(503, "the system provides no random numbers"))?,
         intervention: intervention(&word, &body, &record)?,

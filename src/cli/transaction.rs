@@ -33,6 +33,9 @@ pub struct TransactionArgs {
         required_if_eq("command", "skip")
     )]
     reason: Option<String>,
+    /// Refuse the command unless the transaction is still in this state
+    #[arg(long, value_name = "STATE", requires = "command")]
+    if_state: Option<String>,
     /// List transactions in this state: open, stuck, doing, confirming, undoing, done, undone or unknown
     #[arg(long, default_value = "open", conflicts_with = "id")]
     state: String,
@@ -82,7 +85,11 @@ async fn ask(args: &TransactionArgs, client: &AdminClient) -> Result<AdminRespon
         }
         (Some(id), None) => client.get(&format!("{PATH}/{}", encoded(id))).await,
         (Some(id), Some(command)) => {
-            let content = json!({ "step": args.step, "reason": args.reason });
+            let mut content = json!({ "step": args.step, "reason": args.reason });
+            // A proxy of an earlier version refuses the key, even as null.
+            if let Some(state) = &args.if_state {
+                content["if_state"] = json!(state);
+            }
             client
                 .send(
                     "POST",

@@ -126,6 +126,9 @@ pub struct StoredCommand {
     /// Requested change.
     #[serde(with = "StoredIntervention")]
     pub intervention: Intervention,
+    /// True if it was given before the transaction was decided. Earlier versions did not say.
+    #[serde(default)]
+    pub is_for_undecided: bool,
     /// Reason that the operator gave.
     pub reason: String,
 }

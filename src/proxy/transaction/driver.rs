@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::transaction::{
-    Coordinator, Intervention, StepResult, StepState, TransactionEffect, TransactionState, Verb,
+    Coordinator, Intervention, NotApplicable, StepResult, StepState, TransactionEffect, TransactionState,
+    Verb,
 };
 use bellwether_core::{Moment, Reason};
 use tokio::sync::oneshot;
@@ -187,7 +188,15 @@ impl TransactionDriver {
         {
             return;
         }
-        let refusal = self.coordinator.intervene(command.intervention).err();
+        // For an unknown transaction `undo` says that the last step was not executed, which this operator has not said.
+        let is_outdated =
+            command.is_for_undecided && self.coordinator.progress().state == TransactionState::Unknown;
+        let refusal = match is_outdated {
+            true => Some(NotApplicable(
+                "the transaction has become unknown meanwhile; look its last step up at the service",
+            )),
+            false => self.coordinator.intervene(command.intervention).err(),
+        };
         record.last_command = Some((command.token, refusal.map(|refusal| refusal.0.to_owned())));
         if refusal.is_some() {
             return;

@@ -125,6 +125,35 @@ async fn an_unknown_single_step_holds_only_its_key_which_an_operator_can_release
 }
 
 #[tokio::test]
+async fn an_undo_for_an_undecided_transaction_does_not_settle_an_unknown_one() {
+    let shop = Shop::new();
+    shop.fail("invoice.do", Fault::Status(500));
+    let proxy = shop.proxy(ONCE).await;
+    let id = id_of(&post(proxy.web(), "/invoices", "a").await);
+    let said = cli(&proxy, &format!("transaction {id} undo --if-state doing"));
+    assert!(said.contains("is unknown, not doing"), "{said}");
+    drop(proxy);
+    // The command was stored just before the step failed. The control is that of an earlier version.
+    for (is_for_undecided, state) in [(true, "unknown"), (false, "undone")] {
+        let token = state;
+        let command = serde_json::json!({ "token": token, "intervention": "undo", "reason": "", "is_for_undecided": is_for_undecided });
+        let store = rusqlite::Connection::open(&shop.file).unwrap();
+        let submit = "update bellwether_transactions set command = ?1, ended = null";
+        store.execute(submit, [command.to_string()]).unwrap();
+        let proxy = shop.proxy(ONCE).await;
+        crate::support::eventually("the command is taken", || {
+            let taken = "select json_extract(record, '$.last_command[0]') from bellwether_transactions";
+            store
+                .query_row(taken, [], |row| row.get::<_, String>(0))
+                .is_ok_and(|taken| taken == token)
+        })
+        .await;
+        settled(&proxy).await;
+        assert_eq!(view(&proxy, &id).await["state"], state);
+    }
+}
+
+#[tokio::test]
 async fn a_service_learns_the_decision_only_from_the_store_that_made_the_id() {
     let shop = Shop::new();
     let auth = "admin: { address: \"127.0.0.1:0\", auth: { bearer_token: operator-token, heartbeat_token: service-token } }\n";
