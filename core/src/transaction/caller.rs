@@ -20,7 +20,15 @@ const NO_USER: [&str; 12] = [
     "last",
 ];
 /// Parts of the names of credentials that are renewed while the caller stays the same.
-const RENEWED: [&str; 6] = ["authorization", "token", "jwt", "assertion", "cookie", "sess"];
+const RENEWED: [&str; 7] = [
+    "authorization",
+    "oauth2_proxy",
+    "token",
+    "jwt",
+    "assertion",
+    "cookie",
+    "sess",
+];
 /// Parts of the names of other credentials.
 const SECRET: [&str; 5] = ["auth", "secret", "password", "api-key", "apikey"];
 /// Parts of the names of headers that describe a request, and give no rights.
@@ -52,7 +60,10 @@ pub fn user_rank(name: &str) -> Option<usize> {
 /// True if the header or cookie has a credential that expires and is renewed.
 #[must_use]
 pub fn is_token(name: &str) -> bool {
-    RENEWED.iter().any(|part| name.contains(part)) || name.split(['-', '_', '.']).any(|word| word == "sid")
+    // `x-jwt-sub` has a claim of a token, and not the token.
+    user_rank(name).is_none()
+        && (RENEWED.iter().any(|part| name.contains(part))
+            || name.split(['-', '_', '.']).any(|word| word == "sid"))
 }
 
 /// True if the header has a credential of any kind.

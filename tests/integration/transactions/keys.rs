@@ -95,6 +95,24 @@ async fn a_key_belongs_to_the_user_of_the_login_service_whatever_the_token() {
 }
 
 #[tokio::test]
+async fn a_header_with_a_claim_of_a_token_names_the_user() {
+    let login = Upstream::each(|mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            let user = request.fields.get("authorization").unwrap_or("")[..3].to_owned();
+            let fields = format!("x-jwt-sub: {user}\r\n");
+            peer.answer(&request, 200, &fields, b"").await?;
+        }
+        Ok(())
+    });
+    let shop = Shop::new();
+    let proxy = shop.proxy(&with_login(&login, "x-jwt-sub")).await;
+    let (ann, bob) = (invoice(&proxy, "ann-1").await, invoice(&proxy, "bob-1").await);
+    assert_eq!((ann.status, bob.status), (201, 201));
+    assert_ne!(ann.body, bob.body);
+    assert_eq!(invoice(&proxy, "ann-2").await.body, ann.body);
+}
+
+#[tokio::test]
 async fn a_key_from_before_users_were_verified_is_found_and_its_response_is_withheld() {
     // Both have the password `secret`.
     let hash = "$2y$04$xxdUhksjo13z2RZ3KnwwG.3UhLV.Rbjh5237rW37aaLBxbGlGFT7W";
