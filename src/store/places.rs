@@ -14,6 +14,8 @@ pub(super) const MAX_PLACES: usize = 32;
 const MAX_PLACES_OF_NAMED: usize = 9;
 /// Distance within which places are tried that may be in use without being known yet.
 const NEAR: usize = 4;
+/// The same for a route without a name, until all rows have been read.
+const FAR: usize = 15;
 /// Number of the newest rows that every round reads, because other processes add some.
 const NEWEST: i64 = 500;
 /// Number of older rows that a round reads, until all have been read.
@@ -44,7 +46,8 @@ impl TransactionStore {
         places.push(place);
         places.sort_by_key(|known| known.abs_diff(place));
         if !is_named || !is_complete {
-            for near in place.saturating_sub(NEAR).max(1)..=place + NEAR {
+            let distance = if is_named || is_complete { NEAR } else { FAR };
+            for near in place.saturating_sub(distance).max(1)..=place + distance {
                 if !places.contains(&near) {
                     places.push(near);
                 }

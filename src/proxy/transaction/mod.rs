@@ -88,6 +88,12 @@ pub(crate) fn serve<'a>(
             headers,
             key.as_bytes(),
         );
+        // A client with a deadline, such as the step of another transaction, has to get the 202 in time.
+        let left = cx.time.client_deadline.map(|deadline| {
+            deadline
+                .mul_f32(0.8)
+                .saturating_sub(cx.worker.tools.wheel.recent().since(cx.started))
+        });
         let request = TransactionRequest {
             store: &store,
             transaction,
@@ -96,7 +102,7 @@ pub(crate) fn serve<'a>(
             fingerprint: keys::digest(&[cx.method.as_str().as_bytes(), entered.target().as_bytes(), &body]),
             added: HeaderMap::from_iter([(IDEMPOTENCY_KEY, key)]),
             body,
-            until: Instant::now() + transaction.wait,
+            until: Instant::now() + left.map_or(transaction.wait, |left| left.min(transaction.wait)),
         };
         cx.phase.set(Phase::Headers);
         request.run(cx, entered, path).await

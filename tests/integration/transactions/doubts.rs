@@ -72,6 +72,22 @@ async fn the_202_of_another_transaction_is_followed_to_its_result() {
 }
 
 #[tokio::test]
+async fn a_client_with_a_deadline_gets_its_202_before_that() {
+    let shop = Shop::new();
+    shop.fail("invoice.do", Fault::Status(429));
+    let trusting = ONCE.replace(
+        "web: \"127.0.0.1:8080\"",
+        "web: { address: \"127.0.0.1:8080\", trusted_proxies: [127.0.0.1/32] }",
+    );
+    let proxy = shop
+        .proxy(&with(&with(&trusting, "wait: 60s"), "deadline: 60s"))
+        .await;
+    let fields = "x-bellwether-deadline-ms: 500\r\n";
+    let answer = crate::support::client::ask(proxy.web(), "POST", "/invoices", fields, BODY.as_bytes()).await;
+    assert_eq!(answer.status, 202);
+}
+
+#[tokio::test]
 async fn a_hold_that_is_gone_is_confirmed_only_if_that_is_declared() {
     let shop = Shop::new();
     shop.fail("debit.confirm", Fault::Status(410));
