@@ -280,7 +280,7 @@ impl Supervisor {
             tracing::warn!("a successor is being started already");
             return;
         }
-        if let Some(cluster) = super::registry_move::unfinished(&self.cell.load()) {
+        if let Some(cluster) = self.moving_election() {
             return self.not_replaced(&NotReplaced::RegistryMoves(cluster.to_string()));
         }
         let mut handover = Handover::new(self.handover_state());

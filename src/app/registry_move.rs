@@ -13,6 +13,9 @@ use parking_lot::Mutex;
 use super::elections::ElectionTask;
 use bellwether_cluster::group::registry::lease::{LeaseStore, LeaseTiming};
 use bellwether_cluster::group::registry::{Registry, RegistryMessage};
+use bellwether_cluster::{Cluster, Endpoint};
+use bellwether_config::Document;
+use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_snapshot::Snapshot;
 
 /// History that outlives the task of an election.
@@ -43,6 +46,60 @@ pub(super) fn unfinished(snapshot: &Snapshot) -> Option<Arc<str>> {
         (leadership.election.is_some() && leadership.group.election.is_moving())
             .then(|| Arc::clone(&cluster.name))
     })
+}
+
+/// Pairs of a running cluster and its successor, perhaps under another name, that elect in different places.
+fn moves<'a>(running: &'a Snapshot, next: &'a Snapshot) -> impl Iterator<Item = (&'a Cluster, &'a Cluster)> {
+    let electing = |snapshot: &'a Snapshot| {
+        snapshot.clusters.iter().filter_map(|cluster| {
+            let leadership = cluster
+                .leadership
+                .as_ref()
+                .filter(|leadership| leadership.election.is_some())?;
+            Some((&**cluster, leadership.sources.registries.first()?))
+        })
+    };
+    let has =
+        |snapshot: &Snapshot, name: &str| snapshot.clusters.iter().any(|cluster| *cluster.name == *name);
+    electing(running).flat_map(move |(old, former)| {
+        electing(next).filter_map(move |(new, registry)| {
+            // A new cluster has no discovered endpoints yet.
+            let is_renamed = || {
+                let is_known = |endpoint: &Endpoint| {
+                    old.endpoints
+                        .iter()
+                        .any(|known| known.address == endpoint.address)
+                };
+                !has(next, &old.name)
+                    && !has(running, &new.name)
+                    && (new.endpoints.is_empty() || new.endpoints.iter().any(is_known))
+            };
+            ((old.name == new.name || is_renamed()) && !former.is_same_place(registry)).then_some((old, new))
+        })
+    })
+}
+
+/// A cluster whose election a new process with the `next` configuration would move without waiting.
+pub(super) fn planned(running: &Snapshot, next: &Snapshot) -> Option<Arc<str>> {
+    moves(running, next).next().map(|(old, _)| Arc::clone(&old.name))
+}
+
+/// Refuses a new name together with a new place for the lease, which with Raft is the name. The history belongs to the old name.
+pub(super) fn check_reload(running: &Snapshot, next: &Snapshot, document: &Document, out: &mut Diagnostics) {
+    for (old, new) in moves(running, next).filter(|(old, new)| old.name != new.name) {
+        let mut clusters = document.effective.clusters.iter();
+        let written = clusters.find(|(name, _)| name.value == *new.name);
+        let message = format!(
+            "`{}` would elect a leader while that of `{}` still leads",
+            new.name, old.name
+        );
+        out.push(
+            Diagnostic::error("E0660", message)
+                .at(written.map_or(Span::DEFAULT, |(name, _)| name.span), "has another lease")
+                .help(format!("remove `{}` on all proxies, wait for its `elect`, and then add `{}`", old.name, new.name))
+                .note("with etcd, Redis or Kubernetes a cluster can be renamed at once if its key stays the same"),
+        );
+    }
 }
 
 impl ElectionTask {

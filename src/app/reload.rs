@@ -22,7 +22,7 @@ use super::sockets::{Fresh, Sockets};
 use super::supervisor::{HeartbeatWatch, Supervisor, told};
 use super::watch::{FileWatch, WatchOptions};
 use super::worker::WorkerOrder;
-use super::{replicas, report, scratch, systemd};
+use super::{registry_move, replicas, report, scratch, systemd};
 use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
 use bellwether_cluster::discovery::{self, DiscoveryEvent, Task};
 use bellwether_cluster::probe;
@@ -143,6 +143,23 @@ impl Supervisor {
         }
     }
 
+    /// A cluster whose election is moving to another registry, or would with the file as it is now.
+    pub(super) fn moving_election(&mut self) -> Option<Arc<str>> {
+        let current = self.cell.load();
+        let mut leaderships = current
+            .clusters
+            .iter()
+            .filter_map(|cluster| cluster.leadership.as_ref());
+        leaderships.find(|leadership| leadership.election.is_some())?;
+        registry_move::unfinished(&current).or_else(|| {
+            let document = scratch::on_own_heap(&mut self.load).ok()?;
+            let (registry, mut ignored) = (&self.registry, document.diagnostics.clone());
+            let next =
+                scratch::on_own_heap(|| compile::compile_next(&document, registry, &current, &mut ignored))?;
+            registry_move::planned(&current, &next.snapshot)
+        })
+    }
+
     /// Compiles a configuration. The error is the report of one that is refused or unchanged.
     fn compile(&self, document: Document) -> Result<NextConfig, Box<ReloadReport>> {
         let current = self.cell.load();
@@ -156,6 +173,7 @@ impl Supervisor {
             copies::check_same_folders(&current, &compiled.snapshot, &document, &mut diagnostics);
             copies::inherit(&current, &compiled.snapshot);
             replicas::check_reload(&current, &compiled.snapshot, &document, &mut diagnostics);
+            registry_move::check_reload(&current, &compiled.snapshot, &document, &mut diagnostics);
         }
         let Some(compiled) = compiled.filter(|_| !diagnostics.has_errors()) else {
             return Err(Box::new(self.refusal(&diagnostics)));

@@ -144,7 +144,10 @@ pub const CODES: &[(&str, &str)] = &[
     ("E0635", "an error page without `direct_response`"),
     ("E0640", "a setting of `acme` that cannot be used"),
     ("E0641", "no name for `acme`, or one that it cannot validate"),
-    ("E0660", "a change of replicated endpoints that would lose writes"),
+    (
+        "E0660",
+        "a change of a cluster that would lose writes, or give two leaders",
+    ),
     ("W0501", "a route that can never match"),
     ("W0502", "two durations that do not fit together"),
     ("W0503", "writes that may be executed twice, or in another order"),

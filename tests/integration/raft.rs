@@ -401,6 +401,28 @@ async fn the_identity_of_a_voter_is_neither_reloaded_nor_shared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn neither_a_reload_nor_a_new_executable_gives_an_election_another_name() {
+    let site = Site::new();
+    let a = site.voter(0).await;
+    a.write(
+        &site
+            .config(Some(0), FIRST)
+            .replace("cluster: app", "cluster: jobs")
+            .replace("  app:", "  jobs:"),
+    );
+    eventually("the reload is refused", || {
+        a.stderr()
+            .contains("`jobs` would elect a leader while that of `app` still leads")
+    })
+    .await;
+    a.signal(rustix::process::Signal::USR2);
+    eventually("the replacement is refused", || {
+        a.stderr().contains("`app` is moving to another registry")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn voters_respond_only_to_their_own_fleet() {
     let mut site = Site::new();
     let _voters = site.voters().await;

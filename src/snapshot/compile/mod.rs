@@ -316,9 +316,15 @@ pub fn recorder_settings(document: &Document) -> RecorderSettings {
 /// Reports changes in the next configuration that need a restart.
 pub fn check_restart_only(running: &Plan, next: &Document, diagnostics: &mut Diagnostics) {
     let mut refuse = |what: &str, at: Span, label: String| {
+        let help = match what {
+            "fleet.raft" => {
+                "restart the proxy to apply it, but only a reload may change the registry of an election, or two endpoints lead: add `fleet.raft` before a reload removes the old registry, and remove it after a reload has named the new one"
+            }
+            _ => "restart the proxy to apply it; the other changes were not applied either",
+        };
         let diagnostic = Diagnostic::error("E0608", format!("`{what}` cannot change while running"))
             .at(at, label)
-            .help("restart the proxy to apply it; the other changes were not applied either");
+            .help(help);
         diagnostics.push(diagnostic);
     };
     let threads = &next.effective.runtime.worker_threads;
