@@ -133,7 +133,9 @@ impl Roster {
         if roster.is_copied && !is_opposite && roster.next.as_ref().is_some_and(has_moved_on) {
             roster.current = roster.set_next(None).unwrap_or_default();
         }
-        roster.current.admit(&before);
+        // Another proxy may have ended the change, and then an open seat is not for a store that has left.
+        let has_ended = roster.keeps_current(listed, ids) && are_joining_known(listed, ids);
+        roster.current.admit(if has_ended { &after } else { &before });
         if roster.keeps_current(listed, ids) {
             // The opposite change calls off the one that has begun.
             let is_joining =
@@ -163,7 +165,11 @@ impl Roster {
     pub fn allows_end(&self, listed: ListedStores, ids: &[Option<String>]) -> bool {
         match &self.next {
             Some(next) => self.is_copied && next.fits(&StoreSet::of(listed.after, ids)),
-            None => self.keeps_current(listed, ids) && self.current.seats(ids).0 & !listed.after == 0,
+            None => {
+                self.keeps_current(listed, ids)
+                    && are_joining_known(listed, ids)
+                    && self.current.seats(ids).0 & !listed.after == 0
+            }
         }
     }
 
@@ -193,6 +199,12 @@ impl Roster {
             unidentified: unidentified.fold(0, |all, (place, _)| all | 1 << place),
         }
     }
+}
+
+/// True if every store that joins has told its ID.
+fn are_joining_known(listed: ListedStores, ids: &[Option<String>]) -> bool {
+    let joining = StoreSet::of(listed.after & !listed.before, ids);
+    joining.ids.len() == joining.size
 }
 
 /// The stores whose responses a request needs.
@@ -334,6 +346,18 @@ mod tests {
         assert_eq!(revised(Some(&copied(joint)), "abd").next, None);
         let (joint, _) = proposed(revised(None, "abc"), 0b0111, 0b1011, "abcd");
         assert!(proposed(joint, 0b1011, 0b0111, "abc?").1);
+    }
+
+    #[test]
+    fn a_store_that_has_left_does_not_take_the_seat_of_one_that_is_down() {
+        let (joint, _) = proposed(revised(None, "abc"), 0b0111, 0b1110, "a?cd");
+        let ended = revised(Some(&copied(joint)), "?cd");
+        assert_eq!(proposed(ended.clone(), 0b0111, 0b1110, "a?cd"), (ended, true));
+    }
+
+    #[test]
+    fn nothing_is_copied_to_a_store_that_was_never_reached() {
+        assert!(!proposed(revised(None, "abc"), 0b0111, 0b1110, "?bc?").1);
     }
 
     /// Proxies with random lists write to random majorities. True if every majority shares a store with that of every write.

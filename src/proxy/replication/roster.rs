@@ -27,6 +27,8 @@ const PATH: &str = "/.bellwether-stores-";
 const REFRESH: Duration = Duration::from_secs(2);
 /// Age at which a request waits for that review.
 pub(super) const EXPIRY: Duration = Duration::from_secs(10);
+/// Time for which such a review waits for further stores, once it has a roster and a majority of it.
+const HURRY: Duration = Duration::from_millis(100);
 /// Minimum time between two reviews that look for a store.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -49,19 +51,25 @@ pub(super) async fn refresh(key: &KeyRequests) {
             .review_began
             .is_some_and(|began| began >= asked);
         if !is_valid() && !is_shared {
-            drop(start_review(key, turn).await);
+            // The next review, for which no request waits, hears the slow stores.
+            let patience = if settings.listed.is_change() {
+                PATIENCE
+            } else {
+                HURRY
+            };
+            drop(start_review(key, turn, patience).await);
         }
     } else if !is_younger(settings.stores.lock().review_began, REFRESH)
         && let Ok(turn) = Arc::clone(&settings.review).try_lock_owned()
     {
-        start_review(key, turn);
+        start_review(key, turn, PATIENCE);
     }
 }
 
 /// Reviews the roster, however recent it is.
 pub(super) async fn review_now(key: &KeyRequests) {
     let turn = Arc::clone(&key.settings.review).lock_owned().await;
-    drop(start_review(key, turn).await);
+    drop(start_review(key, turn, PATIENCE).await);
 }
 
 /// Notes the success of a request. If its review has failed, the stores are up and object to that path, and
@@ -99,7 +107,7 @@ pub(super) async fn admit(store: &KeyAtStore) -> Result<(), StoreFailure> {
         let began = settings.stores.lock().review_began;
         if let Some(began) = began.filter(|began| *began < asked) {
             sleep_until(began + PAUSE).await;
-            drop(start_review(key, turn).await);
+            drop(start_review(key, turn, PATIENCE).await);
         }
     }
     let majorities = settings.majorities();
@@ -124,16 +132,16 @@ fn path(key: &KeyRequests) -> String {
 }
 
 /// A review is a task, so that it outlives a request with a short time limit.
-fn start_review(key: &KeyRequests, turn: OwnedMutexGuard<()>) -> JoinHandle<()> {
+fn start_review(key: &KeyRequests, turn: OwnedMutexGuard<()>, patience: Duration) -> JoinHandle<()> {
     let key = KeyRequests::own(key.sender.clone(), Arc::clone(&key.settings), path(key));
     spawn_local(async move {
         let stores = (0..key.sender.cluster.members.len()).map(|index| key.at(index));
-        review(&key, stores.collect()).await;
+        review(&key, stores.collect(), patience).await;
         drop(turn);
     })
 }
 
-async fn review(key: &KeyRequests, stores: Vec<KeyAtStore>) {
+async fn review(key: &KeyRequests, stores: Vec<KeyAtStore>, patience: Duration) {
     let settings = &key.settings;
     let listed = settings.listed;
     let (mut ids, remembered, copied) = {
@@ -142,7 +150,7 @@ async fn review(key: &KeyRequests, stores: Vec<KeyAtStore>) {
         known.ids.resize(stores.len(), None);
         (known.ids.clone(), known.roster.clone(), known.copied)
     };
-    let (mut documents, mut failures) = read(stores, listed, &ids, remembered.as_ref()).await;
+    let (mut documents, mut failures) = read(stores, listed, &ids, remembered.as_ref(), patience).await;
     ids = with_ids(ids, &documents);
     for copy in take_copies(&mut documents, listed, &mut ids) {
         let why = "it joins, but is a copy of another store; empty it";
@@ -222,6 +230,7 @@ async fn read(
     listed: ListedStores,
     ids: &[Option<String>],
     remembered: Option<&Roster>,
+    patience: Duration,
 ) -> (Vec<RosterDocument>, Vec<(usize, StoreFailure)>) {
     let reads = stores.into_iter().map(|store| {
         let id = ids[store.index].clone();
@@ -230,7 +239,7 @@ async fn read(
     collect(reads, |documents, refused| match latest(documents, remembered) {
         Some(roster) => {
             let majorities = roster.majorities(listed, &with_ids(ids.to_vec(), documents));
-            majorities.are_met(places(documents)).then_some(PATIENCE)
+            majorities.are_met(places(documents)).then_some(patience)
         }
         // A slow store may be the one with the roster.
         None => listed

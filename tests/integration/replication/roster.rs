@@ -257,3 +257,15 @@ async fn a_store_that_hangs_holds_up_no_request_where_the_others_refuse_the_rost
     let answer = ask(proxy.web(), "PUT", "/k", "authorization: ann\r\n", b"1").await;
     assert_eq!(answer.status, 204);
 }
+
+#[tokio::test]
+async fn a_store_that_hangs_does_not_use_up_the_time_of_a_first_request() {
+    let stores = Stores::new();
+    assert_eq!(
+        put(&proxy(&config(&stores.addresses(), "latest")).await, "dark").await,
+        204
+    );
+    stores.set([Up, Up, Mode::Hangs]);
+    let proxy = proxy(&stores.config("timeout: 1s", "{ versions: latest }")).await;
+    assert_eq!(get(proxy.web(), "/k").await.text(), "dark");
+}
