@@ -117,6 +117,12 @@ struct EndpointQueue {
     is_stalled: bool,
 }
 
+impl EndpointQueue {
+    fn is_added(&self) -> bool {
+        self.status.cause == Some(IncompleteCause::Added)
+    }
+}
+
 #[derive(Debug, Default)]
 struct QueuedCopy {
     is_sending: bool,
@@ -210,7 +216,9 @@ impl CopyLog {
     /// Copies to send now. Each needs a call of [`CopyLog::delivered`].
     pub fn due(&mut self, now: Moment) -> Vec<(Arc<str>, u64)> {
         let mut due = Vec::new();
+        let has_source = self.has_source();
         for (endpoint, queue) in &mut self.queues {
+            let follows = has_source && queue.is_added();
             let mut barrier = u64::MAX;
             for (&write, copy) in queue.copies.iter_mut().take(WINDOW) {
                 if write >= barrier {
@@ -218,9 +226,11 @@ impl CopyLog {
                 }
                 let logged = &self.writes[&write];
                 barrier = barrier.min(logged.precedes.unwrap_or(u64::MAX));
-                // A write that may still be withdrawn gets one try per endpoint.
+                // A write that may still be withdrawn gets one try per endpoint that has the earlier ones: an empty endpoint
+                // would decide it differently.
                 let may_repeat = logged.applied > 0 || logged.precedes.is_some();
-                if !copy.is_sending && copy.due <= now && (copy.failures == 0 || may_repeat) {
+                let may_begin = copy.failures == 0 && !follows;
+                if !copy.is_sending && copy.due <= now && (may_begin || may_repeat) {
                     copy.is_sending = true;
                     due.push((Arc::clone(endpoint), write));
                 }
@@ -316,11 +326,17 @@ impl CopyLog {
         Some(verdict)
     }
 
+    /// True if an endpoint was there for the earlier writes.
+    fn has_source(&self) -> bool {
+        !self.queues.values().all(EndpointQueue::is_added)
+    }
+
     /// True if the first try of a write is worth waiting for: no late write before it fails, and a write that other endpoints
     /// have rejected is not behind a long queue.
     fn will_try(&self, queue: &EndpointQueue, write: u64) -> bool {
         let before = || queue.copies.range(..write).take(WINDOW);
         queue.copies.get(&write).is_some_and(|copy| copy.failures == 0)
+            && !(queue.is_added() && self.has_source())
             && !before().any(|(other, copy)| copy.failures > 0 && self.writes[other].precedes.is_some())
             && (!self.writes[&write].has_bad_try || before().count() < WINDOW)
     }

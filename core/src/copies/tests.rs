@@ -56,6 +56,26 @@ fn a_bad_write_is_not_kept_for_an_endpoint_that_is_down() {
 }
 
 #[test]
+fn an_added_endpoint_decides_no_write() {
+    let mut log = CopyLog::default();
+    log.set_endpoints(&["a".into(), "b".into()]);
+    log.set_endpoints(&["a".into(), "b".into(), "c".into()]);
+    assert_eq!(
+        write(&mut log, [Refused, Refused, Applied]),
+        Some(CopyVerdict::Withdrawn)
+    );
+    assert_eq!(write(&mut log, [Applied; 3]), Some(CopyVerdict::Replicated));
+    assert_eq!(late(&log), [0, 0, 1]);
+    deliver(&mut log, [Applied; 3], at(0));
+    assert_eq!(late(&log), [0, 0, 0]);
+    assert!(
+        log.statuses()[..2]
+            .iter()
+            .all(|(_, status)| !status.is_incomplete)
+    );
+}
+
+#[test]
 fn a_write_that_breaks_every_endpoint_is_given_up() {
     let mut log = three();
     assert_eq!(write(&mut log, [InDoubt; 3]), Some(CopyVerdict::Unknown));
