@@ -16,6 +16,8 @@ use crate::rng::scramble;
 const SLOTS: usize = 128;
 /// Least time between two samples of quick responses.
 const SAMPLE_AFTER: Duration = Duration::from_millis(5);
+/// Time for which a request that was moved in vain is remembered. It costs one request in each real hang.
+const DISTRUST: Duration = Duration::from_secs(3600);
 /// Low bits of a slot, and their largest value: the number of quick responses that must make up for a slow one.
 const DOUBT: u32 = 0xf;
 /// Next bits: the time of the slowest of these responses in [`STEP`]s, where all bits stand for any longer one.
@@ -47,6 +49,8 @@ pub fn is_plain(path: &str, query: Option<&str>) -> bool {
 #[derive(Debug, Default)]
 pub struct QuickPages {
     next_sample: AtomicU64,
+    /// End of the time in which no page is trusted to be always quick, in nanoseconds.
+    distrusted_until: AtomicU64,
     /// Allocated with the first response.
     slots: OnceLock<Box<[AtomicU32; SLOTS]>>,
 }
@@ -80,6 +84,18 @@ impl QuickPages {
             0
         };
         slot.store(page & PAGE | known, Ordering::Relaxed);
+    }
+
+    /// Records that a request for a quick page has had to wait at a second endpoint too.
+    pub fn moved_in_vain(&self, now: Moment) {
+        self.distrusted_until
+            .store(now.plus(DISTRUST).as_nanos(), Ordering::Relaxed);
+    }
+
+    /// True if a quick page is not expected to be the cause of a silence, with which it would block the next endpoint.
+    #[must_use]
+    pub fn are_trusted(&self, now: Moment) -> bool {
+        now.as_nanos() >= self.distrusted_until.load(Ordering::Relaxed)
     }
 
     /// Records that a client gave up on a page. One that was never answered counts as slow until it is.

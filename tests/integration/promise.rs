@@ -245,41 +245,86 @@ async fn a_fixed_number_of_clients_is_not_stuck_at_an_endpoint_that_hangs() {
     assert_eq!((good.got("/key"), bad.got("/key")), (1, 1));
 }
 
-#[tokio::test]
-async fn no_read_tests_a_single_worker_that_is_busy_with_a_page_known_to_be_slow() {
-    let single_worker = || {
-        let worker = Arc::new(tokio::sync::Mutex::new(()));
-        Upstream::each(move |mut peer| {
-            let worker = Arc::clone(&worker);
-            async move {
-                while let Some(request) = peer.request().await? {
-                    let _busy = worker.lock().await;
-                    if request.target == "/report" {
-                        tokio::time::sleep(Duration::from_secs(3)).await;
-                    }
-                    peer.answer(&request, 200, "", b"").await?;
+/// A server with so many workers, of which a request for `/report`, or with `x-slow`, keeps one for four seconds.
+fn with_workers(count: usize) -> Upstream {
+    let workers = Arc::new(tokio::sync::Semaphore::new(count));
+    Upstream::each(move |mut peer| {
+        let workers = Arc::clone(&workers);
+        async move {
+            while let Some(request) = peer.request().await? {
+                let _busy = workers.acquire().await;
+                if request.target == "/report" || request.fields.get("x-slow").is_some() {
+                    tokio::time::sleep(Duration::from_secs(4)).await;
                 }
-                Ok(())
+                peer.answer(&request, 200, "", b"").await?;
             }
-        })
-    };
-    let servers = [single_worker(), single_worker()];
-    let proxy = proxy(&to(&[servers[0].address(), servers[1].address()])).await;
-    for target in ["/", "/", "/", "/", "/report"] {
-        assert_eq!(get(proxy.web(), target).await.status, 200);
-    }
-    let seen = |server: &Upstream| server.received().len();
-    let before = servers.each_ref().map(seen);
-    let report = tokio::spawn(get(proxy.web(), "/report"));
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    for _ in 0..20 {
+            Ok(())
+        }
+    })
+}
+
+/// Sends GETs, 20 a second, without waiting for one before the next. All must succeed.
+async fn steady_reads(proxy: &Proxy, count: u64) {
+    join_all((0..count).map(|nth| async move {
+        tokio::time::sleep(Duration::from_millis(50 * nth)).await;
         assert_eq!(get(proxy.web(), "/").await.status, 200);
-        tokio::time::sleep(Duration::from_millis(25)).await;
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn one_read_finds_out_whether_an_endpoint_has_a_worker_beside_a_slow_page() {
+    for (workers, expected) in [(1, 0..=1), (2, 2..=30)] {
+        let servers = [with_workers(workers), with_workers(workers)];
+        let proxy = proxy(&to(&[servers[0].address(), servers[1].address()])).await;
+        assert_eq!(get(proxy.web(), "/report").await.status, 200);
+        steady_reads(&proxy, 20).await;
+        let got = |target: &str| {
+            let count = |server: &Upstream| {
+                server
+                    .received()
+                    .iter()
+                    .filter(|request| request.target == target)
+                    .count()
+            };
+            servers.each_ref().map(count)
+        };
+        let (reports, reads) = (got("/report"), got("/"));
+        let _report = tokio::spawn(get(proxy.web(), "/report"));
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        steady_reads(&proxy, 30).await;
+        let busy = usize::from(got("/report")[1] > reports[1]);
+        let samples = got("/")[busy] - reads[busy];
+        assert!(expected.contains(&samples), "{workers} workers: {samples}");
     }
-    let mut got = [0, 1].map(|index| seen(&servers[index]) - before[index]);
-    got.sort_unstable();
-    assert!(report.is_finished() || got == [1, 20], "{got:?}");
-    assert_eq!(ejections(&proxy).await, 0.0);
+}
+
+#[tokio::test]
+async fn the_request_that_began_a_silence_stays_once_such_a_one_was_slow_elsewhere_too() {
+    let servers = [with_workers(1), with_workers(1)];
+    let proxy = proxy(&with(
+        "",
+        "    load_balancing: least_request\n",
+        &[servers[0].address(), servers[1].address()],
+    ))
+    .await;
+    let executions = || {
+        let all = servers.iter().flat_map(Upstream::received);
+        all.filter(|request| request.fields.get("x-slow").is_some())
+            .count()
+    };
+    for expected in [2, 3] {
+        eventually_async("both are in service", || async {
+            steady_reads(&proxy, 40).await;
+            !is_out(&proxy, servers[0].address()).await && !is_out(&proxy, servers[1].address()).await
+        })
+        .await;
+        let (slow, ()) = tokio::join!(ask(proxy.web(), "GET", "/", "x-slow: 1\r\n", b""), async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            steady_reads(&proxy, 60).await;
+        });
+        assert_eq!((slow.status, executions()), (200, expected));
+    }
 }
 
 #[tokio::test]

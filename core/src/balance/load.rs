@@ -49,6 +49,8 @@ pub struct Load {
     stuck_since: AtomicU64,
     /// Value of `quiet_since` when a page that is known to be slow last explained the silence.
     busy_since: AtomicU64,
+    /// Number of waiting attempts with which the endpoint may have no worker left.
+    workers: AtomicU32,
     /// Response time of the last success that was not overdue, in milliseconds; with [`UNANSWERED`].
     last_good: AtomicU32,
 }
@@ -78,6 +80,7 @@ impl Load {
             quiet_since: AtomicU64::new(0),
             stuck_since: AtomicU64::new(u64::MAX),
             busy_since: AtomicU64::new(u64::MAX),
+            workers: AtomicU32::new(u32::MAX),
             last_good: AtomicU32::new(0),
         }
     }
@@ -161,6 +164,8 @@ impl Load {
         let since = self.quiet_since.load(Ordering::Relaxed);
         if since <= asked.plus(FIRST_LOOK).as_nanos() {
             self.busy_since.store(since, Ordering::Relaxed);
+        } else if !self.is_present_silence(&self.busy_since) {
+            self.workers.store(u32::MAX, Ordering::Relaxed);
         }
     }
 
@@ -283,7 +288,8 @@ impl Load {
     /// True if the endpoint should get a request although `other` is cheaper. Requests that wait make it look busy, and only a
     /// further one shows whether they wait for an event or the endpoint hangs. That comes soon if it `is_harmless` to lose
     /// it, and less often the longer the silence lasts. No other request is risked where the endpoint [seems
-    /// stuck](Load::seems_stuck). Where it only [seems busy](Load::seems_busy), the sample would wait behind the slow page.
+    /// stuck](Load::seems_stuck). Where it [seems busy](Load::seems_busy), a sample may wait behind the slow pages: so one comes
+    /// soon only if fewer wait than at the last one, or if the endpoint has since shown a free worker beside a slow page.
     #[must_use]
     pub(super) fn needs_sample(&self, other: &Self, is_harmless: impl FnOnce() -> bool, now: Moment) -> bool {
         let silence = self.silence(now);
@@ -297,14 +303,20 @@ impl Load {
         if !is_harmless && self.is_present_silence(&self.stuck_since) {
             return false;
         }
-        let least = match is_harmless && !self.is_present_silence(&self.busy_since) {
+        let (is_busy, waiting) = (self.is_present_silence(&self.busy_since), self.waiting());
+        // Ordering: Relaxed; a lone value.
+        let least = match is_harmless && !(is_busy && waiting >= self.workers.load(Ordering::Relaxed)) {
             true => SOONEST_SAMPLE,
             false => MEMORY.as_secs_f32(),
         };
         let pause = (silence / 4.0).clamp(least, MEMORY.as_secs_f32());
         // Ordering: Relaxed; a lone value.
         let picked = Moment::from_nanos(self.picked.load(Ordering::Relaxed));
-        now.since(picked).as_secs_f32().min(silence) >= pause.max(3.0 * usual)
+        let is_due = now.since(picked).as_secs_f32().min(silence) >= pause.max(3.0 * usual);
+        if is_due && is_busy {
+            self.workers.fetch_min(waiting, Ordering::Relaxed);
+        }
+        is_due
     }
 
     fn is_present_silence(&self, since: &AtomicU64) -> bool {

@@ -405,7 +405,7 @@ fn no_read_is_sent_to_wait_behind_the_slow_page_of_a_single_worker() {
         settings.clients.patience = Some(Duration::from_secs(patience));
         let one_worker = |sim: &mut Sim| {
             for server in &mut sim.servers {
-                server.free_at = Some(Moment::ZERO);
+                server.workers = vec![Moment::ZERO];
             }
         };
         let runs = (0..4).map(|seed| run(settings.clone(), 120.0, &[(0.0, &one_worker)], seed));

@@ -66,8 +66,8 @@ pub struct Server {
     unwell: Moment,
     /// The middle of its response times.
     pub pace: Duration,
-    /// Set if it has only one worker: the time at which that is free again.
-    pub free_at: Option<Moment>,
+    /// Time at which each of its workers is free again; empty if it has any number of them.
+    pub workers: Vec<Moment>,
     /// Connections in the proxy's pool that ended with the last process.
     stale: u32,
     /// Until when the pool has not noticed.
@@ -114,7 +114,7 @@ impl Server {
             since: Moment::ZERO,
             unwell: Moment::ZERO,
             pace,
-            free_at: None,
+            workers: Vec::new(),
             stale: 0,
             unnoticed: Moment::ZERO,
             listed,
@@ -189,7 +189,7 @@ impl Server {
     /// Determines the steps of a request that is sent now.
     pub fn serve(&mut self, page: Page, now: Moment, rng: &mut Prng) -> Plan {
         let mut plan = self.plan(page, now, rng);
-        if let Some(free_at) = &mut self.free_at {
+        if let Some(free_at) = self.workers.iter_mut().min() {
             let queued = free_at.since(now);
             for (after, _) in plan.iter_mut().skip(1).flatten() {
                 *after += queued;

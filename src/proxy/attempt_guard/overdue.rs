@@ -64,7 +64,9 @@ impl AttemptGuard {
             && (is_failed_test
                 || self.cluster.endpoints[self.index].state.ejection.lets_go(
                     self.started,
-                    self.trouble == Trouble::Silence && pages::is_plain(cx.uri.path(), cx.uri.query()),
+                    self.trouble == Trouble::Silence
+                        && self.cluster.state.pages.are_trusted(now)
+                        && pages::is_plain(cx.uri.path(), cx.uri.query()),
                     now,
                 ))
             && self.cluster.has_other_usable(self.index)
@@ -98,6 +100,13 @@ impl AttemptGuard {
     fn look_up_page(&mut self, cx: &RequestCx, now: Moment) {
         let (page, pages, waited) = (cx.page(), &self.cluster.state.pages, now.since(self.asked));
         self.trouble = Trouble::overdue(page, pages.is_quicker(page, waited));
+        if self.is_waiting
+            && self.has_failed_before
+            && self.trouble == Trouble::Silence
+            && waited >= self.cluster.patience(now) / 2
+        {
+            pages.moved_in_vain(now);
+        }
         if self.is_waiting && pages.is_slow(page, waited) {
             self.cluster.endpoints[self.index]
                 .state
