@@ -103,7 +103,7 @@ pub enum Needs {
     Nothing,
     /// The next frame: trailers, if the response is a refusal.
     Trailers,
-    /// Content of this length.
+    /// Content of at most this length.
     Content(usize),
 }
 
@@ -141,6 +141,8 @@ impl Refusals {
         let length = length.and_then(|length| length.as_str()?.parse().ok());
         match length {
             Some(length @ 1..=MOST_CONTENT) => Needs::Content(length),
+            // etcd sends its errors in chunks. Other responses without a length may be streams.
+            None if status.is_server_error() => Needs::Content(MOST_CONTENT),
             _ => Needs::Nothing,
         }
     }
@@ -653,6 +655,10 @@ mod tests {
             assert_eq!(
                 refusals.needs(StatusCode::INTERNAL_SERVER_ERROR, &headers),
                 Needs::Content(70)
+            );
+            assert_eq!(
+                refusals.needs(StatusCode::INTERNAL_SERVER_ERROR, &fields(&[])),
+                Needs::Content(MOST_CONTENT)
             );
         }
     }
