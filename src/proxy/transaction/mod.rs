@@ -35,6 +35,7 @@ use crate::cx::RequestCx;
 use crate::enter::Entered;
 use crate::worker::Worker;
 use bellwether_headers::Headers;
+use bellwether_message::deadline;
 use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_snapshot::Route;
 use bellwether_snapshot::transaction::{ConfiguredStore, TransactionRoute};
@@ -89,11 +90,11 @@ pub(crate) fn serve<'a>(
             key.as_bytes(),
         );
         // A client with a deadline, such as the step of another transaction, has to get the 202 in time.
-        let left = cx.time.client_deadline.map(|deadline| {
-            deadline
-                .mul_f32(0.8)
-                .saturating_sub(cx.worker.tools.wheel.recent().since(cx.started))
-        });
+        let asked = deadline::take(&mut headers.clone(), cx.view.hop.trust());
+        let spent = cx.worker.tools.wheel.recent().since(cx.started);
+        let left = asked
+            .within
+            .map(|within| within.mul_f32(0.8).saturating_sub(spent));
         let request = TransactionRequest {
             store: &store,
             transaction,
