@@ -1,6 +1,6 @@
 //! Bellwether: a layer-7 proxy that keeps working when your services do not.
 //!
-//! Each folder beside this file is a crate, and sees only those below it (`docs/architecture.md` has the table). This one
+//! Each folder beside this file is a crate, and sees only those below it (`docs/contributing/architecture.md` has the table). This one
 //! gives them a common name.
 
 pub use bellwether_admin as admin;

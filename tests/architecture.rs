@@ -1,4 +1,4 @@
-//! The shape of the code, checked against the tables of `docs/architecture.md`.
+//! The shape of the code, checked against the tables of `docs/contributing/architecture.md`.
 //!
 //! Manifests and sources are read as text, and compared with what the document says, so that either the code or the
 //! document is changed, in the same commit.
@@ -62,7 +62,7 @@ fn sources(folder: &str) -> Vec<PathBuf> {
 
 /// Rows of the table under a heading of the document, cells without their backquotes.
 fn table(heading: &str) -> Vec<Vec<String>> {
-    let text = read("docs/architecture.md");
+    let text = read("docs/contributing/architecture.md");
     let rows: Vec<Vec<String>> = text
         .lines()
         .skip_while(|line| line.trim_start_matches('#').trim() != heading || !line.starts_with('#'))
@@ -77,7 +77,7 @@ fn table(heading: &str) -> Vec<Vec<String>> {
         .collect();
     assert!(
         !rows.is_empty(),
-        "docs/architecture.md has no table under {heading:?}"
+        "docs/contributing/architecture.md has no table under {heading:?}"
     );
     rows
 }
@@ -291,7 +291,7 @@ fn every_crate_has_a_layer_and_every_layer_a_crate() {
     present.insert("core".to_owned());
     assert_eq!(
         listed, present,
-        "the table \"Layers\" of docs/architecture.md and the crates differ"
+        "the table \"Layers\" of docs/contributing/architecture.md and the crates differ"
     );
 }
 
@@ -485,7 +485,7 @@ fn the_judges_depend_on_nothing_and_are_all_on_the_map() {
         .collect();
     assert_eq!(
         listed, present,
-        "the table \"Checkers\" of docs/architecture.md and checkers/src differ"
+        "the table \"Checkers\" of docs/contributing/architecture.md and checkers/src differ"
     );
 }
 
@@ -682,10 +682,10 @@ fn what_the_map_points_at_is_there() {
 
 #[test]
 fn the_map_fits_on_a_few_screens() {
-    let lines = read("docs/architecture.md").lines().count();
+    let lines = read("docs/contributing/architecture.md").lines().count();
     assert!(
         lines <= 300,
-        "docs/architecture.md has {lines} lines; 300 are enough"
+        "docs/contributing/architecture.md has {lines} lines; 300 are enough"
     );
 }
 

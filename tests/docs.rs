@@ -3,7 +3,7 @@
 //!
 //! A block of YAML that begins with ```` ```yaml ```` is read, checked and compiled like a file. One that shows only a
 //! part of a file says so: ```` ```yaml fragment ````. `BLESS=1 cargo test --test docs` writes `docs/reasons.md`, the
-//! table of endings in `docs/resilience.md` and that of scenarios in `docs/testing.md`.
+//! table of endings in `docs/resilience.md` and that of scenarios in `docs/contributing/testing.md`.
 
 #![allow(
     clippy::expect_used,
@@ -352,7 +352,7 @@ fn every_scenario_has_its_tests() {
         "there are 45 scenarios: {:?}",
         tests.keys()
     );
-    table_is_current("docs/testing.md", "scenarios", &table);
+    table_is_current("docs/contributing/testing.md", "scenarios", &table);
 }
 
 #[test]
