@@ -411,7 +411,6 @@ fn every_metric_is_documented() {
 fn every_reason_is_documented() {
     let mut expected = String::from(
         "# Reason words\n\n\
-         Generated from `core/src/reason.rs`; `BLESS=1 cargo test --test docs` writes it anew.\n\n\
          When the proxy ends a request by itself, it gives one of the reasons below: in the header `x-bellwether-rejected` and\n\
          the body of the response, in the field `reason` of the access log, and in the label `reason` of\n\
          `bellwether_request_rejections_total`. It is never added to the response of a service.\n\n\
@@ -424,9 +423,11 @@ fn every_reason_is_documented() {
          | `not-executed` | no service can have seen it | yes |\n\
          | `refused` | a service refused it without executing it | yes |\n\
          | `undone` | its [transaction](transactions.md#what-clients-see) was undone | yes |\n\
-         | `unknown` | a service may have executed it | check first |\n\n\
-         Services with a leader have [two more](leadership.md#what-is-promised-of-writes). There is no outcome for input that\n\
-         is not a valid request, nor for a response that breaks off after it has begun.\n\n\
+         | `unknown` | a service may have executed it | check first |\n\
+         | `executed-unreplicated` | it was executed, but [too few replicas](leadership.md#what-is-promised-of-writes) have it | check later |\n\
+         | `executed-by-stale-leader` | a former leader executed it, and it may get lost | check later; treat it as lost until found |\n\n\
+         A 409 or 412 for a write that was sent twice is `unknown` as well, because the conflict may come from the first attempt.\n\
+         There is no outcome for input that is not a valid request, nor for a response that breaks off after it has begun.\n\n\
          Every response of the proxy itself has `x-request-id`. To add it to the responses of services, set\n\
          `response_headers: { set: { x-request-id: \"{request_id}\" } }` on the route.\n\n\
          | word | status | gRPC | ended by | Envoy | what the client reads |\n|---|---|---|---|---|---|\n",
