@@ -2,8 +2,8 @@
 //! and the lists that programs keep are the lists that people read.
 //!
 //! A block of YAML that begins with ```` ```yaml ```` is read, checked and compiled like a file. One that shows only a
-//! part of a file says so: ```` ```yaml fragment ````. `BLESS=1 cargo test --test docs` writes `docs/reasons.md`, the
-//! table of endings in `docs/resilience.md` and that of scenarios in `docs/contributing/testing.md`.
+//! part of a file says so: ```` ```yaml fragment ````. `BLESS=1 cargo test --test docs` writes `docs/reasons.md` and
+//! the table of endings in `docs/resilience.md`.
 
 #![allow(
     clippy::expect_used,
@@ -11,7 +11,7 @@
     reason = "a helper of a test fails the test"
 )]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -296,33 +296,22 @@ const SCENARIOS: [&str; 45] = [
     "Shared data structures are exact under concurrent access",
 ];
 
-/// Tests named after a scenario, by its number.
-fn scenario_tests() -> BTreeMap<u8, BTreeSet<String>> {
+/// Numbers of the scenarios after which a test is named.
+fn tested_scenarios() -> BTreeSet<u8> {
     let mut files = Vec::new();
     for folder in ["core", "src", "tests"] {
         sources(&root().join(folder), &mut files);
     }
-    let mut found: BTreeMap<u8, BTreeSet<String>> = BTreeMap::new();
+    let mut found = BTreeSet::new();
     for file in files {
         for line in text(&file).lines() {
-            let Some((_, rest)) = line.split_once("fn scenario_") else {
-                continue;
-            };
-            let name: String = rest
-                .chars()
-                .take_while(|letter| letter.is_ascii_alphanumeric() || *letter == '_')
-                .collect();
-            let (Some(Ok(number)), true) = (
-                name.split('_').next().map(str::parse),
-                line.trim_start().starts_with("fn ") || line.trim_start().starts_with("async fn "),
-            ) else {
-                continue;
-            };
-            let file = file.display();
-            found
-                .entry(number)
-                .or_default()
-                .insert(format!("`{file}`: {}", name.replace('_', " ")));
+            let signature = line.trim_start().trim_start_matches("async ");
+            if let Some(name) = signature.strip_prefix("fn scenario_")
+                && let Some((number, _)) = name.split_once('_')
+                && let Ok(number) = number.parse()
+            {
+                found.insert(number);
+            }
         }
     }
     found
@@ -330,29 +319,17 @@ fn scenario_tests() -> BTreeMap<u8, BTreeSet<String>> {
 
 #[test]
 fn every_scenario_has_its_tests() {
-    let tests = scenario_tests();
-    let mut table = String::from("| behaviour | tests |\n|---|---|\n");
+    let tested = tested_scenarios();
     for (number, what) in (1..).zip(SCENARIOS) {
-        let Some(tests) = tests.get(&number) else {
-            panic!("\"{what}\" has no test called `scenario_{number:02}_…`");
-        };
-        let names: Vec<String> = tests
-            .iter()
-            .map(|test| {
-                let (file, name) = test.split_once(": ").expect("a file and a name");
-                let (_, name) = name.split_once(' ').expect("a number and a name");
-                format!("{file}: {name}")
-            })
-            .collect();
-        let names = names.join("<br>");
-        writeln!(table, "| {what} | {names} |").expect("text can be written");
+        assert!(
+            tested.contains(&number),
+            "\"{what}\" has no test called `scenario_{number:02}_…`"
+        );
     }
     assert!(
-        tests.keys().all(|number| (1..=45).contains(number)),
-        "there are 45 scenarios: {:?}",
-        tests.keys()
+        tested.iter().all(|number| (1..=45).contains(number)),
+        "there are 45 scenarios: {tested:?}"
     );
-    table_is_current("docs/contributing/testing.md", "scenarios", &table);
 }
 
 #[test]

@@ -7,9 +7,8 @@ use super::table::{FieldType, MissingValue, Table, TableRow};
 
 const INTRODUCTION: &str = "# Configuration reference
 
-This page is generated from the tables in `src/config` (`BLESS=1 cargo test --test golden`). `bellwether schema` prints the same as
-JSON Schema for editors, `bellwether config show --origin` the values in force and where each comes from. Start with the examples in
-[`config/`](../config).
+`bellwether schema` prints this reference as JSON Schema for editors, `bellwether config show --origin` the values in force and where
+each comes from. Start with the examples in [`config/`](../config).
 
 ## Format
 
