@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the executable that is published, with profile-guided optimisation: builds an instrumented one, trains it, merges
 # the counters into a profile, and builds again with that. With --profile it does only the last step.
-# Writes target/pgo/bellwether and target/pgo/bellwether.profdata. See docs/installation.md.
+# Writes target/pgo/bellwether and target/pgo/bellwether.profdata. See docs/contributing/releases.md.
 set -euo pipefail
 
 usage() {
