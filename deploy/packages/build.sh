@@ -56,7 +56,7 @@ install_files() {
     install -D -m 644 -t "$share/zsh/$2" deploy/completions/_bellwether
     # The folders keep their names, so that the links of the manual work.
     find README.md SECURITY.md docs config deploy/{grafana,prometheus,systemd} -type f \
-        -regex '.*\.\(md\|svg\|yaml\|json\|service\|socket\)' -exec install -D -m 644 {} "$doc/{}" \;
+        -regex '.*\.\(md\|png\|svg\|yaml\|json\|service\|socket\)' -exec install -D -m 644 {} "$doc/{}" \;
 }
 
 build_archive() {
