@@ -192,7 +192,7 @@ async fn who_may_not_use_redis_is_told_why() {
     };
     const RIGHTS: &str =
         "~bellwether:* +evalsha +script|load +time +get +set +smembers +sadd +srem +expire +ping";
-    assert!(include_str!("../../docs/resilience.md").contains(RIGHTS));
+    assert!(include_str!("../../docs/edge.md").contains(RIGHTS));
     user("proxy", RIGHTS);
     user("reader", "~* +@read +script|load +evalsha +time");
     let as_user = async |name: &str, password: &str| {
