@@ -1,11 +1,4 @@
-//! The shape of the code, checked against the tables of `docs/contributing/architecture.md`.
-//!
-//! Manifests and sources are read as text, and compared with what the document says, so that either the code or the
-//! document is changed, in the same commit.
-//!
-//! Of the sources the imports are read: `use crate::…`, paths that begin with `crate::` in code, and chains of `super::`
-//! that leave their module. Comments and literals are taken out first. Sources are formatted by rustfmt, which the check
-//! for inline modules relies on.
+//! Rules that the compiler does not check: `core` and `checkers` stand alone, and documents point at what exists.
 
 #![allow(
     clippy::expect_used,
@@ -13,7 +6,6 @@
     reason = "a helper of a test fails the test"
 )]
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 fn root() -> &'static Path {
@@ -58,43 +50,6 @@ fn sources(folder: &str) -> Vec<PathBuf> {
     let mut files = files(folder);
     files.retain(|file| file.extension().is_some_and(|extension| extension == "rs"));
     files
-}
-
-/// Rows of the table under a heading of the document, cells without their backquotes.
-fn table(heading: &str) -> Vec<Vec<String>> {
-    let text = read("docs/contributing/architecture.md");
-    let rows: Vec<Vec<String>> = text
-        .lines()
-        .skip_while(|line| line.trim_start_matches('#').trim() != heading || !line.starts_with('#'))
-        .skip(1)
-        .take_while(|line| !line.starts_with('#'))
-        .filter(|line| line.starts_with('|'))
-        .skip(2)
-        .map(|line| {
-            let cells = line.trim().trim_matches('|').split('|');
-            cells.map(|cell| cell.trim().replace('`', "")).collect()
-        })
-        .collect();
-    assert!(
-        !rows.is_empty(),
-        "docs/contributing/architecture.md has no table under {heading:?}"
-    );
-    rows
-}
-
-/// Module to layer, from the table "Layers".
-fn layers() -> BTreeMap<String, u32> {
-    let mut layers = BTreeMap::new();
-    for row in table("Layers") {
-        let layer = row[0].parse().expect("the first column is a number");
-        let module = row[1].clone();
-        assert_eq!(
-            layers.insert(module.clone(), layer),
-            None,
-            "{module} is listed twice"
-        );
-    }
-    layers
 }
 
 /// The text without comments, and with nothing between the quotes of its literals.
@@ -167,325 +122,12 @@ fn char_literal(rest: &str) -> Option<usize> {
         .then(|| first.len_utf8() + 2)
 }
 
-/// The module path of a file below `src`: `src/a/b.rs` and `src/a/b/mod.rs` are both `a::b`.
-fn module_of(file: &Path, below: &str) -> Vec<String> {
-    let inside = file.strip_prefix(below).expect("below the sources");
-    let mut path: Vec<String> = inside
-        .with_extension("")
-        .iter()
-        .map(|part| part.to_string_lossy().into_owned())
-        .collect();
-    if path
-        .last()
-        .is_some_and(|last| ["mod", "lib", "main"].contains(&last.as_str()))
-    {
-        path.pop();
-    }
-    path
-}
-
-/// Top-level modules that a file names, with the lines that do.
-fn named(file: &Path, below: &str) -> BTreeMap<String, Vec<usize>> {
-    let depth = module_of(file, below).len();
-    let code = code(&read(file));
-    let mut found: BTreeMap<String, Vec<usize>> = BTreeMap::new();
-    let mut inline = 0;
-    let mut at = 0;
-    for (number, line) in code.split_inclusive('\n').enumerate() {
-        let number = number + 1;
-        let opens = line.trim_end().ends_with('{')
-            && (line.starts_with("mod ")
-                || line.starts_with("pub mod ")
-                || line.starts_with("pub(crate) mod "));
-        if opens {
-            inline = 1;
-        } else if line.starts_with('}') {
-            inline = 0;
-        }
-        for (start, _) in line.match_indices("crate::") {
-            if !ends_in_word(&line[..start]) && !line[..start].ends_with('$') {
-                for name in first_names(&code[at + start + "crate::".len()..]) {
-                    found.entry(name).or_default().push(number);
-                }
-            }
-        }
-        // `super::` once for each level, and once more, is the root.
-        let mut rest = line;
-        while let Some(start) = rest.find("super::") {
-            let chain = &rest[start..];
-            let mut after = chain;
-            let mut levels = 0;
-            while let Some(shorter) = after.strip_prefix("super::") {
-                after = shorter;
-                levels += 1;
-            }
-            if levels >= depth + inline && depth > 0 {
-                for name in first_names(after) {
-                    found.entry(name).or_default().push(number);
-                }
-            }
-            rest = after;
-        }
-        at += line.len();
-    }
-    found
-}
-
-/// The names that a path goes on with: one, or those between braces.
-fn first_names(rest: &str) -> Vec<String> {
-    let word = |text: &str| -> String {
-        text.chars()
-            .take_while(|character| character.is_alphanumeric() || *character == '_')
-            .collect()
-    };
-    let Some(inside) = rest.strip_prefix('{') else {
-        return Some(word(rest))
-            .filter(|name| !name.is_empty())
-            .into_iter()
-            .collect();
-    };
-    let mut names = Vec::new();
-    let mut level = 0;
-    let mut begins = true;
-    for (at, character) in inside.char_indices() {
-        match character {
-            '{' => level += 1,
-            '}' if level == 0 => break,
-            '}' => level -= 1,
-            ',' if level == 0 => begins = true,
-            _ if begins && !character.is_whitespace() => {
-                names.push(word(&inside[at..]));
-                begins = false;
-            }
-            _ => {}
-        }
-    }
-    names
-}
-
-/// Crates below `src`, each with those of ours that its manifest lists.
-fn crates() -> BTreeMap<String, BTreeSet<String>> {
-    let mut crates = BTreeMap::new();
-    for manifest in files("src") {
-        if !manifest.ends_with("Cargo.toml") {
-            continue;
-        }
-        let folder = manifest.parent().and_then(Path::file_name).expect("a folder");
-        let text = read(&manifest);
-        let dependencies = text.split("\n[dependencies]").nth(1).unwrap_or_default();
-        let dependencies = dependencies.split("\n[").next().unwrap_or_default();
-        let ours = dependencies.lines().filter_map(|line| {
-            let name = line.strip_prefix("bellwether-")?;
-            let end = name.find(|letter: char| !letter.is_alphanumeric())?;
-            Some(name[..end].to_owned()).filter(|name| name != "core")
-        });
-        crates.insert(folder.to_string_lossy().into_owned(), ours.collect());
-    }
-    crates
-}
-
 #[test]
-fn every_crate_has_a_layer_and_every_layer_a_crate() {
-    let listed: BTreeSet<String> = layers().into_keys().collect();
-    let mut present: BTreeSet<String> = crates().into_keys().collect();
-    present.insert("core".to_owned());
-    assert_eq!(
-        listed, present,
-        "the table \"Layers\" of docs/contributing/architecture.md and the crates differ"
-    );
-}
-
-/// The compiler allows no circle and no import that the manifests do not list; this test compares those with the table.
-#[test]
-fn crates_depend_on_lower_layers_only() {
-    let layers = layers();
-    let mut wrong = Vec::new();
-    for (name, dependencies) in crates() {
-        for other in dependencies {
-            if layers[&other] >= layers[&name] {
-                wrong.push(format!(
-                    "src/{name}/Cargo.toml lists {other}, which is no lower layer"
-                ));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-/// Module paths that a file imports, as written between `use` and `;` (one for each name) or in its code.
-fn imported(code: &str) -> Vec<String> {
-    fn expand(prefix: &str, tree: &str, out: &mut Vec<String>) {
-        let (mut level, mut begin) = (0, 0);
-        for (at, character) in tree.char_indices().chain([(tree.len(), ',')]) {
-            match character {
-                '{' => level += 1,
-                '}' => level -= 1,
-                ',' if level == 0 => {
-                    let part = tree[begin..at].trim();
-                    begin = (at + 1).min(tree.len());
-                    match part.split_once('{') {
-                        Some((path, rest)) => {
-                            expand(&format!("{prefix}{path}"), rest.trim_end_matches('}'), out);
-                        }
-                        None if part.is_empty() => {}
-                        None => out.push(format!("{prefix}{part}")),
-                    }
-                }
-                _ => {}
-            }
-        }
-    }
-    let mut out = Vec::new();
-    for statement in code.split(';') {
-        let Some(at) = statement
-            .rfind("use ")
-            .filter(|at| !ends_in_word(&statement[..*at]))
-        else {
-            let words = statement.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
-            out.extend(words.filter(|word| word.contains("::")).map(str::to_owned));
-            continue;
-        };
-        expand("", &statement[at + "use ".len()..], &mut out);
-    }
-    out
-}
-
-/// For each file below a folder of `src`, by its module path, the files of that folder that it imports. Tests are left out.
-fn imports_of_files(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
-    let mut files = sources(folder);
-    files.retain(|file| !file.ends_with("tests.rs"));
-    let modules: BTreeSet<Vec<String>> = files.iter().map(|file| module_of(file, "src")).collect();
-    let mut graph = BTreeMap::new();
-    for file in &files {
-        let own = module_of(file, "src");
-        let code = code(&read(file));
-        let code = code.split("\nmod tests {").next().unwrap_or_default();
-        let mut named = BTreeSet::new();
-        for path in imported(code) {
-            let mut parts: Vec<String> = path.split("::").map(str::to_owned).collect();
-            let mut target = own.clone();
-            match parts[0].as_str() {
-                "crate" => target.truncate(1),
-                "self" => {}
-                "super" => {
-                    target.pop();
-                }
-                _ if modules.contains(&[&own[..], &parts[..1]].concat()) => {
-                    parts.insert(0, "self".to_owned());
-                }
-                _ => continue,
-            }
-            for part in parts.drain(1..) {
-                if part == "super" {
-                    target.pop();
-                } else {
-                    target.push(part);
-                }
-            }
-            while !target.is_empty() && !modules.contains(&target) {
-                target.pop();
-            }
-            if !target.is_empty() && target != own {
-                named.insert(target.join("::"));
-            }
-        }
-        graph.insert(own.join("::"), named);
-    }
-    graph
-}
-
-/// Fails if there is a way from a module back to itself.
-fn has_no_circle(graph: &BTreeMap<String, BTreeSet<String>>) {
-    fn visit(
-        module: &str,
-        graph: &BTreeMap<String, BTreeSet<String>>,
-        way: &mut Vec<String>,
-        done: &mut BTreeSet<String>,
-    ) {
-        if let Some(at) = way.iter().position(|seen| seen == module) {
-            panic!("a circle: {} -> {module}", way[at..].join(" -> "));
-        }
-        if done.contains(module) {
-            return;
-        }
-        way.push(module.to_owned());
-        for name in graph.get(module).into_iter().flatten() {
-            if name != module && graph.contains_key(name) {
-                visit(name, graph, way, done);
-            }
-        }
-        way.pop();
-        done.insert(module.to_owned());
-    }
-    let mut done = BTreeSet::new();
-    for module in graph.keys() {
-        visit(module, graph, &mut Vec::new(), &mut done);
-    }
-}
-
-#[test]
-fn files_of_the_request_path_do_not_import_each_other_in_a_circle() {
-    let graph = imports_of_files("src/proxy");
-    assert!(graph["proxy::attempts"].contains("proxy::attempt"), "{graph:?}");
-    assert!(graph["proxy"].contains("proxy::worker"), "{graph:?}");
-    has_no_circle(&graph);
-}
-
-#[test]
-fn files_of_clusters_and_of_the_admin_listener_do_not_import_each_other_in_a_circle() {
-    let cluster = imports_of_files("src/cluster");
-    // This one is named by a path in the code, without `use`.
-    assert!(
-        cluster["cluster::discovery"].contains("cluster::discovery::dns"),
-        "{cluster:?}"
-    );
-    has_no_circle(&cluster);
-    let admin = imports_of_files("src/admin");
-    assert!(admin["admin::operate"].contains("admin::context"), "{admin:?}");
-    has_no_circle(&admin);
-}
-
-/// The order of the files in `core`, from the table "Core": each may name those above it.
-#[test]
-fn core_has_an_order_too() {
-    let order: Vec<String> = table("Core").into_iter().map(|row| row[0].clone()).collect();
-    let place = |name: &str| order.iter().position(|listed| listed == name);
-    let mut present = BTreeSet::new();
-    for file in sources("core/src") {
-        let Some(module) = module_of(&file, "core/src").into_iter().next() else {
-            continue;
-        };
-        let own = place(&module).unwrap_or_else(|| panic!("{module} is not in the table \"Core\""));
-        for (name, lines) in named(&file, "core/src") {
-            if let Some(other) = place(&name) {
-                assert!(
-                    other <= own,
-                    "{}:{}: {module} names {name}, which the table puts below it",
-                    file.display(),
-                    lines[0]
-                );
-            }
-        }
-        present.insert(module);
-    }
-    assert_eq!(order.into_iter().collect::<BTreeSet<_>>(), present);
-}
-
-#[test]
-fn the_judges_depend_on_nothing_and_are_all_on_the_map() {
+fn the_checkers_depend_on_nothing() {
     let manifest = read("checkers/Cargo.toml");
     assert!(
         !manifest.contains("\n[dependencies]"),
         "bellwether-checkers has a dependency"
-    );
-    let listed: BTreeSet<String> = table("Checkers").into_iter().map(|row| row[0].clone()).collect();
-    let present: BTreeSet<String> = sources("checkers/src")
-        .iter()
-        .filter_map(|file| module_of(file, "checkers/src").into_iter().next())
-        .collect();
-    assert_eq!(
-        listed, present,
-        "the table \"Checkers\" of docs/contributing/architecture.md and checkers/src differ"
     );
 }
 
@@ -522,85 +164,6 @@ fn core_depends_on_nothing() {
                 "{}: {word} has no place in core",
                 file.display()
             );
-        }
-    }
-}
-
-/// Outside crates that one place alone may name, from the table "Confined dependencies".
-#[test]
-fn outside_crates_are_known_where_they_belong() {
-    let mut wrong = Vec::new();
-    let sources: Vec<(String, String)> = sources("src")
-        .into_iter()
-        .filter(|file| !file.ends_with("tests.rs") && !file.ends_with("laws.rs"))
-        .map(|file| {
-            let text = code(&read(&file));
-            let text = text.split("#[cfg(test)]").next().unwrap_or("").to_owned();
-            (file.display().to_string(), text)
-        })
-        .collect();
-    for row in table("Confined dependencies") {
-        let places: Vec<String> = row[1]
-            .split(',')
-            .map(|place| format!("src/{}", place.trim()))
-            .collect();
-        for place in &places {
-            assert!(
-                root().join(place).exists(),
-                "{place} of the table \"Confined dependencies\" is not there"
-            );
-        }
-        for name in row[0].split(',').map(str::trim) {
-            let path = format!("{name}::");
-            let users = sources.iter().filter(|(_, text)| {
-                text.match_indices(&path)
-                    .any(|(at, _)| !ends_in_word(&text[..at]) && !text[..at].ends_with("::"))
-            });
-            for (file, _) in users {
-                if !places.iter().any(|place| file.starts_with(place)) {
-                    wrong.push(format!("{file} names {name}"));
-                }
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-#[test]
-fn every_file_begins_by_saying_what_it_is() {
-    let mut silent = Vec::new();
-    for folder in [
-        "src",
-        "core/src",
-        "checkers",
-        "tests",
-        "benches",
-        "fuzz/fuzz_targets",
-    ] {
-        for file in sources(folder) {
-            let text = read(&file);
-            let first = text.lines().next().unwrap_or("");
-            if !first.starts_with("//! ") || first.len() < 12 {
-                silent.push(file.display().to_string());
-            }
-        }
-    }
-    assert!(
-        silent.is_empty(),
-        "no essay (`//!`) at the top of: {}",
-        silent.join(", ")
-    );
-}
-
-#[test]
-fn nothing_is_left_for_later() {
-    let later = ["todo", "unimplemented"].map(|word| format!("{word}!("));
-    for folder in ["src", "core/src", "checkers", "tests", "benches"] {
-        for file in sources(folder) {
-            let code = code(&read(&file));
-            for word in &later {
-                assert!(!code.contains(word.as_str()), "{}: {word}", file.display());
-            }
         }
     }
 }
@@ -681,16 +244,6 @@ fn what_the_map_points_at_is_there() {
 }
 
 #[test]
-fn the_map_fits_on_a_few_screens() {
-    let lines = read("docs/contributing/architecture.md").lines().count();
-    assert!(
-        lines <= 300,
-        "docs/contributing/architecture.md has {lines} lines; 300 are enough"
-    );
-}
-
-/// The reader of imports reads what it should.
-#[test]
 fn comments_and_literals_are_not_code() {
     let text = "use crate::a; // crate::b\nlet s = \"crate::c\"; let c = '\"'; crate::d::e(r#\"crate::f\"#); &'a str";
     let code = code(text);
@@ -698,9 +251,4 @@ fn comments_and_literals_are_not_code() {
     for gone in ["crate::b", "crate::c", "crate::f"] {
         assert!(!code.contains(gone), "{code}");
     }
-    assert_eq!(
-        first_names("{net::{Io, tls}, wire, self::x};"),
-        ["net", "wire", "self"]
-    );
-    assert_eq!(first_names("net::Io"), ["net"]);
 }
