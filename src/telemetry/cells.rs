@@ -10,11 +10,15 @@
 //!
 //! Invariant: one [`WorkerId`] is used by one thread. Otherwise counts are lost, but nothing else breaks.
 
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::ops::{Deref, Index};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
+use parking_lot::Mutex;
 
 use super::labels::{Label, OutcomeLabel};
 
@@ -78,9 +82,52 @@ impl Cell64 {
     }
 }
 
-/// Cells of one worker for one handle.
+/// Cells of one worker for one handle, or a part of them.
 pub(crate) trait CellBlock: Sized {
     fn empty(layout: &Layout) -> Self;
+}
+
+impl CellBlock for Cell64 {
+    fn empty(_: &Layout) -> Self {
+        Self::default()
+    }
+}
+
+impl CellBlock for CodeCells {
+    fn empty(_: &Layout) -> Self {
+        Self::default()
+    }
+}
+
+impl<T: Default> CellBlock for Mutex<T> {
+    fn empty(_: &Layout) -> Self {
+        Self::default()
+    }
+}
+
+impl<C: CellBlock, const N: usize> CellBlock for [C; N] {
+    fn empty(layout: &Layout) -> Self {
+        std::array::from_fn(|_| C::empty(layout))
+    }
+}
+
+/// Cells for each of the `N` words of a label.
+#[derive(Debug)]
+pub(crate) struct By<L, C, const N: usize>(pub(crate) [C; N], PhantomData<L>);
+
+impl<L, C: CellBlock, const N: usize> CellBlock for By<L, C, N> {
+    fn empty(layout: &Layout) -> Self {
+        Self(CellBlock::empty(layout), PhantomData)
+    }
+}
+
+impl<L: Label, C, const N: usize> Index<L> for By<L, C, N> {
+    type Output = C;
+
+    #[inline]
+    fn index(&self, label: L) -> &C {
+        &self.0[label.index()]
+    }
 }
 
 /// A block, and whether this thread is its only writer.
@@ -124,6 +171,31 @@ impl<B: CellBlock> Sharded<B> {
             None => self.first(index),
         };
         Slot { block, access }
+    }
+
+    /// Adds to one counter or gauge.
+    #[inline]
+    pub(crate) fn add(&self, worker: WorkerId, n: u64, cell: impl FnOnce(&B) -> &Cell64) {
+        let slot = self.at(worker);
+        cell(slot.block).add(slot.access, n);
+    }
+
+    /// Subtracts from one gauge.
+    #[inline]
+    pub(crate) fn sub(&self, worker: WorkerId, n: u64, cell: impl FnOnce(&B) -> &Cell64) {
+        self.add(worker, n.wrapping_neg(), cell);
+    }
+
+    /// Records a duration in one histogram.
+    #[inline]
+    pub(crate) fn record<U: Buckets>(
+        &self,
+        worker: WorkerId,
+        duration: Duration,
+        cells: impl FnOnce(&B) -> &Histogram<U>,
+    ) {
+        let slot = self.at(worker);
+        cells(slot.block).record(&self.layout, slot.access, nanos(duration));
     }
 
     #[cold]
@@ -186,6 +258,53 @@ pub(crate) struct Layout {
     pub(crate) attempts: Bounds,
     /// Buckets of the durations of TCP connections.
     pub(crate) lasting: Bounds,
+}
+
+/// Choice of the buckets of a histogram among those of the layout.
+pub(crate) trait Buckets: 'static {
+    fn of(layout: &Layout) -> &Bounds;
+}
+
+macro_rules! buckets {
+    ($($name:ident = $field:ident),+) => {$(
+        #[derive(Debug)]
+        pub(crate) struct $name;
+
+        impl Buckets for $name {
+            #[inline]
+            fn of(layout: &Layout) -> &Bounds {
+                &layout.$field
+            }
+        }
+    )+};
+}
+
+buckets! { Latency = latency, Overhead = overhead, Attempts = attempts, Lasting = lasting }
+
+/// A histogram whose type names its buckets, so that it is created, written and exported with the same ones.
+#[derive(Debug)]
+pub(crate) struct Histogram<U>(HistogramCells, PhantomData<U>);
+
+impl<U: Buckets> Histogram<U> {
+    #[inline]
+    pub(crate) fn record(&self, layout: &Layout, access: CellAccess, value: u64) {
+        self.0.record(U::of(layout), access, value);
+    }
+}
+
+impl<U: Buckets> CellBlock for Histogram<U> {
+    fn empty(layout: &Layout) -> Self {
+        Self(HistogramCells::new(U::of(layout)), PhantomData)
+    }
+}
+
+impl<U> Deref for Histogram<U> {
+    type Target = HistogramCells;
+
+    #[inline]
+    fn deref(&self) -> &HistogramCells {
+        &self.0
+    }
 }
 
 /// Upper bounds of histogram buckets, with a table that finds the bucket of a value in a step or two.
@@ -356,7 +475,7 @@ impl CodeCells {
     }
 
     /// Adds the counts of an outcome other than success to `total`, by status; 0 stands for none or an invalid one.
-    pub(crate) fn statuses(&self, outcome: OutcomeLabel, total: &mut std::collections::BTreeMap<u16, u64>) {
+    pub(crate) fn statuses(&self, outcome: OutcomeLabel, total: &mut BTreeMap<u16, u64>) {
         if let Some(others) = self.others.get() {
             others.statuses(outcome, total);
         }
@@ -406,7 +525,7 @@ impl CodePages {
         }
     }
 
-    fn statuses(&self, outcome: OutcomeLabel, total: &mut std::collections::BTreeMap<u16, u64>) {
+    fn statuses(&self, outcome: OutcomeLabel, total: &mut BTreeMap<u16, u64>) {
         let outcome = outcome.index();
         let pages = (1..).zip(&self.pages[outcome]);
         let known = pages.filter_map(|(class, page)| Some((class * 100..).zip(page.get()?.iter())));
@@ -455,7 +574,7 @@ pub(crate) enum CodeLabel {
 
 /// Sums by code and outcome, without zeros.
 #[derive(Debug, Default)]
-pub(crate) struct CodeSums(pub(crate) std::collections::BTreeMap<(CodeLabel, usize), u64>);
+pub(crate) struct CodeSums(pub(crate) BTreeMap<(CodeLabel, usize), u64>);
 
 impl CodeSums {
     fn add(&mut self, code: CodeLabel, outcome: usize, n: u64) {

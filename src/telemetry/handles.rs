@@ -7,7 +7,6 @@
 //! Every method that counts takes the [`WorkerId`] of the calling thread ([`WorkerId::CONTROL`] for threads that are not
 //! workers). Invariant: whatever one method adds to a gauge must be subtracted by its counterpart, on any worker.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,18 +15,14 @@ use bellwether_core::adaptive::Readings;
 use bellwether_core::breaker::{BreakerState, CHANGES, Permit, Transition};
 use bellwether_core::retry::{RetryTrigger, RetryVeto};
 use bellwether_core::shed::{OverloadLevel, Priority};
-use bellwether_core::status::Loss;
 use bellwether_core::window::WindowCounts;
 use bellwether_core::{Mode, Reason};
 
-use super::cells::{Cell64, CellBlock, CodeCells, HistogramCells, Layout, Sharded, WorkerId, nanos};
-use super::labels::{
-    BreakerCall, CheckResult, CloseReason, ConnectResult, ConnectionRejection, ConnectionState,
-    ConsistencyLabel, DeadlineStage, Detector, Direction, DiscoveryResult, DrainState, EjectionResult,
-    ElectionResult, EndpointLabel, FallbackCause, FleetQuestion, FleetResult, HealthSource, HealthTo,
-    HeartbeatResult, HedgeResult, Label, LeaderChange, LeaderProbe, LeaderWait, OperationLabel, OutcomeLabel,
-    ReadResult, ReloadResult, ReloadTrigger, RetryResult, ServedBy, SessionToken, ShedReason, ShedScope,
-    Side, TlsResult, UpstreamFailure,
+use super::cells::{Layout, Sharded, WorkerId, nanos};
+use super::labels::*;
+use super::names::{
+    BreakerBlock, ClusterBlock, EndpointBlock, HealthBlock, LeaderBlock, ListenerBlock, PolicyBlock,
+    ProcessBlock, RateBlock, RouteBlock, TcpBlock,
 };
 use super::sampling::ListenerRefusals;
 use super::spans::SpanQueue;
@@ -72,25 +67,6 @@ pub struct ListenerMetrics {
     pub(crate) refused: parking_lot::Mutex<ListenerRefusals>,
 }
 
-#[derive(Debug)]
-pub(crate) struct ListenerBlock {
-    pub(crate) open: Cell64,
-    pub(crate) accepted: Cell64,
-    pub(crate) rejected: [Cell64; ConnectionRejection::COUNT],
-    pub(crate) failed_handshakes: parking_lot::Mutex<BTreeMap<&'static str, u64>>,
-}
-
-impl CellBlock for ListenerBlock {
-    fn empty(_: &Layout) -> Self {
-        Self {
-            open: Cell64::default(),
-            accepted: Cell64::default(),
-            rejected: Default::default(),
-            failed_handshakes: parking_lot::Mutex::default(),
-        }
-    }
-}
-
 impl ListenerMetrics {
     pub(crate) fn new(name: Arc<str>, layout: &Arc<Layout>) -> Self {
         Self {
@@ -111,14 +87,12 @@ impl ListenerMetrics {
     /// Counts the end of an accepted connection.
     #[inline]
     pub fn connection_closed(&self, worker: WorkerId) {
-        let slot = self.cells.at(worker);
-        slot.block.open.sub(slot.access, 1);
+        self.cells.sub(worker, 1, |b| &b.open);
     }
 
     /// Counts a connection that was closed before its first request, in addition to opening and closing it.
     pub fn connection_rejected(&self, worker: WorkerId, reason: ConnectionRejection) {
-        let slot = self.cells.at(worker);
-        slot.block.rejected[reason.index()].add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.rejected[reason]);
     }
 
     /// Counts the cause of a failed TLS handshake.
@@ -148,24 +122,6 @@ pub struct TcpMetrics {
     pub recent: TrafficWindow,
 }
 
-#[derive(Debug)]
-pub(crate) struct TcpBlock {
-    /// Connections that ended because both sides had finished.
-    pub(crate) finished: Cell64,
-    pub(crate) ended: [Cell64; Reason::ALL.len()],
-    pub(crate) duration: HistogramCells,
-}
-
-impl CellBlock for TcpBlock {
-    fn empty(layout: &Layout) -> Self {
-        Self {
-            finished: Cell64::default(),
-            ended: std::array::from_fn(|_| Cell64::default()),
-            duration: HistogramCells::new(&layout.lasting),
-        }
-    }
-}
-
 impl TcpMetrics {
     pub(crate) fn new(listener: Arc<str>, layout: &Arc<Layout>) -> Self {
         Self {
@@ -178,11 +134,10 @@ impl TcpMetrics {
     /// Counts the end of a connection and its duration; no reason means that both sides had finished.
     pub fn connection_ended(&self, worker: WorkerId, reason: Option<Reason>, duration: Duration) {
         let slot = self.cells.at(worker);
-        let cell = reason.map_or(&slot.block.finished, |reason| &slot.block.ended[reason.index()]);
-        cell.add(slot.access, 1);
+        slot.block.ended[reason].add(slot.access, 1);
         slot.block
-            .duration
-            .record(&self.cells.layout().lasting, slot.access, nanos(duration));
+            .lifetime
+            .record(self.cells.layout(), slot.access, nanos(duration));
     }
 }
 
@@ -198,63 +153,6 @@ pub struct RouteMetrics {
     pub unanswered: Unanswered,
     /// Consistency level of reads as an index into [`ConsistencyLabel`] plus 1; 0 without a cluster that has a leader.
     pub(crate) consistency: AtomicU64,
-}
-
-#[derive(Debug)]
-pub(crate) struct RouteBlock {
-    pub(crate) in_flight: Cell64,
-    pub(crate) requests: CodeCells,
-    pub(crate) duration: HistogramCells,
-    pub(crate) ttfb: HistogramCells,
-    pub(crate) overhead: HistogramCells,
-    pub(crate) attempts: HistogramCells,
-}
-
-impl CellBlock for RouteBlock {
-    fn empty(layout: &Layout) -> Self {
-        Self {
-            in_flight: Cell64::default(),
-            requests: CodeCells::default(),
-            duration: HistogramCells::new(&layout.latency),
-            ttfb: HistogramCells::new(&layout.latency),
-            overhead: HistogramCells::new(&layout.overhead),
-            attempts: HistogramCells::new(&layout.attempts),
-        }
-    }
-}
-
-/// Cells that a route needs only when one of its policies has acted.
-#[derive(Debug)]
-pub(crate) struct PolicyBlock {
-    pub(crate) rejections: [Cell64; Reason::ALL.len()],
-    /// Requests with the outcome `failure` that the proxy ended, for the status.
-    pub(crate) failed: [Cell64; Reason::ALL.len()],
-    /// Requests with another outcome that have failed for their users, for the status.
-    pub(crate) lost: [Cell64; Loss::COUNT],
-    pub(crate) retries: [[Cell64; RetryResult::COUNT]; RetryTrigger::COUNT],
-    pub(crate) vetoes: [Cell64; RetryVeto::COUNT],
-    pub(crate) deadlines: [Cell64; DeadlineStage::COUNT],
-    pub(crate) hedges: [Cell64; HedgeResult::COUNT],
-    pub(crate) fallbacks: [Cell64; FallbackCause::COUNT],
-    pub(crate) operations: [[Cell64; ServedBy::COUNT]; OperationLabel::COUNT],
-    pub(crate) reads: [[Cell64; ReadResult::COUNT]; ConsistencyLabel::COUNT],
-}
-
-impl CellBlock for PolicyBlock {
-    fn empty(_: &Layout) -> Self {
-        Self {
-            rejections: std::array::from_fn(|_| Cell64::default()),
-            failed: std::array::from_fn(|_| Cell64::default()),
-            lost: std::array::from_fn(|_| Cell64::default()),
-            retries: Default::default(),
-            vetoes: Default::default(),
-            deadlines: Default::default(),
-            hedges: Default::default(),
-            fallbacks: Default::default(),
-            operations: Default::default(),
-            reads: Default::default(),
-        }
-    }
 }
 
 impl RouteMetrics {
@@ -278,25 +176,24 @@ impl RouteMetrics {
 
     /// Counts a completed write to a cluster with a leader, by the role of the endpoint that served it.
     pub fn wrote(&self, worker: WorkerId, by: ServedBy) {
-        let slot = self.policies.at(worker);
-        slot.block.operations[OperationLabel::Write.index()][by.index()].add(slot.access, 1);
+        self.policies
+            .add(worker, 1, |b| &b.operations[OperationLabel::Write][by]);
     }
 
     /// Counts a completed read from a cluster with a leader, by the role of the endpoint that served it. `kept` tells
     /// whether the consistency level was kept; none if no endpoint responded.
     pub fn read(&self, worker: WorkerId, by: ServedBy, promised: ConsistencyLabel, kept: Option<ReadResult>) {
         let slot = self.policies.at(worker);
-        slot.block.operations[OperationLabel::Read.index()][by.index()].add(slot.access, 1);
+        slot.block.operations[OperationLabel::Read][by].add(slot.access, 1);
         if let Some(kept) = kept {
-            slot.block.reads[promised.index()][kept.index()].add(slot.access, 1);
+            slot.block.reads[promised][kept].add(slot.access, 1);
         }
     }
 
     /// Counts the start of a request on this route; [`RouteMetrics::request_ended`] is its counterpart.
     #[inline]
     pub fn request_started(&self, worker: WorkerId) {
-        let slot = self.cells.at(worker);
-        slot.block.in_flight.add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.requests_in_flight);
     }
 
     /// Counts the end of a request, on any worker and with any result.
@@ -305,63 +202,55 @@ impl RouteMetrics {
         let layout = self.cells.layout();
         let slot = self.cells.at(worker);
         let (block, access) = (slot.block, slot.access);
-        block.in_flight.sub(access, 1);
+        block.requests_in_flight.sub(access, 1);
         block.requests.add(access, end.code, end.outcome);
-        block
-            .duration
-            .record(&layout.latency, access, nanos(end.duration));
+        block.request_duration.record(layout, access, nanos(end.duration));
         if let Some(ttfb) = end.ttfb {
-            block.ttfb.record(&layout.latency, access, nanos(ttfb));
+            block.ttfb.record(layout, access, nanos(ttfb));
         }
         if let Some(overhead) = end.overhead {
-            block.overhead.record(&layout.overhead, access, nanos(overhead));
+            block.overhead.record(layout, access, nanos(overhead));
         }
         if end.attempts > 0 {
             block
-                .attempts
-                .record(&layout.attempts, access, u64::from(end.attempts));
+                .request_attempts
+                .record(layout, access, u64::from(end.attempts));
         }
     }
 
     /// Counts a request that the proxy ended itself, in addition to [`RouteMetrics::request_ended`].
     pub fn request_rejected(&self, worker: WorkerId, reason: Reason) {
-        let slot = self.policies.at(worker);
-        slot.block.rejections[reason.index()].add(slot.access, 1);
+        self.policies.add(worker, 1, |b| &b.rejections[reason]);
     }
 
     /// Counts a completed retry.
     pub fn retried(&self, worker: WorkerId, trigger: RetryTrigger, result: RetryResult) {
-        let slot = self.policies.at(worker);
-        slot.block.retries[trigger.index()][result.index()].add(slot.access, 1);
+        self.policies.add(worker, 1, |b| &b.retries[trigger][result]);
     }
 
     /// Counts the result of a hedge.
     pub fn hedged(&self, worker: WorkerId, result: HedgeResult) {
-        let slot = self.policies.at(worker);
-        slot.block.hedges[result.index()].add(slot.access, 1);
+        self.policies.add(worker, 1, |b| &b.hedges[result]);
     }
 
     /// Counts a failed attempt that was not retried.
     pub fn retry_vetoed(&self, worker: WorkerId, veto: RetryVeto) {
-        let slot = self.policies.at(worker);
-        slot.block.vetoes[veto.index()].add(slot.access, 1);
+        self.policies.add(worker, 1, |b| &b.vetoes[veto]);
     }
 
     /// Counts a request whose deadline expired.
     pub fn deadline_expired(&self, worker: WorkerId, stage: DeadlineStage) {
-        let slot = self.policies.at(worker);
-        slot.block.deadlines[stage.index()].add(slot.access, 1);
+        self.policies.add(worker, 1, |b| &b.deadlines[stage]);
     }
 
     /// Counts a request that the fallback of the route served.
     pub fn fell_back(&self, worker: WorkerId, cause: FallbackCause) {
-        let slot = self.policies.at(worker);
-        slot.block.fallbacks[cause.index()].add(slot.access, 1);
+        self.policies.add(worker, 1, |b| &b.fallbacks[cause]);
     }
 
     /// Number of running requests, over all workers.
     pub fn in_flight(&self) -> u64 {
-        self.cells.level(|block| &block.in_flight) as u64
+        self.cells.level(|block| &block.requests_in_flight) as u64
     }
 }
 
@@ -395,21 +284,6 @@ pub struct BreakerSeen {
     pub open_until: u64,
 }
 
-#[derive(Debug)]
-pub(crate) struct BreakerBlock {
-    pub(crate) calls: [Cell64; BreakerCall::COUNT],
-    pub(crate) changes: [Cell64; CHANGES.len()],
-}
-
-impl CellBlock for BreakerBlock {
-    fn empty(_: &Layout) -> Self {
-        Self {
-            calls: Default::default(),
-            changes: Default::default(),
-        }
-    }
-}
-
 impl BreakerMetrics {
     pub(crate) fn new(scope: &'static str, route: Arc<str>, cluster: Arc<str>, layout: &Arc<Layout>) -> Self {
         Self {
@@ -439,16 +313,14 @@ impl BreakerMetrics {
     /// Counts a decision of the breaker about a request.
     #[inline]
     pub fn called(&self, worker: WorkerId, answer: BreakerCall) {
-        let slot = self.cells.at(worker);
-        slot.block.calls[answer.index()].add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.calls[answer]);
     }
 
     /// Counts a change of state.
     pub fn changed(&self, worker: WorkerId, change: &Transition) {
         let kind = (change.to, change.cause);
         if let Some(index) = CHANGES.iter().position(|known| *known == kind) {
-            let slot = self.cells.at(worker);
-            slot.block.changes[index].add(slot.access, 1);
+            self.cells.add(worker, 1, |b| &b.changes[index]);
         }
     }
 
@@ -466,23 +338,6 @@ pub struct RateMetrics {
     pub(crate) cells: Sharded<RateBlock>,
 }
 
-#[derive(Debug)]
-pub(crate) struct RateBlock {
-    pub(crate) refused: Cell64,
-    pub(crate) observed: Cell64,
-    pub(crate) evicted: Cell64,
-}
-
-impl CellBlock for RateBlock {
-    fn empty(_: &Layout) -> Self {
-        Self {
-            refused: Cell64::default(),
-            observed: Cell64::default(),
-            evicted: Cell64::default(),
-        }
-    }
-}
-
 impl RateMetrics {
     pub(crate) fn new(route: Arc<str>, policy: Arc<str>, layout: &Arc<Layout>) -> Self {
         Self {
@@ -494,18 +349,16 @@ impl RateMetrics {
 
     /// Counts a request above the limit: refused, or only observed.
     pub fn limited(&self, worker: WorkerId, mode: Mode) {
-        let slot = self.cells.at(worker);
-        let cell = match mode {
-            Mode::Enforce => &slot.block.refused,
-            Mode::Observe => &slot.block.observed,
+        let enforced = match mode {
+            Mode::Enforce => Enforced::Yes,
+            Mode::Observe => Enforced::No,
         };
-        cell.add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.limited[enforced]);
     }
 
     /// Counts keys that were still in use and were forgotten because of `max_keys`.
     pub fn evicted(&self, worker: WorkerId, keys: u32) {
-        let slot = self.cells.at(worker);
-        slot.block.evicted.add(slot.access, u64::from(keys));
+        self.cells.add(worker, u64::from(keys), |b| &b.evicted);
     }
 }
 
@@ -559,94 +412,10 @@ pub struct LeaderSeen {
     pub staleness: Vec<(Arc<str>, Duration)>,
 }
 
-#[derive(Debug)]
-pub(crate) struct ClusterBlock {
-    pub(crate) in_flight: Cell64,
-    pub(crate) attempts: CodeCells,
-    pub(crate) duration: HistogramCells,
-    pub(crate) failures: [Cell64; UpstreamFailure::COUNT],
-    pub(crate) queued: Cell64,
-    pub(crate) queue_wait: HistogramCells,
-    pub(crate) would_reject: Cell64,
-    pub(crate) bytes: [Cell64; Direction::COUNT],
-    pub(crate) connections: [Cell64; ConnectionState::COUNT],
-    pub(crate) connects: [Cell64; ConnectResult::COUNT],
-    pub(crate) connect_duration: HistogramCells,
-    pub(crate) closed: [Cell64; CloseReason::COUNT],
-}
-
-impl CellBlock for ClusterBlock {
-    fn empty(layout: &Layout) -> Self {
-        Self {
-            in_flight: Cell64::default(),
-            attempts: CodeCells::default(),
-            duration: HistogramCells::new(&layout.latency),
-            failures: Default::default(),
-            queued: Cell64::default(),
-            queue_wait: HistogramCells::new(&layout.latency),
-            would_reject: Cell64::default(),
-            bytes: Default::default(),
-            connections: Default::default(),
-            connects: Default::default(),
-            connect_duration: HistogramCells::new(&layout.latency),
-            closed: Default::default(),
-        }
-    }
-}
-
-/// Cells about the health and the discovery of endpoints, which can change without a request.
-#[derive(Debug)]
-pub(crate) struct HealthBlock {
-    pub(crate) ejections: [[Cell64; EjectionResult::COUNT]; Detector::COUNT],
-    pub(crate) checks: [Cell64; CheckResult::COUNT],
-    pub(crate) heartbeats: [Cell64; HeartbeatResult::COUNT],
-    pub(crate) transitions: [[Cell64; HealthTo::COUNT]; HealthSource::COUNT],
-    pub(crate) discovery: [Cell64; DiscoveryResult::COUNT],
-}
-
-impl CellBlock for HealthBlock {
-    fn empty(_: &Layout) -> Self {
-        Self {
-            ejections: Default::default(),
-            checks: Default::default(),
-            heartbeats: Default::default(),
-            transitions: Default::default(),
-            discovery: Default::default(),
-        }
-    }
-}
-
-/// Cells that only a cluster with a leader needs.
-#[derive(Debug)]
-pub(crate) struct LeaderBlock {
-    pub(crate) leader_probes: [Cell64; LeaderProbe::COUNT],
-    pub(crate) elections: [Cell64; ElectionResult::COUNT],
-    pub(crate) leader_changes: [Cell64; LeaderChange::COUNT],
-    pub(crate) session_tokens: [Cell64; SessionToken::COUNT],
-    pub(crate) leader_gap: HistogramCells,
-    pub(crate) replica_lag: HistogramCells,
-    pub(crate) leader_wait: [HistogramCells; LeaderWait::COUNT],
-}
-
-impl CellBlock for LeaderBlock {
-    fn empty(layout: &Layout) -> Self {
-        Self {
-            leader_probes: Default::default(),
-            elections: Default::default(),
-            leader_changes: Default::default(),
-            session_tokens: Default::default(),
-            leader_gap: HistogramCells::new(&layout.latency),
-            replica_lag: HistogramCells::new(&layout.latency),
-            leader_wait: std::array::from_fn(|_| HistogramCells::new(&layout.latency)),
-        }
-    }
-}
-
 impl ClusterMetrics {
     /// Counts an outlier, and what followed for it.
     pub fn ejected(&self, worker: WorkerId, detector: Detector, result: EjectionResult) {
-        let slot = self.health.at(worker);
-        slot.block.ejections[detector.index()][result.index()].add(slot.access, 1);
+        self.health.add(worker, 1, |b| &b.ejections[detector][result]);
     }
 
     pub(crate) fn new(name: Arc<str>, layout: &Arc<Layout>, process: Arc<ProcessMetrics>) -> Self {
@@ -682,8 +451,7 @@ impl ClusterMetrics {
     /// Counts the start of an attempt; [`ClusterMetrics::attempt_ended`] is its counterpart.
     #[inline]
     pub fn attempt_started(&self, worker: WorkerId) {
-        let slot = self.cells.at(worker);
-        slot.block.in_flight.add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.attempts_in_flight);
     }
 
     /// Counts the end of an attempt, with any result.
@@ -691,11 +459,11 @@ impl ClusterMetrics {
     pub fn attempt_ended(&self, worker: WorkerId, end: &AttemptEnd) {
         let slot = self.cells.at(worker);
         let (block, access) = (slot.block, slot.access);
-        block.in_flight.sub(access, 1);
+        block.attempts_in_flight.sub(access, 1);
         block.attempts.add(access, end.code, end.outcome);
         block
-            .duration
-            .record(&self.cells.layout().latency, access, nanos(end.duration));
+            .attempt_duration
+            .record(self.cells.layout(), access, nanos(end.duration));
     }
 
     /// Counts the end of an HTTP attempt here and at its endpoint, with one search for the bucket of its duration.
@@ -704,25 +472,25 @@ impl ClusterMetrics {
         let duration = nanos(end.duration);
         let bucket = self.cells.layout().latency.bucket(duration);
         let slot = self.cells.at(worker);
-        slot.block.in_flight.sub(slot.access, 1);
+        slot.block.attempts_in_flight.sub(slot.access, 1);
         slot.block.attempts.add(slot.access, end.code, end.outcome);
-        slot.block.duration.record_in(bucket, slot.access, duration);
+        slot.block
+            .attempt_duration
+            .record_in(bucket, slot.access, duration);
         let slot = endpoint.cells.at(worker);
         slot.block.in_flight.sub(slot.access, 1);
         slot.block.duration.record_in(bucket, slot.access, duration);
-        slot.block.attempts[end.outcome.index()].add(slot.access, 1);
+        slot.block.attempts[end.outcome].add(slot.access, 1);
     }
 
     /// Counts the reason of a failed attempt, in addition to [`ClusterMetrics::attempt_ended`].
     pub fn attempt_failed(&self, worker: WorkerId, reason: UpstreamFailure) {
-        let slot = self.cells.at(worker);
-        slot.block.failures[reason.index()].add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.failures[reason]);
     }
 
     /// Counts a request above an adaptive limit in mode observe.
     pub fn would_reject(&self, worker: WorkerId) {
-        let slot = self.cells.at(worker);
-        slot.block.would_reject.add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.would_reject);
     }
 
     /// Sets the state of leadership that a scrape exports; none for a cluster without leaders.
@@ -737,42 +505,36 @@ impl ClusterMetrics {
 
     /// Counts a request to a member for its role.
     pub fn leader_probed(&self, worker: WorkerId, result: LeaderProbe) {
-        let slot = self.leadership.at(worker);
-        slot.block.leader_probes[result.index()].add(slot.access, 1);
+        self.leadership.add(worker, 1, |b| &b.leader_probes[result]);
     }
 
     /// Counts an attempt to write the lease of an elected leader.
     pub fn elected(&self, worker: WorkerId, result: ElectionResult) {
-        let slot = self.leadership.at(worker);
-        slot.block.elections[result.index()].add(slot.access, 1);
+        self.leadership.add(worker, 1, |b| &b.elections[result]);
     }
 
     /// Counts a change of leader, and the time `gap` in which no member accepted writes.
     pub fn leader_changed(&self, worker: WorkerId, why: LeaderChange, gap: Duration) {
         let slot = self.leadership.at(worker);
-        slot.block.leader_changes[why.index()].add(slot.access, 1);
-        let bounds = &self.cells.layout().latency;
-        slot.block.leader_gap.record(bounds, slot.access, nanos(gap));
+        slot.block.leader_changes[why].add(slot.access, 1);
+        slot.block
+            .leader_gap
+            .record(self.leadership.layout(), slot.access, nanos(gap));
     }
 
     /// Records the highest possible age of a replica's data, whenever the replica has reported its position.
     pub fn replica_lags(&self, worker: WorkerId, lag: Duration) {
-        let slot = self.leadership.at(worker);
-        let bounds = &self.cells.layout().latency;
-        slot.block.replica_lag.record(bounds, slot.access, nanos(lag));
+        self.leadership.record(worker, lag, |b| &b.replica_lag);
     }
 
     /// Counts a session token that was issued or received.
     pub fn session_token(&self, worker: WorkerId, result: SessionToken) {
-        let slot = self.leadership.at(worker);
-        slot.block.session_tokens[result.index()].add(slot.access, 1);
+        self.leadership.add(worker, 1, |b| &b.session_tokens[result]);
     }
 
     /// Records how long a request waited for a leader.
     pub fn leader_awaited(&self, worker: WorkerId, result: LeaderWait, waited: Duration) {
-        let slot = self.leadership.at(worker);
-        let bounds = &self.cells.layout().latency;
-        slot.block.leader_wait[result.index()].record(bounds, slot.access, nanos(waited));
+        self.leadership.record(worker, waited, |b| &b.leader_wait[result]);
     }
 
     /// Sets the adaptive limit that a scrape exports; none if the cluster has none.
@@ -782,8 +544,7 @@ impl ClusterMetrics {
 
     /// Counts a request that begins to wait because of a limit; [`ClusterMetrics::queue_left`] is its counterpart.
     pub fn queue_joined(&self, worker: WorkerId) {
-        let slot = self.cells.at(worker);
-        slot.block.queued.add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.queued);
     }
 
     /// Counts the end of the wait, whether the request is served or not.
@@ -792,14 +553,13 @@ impl ClusterMetrics {
         slot.block.queued.sub(slot.access, 1);
         slot.block
             .queue_wait
-            .record(&self.cells.layout().latency, slot.access, nanos(waited));
+            .record(self.cells.layout(), slot.access, nanos(waited));
     }
 
     /// Counts bytes of heads and bodies, before TLS.
     #[inline]
     pub fn bytes(&self, worker: WorkerId, direction: Direction, n: u64) {
-        let slot = self.cells.at(worker);
-        slot.block.bytes[direction.index()].add(slot.access, n);
+        self.cells.add(worker, n, |b| &b.bytes[direction]);
     }
 
     /// Counts a change of a connection's state; `None` stands for a connection that does not exist.
@@ -812,10 +572,10 @@ impl ClusterMetrics {
     ) {
         let slot = self.cells.at(worker);
         if let Some(from) = from {
-            slot.block.connections[from.index()].sub(slot.access, 1);
+            slot.block.connections[from].sub(slot.access, 1);
         }
         if let Some(to) = to {
-            slot.block.connections[to.index()].add(slot.access, 1);
+            slot.block.connections[to].add(slot.access, 1);
         }
     }
 
@@ -827,34 +587,30 @@ impl ClusterMetrics {
     /// Counts an attempt to connect and its duration, including TLS and HTTP handshakes.
     pub fn connect_ended(&self, worker: WorkerId, result: ConnectResult, duration: Duration) {
         let slot = self.cells.at(worker);
-        slot.block.connects[result.index()].add(slot.access, 1);
+        slot.block.connects[result].add(slot.access, 1);
         slot.block
             .connect_duration
-            .record(&self.cells.layout().latency, slot.access, nanos(duration));
+            .record(self.cells.layout(), slot.access, nanos(duration));
     }
 
     /// Counts the reason for closing a connection, in addition to [`ClusterMetrics::connection_moved`].
     pub fn connection_closed(&self, worker: WorkerId, reason: CloseReason) {
-        let slot = self.cells.at(worker);
-        slot.block.closed[reason.index()].add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.closed[reason]);
     }
 
     /// Counts a completed health check.
     pub fn health_checked(&self, worker: WorkerId, result: CheckResult) {
-        let slot = self.health.at(worker);
-        slot.block.checks[result.index()].add(slot.access, 1);
+        self.health.add(worker, 1, |b| &b.checks[result]);
     }
 
     /// Counts a received heartbeat.
     pub fn heartbeat_received(&self, worker: WorkerId, result: HeartbeatResult) {
-        let slot = self.health.at(worker);
-        slot.block.heartbeats[result.index()].add(slot.access, 1);
+        self.health.add(worker, 1, |b| &b.heartbeats[result]);
     }
 
     /// Counts a change of the health of an endpoint.
     pub fn health_changed(&self, worker: WorkerId, source: HealthSource, to: HealthTo) {
-        let slot = self.health.at(worker);
-        slot.block.transitions[source.index()][to.index()].add(slot.access, 1);
+        self.health.add(worker, 1, |b| &b.transitions[source][to]);
     }
 
     /// Sets the number of the endpoints' circuit breakers per state, in the order of [`BreakerState::ALL`].
@@ -877,7 +633,7 @@ impl ClusterMetrics {
     /// Counts a response of discovery. `now`, in seconds since 1970, is kept as the time of the last valid response.
     pub fn discovery_updated(&self, worker: WorkerId, result: DiscoveryResult, now: u64) {
         let slot = self.health.at(worker);
-        slot.block.discovery[result.index()].add(slot.access, 1);
+        slot.block.discovery[result].add(slot.access, 1);
         match result {
             DiscoveryResult::Changed | DiscoveryResult::Unchanged => {
                 self.last_discovery.store(now, Ordering::Relaxed);
@@ -893,7 +649,7 @@ impl ClusterMetrics {
 
     /// Number of running attempts, over all workers.
     pub fn in_flight(&self) -> u64 {
-        self.cells.level(|block| &block.in_flight) as u64
+        self.cells.level(|block| &block.attempts_in_flight) as u64
     }
 }
 
@@ -918,24 +674,6 @@ pub struct EndpointMetrics {
     pub(crate) phi: AtomicU64,
 }
 
-#[derive(Debug)]
-pub(crate) struct EndpointBlock {
-    pub(crate) in_flight: Cell64,
-    pub(crate) attempts: [Cell64; OutcomeLabel::COUNT],
-    /// Durations of HTTP attempts, for the status. Not exported, because of the number of series.
-    pub(crate) duration: HistogramCells,
-}
-
-impl CellBlock for EndpointBlock {
-    fn empty(layout: &Layout) -> Self {
-        Self {
-            duration: HistogramCells::new(&layout.latency),
-            in_flight: Cell64::default(),
-            attempts: Default::default(),
-        }
-    }
-}
-
 impl EndpointMetrics {
     pub(crate) fn new(cluster: Arc<str>, endpoint: Arc<str>, folded: bool, layout: &Arc<Layout>) -> Self {
         Self {
@@ -955,8 +693,7 @@ impl EndpointMetrics {
     /// Counts the start of an attempt; [`EndpointMetrics::attempt_ended`] is its counterpart.
     #[inline]
     pub fn attempt_started(&self, worker: WorkerId) {
-        let slot = self.cells.at(worker);
-        slot.block.in_flight.add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.in_flight);
     }
 
     /// Counts the end of an attempt, with any result.
@@ -964,7 +701,7 @@ impl EndpointMetrics {
     pub fn attempt_ended(&self, worker: WorkerId, outcome: OutcomeLabel) {
         let slot = self.cells.at(worker);
         slot.block.in_flight.sub(slot.access, 1);
-        slot.block.attempts[outcome.index()].add(slot.access, 1);
+        slot.block.attempts[outcome].add(slot.access, 1);
     }
 
     /// Sets whether the endpoint may be picked.
@@ -1041,33 +778,6 @@ pub struct ConfigInForce {
     pub since: u64,
 }
 
-#[derive(Debug)]
-pub(crate) struct ProcessBlock {
-    pub(crate) tls: [[Cell64; TlsResult::COUNT]; Side::COUNT],
-    pub(crate) reloads: [[Cell64; ReloadTrigger::COUNT]; ReloadResult::COUNT],
-    pub(crate) lag: HistogramCells,
-    pub(crate) access_log_dropped: Cell64,
-    pub(crate) heartbeats: [Cell64; HeartbeatResult::COUNT],
-    pub(crate) shed: [[[Cell64; ShedReason::COUNT]; Priority::COUNT]; ShedScope::COUNT],
-    pub(crate) fleet: [[Cell64; FleetResult::COUNT]; FleetQuestion::COUNT],
-    pub(crate) fleet_connections: Cell64,
-}
-
-impl CellBlock for ProcessBlock {
-    fn empty(layout: &Layout) -> Self {
-        Self {
-            tls: Default::default(),
-            reloads: Default::default(),
-            lag: HistogramCells::new(&layout.overhead),
-            access_log_dropped: Cell64::default(),
-            heartbeats: Default::default(),
-            shed: Default::default(),
-            fleet: Default::default(),
-            fleet_connections: Cell64::default(),
-        }
-    }
-}
-
 impl ProcessMetrics {
     pub(crate) fn new(layout: &Arc<Layout>) -> Self {
         Self {
@@ -1088,28 +798,22 @@ impl ProcessMetrics {
 
     /// Counts a TLS handshake.
     pub fn tls_handshake(&self, worker: WorkerId, side: Side, result: TlsResult) {
-        let slot = self.cells.at(worker);
-        slot.block.tls[side.index()][result.index()].add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.tls[side][result]);
     }
 
     /// Records how late a timer of a worker fired.
     pub fn runtime_lag(&self, worker: WorkerId, lag: Duration) {
-        let slot = self.cells.at(worker);
-        slot.block
-            .lag
-            .record(&self.cells.layout().overhead, slot.access, nanos(lag));
+        self.cells.record(worker, lag, |b| &b.lag);
     }
 
     /// Counts a request that was shed.
     pub fn shed(&self, worker: WorkerId, scope: ShedScope, priority: Priority, reason: ShedReason) {
-        let slot = self.cells.at(worker);
-        slot.block.shed[scope.index()][priority.index()][reason.index()].add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.shed[scope][priority][reason]);
     }
 
     /// Counts a question to the store that proxies share.
     pub fn fleet_asked(&self, worker: WorkerId, question: FleetQuestion, result: FleetResult) {
-        let slot = self.cells.at(worker);
-        slot.block.fleet[question.index()][result.index()].add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.fleet[question][result]);
     }
 
     /// Counts the connection of a worker to the store that proxies share, or its end.
@@ -1133,8 +837,7 @@ impl ProcessMetrics {
 
     /// Counts lines of the access log that were lost because the writer was too slow or failed.
     pub fn access_log_dropped(&self, worker: WorkerId, lines: u64) {
-        let slot = self.cells.at(worker);
-        slot.block.access_log_dropped.add(slot.access, lines);
+        self.cells.add(worker, lines, |b| &b.access_log_dropped);
     }
 
     /// Lines that the logs have lost since the start.
@@ -1148,7 +851,7 @@ impl ProcessMetrics {
     /// Counts a configuration that was read.
     pub fn config_reloaded(&self, result: ReloadResult, trigger: ReloadTrigger) {
         let slot = self.cells.at(WorkerId::CONTROL);
-        slot.block.reloads[result.index()][trigger.index()].add(slot.access, 1);
+        slot.block.reloads[result][trigger].add(slot.access, 1);
         self.seldom.lock().last_reload_successful = match result {
             ReloadResult::Applied | ReloadResult::Unchanged => true,
             ReloadResult::Rejected => false,
@@ -1172,8 +875,7 @@ impl ProcessMetrics {
 
     /// Counts a heartbeat that belongs to no known cluster.
     pub fn heartbeat_received(&self, worker: WorkerId, result: HeartbeatResult) {
-        let slot = self.cells.at(worker);
-        slot.block.heartbeats[result.index()].add(slot.access, 1);
+        self.cells.add(worker, 1, |b| &b.heartbeats[result]);
     }
 
     /// Sets the overload level.

@@ -156,6 +156,14 @@ labels! {
         Overload = "overload",
     }
 
+    /// Consequence for a request above a rate limit, as label `enforced`.
+    Enforced {
+        /// The request was refused.
+        Yes = "true",
+        /// The limit is in mode observe.
+        No = "false",
+    }
+
     /// Decision of a circuit breaker about a request.
     BreakerCall {
         /// The request passed.
@@ -718,16 +726,6 @@ impl From<&OutlierEvidence> for Detector {
     }
 }
 
-impl Label for BreakerState {
-    const ALL: &'static [Self] = &Self::ALL;
-    fn index(self) -> usize {
-        self as usize
-    }
-    fn word(self) -> &'static str {
-        self.name()
-    }
-}
-
 impl FallbackCause {
     /// The cause for which a request with this reason may use the fallback; none if no fallback is used.
     pub const fn of(reason: Reason) -> Option<Self> {
@@ -785,53 +783,44 @@ impl FallbackCause {
     }
 }
 
-impl Label for OverloadLevel {
-    const ALL: &'static [Self] = &Self::ALL;
-    fn index(self) -> usize {
-        self as usize
-    }
-    fn word(self) -> &'static str {
-        self.name()
-    }
+/// Makes labels of enums that have their own list and words.
+macro_rules! labels_of_core {
+    ($($name:ty: $all:expr, $word:ident;)+) => {$(
+        impl Label for $name {
+            const ALL: &'static [Self] = $all;
+            fn index(self) -> usize { self as usize }
+            fn word(self) -> &'static str { self.$word() }
+        }
+    )+};
 }
 
-impl Label for Priority {
-    const ALL: &'static [Self] = &Self::ALL;
-    fn index(self) -> usize {
-        self as usize
-    }
-    fn word(self) -> &'static str {
-        self.name()
-    }
+labels_of_core! {
+    BreakerState: &Self::ALL, name;
+    OverloadLevel: &Self::ALL, name;
+    Priority: &Self::ALL, name;
+    Reason: Self::ALL, name;
+    RetryTrigger: Self::ALL, as_str;
+    RetryVeto: Self::ALL, as_str;
 }
 
-impl Label for RetryTrigger {
-    const ALL: &'static [Self] = Self::ALL;
-    fn index(self) -> usize {
-        self as usize
-    }
-    fn word(self) -> &'static str {
-        self.as_str()
-    }
-}
+/// Reason for the end of a TCP connection; none if both sides had finished.
+pub(crate) type TcpEnd = Option<Reason>;
 
-impl Label for RetryVeto {
-    const ALL: &'static [Self] = Self::ALL;
+impl Label for TcpEnd {
+    const ALL: &'static [Self] = &{
+        let mut all = [None; Reason::COUNT + 1];
+        let mut index = 0;
+        while index < Reason::COUNT {
+            all[index + 1] = Some(Reason::ALL[index]);
+            index += 1;
+        }
+        all
+    };
     fn index(self) -> usize {
-        self as usize
+        self.map_or(0, |reason| reason.index() + 1)
     }
     fn word(self) -> &'static str {
-        self.as_str()
-    }
-}
-
-impl Label for Reason {
-    const ALL: &'static [Self] = Self::ALL;
-    fn index(self) -> usize {
-        self.index()
-    }
-    fn word(self) -> &'static str {
-        self.name()
+        self.map_or("none", Reason::name)
     }
 }
 
@@ -869,6 +858,7 @@ mod tests {
     #[test]
     fn every_list_has_distinct_words_in_snake_case_in_index_order() {
         check::<Reason>();
+        check::<TcpEnd>();
         check::<OutcomeLabel>();
         check::<ConnectionRejection>();
         check::<UpstreamFailure>();

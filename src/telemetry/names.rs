@@ -1,23 +1,27 @@
-//! The register of all metrics, with name, kind, unit, labels and help.
+//! The register of all metrics, with name, kind, unit, labels and help, and the cells in which they are counted.
 //!
 //! Names are a contract: dashboards and alerts are built on them. A name is written here and nowhere else;
 //! `docs/metrics.md` is generated from this list and a test compares the two, so a review shows a renamed metric as the
-//! breaking change that it is. The order of the list is the order of a scrape.
+//! breaking change that it is. A scrape has the order of the sections.
+//!
+//! A new counter, gauge or histogram is one row in a block of cells, and a method in `handles.rs` that counts.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bellwether_core::Reason;
+use bellwether_core::breaker::CHANGES;
 use bellwether_core::retry::{RetryTrigger, RetryVeto};
 use bellwether_core::shed::{OverloadLevel, Priority};
+use bellwether_core::status::Loss;
 use bellwether_core::transaction::{TransactionState, Verb};
+use parking_lot::Mutex;
 
-use super::labels::{
-    CheckResult, CloseReason, ConnectResult, ConnectionRejection, ConnectionState, ConsistencyLabel,
-    DeadlineStage, Direction, DiscoveryResult, DrainState, ElectionResult, EndpointLabel, FallbackCause,
-    FleetQuestion, FleetResult, HealthSource, HealthTo, HeartbeatResult, HedgeResult, Label, LeaderChange,
-    LeaderProbe, LeaderWait, OperationLabel, OutcomeLabel, ReadResult, ReloadResult, ReloadTrigger,
-    RetryResult, ServedBy, SessionToken, ShedReason, ShedScope, Side, SpanResult, TlsResult, UpstreamFailure,
+use super::cells::{
+    Attempts, By, Cell64, CellBlock, CodeCells, Histogram, Lasting, Latency, Layout, Overhead, Sharded,
 };
+use super::labels::*;
+use super::page::Scrape;
 use super::transactions::{RESULTS, STEP_RESULTS};
 
 /// Metric type in Prometheus.
@@ -83,77 +87,112 @@ pub struct Metric {
     pub labels: &'static [&'static str],
     /// Description: one sentence without a full stop.
     pub help: &'static str,
+    section: Section,
+    /// Labels whose values are a closed list, with that list.
+    words: fn() -> Vec<(&'static str, Vec<&'static str>)>,
     /// Position in the register.
     pub(crate) index: usize,
 }
 
-macro_rules! register {
-    ($($section:literal { $($id:ident = $kind:ident $name:literal $unit:ident [$($label:literal),*] $help:literal;)+ })+) => {
-        $($(
-            pub(crate) const $id: &Metric = &Metric {
-                name: $name,
-                kind: MetricKind::$kind,
-                unit: Unit::$unit,
-                labels: &[$($label),*],
-                help: $help,
-                index: MetricIndex::$id as usize,
-            };
-        )+)+
+/// Type of one cell for each combination of words.
+macro_rules! by {
+    ($($label:ty),+) => { by!($($label),+ => Cell64) };
+    (=> $cell:ty) => { $cell };
+    ($first:ty $(, $rest:ty)* => $cell:ty) => { By<$first, by!($($rest),* => $cell), { <$first as Label>::COUNT }> };
+}
 
-        #[allow(non_camel_case_types, clippy::upper_case_acronyms, reason = "the names of the constants")]
-        enum MetricIndex { $($($id,)+)+ }
-
-        /// All metrics, by section.
-        pub const SECTIONS: &[(&str, &[&Metric])] = &[$(($section, &[$($id),+])),+];
+macro_rules! metric {
+    ($id:ident $section:ident $kind:ident $name:literal $unit:ident $help:literal
+        [$($owner:literal),*] [$($label:literal $(: $words:ty)?),*]) => {
+        &Metric {
+            name: $name,
+            kind: MetricKind::$kind,
+            unit: Unit::$unit,
+            labels: &[$($owner,)* $($label),*],
+            help: $help,
+            section: Section::$section,
+            words: || vec![$($(($label, words::<$words>()),)?)*],
+            index: MetricIndex::$id as usize,
+        }
     };
 }
 
+macro_rules! register {
+    (
+        $($section:ident $title:literal {
+            $($id:ident = $kind:ident $name:literal $unit:ident $labels:tt $help:literal;)*
+        })+
+        $($(#[$doc:meta])+ struct $block:ident $owner:tt {
+            $($field:ident = $cell:ident $(<$buckets:ty>)? $cell_name:literal $cell_unit:ident
+                [$($label:literal: $words:ty),*] in $cell_section:ident $cell_help:literal;)*
+        } $(and { $($(#[$other_doc:meta])* $other:ident: $other_type:ty,)+ })?)+
+    ) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        enum Section { $($section,)+ }
+
+        const SECTIONS: &[(Section, &str)] = &[$((Section::$section, $title)),+];
+
+        #[allow(non_camel_case_types, clippy::upper_case_acronyms, reason = "the names of constants and fields")]
+        enum MetricIndex { $($($id,)*)+ $($($field,)*)+ }
+
+        $($(pub(crate) const $id: &Metric = metric!($id $section $kind $name $unit $help [] $labels);)*)+
+
+        /// All metrics, by their index.
+        const REGISTER: &[&Metric] = &[$($($id,)*)+ $($(
+            metric!($field $cell_section $cell $cell_name $cell_unit $cell_help $owner [$($label: $words),*]),
+        )*)+];
+
+        $(
+            $(#[$doc])+
+            #[derive(Debug)]
+            pub(crate) struct $block {
+                $(pub(crate) $field: by!($($words),* => $cell $(<$buckets>)?),)*
+                $($($(#[$other_doc])* pub(crate) $other: $other_type,)+)?
+            }
+
+            impl CellBlock for $block {
+                fn empty(layout: &Layout) -> Self {
+                    Self { $($field: CellBlock::empty(layout),)* $($($other: CellBlock::empty(layout),)+)? }
+                }
+            }
+
+            impl $block {
+                #[allow(dead_code, reason = "few blocks are asked for their metrics")]
+                pub(crate) const METRICS: &[&Metric] = &[$(REGISTER[MetricIndex::$field as usize]),*];
+            }
+
+            impl Sharded<$block> {
+                /// Writes the metrics of the block's rows. `owner` has the values of the labels that all of them share.
+                #[allow(unused_variables, reason = "a block may have no rows")]
+                pub(crate) fn export(&self, scrape: &mut Scrape, owner: &[&str]) {
+                    $(scrape.cells(REGISTER[MetricIndex::$field as usize], owner, self, |block| &block.$field);)*
+                }
+            }
+        )+
+    };
+}
+
+type Counter = Cell64;
+type Gauge = Cell64;
+
 register! {
-    "Requests" {
-        REQUESTS = Counter "bellwether_requests_total" Count ["route", "code", "outcome"]
+    // Sections, with the metrics that `scrape.rs` writes: readings, and counters that are exported only at times.
+    Requests "Requests" {
+        REQUESTS = Counter "bellwether_requests_total" Count ["route", "code", "outcome": OutcomeLabel]
             "Completed requests, by status (none: no response) and outcome";
-        REQUEST_DURATION = Histogram "bellwether_request_duration_seconds" Seconds ["route"]
-            "Time from the request head to the last byte of the response";
-        REQUEST_TTFB = Histogram "bellwether_request_ttfb_seconds" Seconds ["route"]
-            "Time from the request head to the response head";
-        REQUESTS_IN_FLIGHT = Gauge "bellwether_requests_in_flight" Count ["route"]
-            "Requests in flight";
-        REQUEST_REJECTIONS = Counter "bellwether_request_rejections_total" Count ["route", "reason"]
-            "Requests that the proxy ended itself, by reason";
-        PROXY_OVERHEAD = Histogram "bellwether_proxy_overhead_seconds" Seconds ["route"]
-            "Time a request spent in the proxy, less the time it waited for the upstream";
-        REQUEST_ATTEMPTS = Histogram "bellwether_request_attempts" Count ["route"]
-            "Attempts per request that was sent to an upstream";
     }
-    "Retries and deadlines" {
-        RETRIES = Counter "bellwether_retries_total" Count ["route", "trigger", "result"]
-            "Retries, by their cause and result";
-        RETRIES_VETOED = Counter "bellwether_retries_vetoed_total" Count ["route", "reason"]
-            "Failed attempts that were not retried, by reason";
-        HEDGES = Counter "bellwether_hedges_total" Count ["route", "result"]
-            "Hedged copies of slow requests, by result";
-        DEADLINE_EXPIRED = Counter "bellwether_deadline_expired_total" Count ["route", "stage"]
-            "Requests whose deadline expired, by stage";
-    }
-    "Fallbacks" {
-        FALLBACKS = Counter "bellwether_fallbacks_total" Count ["route", "reason"]
-            "Requests served by the fallback of their route, by reason";
-    }
-    "Rate limits" {
-        RATE_LIMITED = Counter "bellwether_rate_limited_total" Count ["route", "policy", "enforced"]
-            "Requests above a rate limit, by what it counts, and whether they were refused for it";
-        RATE_LIMIT_EVICTIONS = Counter "bellwether_rate_limit_evictions_total" Count ["route", "policy"]
-            "Keys of a rate limit that were still in use and were forgotten because of max_keys";
-    }
-    "Fleet" {
-        FLEET_QUESTIONS = Counter "bellwether_fleet_questions_total" Count ["question", "result"]
+    Retries "Retries and deadlines" {}
+    Fallbacks "Fallbacks" {}
+    RateLimits "Rate limits" {}
+    Fleet "Fleet" {
+        FLEET_QUESTIONS = Counter "bellwether_fleet_questions_total" Count ["question": FleetQuestion, "result": FleetResult]
             "Questions to the store that proxies share, by result; without an answer in time the proxy goes on alone";
         FLEET_CONNECTIONS = Gauge "bellwether_fleet_connections" Count []
             "Workers that are connected to the store that proxies share";
         FLEET_VOTER_UP = Gauge "bellwether_fleet_voter_up" Count []
             "1 if the Raft voter of this proxy leads a majority or follows a leader, otherwise 0; only on voters";
     }
-    "Copies of writes" {
+    Copies "Copies of writes" {
         COPIES = Counter "bellwether_copies_total" Count ["cluster", "result"]
             "Tries to deliver a write to one endpoint, and copies that were dropped";
         LATE_WRITES = Gauge "bellwether_late_writes" Count ["cluster", "endpoint"]
@@ -163,7 +202,7 @@ register! {
         INCOMPLETE = Gauge "bellwether_endpoint_incomplete" Count ["cluster", "endpoint"]
             "1 if an endpoint may differ from the others until an operator repairs it";
     }
-    "Transactions" {
+    Transactions "Transactions" {
         TRANSACTIONS = Counter "bellwether_transactions_total" Count ["route", "result"]
             "Transactions by result; an unknown one is counted again when an operator has decided it";
         TRANSACTIONS_RUNNING = Gauge "bellwether_transactions_running" Count ["route"]
@@ -183,10 +222,10 @@ register! {
         STORE_ERRORS = Counter "bellwether_store_errors_total" Count ["kind"]
             "Failed batches and unreadable records of the store of transactions";
     }
-    "Shedding" {
-        SHED = Counter "bellwether_shed_total" Count ["scope", "priority", "reason"]
+    Shedding "Shedding" {
+        SHED = Counter "bellwether_shed_total" Count ["scope": ShedScope, "priority": Priority, "reason": ShedReason]
             "Requests refused because of too much load, by limit and priority";
-        OVERLOAD_LEVEL = Gauge "bellwether_overload_level" Flag ["level"]
+        OVERLOAD_LEVEL = Gauge "bellwether_overload_level" Flag ["level": OverloadLevel]
             "Overload level of the process; 1 for the current level";
         CONCURRENCY_LIMIT = Gauge "bellwether_concurrency_limit" Count ["scope", "name"]
             "Current adaptive limit of concurrent requests";
@@ -199,53 +238,19 @@ register! {
         CONCURRENCY_WOULD_REJECT = Counter "bellwether_concurrency_would_reject_total" Count ["scope", "name"]
             "Requests that an adaptive limit would have refused in mode observe";
     }
-    "Attempts" {
-        UPSTREAM_ATTEMPTS = Counter "bellwether_upstream_attempts_total" Count ["cluster", "outcome", "code"]
+    Attempts "Attempts" {
+        UPSTREAM_ATTEMPTS = Counter "bellwether_upstream_attempts_total" Count ["cluster", "outcome": OutcomeLabel, "code"]
             "Completed attempts, by status (none: no response) and outcome";
-        UPSTREAM_ATTEMPT_DURATION = Histogram "bellwether_upstream_attempt_duration_seconds" Seconds ["cluster"]
-            "Time from the choice of the endpoint to the end of its response";
-        UPSTREAM_FAILURES = Counter "bellwether_upstream_failures_total" Count ["cluster", "reason"]
-            "Attempts that failed, by reason";
-        UPSTREAM_IN_FLIGHT = Gauge "bellwether_upstream_in_flight" Count ["cluster"]
-            "Attempts in flight";
-        UPSTREAM_QUEUE_LENGTH = Gauge "bellwether_upstream_queue_length" Count ["cluster"]
-            "Requests that are waiting because of a limit of the cluster";
-        UPSTREAM_QUEUE_WAIT = Histogram "bellwether_upstream_queue_wait_seconds" Seconds ["cluster"]
-            "Waiting time of requests that had to wait because of a limit, whether they were served or not";
-        UPSTREAM_BYTES = Counter "bellwether_upstream_bytes_total" Bytes ["cluster", "direction"]
-            "Bytes exchanged with upstreams, before TLS";
     }
-    "Connections" {
-        DOWNSTREAM_CONNECTIONS = Gauge "bellwether_downstream_connections" Count ["listener"]
-            "Open connections from clients";
-        DOWNSTREAM_CONNECTIONS_TOTAL = Counter "bellwether_downstream_connections_total" Count ["listener"]
-            "Connections accepted from clients";
-        DOWNSTREAM_CONNECTIONS_REJECTED = Counter "bellwether_downstream_connections_rejected_total" Count ["listener", "reason"]
-            "Connections from clients refused before any request, by reason";
-        TCP_CONNECTIONS = Counter "bellwether_tcp_connections_total" Count ["listener", "reason"]
-            "Completed connections of a TCP listener, by reason (none: both sides had finished)";
-        TCP_CONNECTION_DURATION = Histogram "bellwether_tcp_connection_duration_seconds" Seconds ["listener"]
-            "Duration of connections of a TCP listener";
-        UPSTREAM_CONNECTIONS = Gauge "bellwether_upstream_connections" Count ["cluster", "state"]
-            "Open connections to upstreams, by state";
-        UPSTREAM_CONNECTS = Counter "bellwether_upstream_connects_total" Count ["cluster", "result"]
-            "Attempts to connect to upstreams, by result";
-        UPSTREAM_CONNECT_DURATION = Histogram "bellwether_upstream_connect_duration_seconds" Seconds ["cluster"]
-            "Time to connect to an upstream, including TLS and HTTP handshakes";
-        UPSTREAM_CONNECTION_CLOSED = Counter "bellwether_upstream_connection_closed_total" Count ["cluster", "reason"]
-            "Connections to upstreams closed, by reason";
-        TLS_HANDSHAKES = Counter "bellwether_tls_handshakes_total" Count ["side", "result"]
-            "TLS handshakes, by result";
+    Connections "Connections" {
         CERTIFICATE_NOT_AFTER = Gauge "bellwether_certificate_not_after_timestamp_seconds" Seconds ["name"]
             "Expiry time of a certificate in use (0: not issued yet)";
     }
-    "Circuit breakers" {
+    Breakers "Circuit breakers" {
         BREAKER_STATE = Gauge "bellwether_breaker_state" Flag ["scope", "route", "cluster", "state"]
             "State of a circuit breaker; 1 for the current one";
         BREAKER_TRANSITIONS = Counter "bellwether_breaker_transitions_total" Count ["scope", "route", "cluster", "to", "reason"]
             "State changes of a circuit breaker, by reason";
-        BREAKER_CALLS = Counter "bellwether_breaker_calls_total" Count ["scope", "route", "cluster", "result"]
-            "Requests checked by a circuit breaker, by result";
         BREAKER_FAILURE_RATIO = Gauge "bellwether_breaker_window_failure_ratio" Ratio ["scope", "route", "cluster"]
             "Share of failures in the window of a circuit breaker";
         BREAKER_SLOW_RATIO = Gauge "bellwether_breaker_window_slow_ratio" Ratio ["scope", "route", "cluster"]
@@ -257,15 +262,11 @@ register! {
         ENDPOINT_BREAKERS = Gauge "bellwether_endpoint_breakers" Count ["cluster", "state"]
             "Circuit breakers of the cluster's endpoints, by state";
     }
-    "Endpoints and health" {
-        ENDPOINTS = Gauge "bellwether_endpoints" Count ["cluster", "state"]
+    Endpoints "Endpoints and health" {
+        ENDPOINTS = Gauge "bellwether_endpoints" Count ["cluster", "state": EndpointLabel]
             "Endpoints, by state; each counts once, with the first state that applies";
         ENDPOINT_UP = Gauge "bellwether_endpoint_up" Flag ["cluster", "endpoint"]
             "Whether an endpoint may be picked";
-        ENDPOINT_ATTEMPTS = Counter "bellwether_endpoint_attempts_total" Count ["cluster", "endpoint", "outcome"]
-            "Completed attempts at an endpoint, by outcome";
-        ENDPOINT_IN_FLIGHT = Gauge "bellwether_endpoint_in_flight" Count ["cluster", "endpoint"]
-            "Attempts in flight at an endpoint";
         ENDPOINT_WEIGHT = Gauge "bellwether_endpoint_weight" Count ["cluster", "endpoint"]
             "Weight of an endpoint in its cluster";
         ENDPOINT_LATENCY = Gauge "bellwether_endpoint_latency_ewma_seconds" Seconds ["cluster", "endpoint"]
@@ -276,22 +277,22 @@ register! {
             "Endpoints found to do worse than the others, by detector, and whether they were ejected";
         EJECTIONS_ACTIVE = Gauge "bellwether_ejections_active" Count ["cluster"]
             "Ejected endpoints";
-        HEALTH_CHECKS = Counter "bellwether_health_checks_total" Count ["cluster", "result"]
+        HEALTH_CHECKS = Counter "bellwether_health_checks_total" Count ["cluster", "result": CheckResult]
             "Health checks, by result";
-        HEALTH_TRANSITIONS = Counter "bellwether_health_transitions_total" Count ["cluster", "source", "to"]
+        HEALTH_TRANSITIONS = Counter "bellwether_health_transitions_total" Count ["cluster", "source": HealthSource, "to": HealthTo]
             "Changes of the health of endpoints, by source and new state";
-        HEARTBEATS = Counter "bellwether_heartbeats_total" Count ["cluster", "result"]
+        HEARTBEATS = Counter "bellwether_heartbeats_total" Count ["cluster", "result": HeartbeatResult]
             "Heartbeats received, by result (cluster none: no known endpoint)";
         UPSTREAM_PANIC = Gauge "bellwether_upstream_panic" Flag ["cluster"]
             "Whether so few endpoints of a cluster are available that their health is ignored";
-        DISCOVERY_UPDATES = Counter "bellwether_discovery_updates_total" Count ["cluster", "result"]
+        DISCOVERY_UPDATES = Counter "bellwether_discovery_updates_total" Count ["cluster", "result": DiscoveryResult]
             "Responses of a discovery source, by what they changed";
         DISCOVERY_LAST_SUCCESS = Gauge "bellwether_discovery_last_success_timestamp_seconds" Seconds ["cluster"]
             "Time of the last valid response of a discovery source (0: never)";
         DISCOVERY_STALE = Gauge "bellwether_discovery_stale" Flag ["cluster"]
             "Whether the members of a cluster are older than their source allows";
     }
-    "Leaders" {
+    Leaders "Leaders" {
         LEADER_KNOWN = Gauge "bellwether_leader_known" Flag ["cluster"]
             "Whether a cluster has a known leader that accepts writes";
         LEADER_INFO = Gauge "bellwether_leader_info" Flag ["cluster", "endpoint"]
@@ -302,41 +303,25 @@ register! {
             "Endpoints that claim to lead a cluster now";
         LEADER_CONFIRMED = Gauge "bellwether_leader_confirmed_timestamp_seconds" Seconds ["cluster"]
             "When a cluster was last known to have a leader (0: never)";
-        LEADER_CHANGES = Counter "bellwether_leader_changes_total" Count ["cluster", "reason"]
-            "Changes of the leader of a cluster, by reason";
-        LEADER_GAP = Histogram "bellwether_leader_gap_seconds" Seconds ["cluster"]
-            "Time without writes between two leaders of a cluster";
-        ELECTIONS = Counter "bellwether_elections_total" Count ["cluster", "result"]
-            "Attempts to write the lease of an elected leader, by result";
-        LEADER_PROBES = Counter "bellwether_leader_probe_total" Count ["cluster", "result"]
-            "Requests to endpoints for their role, by result";
         LEADER_WAITING = Gauge "bellwether_leader_waiting_requests" Count ["cluster"]
             "Requests that are waiting for a leader";
-        LEADER_WAIT = Histogram "bellwether_leader_wait_seconds" Seconds ["cluster", "result"]
-            "Time that requests waited for a leader, by result";
-        SESSION_TOKENS = Counter "bellwether_session_tokens_total" Count ["cluster", "result"]
-            "Session tokens sent to clients and received from them, by result";
-        OPERATIONS = Counter "bellwether_operations_total" Count ["route", "operation", "role"]
+        OPERATIONS = Counter "bellwether_operations_total" Count ["route", "operation": OperationLabel, "role": ServedBy]
             "Requests to clusters with a leader, by operation and role of the endpoint that responded";
-        CONSISTENCY_READS = Counter "bellwether_consistency_reads_total" Count ["route", "policy", "result"]
+        CONSISTENCY_READS = Counter "bellwether_consistency_reads_total" Count ["route", "policy": ConsistencyLabel, "result": ReadResult]
             "Reads from clusters with a leader, by consistency level and whether it was kept";
         REPLICA_STALENESS = Gauge "bellwether_replica_staleness_seconds" Seconds ["cluster", "endpoint"]
             "Highest possible age of the data of a replica, if it is known";
-        REPLICA_LAG = Histogram "bellwether_replica_lag_seconds" Seconds ["cluster"]
-            "Distribution of that age over all replicas of a cluster: how old the data of eventual reads is";
     }
-    "Process and configuration" {
+    Process "Process and configuration" {
         BUILD_INFO = Gauge "bellwether_build_info" Flag ["version", "revision", "rustc"]
             "Version of the running program; always 1";
-        CONFIG_RELOADS = Counter "bellwether_config_reloads_total" Count ["result", "trigger"]
-            "Configurations read, by result and trigger";
         CONFIG_LAST_RELOAD_SUCCESSFUL = Gauge "bellwether_config_last_reload_successful" Flag []
             "Whether the configuration that was read last is in force";
         CONFIG_LAST_SUCCESS = Gauge "bellwether_config_last_success_timestamp_seconds" Seconds []
             "Time at which the current configuration came into force (0: none yet)";
         CONFIG_INFO = Gauge "bellwether_config_info" Flag ["hash", "generation"]
             "The current configuration; always 1";
-        DRAIN_STATE = Gauge "bellwether_drain_state" Flag ["state"]
+        DRAIN_STATE = Gauge "bellwether_drain_state" Flag ["state": DrainState]
             "State of the drain; 1 for the current state";
         SELF_HEALTH = Gauge "bellwether_self_health_score" Count []
             "Health of the process itself, from 0 (good) to 7; from 4 on it ejects no endpoint";
@@ -344,16 +329,14 @@ register! {
             "How late the timers of a worker fire";
         METRICS_SERIES_DROPPED = Counter "bellwether_metrics_series_dropped_total" Count ["metric"]
             "Times an endpoint above max_endpoints was folded into endpoint=\"other\"";
-        ACCESS_LOG_DROPPED = Counter "bellwether_access_log_dropped_total" Count []
-            "Access log lines lost because they could not be written fast enough, or at all";
         DIAGNOSTIC_LOG_DROPPED = Counter "bellwether_diagnostic_log_dropped_total" Count []
             "Lines for standard error lost because they could not be written fast enough, or at all";
-        SPANS = Counter "bellwether_spans_total" Count ["result"]
+        SPANS = Counter "bellwether_spans_total" Count ["result": SpanResult]
             "Spans of traced requests; all but the exported ones are lost";
         INVARIANT_VIOLATIONS = Counter "bellwether_invariant_violations_total" Count ["site"]
             "Internal errors that should be impossible: please report them";
     }
-    "Operating system" {
+    System "Operating system" {
         PROCESS_CPU = Counter "process_cpu_seconds_total" Seconds []
             "User and system CPU time";
         PROCESS_RESIDENT = Gauge "process_resident_memory_bytes" Bytes []
@@ -369,14 +352,176 @@ register! {
         PROCESS_START = Gauge "process_start_time_seconds" Seconds []
             "When the process started, since 1970";
     }
-}
 
-/// Word for "no reason", for TCP connections that ended because both sides had finished.
-pub(crate) const FINISHED: &str = "none";
+    // Blocks of cells, with the labels that name their owner. A row is a metric, its field and its output. The fields after
+    // `and` are exported by `scrape.rs`, or not at all.
+    /// Cells of a listener.
+    struct ListenerBlock ["listener"] {
+        open = Gauge "bellwether_downstream_connections" Count []
+            in Connections "Open connections from clients";
+        accepted = Counter "bellwether_downstream_connections_total" Count []
+            in Connections "Connections accepted from clients";
+        rejected = Counter "bellwether_downstream_connections_rejected_total" Count ["reason": ConnectionRejection]
+            in Connections "Connections from clients refused before any request, by reason";
+    } and {
+        failed_handshakes: Mutex<BTreeMap<&'static str, u64>>,
+    }
+
+    /// Further cells of a TCP listener.
+    struct TcpBlock ["listener"] {
+        ended = Counter "bellwether_tcp_connections_total" Count ["reason": TcpEnd]
+            in Connections "Completed connections of a TCP listener, by reason (none: both sides had finished)";
+        lifetime = Histogram<Lasting> "bellwether_tcp_connection_duration_seconds" Seconds []
+            in Connections "Duration of connections of a TCP listener";
+    }
+
+    /// Cells that every request of a route writes.
+    struct RouteBlock ["route"] {
+        request_duration = Histogram<Latency> "bellwether_request_duration_seconds" Seconds []
+            in Requests "Time from the request head to the last byte of the response";
+        ttfb = Histogram<Latency> "bellwether_request_ttfb_seconds" Seconds []
+            in Requests "Time from the request head to the response head";
+        requests_in_flight = Gauge "bellwether_requests_in_flight" Count []
+            in Requests "Requests in flight";
+        overhead = Histogram<Overhead> "bellwether_proxy_overhead_seconds" Seconds []
+            in Requests "Time a request spent in the proxy, less the time it waited for the upstream";
+        request_attempts = Histogram<Attempts> "bellwether_request_attempts" Count []
+            in Requests "Attempts per request that was sent to an upstream";
+    } and {
+        requests: CodeCells,
+    }
+
+    /// Cells that a route needs only when one of its policies has acted.
+    struct PolicyBlock ["route"] {
+        rejections = Counter "bellwether_request_rejections_total" Count ["reason": Reason]
+            in Requests "Requests that the proxy ended itself, by reason";
+        retries = Counter "bellwether_retries_total" Count ["trigger": RetryTrigger, "result": RetryResult]
+            in Retries "Retries, by their cause and result";
+        vetoes = Counter "bellwether_retries_vetoed_total" Count ["reason": RetryVeto]
+            in Retries "Failed attempts that were not retried, by reason";
+        hedges = Counter "bellwether_hedges_total" Count ["result": HedgeResult]
+            in Retries "Hedged copies of slow requests, by result";
+        deadlines = Counter "bellwether_deadline_expired_total" Count ["stage": DeadlineStage]
+            in Retries "Requests whose deadline expired, by stage";
+        fallbacks = Counter "bellwether_fallbacks_total" Count ["reason": FallbackCause]
+            in Fallbacks "Requests served by the fallback of their route, by reason";
+    } and {
+        /// Requests with the outcome `failure` that the proxy ended, for the status.
+        failed: by!(Reason),
+        /// Requests with another outcome that have failed for their users, for the status.
+        lost: [Cell64; Loss::COUNT],
+        operations: by!(OperationLabel, ServedBy),
+        reads: by!(ConsistencyLabel, ReadResult),
+    }
+
+    /// Cells of a circuit breaker.
+    struct BreakerBlock ["scope", "route", "cluster"] {
+        calls = Counter "bellwether_breaker_calls_total" Count ["result": BreakerCall]
+            in Breakers "Requests checked by a circuit breaker, by result";
+    } and {
+        changes: [Cell64; CHANGES.len()],
+    }
+
+    /// Cells of a rate limit.
+    struct RateBlock ["route", "policy"] {
+        limited = Counter "bellwether_rate_limited_total" Count ["enforced": Enforced]
+            in RateLimits "Requests above a rate limit, by what it counts, and whether they were refused for it";
+        evicted = Counter "bellwether_rate_limit_evictions_total" Count []
+            in RateLimits "Keys of a rate limit that were still in use and were forgotten because of max_keys";
+    }
+
+    /// Cells that the attempts and connections of a cluster write.
+    struct ClusterBlock ["cluster"] {
+        attempt_duration = Histogram<Latency> "bellwether_upstream_attempt_duration_seconds" Seconds []
+            in Attempts "Time from the choice of the endpoint to the end of its response";
+        failures = Counter "bellwether_upstream_failures_total" Count ["reason": UpstreamFailure]
+            in Attempts "Attempts that failed, by reason";
+        attempts_in_flight = Gauge "bellwether_upstream_in_flight" Count []
+            in Attempts "Attempts in flight";
+        queued = Gauge "bellwether_upstream_queue_length" Count []
+            in Attempts "Requests that are waiting because of a limit of the cluster";
+        queue_wait = Histogram<Latency> "bellwether_upstream_queue_wait_seconds" Seconds []
+            in Attempts "Waiting time of requests that had to wait because of a limit, whether they were served or not";
+        bytes = Counter "bellwether_upstream_bytes_total" Bytes ["direction": Direction]
+            in Attempts "Bytes exchanged with upstreams, before TLS";
+        connections = Gauge "bellwether_upstream_connections" Count ["state": ConnectionState]
+            in Connections "Open connections to upstreams, by state";
+        connects = Counter "bellwether_upstream_connects_total" Count ["result": ConnectResult]
+            in Connections "Attempts to connect to upstreams, by result";
+        connect_duration = Histogram<Latency> "bellwether_upstream_connect_duration_seconds" Seconds []
+            in Connections "Time to connect to an upstream, including TLS and HTTP handshakes";
+        closed = Counter "bellwether_upstream_connection_closed_total" Count ["reason": CloseReason]
+            in Connections "Connections to upstreams closed, by reason";
+    } and {
+        attempts: CodeCells,
+        would_reject: Cell64,
+    }
+
+    /// Cells about the health and the discovery of endpoints, which can change without a request.
+    struct HealthBlock ["cluster"] {} and {
+        ejections: by!(Detector, EjectionResult),
+        checks: by!(CheckResult),
+        heartbeats: by!(HeartbeatResult),
+        transitions: by!(HealthSource, HealthTo),
+        discovery: by!(DiscoveryResult),
+    }
+
+    /// Cells that only a cluster with a leader needs.
+    struct LeaderBlock ["cluster"] {
+        replica_lag = Histogram<Latency> "bellwether_replica_lag_seconds" Seconds []
+            in Leaders "Distribution of that age over all replicas of a cluster: how old the data of eventual reads is";
+        leader_changes = Counter "bellwether_leader_changes_total" Count ["reason": LeaderChange]
+            in Leaders "Changes of the leader of a cluster, by reason";
+        leader_gap = Histogram<Latency> "bellwether_leader_gap_seconds" Seconds []
+            in Leaders "Time without writes between two leaders of a cluster";
+        elections = Counter "bellwether_elections_total" Count ["result": ElectionResult]
+            in Leaders "Attempts to write the lease of an elected leader, by result";
+        leader_probes = Counter "bellwether_leader_probe_total" Count ["result": LeaderProbe]
+            in Leaders "Requests to endpoints for their role, by result";
+        leader_wait = Histogram<Latency> "bellwether_leader_wait_seconds" Seconds ["result": LeaderWait]
+            in Leaders "Time that requests waited for a leader, by result";
+        session_tokens = Counter "bellwether_session_tokens_total" Count ["result": SessionToken]
+            in Leaders "Session tokens sent to clients and received from them, by result";
+    }
+
+    /// Cells of an endpoint.
+    struct EndpointBlock ["cluster", "endpoint"] {
+        attempts = Counter "bellwether_endpoint_attempts_total" Count ["outcome": OutcomeLabel]
+            in Endpoints "Completed attempts at an endpoint, by outcome";
+        in_flight = Gauge "bellwether_endpoint_in_flight" Count []
+            in Endpoints "Attempts in flight at an endpoint";
+    } and {
+        /// Durations of HTTP attempts, for the status. Not exported, because of the number of series.
+        duration: Histogram<Latency>,
+    }
+
+    /// Cells of the process.
+    struct ProcessBlock [] {
+        tls = Counter "bellwether_tls_handshakes_total" Count ["side": Side, "result": TlsResult]
+            in Connections "TLS handshakes, by result";
+        reloads = Counter "bellwether_config_reloads_total" Count ["result": ReloadResult, "trigger": ReloadTrigger]
+            in Process "Configurations read, by result and trigger";
+        access_log_dropped = Counter "bellwether_access_log_dropped_total" Count []
+            in Process "Access log lines lost because they could not be written fast enough, or at all";
+    } and {
+        lag: Histogram<Overhead>,
+        heartbeats: by!(HeartbeatResult),
+        shed: by!(ShedScope, Priority, ShedReason),
+        fleet: by!(FleetQuestion, FleetResult),
+        fleet_connections: Cell64,
+    }
+}
 
 /// All metrics, in the order of a scrape.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
-    SECTIONS.iter().flat_map(|(_, metrics)| metrics.iter().copied())
+    SECTIONS.iter().flat_map(|(section, _)| in_section(*section))
+}
+
+fn in_section(section: Section) -> impl Iterator<Item = &'static Metric> {
+    REGISTER
+        .iter()
+        .copied()
+        .filter(move |metric| metric.section == section)
 }
 
 /// Checks whether a constant label may have this name; the error explains why not.
@@ -400,13 +545,13 @@ pub fn check_label_name(name: &str) -> Result<(), &'static str> {
 /// Content of `docs/metrics.md`.
 pub fn document() -> String {
     let mut text = String::from(include_str!("introduction.md"));
-    for (section, metrics) in SECTIONS {
+    for (section, title) in SECTIONS {
         // Writing into a String cannot fail, here and below.
         _ = write!(
             text,
-            "\n## {section}\n\n| name | type | unit | labels | meaning |\n|---|---|---|---|---|\n"
+            "\n## {title}\n\n| name | type | unit | labels | meaning |\n|---|---|---|---|---|\n"
         );
-        for metric in *metrics {
+        for metric in in_section(*section) {
             let labels = if metric.labels.is_empty() {
                 "-".to_owned()
             } else {
@@ -421,82 +566,24 @@ pub fn document() -> String {
         }
     }
     text.push_str("\n## Words\n\n| metric | label | words |\n|---|---|---|\n");
-    for (metric, label, words) in words() {
-        let metric = metric.map_or("(all)", |metric| metric.name);
-        _ = writeln!(text, "| {metric} | {label} | {} |", words.join(", "));
+    let typed = all().flat_map(|metric| {
+        let lists = (metric.words)().into_iter();
+        lists.map(move |(label, words)| (metric, label, words))
+    });
+    let untyped = [
+        (COPIES, "result", super::copies::COPY_RESULTS.into()),
+        (TRANSACTIONS, "result", RESULTS.map(TransactionState::name).into()),
+        (TRANSACTION_STEPS, "request", Verb::ALL.map(Verb::name).into()),
+        (TRANSACTION_STEPS, "result", STEP_RESULTS.into()),
+    ];
+    for (metric, label, words) in typed.chain(untyped) {
+        _ = writeln!(text, "| {} | {label} | {} |", metric.name, words.join(", "));
     }
     text
 }
 
-/// Closed lists of words: metric (`None` for all metrics with this label), label, words.
-fn words() -> Vec<(Option<&'static Metric>, &'static str, Vec<&'static str>)> {
-    fn all<L: Label>() -> Vec<&'static str> {
-        L::ALL.iter().map(|label| label.word()).collect()
-    }
-    vec![
-        (None, "outcome", all::<OutcomeLabel>()),
-        (Some(REQUEST_REJECTIONS), "reason", all::<Reason>()),
-        (Some(FALLBACKS), "reason", all::<FallbackCause>()),
-        (Some(OVERLOAD_LEVEL), "level", all::<OverloadLevel>()),
-        (Some(SHED), "scope", all::<ShedScope>()),
-        (Some(SHED), "priority", all::<Priority>()),
-        (Some(SHED), "reason", all::<ShedReason>()),
-        (Some(RETRIES), "trigger", all::<RetryTrigger>()),
-        (Some(RETRIES), "result", all::<RetryResult>()),
-        (Some(RETRIES_VETOED), "reason", all::<RetryVeto>()),
-        (Some(HEDGES), "result", all::<HedgeResult>()),
-        (Some(DEADLINE_EXPIRED), "stage", all::<DeadlineStage>()),
-        (Some(UPSTREAM_FAILURES), "reason", all::<UpstreamFailure>()),
-        (Some(UPSTREAM_BYTES), "direction", all::<Direction>()),
-        (Some(SPANS), "result", all::<SpanResult>()),
-        (
-            Some(DOWNSTREAM_CONNECTIONS_REJECTED),
-            "reason",
-            all::<ConnectionRejection>(),
-        ),
-        (Some(TCP_CONNECTIONS), "reason", {
-            let mut words = all::<Reason>();
-            words.insert(0, FINISHED);
-            words
-        }),
-        (Some(UPSTREAM_CONNECTIONS), "state", all::<ConnectionState>()),
-        (Some(UPSTREAM_CONNECTS), "result", all::<ConnectResult>()),
-        (Some(UPSTREAM_CONNECTION_CLOSED), "reason", all::<CloseReason>()),
-        (Some(TLS_HANDSHAKES), "side", all::<Side>()),
-        (Some(TLS_HANDSHAKES), "result", all::<TlsResult>()),
-        (Some(ENDPOINTS), "state", all::<EndpointLabel>()),
-        (Some(HEALTH_CHECKS), "result", all::<CheckResult>()),
-        (Some(HEARTBEATS), "result", all::<HeartbeatResult>()),
-        (Some(HEALTH_TRANSITIONS), "source", all::<HealthSource>()),
-        (Some(HEALTH_TRANSITIONS), "to", all::<HealthTo>()),
-        (Some(DISCOVERY_UPDATES), "result", all::<DiscoveryResult>()),
-        (Some(LEADER_CHANGES), "reason", all::<LeaderChange>()),
-        (Some(ELECTIONS), "result", all::<ElectionResult>()),
-        (Some(LEADER_PROBES), "result", all::<LeaderProbe>()),
-        (Some(LEADER_WAIT), "result", all::<LeaderWait>()),
-        (Some(SESSION_TOKENS), "result", all::<SessionToken>()),
-        (Some(FLEET_QUESTIONS), "question", all::<FleetQuestion>()),
-        (Some(FLEET_QUESTIONS), "result", all::<FleetResult>()),
-        (
-            Some(TRANSACTIONS),
-            "result",
-            RESULTS.map(TransactionState::name).into(),
-        ),
-        (
-            Some(TRANSACTION_STEPS),
-            "request",
-            Verb::ALL.map(Verb::name).into(),
-        ),
-        (Some(COPIES), "result", super::copies::COPY_RESULTS.into()),
-        (Some(TRANSACTION_STEPS), "result", STEP_RESULTS.into()),
-        (Some(OPERATIONS), "operation", all::<OperationLabel>()),
-        (Some(OPERATIONS), "role", all::<ServedBy>()),
-        (Some(CONSISTENCY_READS), "policy", all::<ConsistencyLabel>()),
-        (Some(CONSISTENCY_READS), "result", all::<ReadResult>()),
-        (Some(CONFIG_RELOADS), "result", all::<ReloadResult>()),
-        (Some(CONFIG_RELOADS), "trigger", all::<ReloadTrigger>()),
-        (Some(DRAIN_STATE), "state", all::<DrainState>()),
-    ]
+fn words<L: Label>() -> Vec<&'static str> {
+    L::ALL.iter().map(|label| label.word()).collect()
 }
 
 #[cfg(test)]

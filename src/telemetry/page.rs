@@ -11,9 +11,9 @@ use std::fmt::{Display, Write as _};
 use metrics::{Key, Label as KeyLabel, Level as LogLevel, Metadata, Recorder as _};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
-use super::cells::{Bounds, HistogramSum};
+use super::cells::{Bounds, Buckets, By, Cell64, CellBlock, Histogram, HistogramSum, Sharded};
 use super::labels::Label;
-use super::names::{self, Metric, Unit};
+use super::names::{self, Metric, MetricKind, Unit};
 use super::zeros::ShownZeros;
 
 const METADATA: Metadata<'static> = Metadata::new("bellwether", LogLevel::INFO, None);
@@ -24,7 +24,7 @@ pub(crate) struct Scrape {
     pub(crate) zeros: ShownZeros,
     exporter: PrometheusRecorder,
     constant: Vec<(String, String)>,
-    /// Lines of each metric, in the order of the register.
+    /// Lines of each metric, by its index.
     samples: Vec<String>,
     /// The label `le` of each bucket, by the index of the metric.
     bounds: BTreeMap<usize, Vec<String>>,
@@ -70,11 +70,15 @@ impl Scrape {
         self.line(metric, "", &[], &value);
     }
 
-    /// Writes one counter per word of a label.
-    pub(crate) fn words<L: Label>(&mut self, metric: &'static Metric, name: &str, sum: impl Fn(L) -> u64) {
-        for label in L::ALL {
-            self.counter(metric, &[name, label.word()], sum(*label));
-        }
+    /// Writes the sum of `cells` over all blocks: one series for each combination of their words.
+    pub(crate) fn cells<B: CellBlock, C: Exported>(
+        &mut self,
+        metric: &'static Metric,
+        values: &[&str],
+        blocks: &Sharded<B>,
+        cells: impl Fn(&B) -> &C,
+    ) {
+        C::export(self, metric, values, blocks, &cells);
     }
 
     /// Writes a histogram, with seconds converted from the nanoseconds of the cells.
@@ -134,14 +138,72 @@ impl Scrape {
             }
         }
         let mut text = String::with_capacity(self.samples.iter().map(|samples| samples.len() + 300).sum());
-        for (metric, samples) in names::all()
-            .zip(self.samples)
-            .filter(|(_, samples)| !samples.is_empty())
-        {
+        for metric in names::all() {
+            // Taken, so that a large scrape is not in memory twice.
+            let samples = std::mem::take(&mut self.samples[metric.index]);
+            if samples.is_empty() {
+                continue;
+            }
             let (name, help, kind) = (metric.name, metric.help.replace('\\', "\\\\"), metric.kind.word());
             _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{samples}");
         }
         text
+    }
+}
+
+/// Cells whose type says which series they make.
+pub(crate) trait Exported: 'static {
+    fn export<B: CellBlock>(
+        scrape: &mut Scrape,
+        metric: &'static Metric,
+        values: &[&str],
+        blocks: &Sharded<B>,
+        cells: &dyn Fn(&B) -> &Self,
+    );
+}
+
+impl Exported for Cell64 {
+    fn export<B: CellBlock>(
+        scrape: &mut Scrape,
+        metric: &'static Metric,
+        values: &[&str],
+        blocks: &Sharded<B>,
+        cells: &dyn Fn(&B) -> &Self,
+    ) {
+        if metric.kind == MetricKind::Gauge {
+            scrape.gauge(metric, values, blocks.level(cells));
+        } else {
+            scrape.counter(metric, values, blocks.sum(cells));
+        }
+    }
+}
+
+impl<U: Buckets> Exported for Histogram<U> {
+    fn export<B: CellBlock>(
+        scrape: &mut Scrape,
+        metric: &'static Metric,
+        values: &[&str],
+        blocks: &Sharded<B>,
+        cells: &dyn Fn(&B) -> &Self,
+    ) {
+        let sum = blocks.histogram(|block| cells(block));
+        scrape.histogram(metric, values, U::of(blocks.layout()), &sum);
+    }
+}
+
+impl<L: Label, C: Exported, const N: usize> Exported for By<L, C, N> {
+    fn export<B: CellBlock>(
+        scrape: &mut Scrape,
+        metric: &'static Metric,
+        values: &[&str],
+        blocks: &Sharded<B>,
+        cells: &dyn Fn(&B) -> &Self,
+    ) {
+        let mut with_word = [values, &[""]].concat();
+        for &label in L::ALL {
+            with_word[values.len()] = label.word();
+            C::export(scrape, metric, &with_word, blocks, &|block| &cells(block)[label]);
+        }
     }
 }
 

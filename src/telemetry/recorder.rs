@@ -235,7 +235,7 @@ impl RoutingHandles {
         }
         for rate in &self.rates {
             scrape.zeros = zeros.of_handle(used_routes.contains(&rate.route));
-            scrape.rate(rate);
+            rate.cells.export(scrape, &[&rate.route, &rate.policy]);
         }
         for cluster in &self.clusters {
             scrape.zeros = zeros.of_handle(cluster.cells.is_used());
@@ -411,10 +411,10 @@ impl Recorder {
 
         let mut scrape = Scrape::new(labels);
         for listener in &listeners {
-            scrape.listener(listener);
+            listener.cells.export(&mut scrape, &[&listener.name]);
         }
         for tcp in &tcp {
-            scrape.tcp(tcp);
+            tcp.cells.export(&mut scrape, &[&tcp.listener]);
         }
         scrape.route(&self.unrouted);
         routing.write(&mut scrape);

@@ -36,19 +36,21 @@ pub struct RecentRefusals {
 impl RouteMetrics {
     /// Counts the reason of a request whose outcome is a failure, before [`RouteMetrics::request_ended`].
     pub fn request_failed(&self, worker: WorkerId, reason: Reason) {
-        let slot = self.policies.at(worker);
-        slot.block.failed[reason.index()].add(slot.access, 1);
+        self.policies.add(worker, 1, |b| &b.failed[reason]);
     }
 
     /// Counts a request that has failed for its user and has another outcome, before [`RouteMetrics::request_ended`].
     pub fn request_lost(&self, worker: WorkerId, loss: Loss) {
-        let slot = self.policies.at(worker);
-        slot.block.lost[loss.index()].add(slot.access, 1);
+        self.policies.add(worker, 1, |b| &b.lost[loss.index()]);
     }
 
     /// Moves the window on by one sample, and adds the new requests to `all`.
     pub fn sample(&self, all: &mut TrafficSum) -> RecentCounts {
-        let requests = self.cells.blocks().map(|block| block.duration.count()).sum();
+        let requests = self
+            .cells
+            .blocks()
+            .map(|block| block.request_duration.count())
+            .sum();
         self.recent.sample(
             requests,
             |counter, count| all.add(counter, count),
@@ -68,13 +70,12 @@ impl RouteMetrics {
                     return;
                 }
                 for reason in Reason::ALL.iter().copied() {
-                    let index = reason.index();
                     report(
                         SampledCounter::FailedFor(reason),
-                        self.policies.sum(|block| &block.failed[index]),
+                        self.policies.sum(|block| &block.failed[reason]),
                     );
                     if is_rejection(reason) {
-                        let count = self.policies.sum(|block| &block.rejections[index]);
+                        let count = self.policies.sum(|block| &block.rejections[reason]);
                         report(SampledCounter::Rejected(reason), count);
                     }
                 }
@@ -100,7 +101,7 @@ impl RouteMetrics {
 impl TcpMetrics {
     /// Moves the window on by one sample. A connection has failed if it got no endpoint; a later reset may be intended.
     pub fn sample(&self) -> RecentCounts {
-        let connections = self.cells.blocks().map(|block| block.duration.count()).sum();
+        let connections = self.cells.blocks().map(|block| block.lifetime.count()).sum();
         self.recent.sample(
             connections,
             |_, _| {},
@@ -113,7 +114,7 @@ impl TcpMetrics {
                         _ if is_rejection(reason) => SampledCounter::Rejected(reason),
                         _ => continue,
                     };
-                    report(counter, self.cells.sum(|block| &block.ended[reason.index()]));
+                    report(counter, self.cells.sum(|block| &block.ended[Some(reason)]));
                 }
             },
         )
@@ -152,7 +153,7 @@ impl EndpointMetrics {
         let attempts = self
             .cells
             .blocks()
-            .flat_map(|block| &block.attempts)
+            .flat_map(|block| &block.attempts.0)
             .map(Cell64::get)
             .sum();
         self.recent.sample(
@@ -162,8 +163,7 @@ impl EndpointMetrics {
                 report(SampledCounter::Requests, attempts);
                 report(
                     SampledCounter::Failed(0),
-                    self.cells
-                        .sum(|block| &block.attempts[OutcomeLabel::Failure.index()]),
+                    self.cells.sum(|block| &block.attempts[OutcomeLabel::Failure]),
                 );
                 for (index, count) in (0..).zip(self.cells.histogram(|block| &block.duration).buckets) {
                     report(SampledCounter::Bucket(index), count);
@@ -215,12 +215,7 @@ impl ListenerMetrics {
     /// Refused connections since the start, by reason.
     pub fn refusals(&self) -> BTreeMap<&'static str, u64> {
         let reasons = ConnectionRejection::ALL.iter();
-        let counts = reasons.map(|reason| {
-            (
-                reason.word(),
-                self.cells.sum(|block| &block.rejected[reason.index()]),
-            )
-        });
+        let counts = reasons.map(|reason| (reason.word(), self.cells.sum(|block| &block.rejected[*reason])));
         counts.filter(|(_, count)| *count > 0).collect()
     }
 

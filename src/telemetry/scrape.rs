@@ -1,26 +1,16 @@
-//! The series of each kind of handle, for one `GET /metrics`.
+//! The series of each kind of handle, for one `GET /metrics`. Plain cells export themselves (`names.rs`).
 
 use std::sync::atomic::Ordering;
 
-use bellwether_core::Reason;
 use bellwether_core::breaker::{BreakerState, CHANGES};
-use bellwether_core::retry::{RetryTrigger, RetryVeto};
 use bellwether_core::shed::{OverloadLevel, Priority};
 
-use super::cells::{CodeLabel, CodeSums, HistogramSum};
+use super::cells::{CellBlock, CodeCells, CodeLabel, CodeSums, HistogramSum, Sharded};
 use super::handles::{
-    BreakerMetrics, ClusterMetrics, EndpointMetrics, LeaderSeen, ListenerMetrics, ProcessMetrics,
-    RateMetrics, RouteMetrics, Seldom, TcpMetrics,
+    BreakerMetrics, ClusterMetrics, EndpointMetrics, LeaderSeen, ProcessMetrics, RouteMetrics, Seldom,
 };
-use super::labels::{
-    BreakerCall, CheckResult, CloseReason, ConnectResult, ConnectionRejection, ConnectionState,
-    ConsistencyLabel, DeadlineStage, Detector, Direction, DiscoveryResult, DrainState, EjectionResult,
-    ElectionResult, EndpointLabel, FallbackCause, FleetQuestion, FleetResult, HealthSource, HealthTo,
-    HeartbeatResult, HedgeResult, Label, LeaderChange, LeaderProbe, LeaderWait, OperationLabel, OutcomeLabel,
-    ReadResult, ReloadResult, ReloadTrigger, RetryResult, ServedBy, SessionToken, ShedReason, ShedScope,
-    Side, SpanResult, TlsResult, UpstreamFailure,
-};
-use super::names;
+use super::labels::*;
+use super::names::{self, EndpointBlock};
 use super::page::Scrape;
 use super::process::ProcessUsage;
 use super::recorder::BuildInfo;
@@ -29,107 +19,16 @@ use super::transactions::{RESULTS, STEP_RESULTS, TransactionMetrics};
 use super::zeros::ShownZeros;
 
 impl Scrape {
-    pub(crate) fn listener(&mut self, listener: &ListenerMetrics) {
-        let (name, cells) = (&*listener.name, &listener.cells);
-        self.gauge(names::DOWNSTREAM_CONNECTIONS, &[name], cells.level(|b| &b.open));
-        self.counter(
-            names::DOWNSTREAM_CONNECTIONS_TOTAL,
-            &[name],
-            cells.sum(|b| &b.accepted),
-        );
-        self.words::<ConnectionRejection>(names::DOWNSTREAM_CONNECTIONS_REJECTED, name, |reason| {
-            cells.sum(|b| &b.rejected[reason.index()])
-        });
-    }
-
-    pub(crate) fn tcp(&mut self, tcp: &TcpMetrics) {
-        let (name, cells, layout) = (&*tcp.listener, &tcp.cells, tcp.cells.layout());
-        let finished = cells.sum(|b| &b.finished);
-        self.counter(names::TCP_CONNECTIONS, &[name, names::FINISHED], finished);
-        self.words::<Reason>(names::TCP_CONNECTIONS, name, |reason| {
-            cells.sum(|b| &b.ended[reason.index()])
-        });
-        self.histogram(
-            names::TCP_CONNECTION_DURATION,
-            &[name],
-            &layout.lasting,
-            &cells.histogram(|b| &b.duration),
-        );
-    }
-
     pub(crate) fn route(&mut self, route: &RouteMetrics) {
-        let (name, cells, layout) = (&*route.name, &route.cells, route.cells.layout());
-        let mut codes = CodeSums::default();
-        cells
-            .blocks()
-            .for_each(|block| block.requests.collect(&mut codes));
-        // The most common status is exported before it first occurs, so that its rate has a beginning.
-        codes
-            .0
-            .entry((CodeLabel::Status(200), OutcomeLabel::Success.index()))
-            .or_default();
-        for ((code, outcome), count) in &codes.0 {
-            self.counter(
-                names::REQUESTS,
-                &[name, &code.word(), OutcomeLabel::ALL[*outcome].word()],
-                *count,
-            );
+        let name = &*route.name;
+        for (code, outcome, count) in codes(&route.cells, |b| &b.requests) {
+            self.counter(names::REQUESTS, &[name, &code, outcome], count);
         }
-        self.gauge(names::REQUESTS_IN_FLIGHT, &[name], cells.level(|b| &b.in_flight));
-        self.histogram(
-            names::REQUEST_DURATION,
-            &[name],
-            &layout.latency,
-            &cells.histogram(|b| &b.duration),
-        );
-        self.histogram(
-            names::REQUEST_TTFB,
-            &[name],
-            &layout.latency,
-            &cells.histogram(|b| &b.ttfb),
-        );
-        self.histogram(
-            names::PROXY_OVERHEAD,
-            &[name],
-            &layout.overhead,
-            &cells.histogram(|b| &b.overhead),
-        );
-        self.histogram(
-            names::REQUEST_ATTEMPTS,
-            &[name],
-            &layout.attempts,
-            &cells.histogram(|b| &b.attempts),
-        );
+        route.cells.export(self, &[name]);
         if self.zeros == ShownZeros::All || route.policies.is_used() {
-            self.policies(route);
+            route.policies.export(self, &[name]);
             self.consistency(route);
         }
-    }
-
-    /// Writes what the policies of a route have decided.
-    fn policies(&mut self, route: &RouteMetrics) {
-        let (name, cells) = (&*route.name, &route.policies);
-        self.words::<Reason>(names::REQUEST_REJECTIONS, name, |reason| {
-            cells.sum(|b| &b.rejections[reason.index()])
-        });
-        for trigger in RetryTrigger::ALL {
-            for result in RetryResult::ALL {
-                let count = cells.sum(|b| &b.retries[trigger.index()][result.index()]);
-                self.counter(names::RETRIES, &[name, trigger.word(), result.word()], count);
-            }
-        }
-        self.words::<RetryVeto>(names::RETRIES_VETOED, name, |veto| {
-            cells.sum(|b| &b.vetoes[veto.index()])
-        });
-        self.words::<HedgeResult>(names::HEDGES, name, |result| {
-            cells.sum(|b| &b.hedges[result.index()])
-        });
-        self.words::<FallbackCause>(names::FALLBACKS, name, |cause| {
-            cells.sum(|b| &b.fallbacks[cause.index()])
-        });
-        self.words::<DeadlineStage>(names::DEADLINE_EXPIRED, name, |stage| {
-            cells.sum(|b| &b.deadlines[stage.index()])
-        });
     }
 
     /// Writes the reads and writes of a route that leads to a cluster with a leader.
@@ -140,27 +39,14 @@ impl Scrape {
         if promised == 0 {
             return;
         }
-        for operation in OperationLabel::ALL {
-            for by in ServedBy::ALL {
-                let count = cells.sum(|b| &b.operations[operation.index()][by.index()]);
-                self.counter(names::OPERATIONS, &[name, operation.word(), by.word()], count);
-            }
-        }
+        self.cells(names::OPERATIONS, &[name], cells, |b| &b.operations);
         for level in ConsistencyLabel::ALL {
-            let counts = ReadResult::ALL.iter().map(|kept| {
-                let count = cells.sum(|b| &b.reads[level.index()][kept.index()]);
-                (kept, count)
-            });
-            let counts: Vec<_> = counts.collect();
+            let is_counted = |kept: &ReadResult| cells.sum(|b| &b.reads[*level][*kept]) > 0;
             // Consistency levels of earlier configurations appear only if reads were counted for them.
-            if level.index() + 1 == promised || counts.iter().any(|(_, count)| *count > 0) {
-                for (kept, count) in counts {
-                    self.counter(
-                        names::CONSISTENCY_READS,
-                        &[name, level.word(), kept.word()],
-                        count,
-                    );
-                }
+            if level.index() + 1 == promised || ReadResult::ALL.iter().any(is_counted) {
+                self.cells(names::CONSISTENCY_READS, &[name, level.word()], cells, |b| {
+                    &b.reads[*level]
+                });
             }
         }
     }
@@ -180,10 +66,7 @@ impl Scrape {
             let labels = [scope, route, cluster, to.name(), cause.name()];
             self.counter(names::BREAKER_TRANSITIONS, &labels, count);
         }
-        for call in BreakerCall::ALL {
-            let count = cells.sum(|b| &b.calls[call.index()]);
-            self.counter(names::BREAKER_CALLS, &[scope, route, cluster, call.word()], count);
-        }
+        cells.export(self, &name);
         if !is_one {
             return;
         }
@@ -191,18 +74,6 @@ impl Scrape {
         self.gauge(names::BREAKER_SLOW_RATIO, &name, seen.counts.slow_rate());
         self.gauge(names::BREAKER_REQUESTS, &name, f64::from(seen.counts.total));
         self.gauge(names::BREAKER_OPEN_UNTIL, &name, seen.open_until as f64);
-    }
-
-    pub(crate) fn rate(&mut self, rate: &RateMetrics) {
-        let (cells, route, policy) = (&rate.cells, &*rate.route, &*rate.policy);
-        for (enforced, count) in [
-            ("true", cells.sum(|b| &b.refused)),
-            ("false", cells.sum(|b| &b.observed)),
-        ] {
-            self.counter(names::RATE_LIMITED, &[route, policy, enforced], count);
-        }
-        let evicted = cells.sum(|b| &b.evicted);
-        self.counter(names::RATE_LIMIT_EVICTIONS, &[route, policy], evicted);
     }
 
     fn copies(&mut self, cluster: &str, copies: &super::CopyMetrics) {
@@ -228,37 +99,17 @@ impl Scrape {
     }
 
     pub(crate) fn cluster(&mut self, cluster: &ClusterMetrics) {
-        let (name, cells, layout) = (&*cluster.name, &cluster.cells, cluster.cells.layout());
-
-        let mut codes = CodeSums::default();
-        cells
-            .blocks()
-            .for_each(|block| block.attempts.collect(&mut codes));
-        codes
-            .0
-            .entry((CodeLabel::Status(200), OutcomeLabel::Success.index()))
-            .or_default();
-        for ((code, outcome), count) in &codes.0 {
-            let outcome = OutcomeLabel::ALL[*outcome].word();
-            self.counter(names::UPSTREAM_ATTEMPTS, &[name, outcome, &code.word()], *count);
+        let name = &*cluster.name;
+        for (code, outcome, count) in codes(&cluster.cells, |b| &b.attempts) {
+            self.counter(names::UPSTREAM_ATTEMPTS, &[name, outcome, &code], count);
         }
-        self.gauge(names::UPSTREAM_IN_FLIGHT, &[name], cells.level(|b| &b.in_flight));
-        let duration = cells.histogram(|b| &b.duration);
-        self.histogram(
-            names::UPSTREAM_ATTEMPT_DURATION,
-            &[name],
-            &layout.latency,
-            &duration,
-        );
-        self.gauge(names::UPSTREAM_QUEUE_LENGTH, &[name], cells.level(|b| &b.queued));
-        let wait = cells.histogram(|b| &b.queue_wait);
-        self.histogram(names::UPSTREAM_QUEUE_WAIT, &[name], &layout.latency, &wait);
-        self.connections(cluster);
+        cluster.cells.export(self, &[name]);
     }
 
     /// Writes the series of a cluster that can change without a request.
     pub(crate) fn cluster_state(&mut self, cluster: &ClusterMetrics) {
         let (name, cells) = (&*cluster.name, &cluster.health);
+        cells.export(self, &[name]);
         self.copies(name, &cluster.copies.lock());
         self.concurrency(cluster);
         self.endpoints(cluster);
@@ -270,9 +121,7 @@ impl Scrape {
             self.leader(cluster, &seen);
         }
         if cluster.discovered.load(Ordering::Relaxed) {
-            self.words::<DiscoveryResult>(names::DISCOVERY_UPDATES, name, |result| {
-                cells.sum(|b| &b.discovery[result.index()])
-            });
+            self.cells(names::DISCOVERY_UPDATES, &[name], cells, |b| &b.discovery);
             let last = cluster.last_discovery.load(Ordering::Relaxed);
             self.gauge(names::DISCOVERY_LAST_SUCCESS, &[name], last as f64);
             self.gauge(
@@ -298,34 +147,6 @@ impl Scrape {
         }
     }
 
-    /// Connections to the endpoints, and their bytes.
-    fn connections(&mut self, cluster: &ClusterMetrics) {
-        let (name, cells, layout) = (&*cluster.name, &cluster.cells, cluster.cells.layout());
-        let connect = cells.histogram(|b| &b.connect_duration);
-        self.histogram(
-            names::UPSTREAM_CONNECT_DURATION,
-            &[name],
-            &layout.latency,
-            &connect,
-        );
-        self.words::<UpstreamFailure>(names::UPSTREAM_FAILURES, name, |reason| {
-            cells.sum(|b| &b.failures[reason.index()])
-        });
-        self.words::<Direction>(names::UPSTREAM_BYTES, name, |direction| {
-            cells.sum(|b| &b.bytes[direction.index()])
-        });
-        for state in ConnectionState::ALL {
-            let level = cells.level(|b| &b.connections[state.index()]);
-            self.gauge(names::UPSTREAM_CONNECTIONS, &[name, state.word()], level);
-        }
-        self.words::<ConnectResult>(names::UPSTREAM_CONNECTS, name, |result| {
-            cells.sum(|b| &b.connects[result.index()])
-        });
-        self.words::<CloseReason>(names::UPSTREAM_CONNECTION_CLOSED, name, |reason| {
-            cells.sum(|b| &b.closed[reason.index()])
-        });
-    }
-
     /// Number of endpoints per state, and their ejections.
     fn endpoints(&mut self, cluster: &ClusterMetrics) {
         let (name, cells) = (&*cluster.name, &cluster.health);
@@ -341,7 +162,7 @@ impl Scrape {
         }
         for detector in Detector::ALL {
             for result in EjectionResult::ALL {
-                let count = cells.sum(|b| &b.ejections[detector.index()][result.index()]);
+                let count = cells.sum(|b| &b.ejections[*detector][*result]);
                 let enforced = matches!(result, EjectionResult::Enforced);
                 // Rare results get a series only when they have happened.
                 if enforced || count > 0 {
@@ -363,13 +184,11 @@ impl Scrape {
     fn health(&mut self, cluster: &ClusterMetrics) {
         let (name, cells) = (&*cluster.name, &cluster.health);
         if cluster.checked.load(Ordering::Relaxed) {
-            self.words::<CheckResult>(names::HEALTH_CHECKS, name, |result| {
-                cells.sum(|b| &b.checks[result.index()])
-            });
+            self.cells(names::HEALTH_CHECKS, &[name], cells, |b| &b.checks);
         }
         for source in HealthSource::ALL {
             for to in HealthTo::ALL {
-                let count = cells.sum(|b| &b.transitions[source.index()][to.index()]);
+                let count = cells.sum(|b| &b.transitions[*source][*to]);
                 let usual = matches!(to, HealthTo::Up | HealthTo::Down);
                 // Rare states get a series only when they have happened.
                 if usual || count > 0 {
@@ -379,7 +198,7 @@ impl Scrape {
             }
         }
         for result in HeartbeatResult::ALL {
-            let count = cells.sum(|b| &b.heartbeats[result.index()]);
+            let count = cells.sum(|b| &b.heartbeats[*result]);
             // Most clusters receive no heartbeats.
             if count > 0 {
                 self.counter(names::HEARTBEATS, &[name, result.word()], count);
@@ -388,7 +207,7 @@ impl Scrape {
     }
 
     fn leader(&mut self, cluster: &ClusterMetrics, seen: &LeaderSeen) {
-        let (name, cells, layout) = (&*cluster.name, &cluster.leadership, cluster.cells.layout());
+        let name = &*cluster.name;
         self.gauge(names::LEADER_KNOWN, &[name], flag(seen.leader.is_some()));
         if let Some(endpoint) = &seen.leader {
             self.gauge(names::LEADER_INFO, &[name, endpoint], 1.0);
@@ -400,40 +219,12 @@ impl Scrape {
         for (endpoint, age) in &seen.staleness {
             self.gauge(names::REPLICA_STALENESS, &[name, endpoint], age.as_secs_f64());
         }
-        self.words::<LeaderChange>(names::LEADER_CHANGES, name, |why| {
-            cells.sum(|b| &b.leader_changes[why.index()])
-        });
-        self.words::<ElectionResult>(names::ELECTIONS, name, |result| {
-            cells.sum(|b| &b.elections[result.index()])
-        });
-        self.words::<LeaderProbe>(names::LEADER_PROBES, name, |result| {
-            cells.sum(|b| &b.leader_probes[result.index()])
-        });
-        self.words::<SessionToken>(names::SESSION_TOKENS, name, |result| {
-            cells.sum(|b| &b.session_tokens[result.index()])
-        });
-        let gap = cells.histogram(|b| &b.leader_gap);
-        self.histogram(names::LEADER_GAP, &[name], &layout.latency, &gap);
-        let lag = cells.histogram(|b| &b.replica_lag);
-        self.histogram(names::REPLICA_LAG, &[name], &layout.latency, &lag);
-        for result in LeaderWait::ALL {
-            let wait = cells.histogram(|b| &b.leader_wait[result.index()]);
-            let labels = [name, result.word()];
-            self.histogram(names::LEADER_WAIT, &labels, &layout.latency, &wait);
-        }
+        cluster.leadership.export(self, &[name]);
     }
 
     pub(crate) fn endpoint(&mut self, endpoint: &EndpointMetrics) {
         let (cluster, name, cells) = (&*endpoint.cluster, &*endpoint.endpoint, &endpoint.cells);
-        for outcome in OutcomeLabel::ALL {
-            let count = cells.sum(|b| &b.attempts[outcome.index()]);
-            self.counter(names::ENDPOINT_ATTEMPTS, &[cluster, name, outcome.word()], count);
-        }
-        self.gauge(
-            names::ENDPOINT_IN_FLIGHT,
-            &[cluster, name],
-            cells.level(|b| &b.in_flight),
-        );
+        cells.export(self, &[cluster, name]);
         // Weight, latency and state of several endpoints cannot be combined into one number.
         if !endpoint.folded {
             self.gauge(
@@ -454,38 +245,25 @@ impl Scrape {
 
     /// Writes how often an endpoint got the shared handle, for each metric of endpoints.
     pub(crate) fn folded(&mut self, folded: u64) {
-        for metric in [
+        let sampled = [
             names::ENDPOINT_UP,
-            names::ENDPOINT_ATTEMPTS,
-            names::ENDPOINT_IN_FLIGHT,
             names::ENDPOINT_WEIGHT,
             names::ENDPOINT_LATENCY,
             names::ENDPOINT_PHI,
-        ] {
+        ];
+        for metric in sampled.iter().chain(EndpointBlock::METRICS) {
             self.counter(names::METRICS_SERIES_DROPPED, &[metric.name], folded);
         }
     }
 
     pub(crate) fn process(&mut self, process: &ProcessMetrics, build: BuildInfo) {
         let cells = &process.cells;
-        for side in Side::ALL {
-            for result in TlsResult::ALL {
-                let count = cells.sum(|b| &b.tls[side.index()][result.index()]);
-                self.counter(names::TLS_HANDSHAKES, &[side.word(), result.word()], count);
-            }
-        }
-        for result in ReloadResult::ALL {
-            for trigger in ReloadTrigger::ALL {
-                let count = cells.sum(|b| &b.reloads[result.index()][trigger.index()]);
-                self.counter(names::CONFIG_RELOADS, &[result.word(), trigger.word()], count);
-            }
-        }
+        cells.export(self, &[]);
         self.load(process);
         let lost = process.lost_log_lines();
-        self.counter(names::ACCESS_LOG_DROPPED, &[], lost.access);
         self.counter(names::DIAGNOSTIC_LOG_DROPPED, &[], lost.diagnostic);
         for result in [HeartbeatResult::Unknown, HeartbeatResult::Rejected] {
-            let count = cells.sum(|b| &b.heartbeats[result.index()]);
+            let count = cells.sum(|b| &b.heartbeats[result]);
             self.counter(names::HEARTBEATS, &["none", result.word()], count);
         }
         let state = process.drain.load(Ordering::Relaxed);
@@ -520,7 +298,7 @@ impl Scrape {
         for scope in ShedScope::ALL {
             for priority in Priority::ALL {
                 for reason in ShedReason::ALL {
-                    let count = cells.sum(|b| &b.shed[scope.index()][priority.index()][reason.index()]);
+                    let count = cells.sum(|b| &b.shed[*scope][priority][*reason]);
                     // Rare results get a series only when they have happened.
                     if count > 0 || priority == Priority::Normal {
                         let labels = [scope.word(), priority.word(), reason.word()];
@@ -534,12 +312,7 @@ impl Scrape {
             self.gauge(names::FLEET_VOTER_UP, &[], f64::from(is_up));
         }
         if process.has_fleet.load(Ordering::Relaxed) {
-            for question in FleetQuestion::ALL {
-                for result in FleetResult::ALL {
-                    let count = cells.sum(|b| &b.fleet[question.index()][result.index()]);
-                    self.counter(names::FLEET_QUESTIONS, &[question.word(), result.word()], count);
-                }
-            }
+            self.cells(names::FLEET_QUESTIONS, &[], cells, |b| &b.fleet);
             let connections = cells.sum(|b| &b.fleet_connections);
             self.gauge(names::FLEET_CONNECTIONS, &[], connections as f64);
         }
@@ -636,6 +409,21 @@ impl Scrape {
             self.gauge(names::PROCESS_MAX_FDS, &[], fds as f64);
         }
     }
+}
+
+/// Counts by the words for status and outcome.
+fn codes<B: CellBlock>(
+    blocks: &Sharded<B>,
+    cells: fn(&B) -> &CodeCells,
+) -> impl Iterator<Item = (String, &'static str, u64)> {
+    let mut sums = CodeSums::default();
+    blocks.blocks().for_each(|block| cells(block).collect(&mut sums));
+    // The most common status is exported before it first occurs, so that its rate has a beginning.
+    sums.0
+        .entry((CodeLabel::Status(200), OutcomeLabel::Success.index()))
+        .or_default();
+    let counts = sums.0.into_iter();
+    counts.map(|((code, outcome), count)| (code.word(), OutcomeLabel::ALL[outcome].word(), count))
 }
 
 fn flag(set: bool) -> f64 {
