@@ -31,7 +31,7 @@ impl Supervisor {
         let mut changes = ResultsByCluster::new();
         for event in events {
             // A reload has stopped this source while its result waited. It must not replace the configured endpoints.
-            if !self.tasks.discovery.contains_key(&event.cluster) {
+            if !self.tasks.discovery.contains(&event.cluster) {
                 continue;
             }
             // No list of members is skipped: an endpoint that left and came back starts slowly.
@@ -55,7 +55,7 @@ impl Supervisor {
     pub(super) fn remember_configured_members(&self, snapshot: &Snapshot) {
         for cluster in &snapshot.clusters {
             let name = &cluster.name;
-            if !self.tasks.discovery.contains_key(name) && self.registry.members(name).is_some() {
+            if !self.tasks.discovery.contains(name) && self.registry.members(name).is_some() {
                 self.registry.remember_members(name, &members_of(cluster));
             }
         }

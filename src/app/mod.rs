@@ -29,6 +29,7 @@ pub mod sockets;
 mod status;
 pub mod supervisor;
 pub mod systemd;
+mod task_set;
 mod test_connects;
 mod traces;
 mod transactions;

@@ -6,9 +6,9 @@ use bellwether_core::Prng;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use bellwether_cluster::discovery::DiscoveryEvent;
 use bellwether_cluster::discovery::kubernetes::{self, KubernetesService, NamespaceWatch, ServiceFollower};
-use bellwether_snapshot::compile::{DiscoveryTask, SourcePlan};
+use bellwether_cluster::discovery::{DiscoveryEvent, DiscoverySource};
+use bellwether_snapshot::compile::DiscoveryTask;
 use bellwether_snapshot::registry::StateStore;
 
 /// Running watches. Dropping an entry ends its task.
@@ -75,7 +75,7 @@ impl NamespaceTasks {
 fn shared_watches(plan: &[DiscoveryTask]) -> Vec<SharedWatch> {
     let mut watches: Vec<SharedWatch> = Vec::new();
     for task in plan {
-        let SourcePlan::Kubernetes { watch, service } = &task.source else {
+        let DiscoverySource::Kubernetes { watch, service } = &task.source else {
             continue;
         };
         let cluster = (Arc::clone(&task.cluster), service.clone());

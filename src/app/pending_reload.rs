@@ -12,19 +12,19 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::DropGuard;
 
 use super::members::{BATCH, members_of};
 use super::namespaces::NamespaceTasks;
 use super::supervisor::Supervisor;
+use super::task_set::TaskSet;
 use super::{identity, reload};
 use bellwether_admin::ReloadReport;
 use bellwether_cluster::discovery::fixed::EndpointLocation;
-use bellwether_cluster::discovery::{DiscoveredEndpoint, DiscoveryEvent};
+use bellwether_cluster::discovery::{DiscoveredEndpoint, DiscoveryEvent, DiscoverySource};
 use bellwether_config::Document;
 use bellwether_net::tls::WorkloadIdentity;
 use bellwether_snapshot::Snapshot;
-use bellwether_snapshot::compile::{DiscoveryTask, Plan, SourcePlan};
+use bellwether_snapshot::compile::{DiscoveryTask, Plan};
 use bellwether_telemetry::ReloadTrigger;
 
 /// Time for which a reload waits for its sources. Reloads that replace each other wait at most twice as long together.
@@ -65,7 +65,7 @@ impl ReloadRequests {
 pub(super) struct NewSources {
     /// Sources of the whole configuration, to recognise a further reload with the same ones.
     planned: (Vec<DiscoveryTask>, Option<Arc<WorkloadIdentity>>),
-    tasks: Vec<(DiscoveryTask, DropGuard)>,
+    tasks: TaskSet<Arc<str>, DiscoverySource>,
     namespaces: NamespaceTasks,
     first_svid: JoinSet<()>,
     events: mpsc::Receiver<DiscoveryEvent>,
@@ -127,10 +127,7 @@ impl Supervisor {
             Some(earlier) => earlier.began,
             None => now,
         };
-        let is_running = |task: &DiscoveryTask| {
-            let running = self.tasks.discovery.get(&task.cluster);
-            running.is_some_and(|(running, _)| running == task)
-        };
+        let is_running = |task: &DiscoveryTask| self.tasks.discovery.get(&task.cluster) == Some(&task.source);
         let new: Vec<_> = plan.discovery.iter().filter(|task| !is_running(task)).collect();
         let mut first_svid = JoinSet::new();
         if let Some(next) = plan
@@ -145,9 +142,11 @@ impl Supervisor {
         }
         let (sender, events) = mpsc::channel(BATCH);
         let options = reload::watch_options(plan);
-        let start =
-            |task: &&DiscoveryTask| ((*task).clone(), self.start_source(task, options, sender.clone()));
-        let tasks = new.iter().map(start).collect();
+        let mut tasks = TaskSet::default();
+        for task in &new {
+            let cancel = tasks.insert(Arc::clone(&task.cluster), task.source.clone());
+            self.start_source(task, options, sender.clone(), cancel);
+        }
         let running = &self.tasks.namespaces;
         Some(NewSources {
             planned,
@@ -174,18 +173,17 @@ impl Supervisor {
             }
         }
         let running = self.cell.load();
-        for (task, stop) in sources.tasks {
-            let cluster = Arc::clone(&task.cluster);
+        for DiscoveryTask { cluster, source } in &sources.planned.0 {
             // A source that is late must not empty a cluster that had configured endpoints so far.
-            if self.registry.members(&cluster).is_none()
-                && !matches!(task.source, SourcePlan::Fixed { .. })
-                && !self.tasks.discovery.contains_key(&cluster)
-                && let Some(before) = running.cluster_named(&cluster)
+            if self.registry.members(cluster).is_none()
+                && !matches!(source, DiscoverySource::Fixed(_))
+                && !self.tasks.discovery.contains(cluster)
+                && let Some(before) = running.cluster_named(cluster)
             {
-                snapshot.set_members(&cluster, &members_of(before), &self.registry, now);
+                snapshot.set_members(cluster, &members_of(before), &self.registry, now);
             }
-            self.tasks.discovery.insert(cluster, (task, stop));
         }
+        self.tasks.discovery.adopt(sources.tasks);
         self.tasks.namespaces.adopt(sources.namespaces);
         tokio::spawn(forward(
             sources.results,
@@ -213,10 +211,10 @@ async fn forward(
 
 /// Host names among configured endpoints. Each is resolved on its own, so the first list of members may lack some.
 fn hosts(task: &DiscoveryTask) -> Vec<Arc<str>> {
-    let SourcePlan::Fixed { entries, .. } = &task.source else {
+    let DiscoverySource::Fixed(fixed) = &task.source else {
         return Vec::new();
     };
-    let names = entries.iter().filter_map(|entry| match &entry.place {
+    let names = fixed.entries.iter().filter_map(|entry| match &entry.place {
         EndpointLocation::Name { host, .. } => Some(Arc::clone(host)),
         EndpointLocation::Address(_) => None,
     });

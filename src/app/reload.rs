@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bellwether_core::group::GroupEvent;
 use bellwether_core::status::Notice;
 use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use super::checks::{self, Checker};
 use super::copies::{self, NewQueues};
@@ -19,13 +19,13 @@ use super::heartbeats::Watcher;
 use super::leaders::LeaderKeeper;
 use super::pending_reload::{NewSources, PendingReload, ReloadRequests};
 use super::sockets::{Fresh, Sockets};
-use super::supervisor::{HeartbeatWatch, Supervisor, told};
+use super::supervisor::{Supervisor, Watched, told};
 use super::watch::{FileWatch, WatchOptions};
 use super::worker::WorkerOrder;
 use super::{registry_move, replicas, report, scratch, systemd};
 use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
 use bellwether_cluster::discovery::{self, DiscoveryEvent, Task};
-use bellwether_cluster::probe;
+use bellwether_cluster::{Cluster, Endpoint, probe};
 use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics};
 use bellwether_net::tcp;
@@ -314,176 +314,154 @@ impl Supervisor {
 
     fn reconcile_discovery(&mut self) {
         let wanted = self.plan.discovery.clone();
-        let by_cluster: HashMap<_, _> = wanted.iter().map(|task| (&task.cluster, task)).collect();
         self.tasks
             .namespaces
             .reconcile(&wanted, &self.registry, &self.outbox.discovery, &mut self.rng);
-        self.tasks
-            .discovery
-            .retain(|cluster, (running, _)| by_cluster.get(cluster).is_some_and(|task| *task == running));
+        let sources = wanted
+            .iter()
+            .map(|task| (Arc::clone(&task.cluster), task.source.clone()));
+        let mut to_start = self.tasks.discovery.reconcile(sources);
         self.tasks
             .undiscovered
-            .retain(|cluster, _| by_cluster.contains_key(cluster));
-        for task in wanted {
-            let cluster = Arc::clone(&task.cluster);
-            if self.registry.members(&cluster).is_none() {
+            .retain(|cluster, _| self.tasks.discovery.contains(cluster));
+        for task in &wanted {
+            let cluster = &task.cluster;
+            if self.registry.members(cluster).is_none() {
                 let what = format!("cluster {cluster}: first discovery answer");
                 let awaited = Readiness::wait_for(&self.admin.readiness, what);
-                self.tasks.undiscovered.insert(Arc::clone(&cluster), awaited);
+                self.tasks.undiscovered.insert(Arc::clone(cluster), awaited);
             }
-            if !self.tasks.discovery.contains_key(&cluster) {
-                let stop = self.start_source(&task, watch_options(&self.plan), self.outbox.discovery.clone());
-                self.tasks.discovery.insert(cluster, (task, stop));
+            if let Some((_, cancel)) = to_start.remove(cluster) {
+                self.start_source(
+                    task,
+                    watch_options(&self.plan),
+                    self.outbox.discovery.clone(),
+                    cancel,
+                );
             }
         }
     }
 
-    /// Starts the source of a cluster, unless it shares the task of a Kubernetes namespace.
+    /// Starts the source of a cluster.
     pub(super) fn start_source(
         &mut self,
         task: &DiscoveryTask,
         options: WatchOptions,
         events: mpsc::Sender<DiscoveryEvent>,
-    ) -> DropGuard {
-        let cancel = CancellationToken::new();
-        let changes = || {
-            let watch = FileWatch::new(task.source.watched().cloned(), options);
-            let (changes, work) = watch.run(cancel.clone());
+        cancel: CancellationToken,
+    ) {
+        let context = Task {
+            cluster: Arc::clone(&task.cluster),
+            events,
+            seed: self.rng.next_u64(),
+            cancel: cancel.clone(),
+        };
+        let watch = move |path| {
+            let (changes, work) = FileWatch::new([path], options).run(cancel);
             tokio::spawn(work);
             changes
         };
-        if let Some(source) = task.source.source(&self.resolver, changes) {
-            let run = Task {
-                cluster: Arc::clone(&task.cluster),
-                events,
-                seed: self.rng.next_u64(),
-                cancel: cancel.clone(),
-            };
-            tokio::spawn(discovery::run(source, run));
-        }
-        cancel.drop_guard()
+        tokio::spawn(discovery::run(
+            task.source.clone(),
+            Arc::clone(&self.resolver),
+            watch,
+            context,
+        ));
     }
 
     /// Starts and stops the health checks of the clusters whose names are selected.
     pub(super) fn reconcile_probes(&mut self, snapshot: &Snapshot, is_selected: &dyn Fn(&str) -> bool) {
-        let mut wanted = HashMap::new();
+        let key =
+            |cluster: &Cluster, endpoint: &Endpoint| (Arc::clone(&cluster.name), endpoint.address.clone());
+        let mut wanted = Vec::new();
         for plan in self.plan.probes.iter().filter(|plan| is_selected(&plan.cluster)) {
-            let cluster = snapshot.cluster_named(&plan.cluster);
-            for (cluster, endpoint) in cluster
-                .iter()
-                .flat_map(|cluster| cluster.endpoints.iter().map(move |endpoint| (cluster, endpoint)))
-            {
+            let Some(cluster) = snapshot.cluster_named(&plan.cluster) else {
+                continue;
+            };
+            for endpoint in &cluster.endpoints {
                 let target = probe::CheckTarget::of(cluster, endpoint);
-                wanted.insert(
-                    (Arc::clone(&plan.cluster), endpoint.address.clone()),
-                    (plan.clone(), target, Arc::clone(&endpoint.state)),
-                );
+                wanted.push((key(cluster, endpoint), (Arc::clone(&plan.settings), target)));
             }
         }
-        self.tasks.probes.retain(|key, (running, asked, cancel)| {
-            let keep = !is_selected(&key.0)
-                || wanted
-                    .get(key)
-                    .is_some_and(|(plan, target, _)| plan == running && target == asked);
-            if !keep {
-                cancel.cancel();
-            }
-            keep
-        });
+        let mut to_start = self
+            .tasks
+            .probes
+            .reconcile_among(|(cluster, _)| is_selected(cluster), wanted);
         for cluster in snapshot
             .clusters
             .iter()
             .filter(|cluster| is_selected(&cluster.name))
         {
             for (index, endpoint) in cluster.endpoints.iter().enumerate() {
-                if !wanted.contains_key(&(Arc::clone(&cluster.name), endpoint.address.clone())) {
+                let key = key(cluster, endpoint);
+                if let Some(((settings, target), cancel)) = to_start.remove(&key) {
+                    let checker = Checker {
+                        cluster: Arc::clone(&cluster.name),
+                        state: Arc::clone(&endpoint.state),
+                        target,
+                        settings,
+                        control_cx: self.control_cx(),
+                        rng: self.rng.split(),
+                        cancel,
+                    };
+                    tokio::spawn(checker.run());
+                } else if !self.tasks.probes.contains(&key) {
                     checks::end(cluster, index, self.event_cx());
                 }
             }
         }
-        let mut keys: Vec<_> = wanted
-            .into_iter()
-            .filter(|(key, _)| !self.tasks.probes.contains_key(key))
-            .collect();
-        keys.sort_by_cached_key(|(key, _)| (Arc::clone(&key.0), key.1.to_string()));
-        for (key, (plan, target, state)) in keys {
-            let cancel = CancellationToken::new();
-            let checker = Checker {
-                cluster: Arc::clone(&key.0),
-                state,
-                target: target.clone(),
-                settings: Arc::clone(&plan.settings),
-                control_cx: self.control_cx(),
-                rng: self.rng.split(),
-                cancel: cancel.clone(),
-            };
-            tokio::spawn(checker.run());
-            self.tasks.probes.insert(key, (plan, target, cancel));
-        }
     }
 
     fn reconcile_heartbeats(&mut self, snapshot: &Snapshot) {
-        let mut running = std::mem::take(&mut self.tasks.heartbeats);
-        let plans: HashMap<_, _> = self
-            .plan
-            .probes
-            .iter()
-            .map(|plan| (&plan.cluster, plan))
-            .collect();
+        let checks = self.plan.probes.iter();
+        let checks: HashMap<_, _> = checks.map(|plan| (&plan.cluster, &plan.settings)).collect();
+        let mut wanted = Vec::new();
+        let mut no_longer_watched = Vec::new();
         for cluster in &snapshot.clusters {
-            let before = running.remove(&cluster.name);
-            let Some(settings) = cluster.settings.heartbeat else {
-                if let Some(before) = before {
-                    before.cancel.cancel();
-                    cluster.stop_watching(self.event_cx());
-                }
-                continue;
-            };
-            let question = plans.get(&cluster.name).copied().cloned();
-            let watching = match before {
-                Some(before) if before.settings == settings && before.question == question => before,
-                before => {
-                    if let Some(before) = before {
-                        before.cancel.cancel();
-                    }
-                    let cancel = CancellationToken::new();
-                    let watcher = Watcher {
-                        cluster: Arc::clone(&cluster.name),
-                        settings,
-                        question: question.as_ref().map(|plan| Arc::clone(&plan.settings)),
-                        control_cx: self.control_cx(),
-                        cancel: cancel.clone(),
-                    };
-                    tokio::spawn(watcher.run());
-                    HeartbeatWatch {
-                        settings,
-                        question,
-                        cancel,
-                    }
-                }
-            };
-            self.tasks.heartbeats.insert(Arc::clone(&cluster.name), watching);
+            if let Some(settings) = cluster.settings.heartbeat {
+                let question = checks.get(&cluster.name).copied().cloned();
+                wanted.push((Arc::clone(&cluster.name), (settings, question)));
+            } else if self.tasks.heartbeats.contains(&cluster.name) {
+                no_longer_watched.push(cluster);
+            }
         }
-        for gone in running.into_values() {
-            gone.cancel.cancel();
+        #[allow(clippy::iter_over_hash_type, reason = "the tasks are independent")]
+        for (cluster, ((settings, question), cancel)) in self.tasks.heartbeats.reconcile(wanted) {
+            let watcher = Watcher {
+                cluster,
+                settings,
+                question,
+                control_cx: self.control_cx(),
+                cancel,
+            };
+            tokio::spawn(watcher.run());
+        }
+        for cluster in no_longer_watched {
+            cluster.stop_watching(self.event_cx());
         }
     }
 
     /// Starts and stops the tasks that find leaders, one per cluster with a leader. A task reads its settings each time,
     /// so a reload does not restart it.
     fn reconcile_leaders(&mut self, snapshot: &Snapshot) {
-        let mut running = std::mem::take(&mut self.tasks.leaders);
+        let led = snapshot
+            .clusters
+            .iter()
+            .filter(|cluster| cluster.leadership.is_some());
+        let mut to_start = self
+            .tasks
+            .leaders
+            .reconcile(led.map(|cluster| (Arc::clone(&cluster.name), ())));
         for cluster in &snapshot.clusters {
             let Some(leadership) = &cluster.leadership else {
                 cluster.metrics.show_leader(None);
                 continue;
             };
-            let cancel = running.remove(&cluster.name).unwrap_or_else(|| {
+            if let Some(((), cancel)) = to_start.remove(&cluster.name) {
                 let known = self.epochs.as_ref().and_then(|epochs| epochs.of(&cluster.name));
                 if let Some(durable) = known {
                     leadership.apply(GroupEvent::Restored(durable), self.clock.now());
                 }
-                let cancel = CancellationToken::new();
                 let keeper = LeaderKeeper {
                     cluster: Arc::clone(&cluster.name),
                     control_cx: self.control_cx(),
@@ -494,15 +472,10 @@ impl Supervisor {
                     )),
                     puzzling: HashSet::new(),
                     rng: self.rng.split(),
-                    cancel: cancel.clone(),
+                    cancel,
                 };
                 tokio::spawn(keeper.run());
-                cancel
-            });
-            self.tasks.leaders.insert(Arc::clone(&cluster.name), cancel);
-        }
-        for gone in running.into_values() {
-            gone.cancel();
+            }
         }
         for route in snapshot.routes.iter() {
             let mut clusters = route.action.clusters().iter();
@@ -518,37 +491,35 @@ impl Supervisor {
     }
 
     fn reconcile_watches(&mut self) {
-        let options = watch_options(&self.plan);
-        let files: BTreeSet<PathBuf> = if self.plan.runtime.watch {
-            self.plan
-                .files
-                .iter()
-                .chain(&self.plan.user_files)
-                .cloned()
-                .collect()
-        } else {
-            BTreeSet::new()
-        };
-        rewatch(
-            &mut self.tasks.config_watch,
-            files,
-            &self.plan.user_files,
-            options,
-            &self.outbox.config_files,
-        );
-        let files = self
-            .plan
-            .certificates
+        let plan = &self.plan;
+        let config = plan
+            .files
             .iter()
-            .flat_map(Certificates::files)
-            .collect();
-        rewatch(
-            &mut self.tasks.certificate_watch,
-            files,
-            &[],
-            options,
-            &self.outbox.certificate_files,
-        );
+            .chain(&plan.user_files)
+            .filter(|_| plan.runtime.watch);
+        let certificates = plan.certificates.iter().flat_map(Certificates::files);
+        let wanted: [(_, BTreeSet<_>); 2] = [
+            (Watched::Config, config.cloned().collect()),
+            (Watched::Certificates, certificates.collect()),
+        ];
+        let wanted = wanted.into_iter().filter(|(_, files)| !files.is_empty());
+        #[allow(clippy::iter_over_hash_type, reason = "the tasks are independent")]
+        for (watched, (files, cancel)) in self.tasks.watches.reconcile(wanted) {
+            let (may_be_empty, changed) = match watched {
+                Watched::Config => (&plan.user_files[..], self.outbox.config_files.clone()),
+                Watched::Certificates => (&[][..], self.outbox.certificate_files.clone()),
+            };
+            let watch = FileWatch::new(files, watch_options(plan)).reporting_empty(may_be_empty);
+            let (mut changes, work) = watch.run(cancel);
+            tokio::spawn(work);
+            tokio::spawn(async move {
+                while let Some(files) = changes.recv().await {
+                    if changed.send(files).await.is_err() {
+                        return;
+                    }
+                }
+            });
+        }
     }
 
     pub(super) fn reload_certificates(&mut self, files: &BTreeSet<PathBuf>) {
@@ -653,36 +624,4 @@ fn unbindable(listener: &Listener, error: &std::io::Error, document: &Document) 
         ),
         _ => Diagnostic::error("E0603", format!("listener `{name}` cannot use {address}: {error}")).at(span, ""),
     }
-}
-
-fn rewatch(
-    running: &mut Option<(BTreeSet<PathBuf>, CancellationToken)>,
-    files: BTreeSet<PathBuf>,
-    may_be_empty: &[PathBuf],
-    options: WatchOptions,
-    changed: &mpsc::Sender<BTreeSet<PathBuf>>,
-) {
-    if running.as_ref().is_some_and(|(watched, _)| *watched == files) {
-        return;
-    }
-    if let Some((_, cancel)) = running.take() {
-        cancel.cancel();
-    }
-    if files.is_empty() {
-        return;
-    }
-    let cancel = CancellationToken::new();
-    let (mut changes, work) = FileWatch::new(files.iter().cloned(), options)
-        .reporting_empty(may_be_empty)
-        .run(cancel.clone());
-    tokio::spawn(work);
-    let changed = changed.clone();
-    tokio::spawn(async move {
-        while let Some(files) = changes.recv().await {
-            if changed.send(files).await.is_err() {
-                return;
-            }
-        }
-    });
-    *running = Some((files, cancel));
 }

@@ -84,7 +84,7 @@ impl Supervisor {
     }
 
     pub(super) fn report_discovery(&self, event: &DiscoveryEvent) {
-        let fails = !event.asked.is_success() && self.tasks.discovery.contains_key(&event.cluster);
+        let fails = !event.asked.is_success() && self.tasks.discovery.contains(&event.cluster);
         let notice = fails.then(|| Notice::DiscoveryStale {
             cluster: event.cluster.to_string(),
             error: event.detail.as_deref().unwrap_or("the list is empty").to_owned(),

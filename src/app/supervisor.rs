@@ -16,7 +16,7 @@ use bellwether_core::status::words::one_line;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::{Instant, Interval};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::acme::AcmeTask;
@@ -28,6 +28,7 @@ use super::namespaces::NamespaceTasks;
 use super::pending_reload::{self, PendingReload};
 use super::sockets::{Fresh, Sockets};
 use super::systemd;
+use super::task_set::TaskSet;
 use super::test_connects;
 use super::traces::SpanExportTask;
 use super::transactions::StoreKeeper;
@@ -36,7 +37,7 @@ use super::upkeep::upkeep;
 use super::worker::Handle;
 use bellwether_admin::{AdminContext, Awaited, OperatorCommand};
 use bellwether_cluster::Cluster;
-use bellwether_cluster::discovery::{self, DiscoveryEvent};
+use bellwether_cluster::discovery::{self, DiscoveryEvent, DiscoverySource};
 use bellwether_cluster::health::{self, SourceOpinion};
 use bellwether_cluster::heartbeat;
 use bellwether_cluster::outliers::EventContext;
@@ -47,7 +48,7 @@ use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::WorkloadIdentity;
 use bellwether_snapshot::cell::Cell;
-use bellwether_snapshot::compile::{Certificates, DiscoveryTask, Plan, ProbePlan};
+use bellwether_snapshot::compile::{Certificates, Plan};
 use bellwether_snapshot::registry::StateStore;
 use bellwether_snapshot::{Direction, Snapshot};
 use bellwether_telemetry::{
@@ -102,26 +103,27 @@ pub struct Supervisor {
 /// Background tasks, by their keys.
 #[derive(Default)]
 pub(super) struct Tasks {
-    pub(super) discovery: HashMap<Arc<str>, (DiscoveryTask, DropGuard)>,
+    pub(super) discovery: TaskSet<Arc<str>, DiscoverySource>,
     pub(super) namespaces: NamespaceTasks,
     /// End of the pause after a change of members.
     pub(super) members_paused_until: Option<tokio::time::Instant>,
     pub(super) identity: Option<(Arc<WorkloadIdentity>, JoinSet<()>)>,
-    pub(super) probes: HashMap<(Arc<str>, SocketAddress), (ProbePlan, probe::CheckTarget, CancellationToken)>,
-    pub(super) heartbeats: HashMap<Arc<str>, HeartbeatWatch>,
-    pub(super) leaders: HashMap<Arc<str>, CancellationToken>,
-    pub(super) config_watch: Option<(BTreeSet<PathBuf>, CancellationToken)>,
+    pub(super) probes: TaskSet<(Arc<str>, SocketAddress), (Arc<probe::CheckSettings>, probe::CheckTarget)>,
+    /// Detectors of silent endpoints, with the health check that they ask.
+    pub(super) heartbeats:
+        TaskSet<Arc<str>, (heartbeat::HeartbeatSettings, Option<Arc<probe::CheckSettings>>)>,
+    pub(super) leaders: TaskSet<Arc<str>, ()>,
+    pub(super) watches: TaskSet<Watched, BTreeSet<PathBuf>>,
     pub(super) config_comparison: Option<AbortOnDropHandle<()>>,
-    pub(super) certificate_watch: Option<(BTreeSet<PathBuf>, CancellationToken)>,
     /// Conditions of readiness for clusters without a first response of discovery.
     pub(super) undiscovered: HashMap<Arc<str>, Awaited>,
 }
 
-/// Task that detects silent endpoints of a cluster.
-pub(super) struct HeartbeatWatch {
-    pub(super) settings: heartbeat::HeartbeatSettings,
-    pub(super) question: Option<ProbePlan>,
-    pub(super) cancel: CancellationToken,
+/// Purpose of a watch of files.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Watched {
+    Config,
+    Certificates,
 }
 
 /// Channels from which the supervisor receives messages.

@@ -121,7 +121,9 @@ mod tests {
                 cancel: cancel.clone(),
             };
             tokio::spawn(run_source(
-                DiscoverySource::File(FileSettings { path }, changes),
+                DiscoverySource::File(FileSettings { path }),
+                Arc::default(),
+                |_| changes,
                 task,
             ));
             Self {

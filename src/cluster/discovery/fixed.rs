@@ -83,14 +83,12 @@ impl ConfiguredEndpoint {
 }
 
 /// Settings of a list of endpoints.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct FixedSettings {
     /// Entries in the order of the configuration; for an address that occurs twice, the first entry counts.
     pub entries: Vec<ConfiguredEndpoint>,
     /// Settings for the answers to each name.
     pub keep: keep::KeepSettings,
-    /// Resolver for the names.
-    pub resolver: Arc<Resolver>,
 }
 
 impl FixedSettings {
@@ -127,7 +125,7 @@ impl FixedSettings {
 }
 
 /// Runs until the receiver of the events is closed.
-pub async fn run(settings: FixedSettings, task: Task) {
+pub async fn run(settings: FixedSettings, resolver: Arc<Resolver>, task: Task) {
     let mut rng = Prng::new(task.seed);
     let (steps, mut heard) = mpsc::channel(16);
     // Dropped with this task, which ends all followers.
@@ -140,9 +138,14 @@ pub async fn run(settings: FixedSettings, task: Task) {
                     port: *port,
                 },
                 keep: settings.keep,
-                resolver: settings.resolver.clone(),
             };
-            followers.spawn(dns::follow(at, dns, rng.next_u64(), steps.clone()));
+            followers.spawn(dns::follow(
+                at,
+                dns,
+                Arc::clone(&resolver),
+                rng.next_u64(),
+                steps.clone(),
+            ));
         }
     }
     drop(steps);
@@ -188,9 +191,4 @@ pub async fn run(settings: FixedSettings, task: Task) {
             return;
         }
     }
-}
-
-/// Settings for names in `endpoints`: queried by their TTL, with the defaults of `discovery.dns`.
-pub const fn keep_defaults() -> keep::KeepSettings {
-    keep::KeepSettings::new(keep::QueryInterval::Ttl)
 }

@@ -288,7 +288,12 @@ mod tests {
             seed: 1,
             cancel: cancel.clone(),
         };
-        let running = tokio::spawn(run_source(DiscoverySource::Http(settings), task));
+        let running = tokio::spawn(run_source(
+            DiscoverySource::Http(settings),
+            Arc::default(),
+            |_| unreachable!(),
+            task,
+        ));
         let first = heard.recv().await.unwrap();
         assert_eq!(
             (first.asked, first.members.map(|members| members.len())),

@@ -19,31 +19,52 @@ pub mod keep;
 pub mod kubernetes;
 mod pacing;
 
+use std::path::PathBuf;
+use std::sync::Arc;
+
 pub use self::event::{DiscoveredEndpoint, DiscoveryEvent, MAX_MEMBERS, QueryResult, SourceKind, Task};
 
-/// A source with its settings.
-#[derive(Debug)]
+/// A source with its settings. One that is equal to the running one needs no restart.
+#[derive(Debug, Clone, PartialEq)]
 pub enum DiscoverySource {
-    /// Endpoints from the configuration.
+    /// Endpoints from the configuration, some of them with host names.
     Fixed(fixed::FixedSettings),
     /// A DNS name.
     Dns(dns::DnsSettings),
-    /// A watched file; the receiver yields whenever it has changed (from `app::watch`).
-    File(file::FileSettings, file::ChangeNotices),
+    /// A watched file.
+    File(file::FileSettings),
     /// An HTTP address.
     Http(http::HttpSourceSettings),
+    /// A Kubernetes service.
+    Kubernetes {
+        /// Watch that has the slices of the service.
+        watch: kubernetes::NamespaceWatch,
+        /// Name and port.
+        service: kubernetes::KubernetesService,
+    },
 }
 
-/// Runs a source until it is cancelled or the receiver of its events is closed.
-pub async fn run(source: DiscoverySource, task: Task) {
+/// Runs a source until it is cancelled or the receiver of its events is closed. `watch` begins to watch the file of a source
+/// that has one.
+pub async fn run(
+    source: DiscoverySource,
+    resolver: Arc<dns::Resolver>,
+    watch: impl FnOnce(PathBuf) -> file::ChangeNotices,
+    task: Task,
+) {
     let cancel = task.cancel.clone();
     // Boxed, so that a task has the size of its own source, and not that of the largest.
     let work = async {
         match source {
-            DiscoverySource::Fixed(settings) => Box::pin(fixed::run(settings, task)).await,
-            DiscoverySource::Dns(settings) => Box::pin(dns::run(settings, task)).await,
-            DiscoverySource::File(settings, changes) => Box::pin(file::run(settings, changes, task)).await,
+            DiscoverySource::Fixed(settings) => Box::pin(fixed::run(settings, resolver, task)).await,
+            DiscoverySource::Dns(settings) => Box::pin(dns::run(settings, resolver, task)).await,
+            DiscoverySource::File(settings) => {
+                let changes = watch(settings.path.clone());
+                Box::pin(file::run(settings, changes, task)).await;
+            }
             DiscoverySource::Http(settings) => Box::pin(http::run(settings, task)).await,
+            // The clusters of a namespace share one task, `kubernetes::run`.
+            DiscoverySource::Kubernetes { .. } => {}
         }
     };
     tokio::select! {

@@ -13,7 +13,7 @@ use bellwether_route::Pattern;
 pub const MAX_BODY: usize = 4 << 10;
 
 /// Settings of a health check.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckSettings {
     /// Request, and the condition to pass.
     pub kind: CheckKind,
@@ -28,14 +28,14 @@ pub struct CheckSettings {
 }
 
 /// Settings for repeating a check over HTTP/2.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Http2Fallback {
     /// TLS settings whose ALPN offers HTTP/2.
     pub tls: Option<Arc<ClientTls>>,
 }
 
 /// Kind of a health check.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckKind {
     /// Passes if a connection is accepted.
     Tcp,
@@ -56,7 +56,7 @@ impl CheckKind {
 }
 
 /// Request of a health check, and the expected response.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpCheck {
     /// Method, usually GET.
     pub method: Method,

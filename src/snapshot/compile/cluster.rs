@@ -9,10 +9,12 @@ use bellwether_core::{Moment, adaptive, budget, ejection, health, outlier, panic
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
 use super::policy::mode;
-use super::{CompileContext, DiscoveryTask, ProbePlan, SourcePlan, address, kubernetes, leader, tls};
+use super::{CompileContext, DiscoveryTask, ProbePlan, address, kubernetes, leader, tls};
 use crate::blueprint::Blueprint;
 use bellwether_cluster::discovery::fixed::{ConfiguredEndpoint, EndpointLocation};
-use bellwether_cluster::discovery::{DiscoveredEndpoint, dns, file, fixed, http as http_source, keep};
+use bellwether_cluster::discovery::{
+    DiscoveredEndpoint, DiscoverySource, dns, file, fixed, http as http_source, keep,
+};
 use bellwether_cluster::heartbeat::{self, SignsOfLife};
 use bellwether_cluster::probe::{self, CheckKind, HttpCheck};
 use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, Protocol};
@@ -49,7 +51,10 @@ fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_
     let check = cluster.health_check.value.as_ref();
     let probe = check
         .and_then(|check| probe(check, cluster, tls.as_ref(), &owner, cx))
-        .map(|settings| ProbePlan::new(Arc::clone(&label), settings));
+        .map(|settings| ProbePlan {
+            cluster: Arc::clone(&label),
+            settings: Arc::new(settings),
+        });
     let leadership = leader::leadership(&label, cluster, probe.as_ref(), cx);
     let blueprint = Blueprint {
         name: Arc::clone(&label),
@@ -66,11 +71,10 @@ fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_
         leadership,
     };
     let source = source(cluster, cx);
-    let entries: &[ConfiguredEndpoint] = match &source {
-        Sourced::Known(entries) | Sourced::Told(SourcePlan::Fixed { entries, .. }) => entries,
-        Sourced::Told(_) | Sourced::Nowhere => &[],
+    let mut members = match &source {
+        Sourced::Known(fixed) | Sourced::Told(DiscoverySource::Fixed(fixed)) => fixed.known(),
+        Sourced::Told(_) | Sourced::Nowhere => Vec::new(),
     };
-    let mut members: Vec<DiscoveredEndpoint> = fixed_members(entries);
     if let Sourced::Told(source) = &source
         && let Some(last) = cx.registry.members(&label)
     {
@@ -326,25 +330,22 @@ fn transport(settings: &ClusterSettings, tls: Option<&bellwether_net::tls::Clien
 /// Source of the members.
 enum Sourced {
     /// All members are addresses.
-    Known(Vec<ConfiguredEndpoint>),
+    Known(fixed::FixedSettings),
     /// Members come from a discovery task.
-    Told(SourcePlan),
+    Told(DiscoverySource),
     /// No valid source; the problem has been reported.
     Nowhere,
 }
 
 fn source(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> Sourced {
     if let Some(endpoints) = &cluster.endpoints {
-        let entries: Vec<ConfiguredEndpoint> = endpoints.iter().map(|endpoint| entry(endpoint, cx)).collect();
-        let has_names = entries
-            .iter()
-            .any(|entry| matches!(entry.place, EndpointLocation::Name { .. }));
-        return match has_names {
-            true => Sourced::Told(SourcePlan::Fixed {
-                entries,
-                keep: keep::KeepSettings::new(keep::QueryInterval::Ttl),
-            }),
-            false => Sourced::Known(entries),
+        let fixed = fixed::FixedSettings {
+            entries: endpoints.iter().map(|endpoint| entry(endpoint, cx)).collect(),
+            keep: keep::KeepSettings::new(keep::QueryInterval::Ttl),
+        };
+        return match fixed.has_names() {
+            true => Sourced::Told(DiscoverySource::Fixed(fixed)),
+            false => Sourced::Known(fixed),
         };
     }
     let Some(discovery) = &cluster.discovery else {
@@ -353,14 +354,14 @@ fn source(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> Sourced {
     let told = if let Some(dns) = &discovery.dns {
         dns_source(dns, cx)
     } else if let Some(file) = &discovery.file {
-        Some(SourcePlan::File(file::FileSettings {
+        Some(DiscoverySource::File(file::FileSettings {
             path: file.path.path.clone(),
         }))
     } else if let Some(written) = &discovery.kubernetes {
         kubernetes::discovery(written, cx)
     } else if let Some(http) = &discovery.http {
         match http_source::HttpSourceSettings::new(&http.url.0, http.interval.value) {
-            Ok(settings) => Some(SourcePlan::Http(settings)),
+            Ok(settings) => Some(DiscoverySource::Http(settings)),
             Err(why) => {
                 cx.error(
                     "E0306",
@@ -405,7 +406,7 @@ fn entry(endpoint: &written::Endpoint, cx: &CompileContext<'_>) -> ConfiguredEnd
     }
 }
 
-fn dns_source(written: &written::DiscoveryDns, cx: &mut CompileContext<'_>) -> Option<SourcePlan> {
+fn dns_source(written: &written::DiscoveryDns, cx: &mut CompileContext<'_>) -> Option<DiscoverySource> {
     let name = written.name.value.as_str();
     let question = match written.record.value {
         written::DnsRecord::Srv if !dns::KNOWS_SERVICES => {
@@ -443,31 +444,21 @@ fn dns_source(written: &written::DiscoveryDns, cx: &mut CompileContext<'_>) -> O
     };
     let mut keep = keep::KeepSettings::new(pace);
     keep.hold = written.hold.value;
-    Some(SourcePlan::Dns { question, keep })
-}
-
-/// Members with an address, which need no DNS.
-fn fixed_members(entries: &[ConfiguredEndpoint]) -> Vec<DiscoveredEndpoint> {
-    let settings = fixed::FixedSettings {
-        entries: entries.to_vec(),
-        keep: keep::KeepSettings::new(keep::QueryInterval::Ttl),
-        resolver: Arc::default(),
-    };
-    settings.known()
+    Some(DiscoverySource::Dns(dns::DnsSettings { question, keep }))
 }
 
 /// Members from the last response of discovery, until the next one arrives. Endpoints of the configuration are kept only
 /// if they are still in it, with their new settings.
 fn last_known(
-    source: &SourcePlan,
+    source: &DiscoverySource,
     last: &[DiscoveredEndpoint],
     known: Vec<DiscoveredEndpoint>,
 ) -> Vec<DiscoveredEndpoint> {
-    let SourcePlan::Fixed { entries, .. } = source else {
+    let DiscoverySource::Fixed(fixed) = source else {
         return last.to_vec();
     };
     let mut members = known;
-    for entry in entries {
+    for entry in &fixed.entries {
         let EndpointLocation::Name { host, port } = &entry.place else {
             continue;
         };

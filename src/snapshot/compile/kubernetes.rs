@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{CompileContext, SourcePlan};
+use super::CompileContext;
+use bellwether_cluster::discovery::DiscoverySource;
 use bellwether_cluster::discovery::kubernetes::{KubernetesService, NamespaceWatch, ServicePort};
 use bellwether_cluster::group::registry::http::WrittenServer;
 use bellwether_cluster::group::registry::kubernetes::KubernetesSettings;
@@ -12,7 +13,10 @@ use bellwether_config::cluster::DiscoveryKubernetes;
 use bellwether_config::leader::LeaderLease;
 use bellwether_config::units::{FilePath, Url};
 
-pub(super) fn discovery(written: &DiscoveryKubernetes, cx: &mut CompileContext<'_>) -> Option<SourcePlan> {
+pub(super) fn discovery(
+    written: &DiscoveryKubernetes,
+    cx: &mut CompileContext<'_>,
+) -> Option<DiscoverySource> {
     let port = written.port.as_ref().map_or(ServicePort::Only, |port| {
         let number = port.value.parse();
         number.map_or_else(
@@ -27,7 +31,7 @@ pub(super) fn discovery(written: &DiscoveryKubernetes, cx: &mut CompileContext<'
         ca,
         ..
     } = written;
-    Some(SourcePlan::Kubernetes {
+    Some(DiscoverySource::Kubernetes {
         watch: NamespaceWatch {
             api: api(
                 namespace.as_ref(),

@@ -48,7 +48,7 @@ use std::sync::Arc;
 
 pub use plan::{
     AdminSettings, Certificates, DiscoveryTask, LogSettings, MetricsSettings, Plan, ProbePlan,
-    RuntimeSettings, SourcePlan,
+    RuntimeSettings,
 };
 pub use samples::sample_requests;
 pub use transaction::check_same_store;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::diff::Outline;
-use bellwether_cluster::discovery::{self, DiscoverySource, dns, file, fixed, http, keep, kubernetes};
+use bellwether_cluster::discovery::DiscoverySource;
 use bellwether_cluster::probe;
 use bellwether_config as config;
 use bellwether_net::Address;
@@ -56,111 +56,16 @@ pub struct DiscoveryTask {
     /// Cluster that gets the members.
     pub cluster: Arc<str>,
     /// Source of the members.
-    pub source: SourcePlan,
+    pub source: DiscoverySource,
 }
 
-/// Source of the members of a cluster.
-#[derive(Debug, Clone, PartialEq)]
-pub enum SourcePlan {
-    /// Endpoints in the configuration, some of them with host names.
-    Fixed {
-        /// Endpoints as written.
-        entries: Vec<fixed::ConfiguredEndpoint>,
-        /// Intervals between DNS queries.
-        keep: keep::KeepSettings,
-    },
-    /// A DNS name.
-    Dns {
-        /// Name and type of the DNS query.
-        question: dns::DnsQuestion,
-        /// Intervals between DNS queries.
-        keep: keep::KeepSettings,
-    },
-    /// A file.
-    File(file::FileSettings),
-    /// An HTTP address.
-    Http(http::HttpSourceSettings),
-    /// A Kubernetes service.
-    Kubernetes {
-        /// Watch that has the slices of the service.
-        watch: kubernetes::NamespaceWatch,
-        /// Name and port.
-        service: kubernetes::KubernetesService,
-    },
-}
-
-impl SourcePlan {
-    /// Kind of the source.
-    pub const fn kind(&self) -> discovery::SourceKind {
-        match self {
-            Self::Fixed { .. } => discovery::SourceKind::Fixed,
-            Self::Dns { .. } => discovery::SourceKind::Dns,
-            Self::File(_) => discovery::SourceKind::File,
-            Self::Http(_) => discovery::SourceKind::Http,
-            Self::Kubernetes { .. } => discovery::SourceKind::Kubernetes,
-        }
-    }
-
-    /// The file to watch, for sources that have one.
-    pub const fn watched(&self) -> Option<&PathBuf> {
-        match self {
-            Self::File(settings) => Some(&settings.path),
-            Self::Fixed { .. } | Self::Dns { .. } | Self::Http(_) | Self::Kubernetes { .. } => None,
-        }
-    }
-
-    /// Creates the source; none for Kubernetes, where clusters share a task. `changes` is called only if
-    /// [`Self::watched`] names a file.
-    pub fn source(
-        &self,
-        resolver: &Arc<dns::Resolver>,
-        changes: impl FnOnce() -> file::ChangeNotices,
-    ) -> Option<DiscoverySource> {
-        Some(match self {
-            Self::Fixed { entries, keep } => DiscoverySource::Fixed(fixed::FixedSettings {
-                entries: entries.clone(),
-                keep: *keep,
-                resolver: Arc::clone(resolver),
-            }),
-            Self::Dns { question, keep } => DiscoverySource::Dns(dns::DnsSettings {
-                question: question.clone(),
-                keep: *keep,
-                resolver: Arc::clone(resolver),
-            }),
-            Self::File(settings) => DiscoverySource::File(settings.clone(), changes()),
-            Self::Http(settings) => DiscoverySource::Http(settings.clone()),
-            Self::Kubernetes { .. } => return None,
-        })
-    }
-}
-
-/// Health checks of one cluster. Plans that are equal need no restart.
+/// Health checks of one cluster.
 #[derive(Debug, Clone)]
 pub struct ProbePlan {
     /// Cluster whose endpoints are checked.
     pub cluster: Arc<str>,
     /// Settings of the checks.
     pub settings: Arc<probe::CheckSettings>,
-    /// Settings as text, because expressions cannot be compared otherwise.
-    key: Arc<str>,
-}
-
-impl ProbePlan {
-    /// Creates a plan.
-    pub fn new(cluster: Arc<str>, settings: probe::CheckSettings) -> Self {
-        let key = format!("{settings:?}").into();
-        Self {
-            cluster,
-            settings: Arc::new(settings),
-            key,
-        }
-    }
-}
-
-impl PartialEq for ProbePlan {
-    fn eq(&self, other: &Self) -> bool {
-        self.cluster == other.cluster && self.key == other.key
-    }
 }
 
 /// A TLS context with files to watch.

@@ -7,9 +7,10 @@ use std::time::Duration;
 use bellwether_core::Moment;
 
 use self::pki::{Authority, Wanted};
-use super::{Compiled, SourcePlan, check_restart_only, compile};
+use super::{Compiled, check_restart_only, compile};
 use crate::{Action, ClusterId, StateStore, Target};
 use bellwether_cluster::discovery::DiscoveredEndpoint;
+use bellwether_cluster::discovery::DiscoverySource;
 use bellwether_config::Document;
 use bellwether_config::diagnostic::Diagnostics;
 use bellwether_config::read::ConfigReader;
@@ -127,7 +128,7 @@ fn names_become_indices_and_routes_are_where_they_belong() {
     assert_eq!(&**clusters, [ClusterId(1), ClusterId(0)]);
     assert_eq!(snapshot.clusters[1].endpoints.len(), 1, "the name joins later");
     let task = compiled.plan.discovery.first().expect("one name to resolve");
-    assert!(matches!(&task.source, SourcePlan::Fixed { entries, .. } if entries.len() == 2));
+    assert!(matches!(&task.source, DiscoverySource::Fixed(fixed) if fixed.entries.len() == 2));
 }
 
 #[test]

@@ -62,20 +62,18 @@ pub enum DnsQuestion {
 }
 
 /// Settings of a DNS source.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct DnsSettings {
     /// Name and record type.
     pub question: DnsQuestion,
     /// Interval, and handling of failures and removals.
     pub keep: keep::KeepSettings,
-    /// Resolver to use.
-    pub resolver: Arc<Resolver>,
 }
 
 /// Runs until the receiver of the events is closed.
-pub async fn run(settings: DnsSettings, task: Task) {
+pub async fn run(settings: DnsSettings, resolver: Arc<Resolver>, task: Task) {
     let (steps, mut heard) = mpsc::channel(1);
-    let follow = follow((), settings, task.seed, steps);
+    let follow = follow((), settings, resolver, task.seed, steps);
     let forward = async {
         while let Some(((), at, step)) = heard.recv().await {
             let event = DiscoveryEvent {
@@ -102,6 +100,7 @@ pub async fn run(settings: DnsSettings, task: Task) {
 pub(super) async fn follow<K: Clone>(
     key: K,
     settings: DnsSettings,
+    resolver: Arc<Resolver>,
     seed: u64,
     steps: mpsc::Sender<(K, Instant, AnswerEffect)>,
 ) {
@@ -109,7 +108,7 @@ pub(super) async fn follow<K: Clone>(
     let mut keeper = MemberKeeper::default();
     let mut memory = KnownHosts::default();
     loop {
-        let answer = settings.resolver.ask(&settings.question, &mut memory).await;
+        let answer = resolver.ask(&settings.question, &mut memory).await;
         let now = Instant::now();
         let step = keeper.take(&settings.keep, answer, now, rng.next_u64());
         let next = step.next;

@@ -365,7 +365,6 @@ async fn a_followed_name_changes_and_survives_an_outage() {
     let settings = DnsSettings {
         question: addresses_of("app.test"),
         keep: keep::KeepSettings::new(QueryInterval::Ttl),
-        resolver: Arc::new(server.resolver()),
     };
     let task = Task {
         cluster: "app".into(),
@@ -373,7 +372,12 @@ async fn a_followed_name_changes_and_survives_an_outage() {
         seed: 1,
         cancel: cancel.clone(),
     };
-    let running = tokio::spawn(run_source(DiscoverySource::Dns(settings), task));
+    let running = tokio::spawn(run_source(
+        DiscoverySource::Dns(settings),
+        Arc::new(server.resolver()),
+        |_| unreachable!(),
+        task,
+    ));
     let first = heard.recv().await.unwrap();
     assert_eq!(
         (first.asked, &*first.cluster, first.members.unwrap().len()),
@@ -412,7 +416,6 @@ async fn names_in_a_fixed_list_join_the_addresses() {
             entry("nowhere.test:80"),
         ],
         keep: keep::KeepSettings::new(QueryInterval::Ttl),
-        resolver: Arc::new(server.resolver()),
     };
     assert!(settings.has_names() && settings.known().len() == 1);
     let (events, mut heard) = mpsc::channel(1);
@@ -422,7 +425,12 @@ async fn names_in_a_fixed_list_join_the_addresses() {
         seed: 1,
         cancel: CancellationToken::new(),
     };
-    let running = tokio::spawn(run_source(DiscoverySource::Fixed(settings), task));
+    let running = tokio::spawn(run_source(
+        DiscoverySource::Fixed(settings),
+        Arc::new(server.resolver()),
+        |_| unreachable!(),
+        task,
+    ));
     let known = heard.recv().await.unwrap().members.unwrap();
     assert_eq!(known.len(), 1);
     let (mut joined, mut missing) = (None, None);
