@@ -14,7 +14,53 @@ use x509_cert::der::Encode as _;
 
 use super::certificate::key_of;
 
-type Verified = Result<HandshakeSignatureValid, rustls::Error>;
+pub(super) type Verified = Result<HandshakeSignatureValid, rustls::Error>;
+
+/// Writes the two methods with which a verifier checks signatures: `with` the algorithms in a field, or as those `of` the
+/// verifier in a field.
+macro_rules! methods {
+    (with $algorithms:ident) => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &rustls::DigitallySignedStruct,
+        ) -> signature::Verified {
+            signature::verify_tls12(message, certificate, signed, &self.$algorithms)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &rustls::DigitallySignedStruct,
+        ) -> signature::Verified {
+            signature::verify_tls13(message, certificate, signed, &self.$algorithms)
+        }
+    };
+    (of $verifier:ident) => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &rustls::DigitallySignedStruct,
+        ) -> signature::Verified {
+            self.$verifier
+                .verify_tls12_signature(message, certificate, signed)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &rustls::DigitallySignedStruct,
+        ) -> signature::Verified {
+            self.$verifier
+                .verify_tls13_signature(message, certificate, signed)
+        }
+    };
+}
+pub(super) use methods;
 
 pub(super) fn verify_tls13(
     message: &[u8],
