@@ -7,6 +7,7 @@
 //!
 //! Invariant: every listed line is `name: value\r\n`, with a token as the name and no control byte but the tab in the value.
 
+pub mod cookie;
 mod flags;
 mod lines;
 mod map;

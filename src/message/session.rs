@@ -10,7 +10,7 @@
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, hmac, rand};
 use bellwether_core::group::token::{DOMAIN, GroupId, MAC, Token, TokenError, seal};
-use bellwether_headers::{Headers, ValueRef};
+use bellwether_headers::{Headers, ValueRef, cookie};
 use http::header::{self, HeaderName, HeaderValue};
 
 /// Field for clients that store their token themselves.
@@ -131,22 +131,14 @@ pub fn take(headers: &mut Headers, has_ours: bool, cluster: &str) -> Vec<HeaderV
         return tokens;
     };
     let name = cookie_name(cluster);
-    let is_own = |pair: &&[u8]| {
-        pair.trim_ascii()
-            .strip_prefix(name.as_bytes())
-            .is_some_and(|rest| rest.starts_with(b"="))
-    };
-    let pairs = || cookies.as_bytes().split(|byte| *byte == b';');
-    if !pairs().any(|pair| is_own(&pair)) {
+    let pairs = || cookie::pairs(cookies.as_bytes());
+    let mut own = pairs().filter_map(|pair| cookie::value(pair, &name)).peekable();
+    if own.peek().is_none() {
         return tokens;
     }
-    for pair in pairs().filter(is_own) {
-        let value = &pair.trim_ascii()[name.len() + 1..];
-        tokens.extend(HeaderValue::from_bytes(value));
-    }
+    tokens.extend(own.flat_map(HeaderValue::from_bytes));
     let others: Vec<&[u8]> = pairs()
-        .filter(|pair| !is_own(pair))
-        .map(<[u8]>::trim_ascii)
+        .filter(|pair| cookie::value(pair, &name).is_none())
         .collect();
     match HeaderValue::from_bytes(&others.join(&b"; "[..])) {
         Ok(others) if !others.is_empty() => headers.insert(header::COOKIE, others),

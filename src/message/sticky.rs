@@ -5,6 +5,7 @@
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use bellwether_headers::cookie;
 use http::HeaderValue;
 
 use super::session::Keyring;
@@ -43,14 +44,8 @@ impl StickyCookie {
         keys: &Keyring,
         now: u64,
     ) -> Option<StickyEndpoint> {
-        let mut pairs = lines
-            .iter()
-            .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        let value = pairs.find_map(|pair| {
-            pair.trim_ascii()
-                .strip_prefix(self.name.as_bytes())?
-                .strip_prefix(b"=1.")
-        })?;
+        let mut pairs = lines.iter().flat_map(|line| cookie::pairs(line.as_bytes()));
+        let value = pairs.find_map(|pair| cookie::value(pair, &self.name)?.strip_prefix(b"1."))?;
         let mut parts = std::str::from_utf8(value).ok()?.split('.');
         let expiry: u64 = parts.next()?.parse().ok()?;
         let left = expiry.checked_sub(now)?;

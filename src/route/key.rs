@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use bellwether_headers::Headers;
+use bellwether_headers::{Headers, cookie};
 use http::{HeaderName, header};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -204,12 +204,8 @@ pub fn key_parts(keys: &[HashKey], source: &KeySource<'_>, mut add: impl FnMut(&
 fn cookie<'a>(headers: &'a Headers, name: &str) -> Option<&'a [u8]> {
     headers
         .get_all(header::COOKIE)
-        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
-        .find_map(|pair| {
-            pair.trim_ascii()
-                .strip_prefix(name.as_bytes())?
-                .strip_prefix(b"=")
-        })
+        .flat_map(|line| cookie::pairs(line.as_bytes()))
+        .find_map(|pair| cookie::value(pair, name))
         .map(|value| {
             value
                 .strip_prefix(b"\"")
