@@ -7,8 +7,8 @@ use bellwether_core::copies::CopyStatus;
 use bellwether_core::register::roster::Places;
 
 use super::copies::place;
-use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics};
+use bellwether_config::{Document, advice};
 use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::replication::{RegisterSettings, ReplicatedCluster, ReplicationMode, respellings};
 
@@ -162,11 +162,13 @@ fn steps(name: &str, expected: &BTreeSet<String>, wanted: &BTreeSet<String>) -> 
         .map(|(key, stores)| format!("`{key}: [{}]`", Vec::from_iter(stores).join(", ")))
         .collect();
     let help = match keys.is_empty() {
-        true => "remove `joining` and `leaving`; these are the stores already".to_owned(),
+        true => advice!(
+            "remove " Remove("joining") " and " Remove("leaving") "; these are the stores already"
+        ),
         false => format!(
             "list the old and the new stores under `endpoints`, with {} under `replicate`, on all proxies; follow `bellwether stores {name}` until the keys are copied; then list only the new stores",
             keys.join(" and ")
-        ),
+        ).into(),
     };
     Diagnostic::error(
         "E0660",

@@ -11,6 +11,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::secrets::Secrets;
+use super::suggestion::{Advice, Suggestion};
 
 /// Position in one of the files that were read: a byte range, or a mark for a default.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -354,6 +355,10 @@ pub struct Diagnostic {
     pub note: Option<String>,
     /// Change of the text that was tried and mends the problem.
     pub fix: Option<Box<Fix>>,
+    /// Changes that the texts suggest, each with the position of its label; none for help and note.
+    pub(crate) suggestions: Vec<(Option<Span>, Suggestion)>,
+    /// Text beside the caret if no suggestion mends the problem; none if it stays.
+    pub(crate) label_otherwise: Option<String>,
     /// True for a hint that is shown without `-v`.
     is_notice: bool,
 }
@@ -394,6 +399,8 @@ impl Diagnostic {
             help: None,
             note: None,
             fix: None,
+            suggestions: Vec::new(),
+            label_otherwise: None,
             is_notice: false,
         }
     }
@@ -435,38 +442,44 @@ impl Diagnostic {
 
     /// Sets the position of the mistake and the text beside the caret, which can be empty.
     #[must_use]
-    pub fn at(mut self, span: Span, text: impl Into<String>) -> Self {
-        self.primary = Some(SpanLabel {
-            span,
-            text: text.into(),
-        });
+    pub fn at(mut self, span: Span, text: impl Into<Advice>) -> Self {
+        let mut advice = text.into();
+        self.label_otherwise = advice.otherwise.take();
+        let text = self.take_in(Some(span), advice);
+        self.primary = Some(SpanLabel { span, text });
         self
     }
 
     /// Adds a further position. Defaults are left out, because they are in no file.
     #[must_use]
-    pub fn also(mut self, span: Span, text: impl Into<String>) -> Self {
+    pub fn also(mut self, span: Span, text: impl Into<Advice>) -> Self {
         if span.is_written() {
-            self.secondary.push(SpanLabel {
-                span,
-                text: text.into(),
-            });
+            let text = self.take_in(Some(span), text.into());
+            self.secondary.push(SpanLabel { span, text });
         }
         self
     }
 
     /// Sets the suggestion for a correction.
     #[must_use]
-    pub fn help(mut self, text: impl Into<String>) -> Self {
-        self.help = Some(text.into());
+    pub fn help(mut self, text: impl Into<Advice>) -> Self {
+        self.help = Some(self.take_in(None, text.into()));
         self
     }
 
     /// Sets an additional fact.
     #[must_use]
-    pub fn note(mut self, text: impl Into<String>) -> Self {
-        self.note = Some(text.into());
+    pub fn note(mut self, text: impl Into<Advice>) -> Self {
+        self.note = Some(self.take_in(None, text.into()));
         self
+    }
+
+    /// Keeps the suggestions of an advice, and returns its text.
+    fn take_in(&mut self, span: Option<Span>, advice: Advice) -> String {
+        let suggestions = advice.suggestions.into_iter();
+        self.suggestions
+            .extend(suggestions.map(|suggestion| (span, suggestion)));
+        advice.text
     }
 
     /// True if the severity is error.

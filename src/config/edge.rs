@@ -8,6 +8,7 @@ use super::table::{Cx, FieldType, Lower, Many, ShownValue, Sp, object};
 use super::tls::ClusterTls;
 use super::units::{Cidr, FilePath, HeaderName, MethodName, Size, StatusRange, Url};
 use super::yaml::{Node, NodeKind};
+use crate::advice;
 
 /// Entries of `allow`; empty for `off`.
 ///
@@ -37,7 +38,10 @@ impl<T: Lower + Hash> Lower for AllowList<T> {
         if is_unclear {
             cx.out.push(
                 Diagnostic::error("E0630", "`allow` does not say which clients are allowed")
-                    .at(node.span, "name their addresses, such as `10.0.0.0/8`")
+                    .at(
+                        node.span,
+                        advice!("name their addresses, such as " Sample("10.0.0.0/8")),
+                    )
                     .note("`allow: off` admits every client"),
             );
             return None;

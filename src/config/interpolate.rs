@@ -9,6 +9,7 @@ use super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::secrets::SecretPart;
 use super::table::Cx;
 use super::yaml::{Node, NodeKind, Style};
+use crate::{Advice, advice};
 
 /// Maximum size of a file that is named by `${file:…}`, in bytes.
 const MAX_FILE: usize = 1 << 20;
@@ -53,10 +54,10 @@ pub(crate) fn fill_in_parts(
         } else if let Some(inner) = after.strip_prefix('{') {
             let Some(close) = inner.find('}') else {
                 let at = place(span, style, text, start, text.len(), cx.out);
-                cx.out.push(
-                    Diagnostic::error("E0310", "`${` is never closed")
-                        .at(at, "close it with `}`, or write `$$` for a dollar"),
-                );
+                cx.out.push(Diagnostic::error("E0310", "`${` is never closed").at(
+                    at,
+                    advice!("close it with `}}`, or write " Replace("$$") " for a dollar"),
+                ));
                 return None;
             };
             let end = start + 2 + close + 1;
@@ -94,16 +95,16 @@ pub(crate) fn fill_in_parts(
     (problems == 0).then_some((out, parts))
 }
 
-fn counted(value: String, cx: &mut Cx<'_>) -> Result<String, (String, String)> {
+fn counted(value: String, cx: &mut Cx<'_>) -> Result<String, (String, Advice)> {
     cx.filled += value.len();
     if cx.filled > MAX_FILLED {
         let message = format!("more than {} MiB are filled in", MAX_FILLED >> 20);
-        return Err((message, "here the limit is passed".to_owned()));
+        return Err((message, "here the limit is passed".into()));
     }
     Ok(value)
 }
 
-fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, String)> {
+fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Advice)> {
     if let Some(written) = inner.strip_prefix("file:") {
         let shown = cx.out.sources.directory(span).join(written);
         let path = if std::path::Path::new(written).is_absolute() {
@@ -114,16 +115,16 @@ fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Str
         return match cx.reader.bytes(&path, MAX_FILE + 1) {
             Ok(bytes) if bytes.len() > MAX_FILE => Err((
                 format!("the file `{written}` is larger than {} MiB", MAX_FILE >> 20),
-                "name a smaller file".to_owned(),
+                "name a smaller file".into(),
             )),
             Ok(bytes) => match text::decode(&bytes) {
                 Ok(text) => Ok(text::secret(&text).to_owned()),
                 Err(_) => Err((
                     format!("the file `{written}` is not text"),
-                    "only UTF-8 text can be filled in".to_owned(),
+                    "only UTF-8 text can be filled in".into(),
                 )),
             },
-            Err(why) => Err((format!("the file `{written}` cannot be read"), why)),
+            Err(why) => Err((format!("the file `{written}` cannot be read"), why.into())),
         };
     }
     let (name, default) = match inner.split_once(":-") {
@@ -132,7 +133,8 @@ fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Str
     };
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     if name.is_empty() || !name.chars().all(is_name) || name.starts_with(|c: char| c.is_ascii_digit()) {
-        let label = "write ${NAME}, ${NAME:-default} or ${file:/path}; a dollar is `$$`".to_owned();
+        let label =
+            advice!("write ${{NAME}}, ${{NAME:-default}} or ${{file:/path}}; a dollar is " Sample("$$"));
         return Err((format!("`${{{inner}}}` names no variable"), label));
     }
     match (cx.reader.variable(name), default) {
@@ -149,7 +151,7 @@ fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Str
             };
             Err((
                 format!("environment variable `{name}` is not set"),
-                format!("set it, or give a default: ${{{name}:-{example}}}"),
+                advice!("set it, or give a default: " YamlSample("${{{name}:-{example}}}")),
             ))
         }
     }

@@ -37,6 +37,7 @@ pub mod schema;
 pub mod secrets;
 pub mod show;
 pub mod suggest;
+mod suggestion;
 pub mod supported;
 pub mod table;
 pub mod telemetry;
@@ -49,6 +50,7 @@ pub use diagnostic::{Diagnostic, Diagnostics, Severity, Span};
 pub use effective::Effective;
 pub use read::{ConfigReader, read, read_bytes};
 pub use secrets::Mask;
+pub use suggestion::{Advice, Suggestion};
 pub use table::{Entry, List, Many, Map, Sp};
 
 use cluster::Cluster;

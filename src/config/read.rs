@@ -14,7 +14,7 @@ use super::inputs::RecordedInputs;
 use super::process::Admin;
 use super::table::{Cx, Lower};
 use super::yaml::{self, Allowance, Key, Node, NodeKind};
-use super::{Config, Document, check, effective, invisible, supported};
+use super::{Config, Document, advice, check, effective, invisible, supported};
 
 /// Maximum number of files of one configuration.
 const MAX_FILES: usize = 1_000;
@@ -425,9 +425,9 @@ impl IncludeReader<'_> {
                     .at(
                         node.span,
                         if number == 0 {
-                            "write `version: 1`"
+                            advice!("write " Set("version: 1"))
                         } else {
-                            "a newer bellwether reads this"
+                            "a newer bellwether reads this".into()
                         },
                     )
                     .help("install a newer release, or see docs/configuration.md for what version 1 knows"),

@@ -6,6 +6,7 @@ use super::diagnostic::{Diagnostic, Span};
 use super::jobs::{self, JobValue, KnownJob};
 use super::table::{FieldType, Table};
 use super::yaml::Key;
+use crate::{Advice, Suggestion, advice};
 
 /// The nearest of some words, if it is similar enough.
 pub fn nearest<'w>(word: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
@@ -39,10 +40,10 @@ pub fn unknown_word(word: &str, span: Span, noun: &str, plural: &str, words: &[&
         .map(|(_, ours)| *ours)
         .or_else(|| nearest(word, words.iter().copied()))
     {
-        Some(near) => format!("did you mean `{near}`?"),
+        Some(near) => Advice::did_you_mean(Some(near)),
         None => match words {
-            [only] => format!("write `{only}`"),
-            _ => String::new(),
+            [only] => advice!("write " Replace("{only}")).or_say(""),
+            _ => Advice::default(),
         },
     };
     let code = if noun == "leader preset" { "E0404" } else { "E0305" };
@@ -97,11 +98,19 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
     if let Some(near) =
         near.filter(|near| children.is_empty() || strsim::damerau_levenshtein(name, near) <= 1)
     {
-        return unknown("E0201").at(key.span, format!("did you mean `{near}`?"));
+        return unknown("E0201").at(key.span, Advice::did_you_mean(Some(near)));
     }
     if !children.is_empty() {
-        let misplaced = Diagnostic::error("E0209", format!("`{name}` does not belong in {place}"))
-            .at(key.span, format!("move it under {}", or_list(&children)));
+        let blocks = or_list(&children);
+        let moves = children
+            .iter()
+            .take(LISTED)
+            .map(|block| Suggestion::MoveUnder((*block).to_owned()));
+        let label = advice!("move it under {blocks}")
+            .with(moves)
+            .or_say(format!("it is a key of {blocks}"));
+        let misplaced =
+            Diagnostic::error("E0209", format!("`{name}` does not belong in {place}")).at(key.span, label);
         return match (table.name, name) {
             ("route", "headers") => misplaced.note(
                 "`request_headers: { set: { x-env: production } }` and `response_headers` change headers",
@@ -165,8 +174,15 @@ pub fn stands_for(written: &str, ours: &str) -> bool {
         || is_layout()
 }
 
+/// Most names in one sentence.
+const LISTED: usize = 4;
+
 fn or_list(names: &[&str]) -> String {
-    let quoted: Vec<String> = names.iter().take(4).map(|name| format!("`{name}`")).collect();
+    let quoted: Vec<String> = names
+        .iter()
+        .take(LISTED)
+        .map(|name| format!("`{name}`"))
+        .collect();
     match quoted.as_slice() {
         [init @ .., last] if !init.is_empty() => format!("{} or {last}", init.join(", ")),
         _ => quoted.join(""),

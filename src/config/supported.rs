@@ -4,9 +4,9 @@
 //! The list is only here. A change that implements a block removes its line, and then the tests of the examples expect
 //! fewer errors. A block that is `off` or missing is not refused.
 
-use super::Config;
 use super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::listener::Protocol;
+use super::{Config, advice};
 
 /// Code of these errors.
 pub const CODE: &str = "E0610";
@@ -25,5 +25,5 @@ pub fn check(config: &Config, out: &mut Diagnostics) {
 fn refusal(what: &str, at: Span) -> Diagnostic {
     Diagnostic::error(CODE, format!("`{what}` is not supported by this version"))
         .at(at, "not built yet")
-        .help("remove it; nothing that is written is ever silently ignored")
+        .help(advice!("remove " RemoveMarked("it") "; nothing that is written is ever silently ignored"))
 }

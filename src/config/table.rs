@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::yaml::{Key, Node, NodeKind, Style};
-use super::{examples, suggest};
+use super::{advice, examples, suggest};
 
 /// A value with its position and that of its key.
 ///
@@ -362,11 +362,12 @@ impl<'a> Cx<'a> {
             self.out
                 .push(Diagnostic::error("E0110", format!("`{text}` must be quoted")).at(
                     node.span,
-                    format!("quote it: write \"{text}\" (a bare {{ starts a block)"),
+                    advice!("quote it: write " Yaml("\"{text}\"") " (a bare {{ starts a block)"),
                 ));
             return;
         }
         let mut diagnostic = Diagnostic::error("E0203", format!("`{field}` wants {}", wanted.wanted()));
+        let found = node.noun();
         let label = match (&node.kind, wanted) {
             (NodeKind::Scalar(_), FieldType::List(item)) => {
                 let mut text = self.out.sources.slice(node.span).to_owned();
@@ -380,20 +381,20 @@ impl<'a> Cx<'a> {
                     "value"
                 };
                 let each = if field == "endpoints" { "endpoint" } else { each };
-                format!("write [{text}] or one `- ` line per {each}")
+                advice!("write " Yaml("[{text}]") " or one `- ` line per {each}")
             }
             (_, FieldType::Off(inner)) if inner.is_text() => {
-                format!("found {}; write for example `{}`", node.noun(), inner.example())
+                advice!("found {found}; write for example " Sample("{}", inner.example()))
             }
             _ if wanted.is_text() => {
-                format!("found {}; write for example `{}`", node.noun(), wanted.example())
+                advice!("found {found}; write for example " Sample("{}", wanted.example()))
             }
             _ => {
                 diagnostic.help = Some(match self.path.is_empty() {
                     true => "the file is YAML, as in `listeners: { web: \":8080\" }`; docs/migrating.md compares it with other proxies".to_owned(),
                     false => format!("for example `{}`", wanted.example()),
                 });
-                format!("found {}", node.noun())
+                advice!("found {found}")
             }
         };
         let at = clip(self.out, node.span);
@@ -712,7 +713,7 @@ impl<'n> Block<'n> {
                 let place = cx.place();
                 cx.out.push(
                     Diagnostic::error("E0202", format!("{place} has no `{name}`"))
-                        .at(at, format!("add `{name}: {example}`")),
+                        .at(at, advice!("add " Add("{name}: {example}"))),
                 );
             }
         }
@@ -731,13 +732,8 @@ fn no_value(key: &Key, ty: &FieldType) -> Diagnostic {
     // Both the default and `off` would admit every client.
     if &*key.name == "allow" {
         return Diagnostic::error("E0204", "`allow` has no value")
-            .at(key.span, "write for example `allow: 10.0.0.0/8`");
+            .at(key.span, advice!("write for example " Set("allow: 10.0.0.0/8")));
     }
-    let off = if matches!(ty, FieldType::Off(_)) {
-        "write `off`, or"
-    } else {
-        "or"
-    };
     let example = match &*key.name {
         "health_check" => "/healthz".to_owned(),
         _ => ty.example(),
@@ -752,19 +748,20 @@ fn no_value(key: &Key, ty: &FieldType) -> Diagnostic {
         FieldType::List(_) | FieldType::Map(_) => {
             return Diagnostic::error("E0204", format!("`{}` has no value", key.name)).at(
                 key.span,
-                "remove the line, or write what belongs under it, indented",
+                advice!("remove " RemoveMarked("the line") ", or write what belongs under it, indented"),
             );
         }
         _ => "value",
     };
-    Diagnostic::error("E0204", format!("`{}` has no value", key.name)).at(
-        key.span,
-        format!(
-            "remove the line for the default, {off} give {}: `{}: {example}`",
-            article(noun),
-            key.name
+    let noun = article(noun);
+    let entry = format!("{}: {example}", key.name);
+    let label = match ty {
+        FieldType::Off(_) => advice!(
+            "remove " RemoveMarked("the line") " for the default, write `off`, or give {noun}: " Set("{entry}")
         ),
-    )
+        _ => advice!("remove " RemoveMarked("the line") " for the default, or give {noun}: `{entry}`"),
+    };
+    Diagnostic::error("E0204", format!("`{}` has no value", key.name)).at(key.span, label)
 }
 
 /// Checks a number, and reports it if it is out of range.
@@ -779,9 +776,9 @@ fn in_range(
         return true;
     }
     let range = match (high, unit) {
-        (u32::MAX, "") => format!("write a number of at least {low}"),
-        (u32::MAX, unit) => format!("write at least {low}{unit}"),
-        _ => format!("write a number from {low} to {high}"),
+        (u32::MAX, "") => advice!("write a number of at least " Bound("{low}")),
+        (u32::MAX, unit) => advice!("write at least " Bound("{low}{unit}")),
+        _ => advice!("write a number from " Bound("{low}") " to " Bound("{high}")),
     };
     out.push(Diagnostic::error("E0312", format!("`{name}` cannot be {number}{unit}")).at(span, range));
     false
@@ -820,7 +817,7 @@ impl<T: Lower> Lower for Option<T> {
                 let field = cx.field().to_owned();
                 cx.out.push(
                     Diagnostic::error("E0313", format!("`{field}` is switched off with `off`"))
-                        .at(node.span, "write off"),
+                        .at(node.span, advice!("write " Yaml("off"))),
                 );
                 return None;
             }
@@ -887,8 +884,10 @@ fn items<T: Lower>(list: &[Node], cx: &mut Cx<'_>) -> Vec<Sp<T>> {
         let value = cx.within(format!("[{at}]"), |cx| {
             if matches!(node.kind, NodeKind::Empty) {
                 cx.out.push(
-                    Diagnostic::error("E0204", format!("an item of `{}` is empty", cx.field()))
-                        .at(node.span, "remove the dash, or write a value"),
+                    Diagnostic::error("E0204", format!("an item of `{}` is empty", cx.field())).at(
+                        node.span,
+                        advice!("remove " RemoveMarked("the dash") ", or write a value"),
+                    ),
                 );
                 return None;
             }
@@ -976,14 +975,12 @@ impl<T: Lower> Lower for Map<T> {
             map.declared.push((key.name.to_string(), key.span));
             let index = map.indices.entry(Box::from(&*key.name)).or_default();
             if matches!(node.kind, NodeKind::Empty) {
+                let name = &key.name;
+                let example = T::ty().example();
                 cx.out.push(
                     Diagnostic::error("E0204", format!("`{}` has no value", key.name)).at(
                         key.span,
-                        format!(
-                            "remove the line, or give a value: `{}: {}`",
-                            key.name,
-                            T::ty().example()
-                        ),
+                        advice!("remove " RemoveMarked("the line") ", or give a value: `{name}: {example}`"),
                     ),
                 );
                 continue;
@@ -1031,7 +1028,7 @@ pub fn lower_object<T>(
         NodeKind::Scalar(scalar) if short_true && short.is_none() && TRUE_LIKE.contains(&&*scalar.text) => {
             let message = format!("`{}` is switched on with `true`", cx.field());
             cx.out
-                .push(Diagnostic::error("E0313", message).at(node.span, "write true"));
+                .push(Diagnostic::error("E0313", message).at(node.span, advice!("write " Yaml("true"))));
             return None;
         }
         NodeKind::Scalar(_) if short.is_some() => {

@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::diagnostic::{Diagnostic, Span};
-use super::interpolate;
 use super::suggest;
 use super::table::{Cx, FieldType, Lower, ShownValue, words};
 use super::yaml::{Node, NodeKind};
+use super::{Advice, advice, interpolate};
 
 /// Error of a parser for an invalid text.
 ///
@@ -24,7 +24,7 @@ pub struct InvalidText(Box<InvalidTextParts>);
 struct InvalidTextParts {
     code: &'static str,
     message: String,
-    label: String,
+    label: Advice,
     help: Option<String>,
     note: Option<String>,
     /// Bytes of the text that the caret marks; all of them if `None`.
@@ -32,7 +32,7 @@ struct InvalidTextParts {
 }
 
 impl InvalidText {
-    fn new(code: &'static str, message: impl Into<String>, label: impl Into<String>) -> Self {
+    fn new(code: &'static str, message: impl Into<String>, label: impl Into<Advice>) -> Self {
         Self(Box::new(InvalidTextParts {
             code,
             message: message.into(),
@@ -160,11 +160,15 @@ impl Lower for bool {
             word if super::table::TRUE_LIKE.contains(&word) => "true",
             "False" | "FALSE" | "no" | "No" | "NO" | "Off" | "OFF" | "n" | "N" | "0" | "disabled"
             | "disable" | "none" => "false",
-            _ => "true or false",
+            _ => "",
+        };
+        let label = match meant {
+            "" => advice!("write true or false"),
+            _ => advice!("write " Yaml("{meant}")),
         };
         let message = format!("`{text}` is not true or false");
         cx.out
-            .push(Diagnostic::error("E0313", message).at(node.span, format!("write {meant}")));
+            .push(Diagnostic::error("E0313", message).at(node.span, label));
         None
     }
     fn show(&self) -> ShownValue {
@@ -184,20 +188,20 @@ impl Lower for u32 {
                 Ok(number) => return Some(cx.public(node, number)),
                 Err(_) if number < 0 => (
                     format!("`{field}` cannot be {number}"),
-                    "write a number of at least 0".to_owned(),
+                    advice!("write a number of at least " Bound("0")),
                 ),
                 Err(_) => (
                     format!("`{field}` cannot be {number}"),
-                    format!("write a number up to {}", Self::MAX),
+                    advice!("write a number up to " Bound("{}", Self::MAX)),
                 ),
             },
             Err(_) if text.parse::<f64>().is_ok() => (
                 format!("`{text}` is not a whole number"),
-                format!("write {:.0}", text.parse::<f64>().unwrap_or(0.0).ceil()),
+                advice!("write " YamlSample("{:.0}", text.parse::<f64>().unwrap_or(0.0).ceil())),
             ),
             Err(_) => (
                 format!("`{text}` is not a number"),
-                format!("`{field}` wants a whole number, for example 3"),
+                advice!("`{field}` wants a whole number, for example 3"),
             ),
         };
         cx.out
@@ -360,15 +364,16 @@ fn bad_duration(text: &str) -> InvalidText {
         return InvalidText::new(
             "E0301",
             format!("a duration cannot be negative: `{text}`"),
-            format!("write `{positive}`, or `off` where that is allowed"),
+            advice!("write " Replace("{positive}") ", or " Replace("off") " where that is allowed"),
         );
     }
     if !trimmed.is_empty() && trimmed.parse::<f64>().is_ok() {
         if trimmed.parse::<f64>().is_ok_and(|number| number == 0.0) {
-            let label = "write a time such as `5s`, or `off` where that is allowed";
+            let label =
+                advice!("write a time such as " Sample("5s") ", or " Sample("off") " where that is allowed");
             return InvalidText::new("E0301", format!("duration `{text}` has no unit"), label);
         }
-        let label = format!("write `{trimmed}s` or `{trimmed}ms`");
+        let label = advice!("write " Replace("{trimmed}s") " or " Replace("{trimmed}ms")).or_say("");
         return InvalidText::new("E0301", format!("duration `{text}` has no unit"), label);
     }
     // A duration in ISO 8601, such as PT1M30S.
@@ -378,7 +383,7 @@ fn bad_duration(text: &str) -> InvalidText {
             return InvalidText::new(
                 "E0301",
                 format!("`{text}` is not a duration"),
-                format!("write `{fixed}` ({UNITS})"),
+                advice!("write " Replace("{fixed}") " ({UNITS})").or_say(""),
             );
         }
     }
@@ -407,9 +412,9 @@ fn bad_duration(text: &str) -> InvalidText {
         rest = next.trim_start_matches([' ', ',']);
     }
     let label = if fixed.is_empty() || fixed == text {
-        format!("write for example `5s` or `1m30s` ({UNITS})")
+        advice!("write for example " Sample("5s") " or " Sample("1m30s") " ({UNITS})")
     } else {
-        format!("write `{fixed}` ({UNITS})")
+        advice!("write " Replace("{fixed}") " ({UNITS})").or_say("")
     };
     InvalidText::new("E0301", format!("`{text}` is not a duration"), label)
 }
@@ -443,32 +448,42 @@ impl Scalar for Size {
 
     fn parse(text: &str) -> Result<Self, InvalidText> {
         let (number, unit) = number_and_unit(text);
-        let refuse = |label: String| InvalidText::new("E0302", format!("`{text}` is not a size"), label);
+        let refuse = |label: Advice| InvalidText::new("E0302", format!("`{text}` is not a size"), label);
         if let Some((_, bytes)) = SIZE_UNITS.iter().find(|(name, _)| *name == unit) {
             let bytes = decimal(number, u128::from(*bytes)).and_then(|bytes| u64::try_from(bytes).ok());
             return bytes
                 .filter(|bytes| *bytes <= 1 << 50)
                 .map(Self)
-                .ok_or_else(|| refuse("write for example `64KiB`".to_owned()));
+                .ok_or_else(|| refuse(advice!("write for example " Sample("64KiB"))));
         }
         if text.starts_with('-') {
-            return Err(refuse("a size cannot be negative".to_owned()));
+            return Err(refuse("a size cannot be negative".into()));
         }
         if number.is_empty() {
-            return Err(refuse("write for example `64KiB` or `10MiB`".to_owned()));
+            return Err(refuse(
+                advice!("write for example " Sample("64KiB") " or " Sample("10MiB")),
+            ));
         }
         Err(match unit.trim() {
             "" => InvalidText::new(
                 "E0302",
                 format!("size `{text}` has no unit"),
-                format!("write `{number}KiB`, `{number}MiB` or `{number}B`"),
+                advice!(
+                    "write " Replace("{number}KiB") ", " Replace("{number}MiB") " or " Replace("{number}B")
+                ).or_say(""),
             ),
-            "m" => refuse(format!("`m` is minutes; for mebibytes write `{number}MiB`")),
-            "k" | "K" => refuse(format!("write `{number}KiB` (1024) or `{number}KB` (1000)")),
-            "M" => refuse(format!(
-                "write `{number}MiB` (1024 * 1024) or `{number}MB` (1000 * 1000)"
-            )),
-            "g" | "G" => refuse(format!("write `{number}GiB` or `{number}GB`")),
+            "m" => refuse(advice!(
+                "`m` is minutes; for mebibytes write " Replace("{number}MiB")
+            ).or_say("`m` is minutes")),
+            "k" | "K" => refuse(advice!(
+                "write " Replace("{number}KiB") " (1024) or " Replace("{number}KB") " (1000)"
+            ).or_say("")),
+            "M" => refuse(advice!(
+                "write " Replace("{number}MiB") " (1024 * 1024) or " Replace("{number}MB") " (1000 * 1000)"
+            ).or_say("")),
+            "g" | "G" => refuse(advice!(
+                "write " Replace("{number}GiB") " or " Replace("{number}GB")
+            ).or_say("")),
             other => {
                 let known = SIZE_UNITS
                     .iter()
@@ -477,8 +492,10 @@ impl Scalar for Size {
                 let initial = other.chars().next().unwrap_or(' ').to_ascii_uppercase();
                 refuse(
                     match known.or_else(|| SIZE_UNITS.iter().find(|(name, _)| name.starts_with(initial))) {
-                        Some((unit, _)) => format!("write `{number}{unit}` (units: B KB KiB MB MiB GB GiB)"),
-                        None => "a size is a number and one of B KB KiB MB MiB GB GiB".to_owned(),
+                        Some((unit, _)) => advice!(
+                            "write " Replace("{number}{unit}") " (units: B KB KiB MB MiB GB GiB)"
+                        ).or_say(""),
+                        None => "a size is a number and one of B KB KiB MB MiB GB GiB".into(),
                     },
                 )
             }
@@ -530,7 +547,7 @@ impl Scalar for Percent {
                 return Err(InvalidText::new(
                     "E0303",
                     format!("a percentage cannot be negative: `{text}`"),
-                    "write 0% to 100%",
+                    advice!("write " Bound("0%") " to " Bound("100%")),
                 ));
             }
             if let Some(ppm) = decimal(number, 10_000) {
@@ -538,14 +555,14 @@ impl Scalar for Percent {
                     return Err(InvalidText::new(
                         "E0303",
                         format!("`{text}` is more than 100%"),
-                        "write 0% to 100%",
+                        advice!("write " Bound("0%") " to " Bound("100%")),
                     ));
                 }
                 if text.contains(' ') {
                     return Err(InvalidText::new(
                         "E0303",
                         format!("`{text}` is not a percentage"),
-                        format!("write `{number}%`"),
+                        advice!("write " Replace("{number}%")).or_say(""),
                     ));
                 }
                 return Ok(Self {
@@ -555,15 +572,16 @@ impl Scalar for Percent {
         }
         if let Ok(number) = trimmed.parse::<f64>() {
             let label = if number < 0.0 {
-                "write 0% to 100%".to_owned()
+                advice!("write " Bound("0%") " to " Bound("100%"))
             } else if number > 0.0 && number < 1.0 {
                 let percent = format!("{:.4}", number * 100.0);
-                format!(
-                    "write `{}%` (or `{trimmed}%`, if you mean that little)",
-                    percent.trim_end_matches('0').trim_end_matches('.')
+                advice!(
+                    "write " Replace("{}%", percent.trim_end_matches('0').trim_end_matches('.')) " (or "
+                    Replace("{trimmed}%") ", if you mean that little)"
                 )
+                .or_say("")
             } else {
-                format!("write `{trimmed}%`")
+                advice!("write " Replace("{trimmed}%")).or_say("")
             };
             return Err(InvalidText::new(
                 "E0303",
@@ -574,7 +592,7 @@ impl Scalar for Percent {
         Err(InvalidText::new(
             "E0303",
             format!("`{text}` is not a percentage"),
-            "write for example `5%`",
+            advice!("write for example " Sample("5%")),
         ))
     }
 
@@ -619,7 +637,7 @@ impl Scalar for RateText {
                 return Err(InvalidText::new(
                     "E0304",
                     format!("`{text}` lets nothing through"),
-                    "write at least `1/h`",
+                    advice!("write at least " Sample("1/h")),
                 ));
             }
             return Ok(Self {
@@ -637,8 +655,8 @@ impl Scalar for RateText {
         }
         .filter(|_| !unit.starts_with(['k', ',', '_']));
         let label = match unit {
-            Some(unit) => format!("write `{number}/{unit}` (units: /s /m /h)"),
-            None => "a rate is a whole number and one of /s /m /h".to_owned(),
+            Some(unit) => advice!("write " Replace("{number}/{unit}") " (units: /s /m /h)").or_say(""),
+            None => "a rate is a whole number and one of /s /m /h".into(),
         };
         Err(InvalidText::new(
             "E0304",
@@ -679,11 +697,11 @@ impl Scalar for ByteRate {
         }
         let bytes = size.unwrap_or(text).trim();
         let label = match Size::parse(bytes) {
-            Ok(_) => format!("write `{bytes}/s`"),
+            Ok(_) => advice!("write " Replace("{bytes}/s")).or_say(""),
             Err(_) if !bytes.is_empty() && bytes.bytes().all(|byte| byte.is_ascii_digit()) => {
-                format!("write `{bytes}B/s`")
+                advice!("write " Replace("{bytes}B/s")).or_say("")
             }
-            Err(_) => "write for example `240B/s`".to_owned(),
+            Err(_) => advice!("write for example " Sample("240B/s")),
         };
         Err(InvalidText::new(
             "E0304",
@@ -770,10 +788,10 @@ impl Scalar for ConfigAddress {
     }
 
     fn parse(text: &str) -> Result<Self, InvalidText> {
-        let refuse = |label: String| InvalidText::new("E0306", format!("`{text}` is not an address"), label);
+        let refuse = |label: Advice| InvalidText::new("E0306", format!("`{text}` is not an address"), label);
         if let Some(path) = text.strip_prefix("unix:") {
             if path.is_empty() {
-                return Err(refuse("write `unix:/run/app.sock`".to_owned()));
+                return Err(refuse(advice!("write " Replace("unix:/run/app.sock")).or_say("")));
             }
             return Ok(Self::Unix(PathBuf::from(path)));
         }
@@ -795,10 +813,10 @@ impl Scalar for ConfigAddress {
                     Err(refusal)
                 }
             },
-            Err(_) if port.is_empty() => Err(refuse("no port after the `:`".to_owned())),
-            Err(_) => Err(refuse(format!(
-                "`{port}` is not a port: write for example `:8080`"
-            ))),
+            Err(_) if port.is_empty() => Err(refuse("no port after the `:`".into())),
+            Err(_) => Err(refuse(
+                advice!("`{port}` is not a port: write for example " Sample(":8080")),
+            )),
         }
     }
 
@@ -823,42 +841,42 @@ impl Scalar for ConfigAddress {
 }
 
 /// Advice about texts that name an address in another notation.
-fn other_notation(text: &str) -> Option<String> {
+fn other_notation(text: &str) -> Option<Advice> {
     if let Some((scheme, rest)) = text.split_once("://") {
         let bare = rest.trim_end_matches('/');
-        let hint = if scheme == "https" {
-            ", and `tls: true` for https"
-        } else {
-            ""
-        };
         let bare = if bare.contains(':') {
             bare.to_owned()
         } else {
             format!("{bare}:{}", if scheme == "https" { 443 } else { 80 })
         };
-        return Some(format!("write `{bare}` (the scheme belongs to `tls:`{hint})"));
+        return Some(match scheme {
+            "https" => advice!(
+                "write " Replace("{bare}") " (the scheme belongs to `tls:`, and " Also("tls: true") " for https)"
+            ),
+            _ => advice!("write " Replace("{bare}") " (the scheme belongs to `tls:`)").or_say(""),
+        });
     }
     if text.trim().contains(' ') && !text.contains(',') {
-        return Some("an address has no spaces; options are keys beside `address`".to_owned());
+        return Some("an address has no spaces; options are keys beside `address`".into());
     }
     if text.starts_with('/') {
-        return Some(format!("write `unix:{text}` for a socket file"));
+        return Some(advice!("write " Replace("unix:{text}") " for a socket file"));
     }
-    let list = || "one address is wanted here: write each of a list for itself".to_owned();
+    let list = || "one address is wanted here: write each of a list for itself".into();
     text.contains(',').then(list)
 }
 
 /// Separates the host, if there is one, from the port, which is not read yet.
-fn host_and_port(text: &str) -> Result<(Option<ConfigHost>, &str), String> {
+fn host_and_port(text: &str) -> Result<(Option<ConfigHost>, &str), Advice> {
     if let Some(rest) = text.strip_prefix('[') {
         let Some((ip, port)) = rest.split_once(']') else {
-            return Err("the `[` is never closed: write \"[::1]:8080\"".to_owned());
+            return Err(advice!("the `[` is never closed: write " Yaml("\"[::1]:8080\"")));
         };
         let Ok(ip) = ip.parse::<std::net::Ipv6Addr>() else {
-            return Err(format!("`{ip}` is not an IPv6 address"));
+            return Err(advice!("`{ip}` is not an IPv6 address"));
         };
         let Some(port) = port.strip_prefix(':') else {
-            return Err(format!("no port: write \"[{ip}]:8080\""));
+            return Err(advice!("no port: write " Yaml("\"[{ip}]:8080\"")));
         };
         return Ok((Some(ConfigHost::Ip(ip.into())), port));
     }
@@ -866,19 +884,21 @@ fn host_and_port(text: &str) -> Result<(Option<ConfigHost>, &str), String> {
         && ip.parse::<std::net::Ipv6Addr>().is_ok()
         && port.parse::<u16>().is_ok_and(|port| port > 9)
     {
-        return Err(format!("IPv6 needs brackets: write \"[{ip}]:{port}\""));
+        return Err(advice!("IPv6 needs brackets: write " Yaml("\"[{ip}]:{port}\"")));
     }
     if text.parse::<std::net::Ipv6Addr>().is_ok() {
-        return Err(format!("IPv6 needs brackets and a port: write \"[{text}]:8080\""));
+        return Err(advice!("IPv6 needs brackets and a port: write " Yaml("\"[{text}]:8080\"")));
     }
     let Some((host, port)) = text.rsplit_once(':') else {
         return Err(match text.parse::<u32>() {
-            Ok(_) => format!("write `:{text}` for all interfaces, or `127.0.0.1:{text}`"),
-            Err(_) => format!("no port: write `{text}:8080`"),
+            Ok(_) => {
+                advice!("write " Replace(":{text}") " for all interfaces, or " Replace("127.0.0.1:{text}"))
+            }
+            Err(_) => advice!("no port: write " Replace("{text}:8080")).or_say("no port"),
         });
     };
     if host.contains(':') {
-        return Err(format!("IPv6 needs brackets: write \"[{host}]:{port}\""));
+        return Err(advice!("IPv6 needs brackets: write " Yaml("\"[{host}]:{port}\"")));
     }
     Ok((parse_host(host)?, port))
 }
@@ -932,8 +952,10 @@ impl Lower for Cidr {
             Ok(net) => {
                 if net.addr() != net.network() {
                     cx.out.push(
-                        Diagnostic::warning("E0308", format!("`{text}` has bits set beyond its length"))
-                            .at(node.span, format!("did you mean {}?", net.trunc())),
+                        Diagnostic::warning("E0308", format!("`{text}` has bits set beyond its length")).at(
+                            node.span,
+                            advice!("did you mean " Yaml("{}", net.trunc()) "?").or_say(""),
+                        ),
                     );
                 }
                 Some(cx.public(node, Self(net.trunc())))
@@ -941,12 +963,12 @@ impl Lower for Cidr {
             Err(_) => {
                 let label = match text.split_once('/') {
                     Some((ip, _)) if ip.parse::<std::net::Ipv4Addr>().is_ok() => {
-                        "the length after `/` is 0 to 32".to_owned()
+                        "the length after `/` is 0 to 32".into()
                     }
                     Some((ip, _)) if ip.parse::<std::net::Ipv6Addr>().is_ok() => {
-                        "the length after `/` is 0 to 128".to_owned()
+                        "the length after `/` is 0 to 128".into()
                     }
-                    _ => "write for example `10.0.0.0/8` or `fd00::/8`".to_owned(),
+                    _ => advice!("write for example " Sample("10.0.0.0/8") " or " Sample("fd00::/8")),
                 };
                 cx.out.push(
                     Diagnostic::error("E0308", format!("`{text}` is not an address block"))
@@ -1007,7 +1029,7 @@ impl Scalar for RequestKey {
                 let (kind, name) = text.split_once(':').unwrap_or((text, ""));
                 let known = matches!(kind, "header" | "cookie" | "query");
                 if known && name.is_empty() {
-                    let label = format!("name it: `{kind}:NAME`");
+                    let label = advice!("name it: " Sample("{kind}:NAME"));
                     return Err(InvalidText::new("E0311", format!("`{text}` has no name"), label).note(LIST));
                 }
                 match kind {
@@ -1034,10 +1056,9 @@ impl Scalar for RequestKey {
                         ];
                         let label = match text {
                             "ip" | "remote_addr" | "source_ip" | "src" => {
-                                "did you mean `client_ip`?".to_owned()
+                                Advice::did_you_mean(Some("client_ip"))
                             }
-                            _ => suggest::nearest(text, known)
-                                .map_or_else(String::new, |word| format!("did you mean `{word}`?")),
+                            _ => Advice::did_you_mean(suggest::nearest(text, known)),
                         };
                         return Err(
                             InvalidText::new("E0311", format!("`{text}` is not a key"), label).note(LIST)
@@ -1078,22 +1099,22 @@ impl Scalar for HeaderName {
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
         let refuse =
-            |label: String| InvalidText::new("E0314", format!("`{text}` is not a header name"), label);
+            |label: Advice| InvalidText::new("E0314", format!("`{text}` is not a header name"), label);
         if text.starts_with(':') {
             return Err(refuse(
                 "pseudo headers cannot be named here; `host`, `path` and `method` have their own keys"
-                    .to_owned(),
+                    .to_owned()
+                    .into(),
             ));
         }
         if text.ends_with(':') {
-            return Err(refuse(format!(
-                "write `{}` without the colon",
-                text.trim_end_matches(':')
-            )));
+            return Err(refuse(
+                advice!("write " Replace("{}", text.trim_end_matches(':')) " without the colon"),
+            ));
         }
         if !is_token(text) {
             return Err(refuse(
-                "a header name has letters, digits and `-`, no spaces".to_owned(),
+                "a header name has letters, digits and `-`, no spaces".into(),
             ));
         }
         Ok(Self(text.to_ascii_lowercase()))
@@ -1116,7 +1137,7 @@ impl Scalar for MethodName {
             return Err(InvalidText::new(
                 "E0305",
                 format!("`{text}` is not a method"),
-                "write for example `GET`",
+                advice!("write for example " Sample("GET")),
             ));
         }
         if text.bytes().any(|b| b.is_ascii_lowercase()) {
@@ -1124,7 +1145,7 @@ impl Scalar for MethodName {
             return Err(InvalidText::new(
                 "E0305",
                 format!("`{text}` is not a method"),
-                format!("write `{upper}` (methods are upper case)"),
+                advice!("write " Replace("{upper}") " (methods are upper case)").or_say(""),
             ));
         }
         Ok(Self(text.to_owned()))
@@ -1159,7 +1180,7 @@ impl Scalar for MethodSet {
             "all" | "any" | "*" if text != "all" => Err(InvalidText::new(
                 "E0305",
                 format!("`{text}` is not a method"),
-                "write `all` for every method",
+                advice!("write " Replace("all") " for every method"),
             )),
             "all" => Ok(Self::All),
             _ => MethodName::parse(text).map(|method| Self::One(method.0)),
@@ -1202,8 +1223,8 @@ impl Scalar for StatusRange {
         )
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
-        const RANGE: &str = "statuses are 100 to 599; write `503`, \"500-599\" or \"5xx\"";
-        let refuse = || InvalidText::new("E0309", format!("`{text}` is not a status"), RANGE);
+        let range = || advice!("statuses are 100 to 599; write " Sample("503") ", \"500-599\" or \"5xx\"");
+        let refuse = || InvalidText::new("E0309", format!("`{text}` is not a status"), range());
         let status = |text: &str| {
             text.trim()
                 .parse::<u16>()
@@ -1227,7 +1248,7 @@ impl Scalar for StatusRange {
                 return Err(InvalidText::new(
                     "E0309",
                     format!("`{text}` is empty"),
-                    format!("write \"{to}-{from}\""),
+                    advice!("write " Yaml("\"{to}-{from}\"")),
                 ));
             }
             return Ok(Self { from, to });
@@ -1288,7 +1309,7 @@ impl Scalar for GrpcStatus {
             Some(code) => Ok(Self(code)),
             None => {
                 let near = suggest::nearest(&lower, GRPC_STATUS);
-                let label = near.map_or_else(String::new, |word| format!("did you mean `{word}`?"));
+                let label = Advice::did_you_mean(near);
                 Err(
                     InvalidText::new("E0305", format!("`{text}` is not a gRPC status"), label)
                         .note(format!("statuses: {}", GRPC_STATUS.join(", "))),
@@ -1349,7 +1370,7 @@ impl Scalar for RetryCause {
             return StatusRange::parse(text).map(Self::Status);
         }
         let near = suggest::nearest(text, RetryCondition::WORDS.iter().copied());
-        let label = near.map_or_else(String::new, |word| format!("did you mean `{word}`?"));
+        let label = Advice::did_you_mean(near);
         Err(
             InvalidText::new("E0305", format!("`{text}` is not a retry condition"), label).note(format!(
                 "conditions: {}, a status, grpc:NAME",
@@ -1393,7 +1414,7 @@ impl Scalar for UrlPath {
             return Err(InvalidText::new(
                 "E0316",
                 format!("`{text}` is not a path"),
-                format!("write `/{bare}`"),
+                advice!("write " Replace("/{bare}")).or_say(""),
             ));
         }
         if let Some(at) = text.find(|c: char| c.is_ascii_control() || c == ' ' || c == '#') {
@@ -1421,36 +1442,41 @@ impl Scalar for HostPatternText {
         text_type("host", "", "shop.example")
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
-        let refuse = |label: String| InvalidText::new("E0306", format!("`{text}` is not a host"), label);
+        let refuse = |label: Advice| InvalidText::new("E0306", format!("`{text}` is not a host"), label);
         if text.is_empty() {
-            return Err(refuse("write for example shop.example".to_owned()));
+            return Err(refuse("write for example shop.example".into()));
         }
         if let Some((_, rest)) = text.split_once("://") {
-            return Err(refuse(format!(
-                "write `{}` (no scheme, no path)",
-                rest.split('/').next().unwrap_or(rest)
-            )));
+            return Err(refuse(
+                advice!(
+                    "write " Replace("{}", rest.split('/').next().unwrap_or(rest)) " (no scheme, no path)"
+                )
+                .or_say(""),
+            ));
         }
         let name = text.strip_prefix("*.").unwrap_or(text);
         if name.contains('*') {
             let label = if text == "*" {
-                "every host matches without `host:`; remove the line"
+                advice!("every host matches without `host:`; remove " RemoveMarked("the line"))
             } else {
-                "a `*` can only stand first, as in \"*.example.com\""
+                "a `*` can only stand first, as in \"*.example.com\"".into()
             };
-            return Err(refuse(label.to_owned()));
+            return Err(refuse(label));
         }
         if let Some((host, port)) = name.rsplit_once(':')
             && !host.contains(':')
             && port.bytes().all(|b| b.is_ascii_digit())
         {
-            return Err(refuse(format!(
-                "write `{}` (the port of a request is not compared)",
-                text.trim_end_matches(port).trim_end_matches(':')
-            )));
+            return Err(refuse(
+                advice!(
+                    "write " Replace("{}", text.trim_end_matches(port).trim_end_matches(':'))
+                    " (the port of a request is not compared)"
+                )
+                .or_say(""),
+            ));
         }
         if text.contains(['/', ' ', '\t']) {
-            return Err(refuse("a host has letters, digits, `-` and `.`".to_owned()));
+            return Err(refuse("a host has letters, digits, `-` and `.`".into()));
         }
         Ok(Self(text.to_ascii_lowercase()))
     }
@@ -1619,7 +1645,7 @@ impl Scalar for Pointer {
         Err(InvalidText::new(
             "E0315",
             format!("`{text}` is not a JSON pointer"),
-            format!("write `/{fixed}`"),
+            advice!("write " Replace("/{fixed}")).or_say(""),
         ))
     }
     fn written(&self) -> String {
@@ -1644,7 +1670,7 @@ impl Scalar for JsonPointer {
             Pointer::Header(_) => Err(InvalidText::new(
                 "E0315",
                 format!("`{text}` is not a JSON pointer"),
-                "only content is looked at here: write for example `/operation`",
+                advice!("only content is looked at here: write for example " Sample("/operation")),
             )),
         }
     }
@@ -1663,7 +1689,7 @@ impl Scalar for GrpcMethod {
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
         let refuse =
-            |label: String| InvalidText::new("E0317", format!("`{text}` is not a gRPC method"), label);
+            |label: Advice| InvalidText::new("E0317", format!("`{text}` is not a gRPC method"), label);
         let word = |word: &str| {
             let mut bytes = word.bytes();
             bytes
@@ -1674,18 +1700,19 @@ impl Scalar for GrpcMethod {
         let bare = text.trim_start_matches('/');
         let Some((service, method)) = bare.split_once('/') else {
             return Err(match bare.rsplit_once('.') {
-                Some((service, method)) => refuse(format!(
-                    "write `{service}/{method}`, or `{bare}/*` for all of a service"
+                Some((service, method)) => refuse(advice!(
+                    "write " Replace("{service}/{method}") ", or " Replace("{bare}/*")
+                    " for all of a service"
                 )),
-                None => refuse("write `package.Service/Method`".to_owned()),
+                None => refuse(advice!("write " Replace("package.Service/Method")).or_say("")),
             });
         };
         if text != bare {
-            return Err(refuse(format!("write `{bare}`")));
+            return Err(refuse(advice!("write " Replace("{bare}")).or_say("")));
         }
         if !service.split('.').all(word) || !(method == "*" || word(method)) {
             return Err(refuse(
-                "write `package.Service/Method`, or `package.Service/*`".to_owned(),
+                advice!("write " Replace("package.Service/Method") ", or " Replace("package.Service/*")),
             ));
         }
         Ok(Self(text.to_owned()))
@@ -1704,15 +1731,15 @@ impl Scalar for Url {
         text_type("URL", "^[a-z]+://", "http://catalog.internal/endpoints")
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
-        let refuse = |label: String| InvalidText::new("E0306", format!("`{text}` is not a URL"), label);
+        let refuse = |label: Advice| InvalidText::new("E0306", format!("`{text}` is not a URL"), label);
         let Some((scheme, rest)) = text.split_once("://") else {
-            return Err(refuse(format!("write `http://{text}`")));
+            return Err(refuse(advice!("write " Replace("http://{text}")).or_say("")));
         };
         if !matches!(scheme, "http" | "https" | "grpc" | "grpcs" | "redis" | "rediss") {
-            return Err(refuse(format!("`{scheme}` is not a scheme that is known here")));
+            return Err(refuse(advice!("`{scheme}` is not a scheme that is known here")));
         }
         if rest.is_empty() || rest.starts_with('/') || rest.contains(' ') {
-            return Err(refuse("there is no host in it".to_owned()));
+            return Err(refuse("there is no host in it".into()));
         }
         Ok(Self(text.to_owned()))
     }
@@ -1741,7 +1768,7 @@ impl Scalar for RedisUrl {
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
         let refuse =
-            |label: String| InvalidText::new("E0306", format!("`{text}` is not a URL of Redis"), label);
+            |label: Advice| InvalidText::new("E0306", format!("`{text}` is not a URL of Redis"), label);
         if text.starts_with("unix:") {
             return Ok(Self {
                 address: ConfigAddress::parse(text)?,
@@ -1750,10 +1777,10 @@ impl Scalar for RedisUrl {
             });
         }
         let Some((scheme, rest)) = text.split_once("://") else {
-            return Err(refuse(format!("write `redis://{text}`")));
+            return Err(refuse(advice!("write " Replace("redis://{text}")).or_say("")));
         };
         if !matches!(scheme, "redis" | "rediss") {
-            return Err(refuse(format!("`{scheme}` is neither `redis` nor `rediss`")));
+            return Err(refuse(advice!("`{scheme}` is neither `redis` nor `rediss`")));
         }
         if rest.contains('@') {
             let message = "a URL of Redis with a user or a password".to_owned();
@@ -1764,14 +1791,14 @@ impl Scalar for RedisUrl {
         let has_port = authority.rsplit(']').next().is_some_and(|end| end.contains(':'));
         let address = match has_port {
             true => ConfigAddress::parse(authority)?,
-            false if authority.is_empty() => return Err(refuse("there is no host in it".to_owned())),
+            false if authority.is_empty() => return Err(refuse("there is no host in it".into())),
             false => ConfigAddress::parse(&format!("{authority}:6379"))?,
         };
         if let ConfigAddress::Tcp { host: None, .. } = address {
-            return Err(refuse("there is no host in it".to_owned()));
+            return Err(refuse("there is no host in it".into()));
         }
         let Ok(database) = (if path.is_empty() { "0" } else { path }).parse() else {
-            return Err(refuse(format!("`{path}` is not the number of a database")));
+            return Err(refuse(advice!("`{path}` is not the number of a database")));
         };
         Ok(Self {
             address,
@@ -1894,7 +1921,7 @@ impl Lower for FilePath {
                 "crl" => "revocation list",
                 _ => "file",
             };
-            let mut diagnostic = Diagnostic::error("E0601", format!("{noun} not found"))
+            let diagnostic = Diagnostic::error("E0601", format!("{noun} not found"))
                 .at(node.span, format!("no such file: {}", shown.display()));
             let near = cx.reader.similar(&path).map(|name| {
                 let folder = std::path::Path::new(&written)
@@ -1913,15 +1940,17 @@ impl Lower for FilePath {
                         .map(|name| name.to_string_lossy().into_owned());
                     Cow::Owned(name.unwrap_or_else(|| source.name.clone()))
                 });
-            diagnostic.note = match (relative, near) {
-                (true, Some(near)) => Some(format!(
-                    "relative paths start at the directory of {from}; did you mean `{near}`?"
-                )),
-                (true, None) => Some(format!("relative paths start at the directory of {from}")),
-                (false, Some(near)) => Some(format!("did you mean `{near}`?")),
-                (false, None) => Some("create the file, or name another".to_owned()),
+            let note = match (relative, near) {
+                (true, Some(near)) => {
+                    advice!(
+                        "relative paths start at the directory of {from}; did you mean " Meant("{near}") "?"
+                    )
+                }
+                (true, None) => advice!("relative paths start at the directory of {from}"),
+                (false, Some(near)) => advice!("did you mean " Meant("{near}") "?"),
+                (false, None) => advice!("create the file, or name another"),
             };
-            cx.out.push(diagnostic);
+            cx.out.push(diagnostic.note(note));
             // Continue, because the rest of the configuration can still be checked.
         }
         Some(Self { written, path })

@@ -15,6 +15,7 @@ use std::rc::Rc;
 use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError};
 
 use super::diagnostic::{Diagnostic, Diagnostics, FileId, Severity, SourceFile, SourceFiles, Span};
+use crate::advice;
 
 /// Maximum size of a file, in bytes.
 pub const MAX_BYTES: usize = 10 * 1024 * 1024;
@@ -583,8 +584,10 @@ fn first_line(source: &SourceFile, span: Span) -> Span {
 
 fn bare_star(at: Span, name: &str) -> Diagnostic {
     if name.contains(['.', '/', '-']) || name.is_empty() {
-        Diagnostic::error("E0104", format!("`*{name}` must be quoted"))
-            .at(at, format!("write \"*{name}\" (a bare * starts a YAML alias)"))
+        Diagnostic::error("E0104", format!("`*{name}` must be quoted")).at(
+            at,
+            advice!("write " Yaml("\"*{name}\"") " (a bare * starts a YAML alias)"),
+        )
     } else {
         Diagnostic::error("E0104", format!("the alias `*{name}` has no anchor"))
             .at(at, format!("define `&{name}` above, or quote it: \"*{name}\""))
@@ -621,14 +624,13 @@ fn explain(source: &SourceFile, file: FileId, error: &ScanError) -> Diagnostic {
         ErrorKind::RecursionLimitExceeded => {
             Diagnostic::error("E0109", format!("nested deeper than {MAX_DEPTH} levels")).at(here, "")
         }
-        ErrorKind::BomInsideDocument => {
-            Diagnostic::error("E0109", "a byte-order mark inside the file").at(here, "remove it")
-        }
+        ErrorKind::BomInsideDocument => Diagnostic::error("E0109", "a byte-order mark inside the file")
+            .at(here, advice!("remove " RemoveMarked("it"))),
         ErrorKind::DirectiveDisallowed | ErrorKind::MissingDirectiveName | ErrorKind::UndeclaredTagHandle => {
             match value.as_ref().filter(|v| v.key.is_some()) {
                 Some(value) => value.quote(),
                 None => Diagnostic::error("E0108", "YAML directives and custom tags are not supported")
-                    .at(here, "remove it"),
+                    .at(here, advice!("remove " RemoveMarked("it"))),
             }
         }
         ErrorKind::UnknownQuotedScalarEscape
@@ -673,9 +675,9 @@ fn not_indentation(source: &SourceFile, file: FileId, offset: usize) -> Option<D
     let text = line
         .get(open..end)
         .filter(|_| !before[..open].contains(['{', '[']) && !rest.starts_with(':'))?;
-    let label = format!(
-        "quotes go around the whole value: write '{}' (or delete the rest)",
-        text.replace('\'', "''")
+    let label = advice!(
+        "quotes go around the whole value: write " Yaml("'{}'", text.replace('\'', "''"))
+        " (or delete the rest)"
     );
     Some(
         Diagnostic::error("E0101", "text after the closing quote")
@@ -728,7 +730,7 @@ fn cut_short(source: &SourceFile, file: FileId, offset: usize) -> Option<Diagnos
         true => format!("'{}'", text.replace('\'', "''")),
         false => format!("\"{text}\""),
     };
-    let why = format!("quote it: write {quoted} (between brackets a bare {sign} ends the value)");
+    let why = advice!("quote it: write " Yaml("{quoted}") " (between brackets a bare {sign} ends the value)");
     Some(
         Diagnostic::error("E0110", format!("`{text}` must be quoted"))
             .at(Span::new(file, start, start + text.len()), why),
@@ -946,8 +948,10 @@ impl<'a> FailedValue<'a> {
             let first = text.chars().next().unwrap_or(' ');
             ("E0110", format!("a bare {first} means something else in YAML"))
         };
-        Diagnostic::error(code, format!("`{text}` must be quoted"))
-            .at(self.span, format!("quote it: write \"{text}\" ({why})"))
+        Diagnostic::error(code, format!("`{text}` must be quoted")).at(
+            self.span,
+            advice!("quote it: write " Yaml("\"{text}\"") " ({why})"),
+        )
     }
 
     fn bare_star(&self) -> Diagnostic {

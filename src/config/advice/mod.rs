@@ -1,6 +1,6 @@
 //! Advice that is tried before it is printed: an edit is applied in memory, and the configuration is checked again.
 //!
-//! Edits come from the words of a diagnostic (`phrases.rs`) and from its code (`remedies.rs`). The first edit that
+//! Edits come from the suggestions of a diagnostic (`suggested.rs`) and from its code (`remedies.rs`). The first edit that
 //! removes the problem and causes no other one becomes the [`Fix`] of the diagnostic. A suggested replacement that fails
 //! is taken out of the message.
 //!
@@ -10,10 +10,10 @@
 mod directives;
 mod draft;
 mod edit;
-mod phrases;
 mod place;
 mod remedies;
 mod servers;
+mod suggested;
 
 use similar::{Algorithm, DiffTag};
 
@@ -78,8 +78,10 @@ pub fn advise(
         let Some(problem) = found.get_mut(number) else {
             continue;
         };
-        if !mended.as_ref().is_some_and(|mended| mended.is_as_worded) {
-            phrases::withdraw(problem);
+        if !mended.as_ref().is_some_and(|mended| mended.is_as_worded)
+            && let (Some(label), Some(text)) = (&mut problem.primary, problem.label_otherwise.take())
+        {
+            label.text = text;
         }
         if let Some(mended) = mended.as_ref().filter(|mended| mended.kind == EditKind::Layout) {
             open.retain(|number| mended.draft.problem(*number).is_some());
@@ -103,7 +105,7 @@ struct AdviceTrials<'a> {
 struct MendedDraft {
     draft: Draft,
     kind: EditKind,
-    /// True if the edit is what the words of the diagnostic say.
+    /// True if the edit is one that the diagnostic suggests.
     is_as_worded: bool,
 }
 
@@ -129,7 +131,7 @@ impl AdviceTrials<'_> {
             return None;
         }
         let problem = draft.problem(number)?;
-        let worded = phrases::edits(draft, problem)
+        let worded = suggested::edits(draft, problem)
             .into_iter()
             .map(|edit| (edit, true));
         let others = remedies::edits(draft, problem)

@@ -1,9 +1,9 @@
-//! Edits for problems whose advice is no single phrase, by their code.
+//! Edits for problems whose advice is no single suggestion, by their code.
 
 use super::draft::Draft;
 use super::edit::{EditKind, TextEdit};
 use super::place::{TreePlace, line_around};
-use super::{directives, phrases, servers};
+use super::{directives, servers};
 use crate::diagnostic::{Diagnostic, Span};
 use crate::table::FieldType;
 use crate::yaml::NodeKind;
@@ -65,7 +65,7 @@ fn of_text(draft: &Draft, problem: &Diagnostic) -> Option<Vec<TextEdit>> {
             (0..=sibling).rev().step_by(2).take(6).map(indent).collect()
         }
         "E0103" => {
-            let close = phrases::quoted(problem.help.as_ref()?.strip_prefix("close it")?).next()?;
+            let close = quoted(problem.help.as_ref()?.strip_prefix("close it")?).next()?;
             let code = line.split(" #").next()?.trim_end();
             let ends = [code.trim_end_matches([']', '}', ' ']).len(), code.len()];
             ends.map(|end| part(end, end, if close == "}" { " }" } else { close }))
@@ -218,10 +218,18 @@ fn choices(
     }
 }
 
+/// The parts of a text between backticks.
+fn quoted(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`')
+        .skip(1)
+        .step_by(2)
+        .filter(|part| !part.contains('…'))
+}
+
 /// The key of another proxy, renamed to the one that the label names.
 fn renamed(problem: &Diagnostic, place: &TreePlace<'_>) -> Option<TextEdit> {
     // A diagnostic with an example describes a job, which is more than another name.
-    let ours = phrases::quoted(problem.label())
+    let ours = quoted(problem.label())
         .next()
         .filter(|_| problem.help.is_none())?;
     let value = flow::line(place.node);
@@ -234,9 +242,7 @@ fn renamed(problem: &Diagnostic, place: &TreePlace<'_>) -> Option<TextEdit> {
 
 /// True if the block has our key beside the one of another proxy.
 fn is_said_twice(problem: &Diagnostic, place: &TreePlace<'_>) -> bool {
-    let ours = phrases::quoted(problem.label())
-        .next()
-        .filter(|_| problem.help.is_none());
+    let ours = quoted(problem.label()).next().filter(|_| problem.help.is_none());
     ours.zip(place.parent.as_ref())
         .is_some_and(|(ours, block)| block.node.get(ours).is_some())
 }

@@ -1,10 +1,10 @@
 //! Checks of listeners with `original_destination`.
 
-use super::super::Config;
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::effective::Effective;
 use super::super::listener::{Direction, Listener};
 use super::super::units::{ConfigAddress, ConfigHost};
+use super::super::{Config, advice};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
     for (name, listener) in config.listeners.iter() {
@@ -17,7 +17,10 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             .filter(|port| !(1..=65_535).contains(&port.value))
         {
             let message = format!("`http_ports` cannot have {}", port.value);
-            out.push(Diagnostic::error("E0312", message).at(port.span, "write a number from 1 to 65535"));
+            out.push(Diagnostic::error("E0312", message).at(
+                port.span,
+                advice!("write a number from " Bound("1") " to " Bound("65535")),
+            ));
         }
         if let Some(tcp) = &listener.tcp {
             out.push(
@@ -26,7 +29,10 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                     format!("listener `{}` has `tcp` and `original_destination`", name.value),
                 )
                 .at(tcp.key, "sends every connection to one cluster")
-                .help("remove `tcp`; connections to ports outside `http_ports` are passed on as bytes"),
+                .help(advice!(
+                    "remove " Remove("tcp")
+                    "; connections to ports outside `http_ports` are passed on as bytes"
+                )),
             );
         }
         if listener.direction.value == Direction::Inbound
@@ -41,7 +47,10 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                         "other ports and requests without a route are open",
                     )
                     .also(allow, "applies only to routes")
-                    .help("write `{ unrouted: refuse, other_ports: refuse }`, or `pass` where that is meant"),
+                    .help(advice!(
+                        "write " Block("{{ unrouted: refuse, other_ports: refuse }}")
+                        ", or `pass` where that is meant"
+                    )),
             );
         } else if listener.is_closed_by_certificates() && !capture.other_ports.is_written() {
             let message = format!(
@@ -50,8 +59,14 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             );
             out.push(
                 Diagnostic::warning("W0626", message)
-                    .at(listener.original_destination.key, "client certificates are checked only on `http_ports`")
-                    .help("list the application's ports there and write `other_ports: refuse`, or `pass` to leave the others open"),
+                    .at(
+                        listener.original_destination.key,
+                        "client certificates are checked only on `http_ports`",
+                    )
+                    .help(advice!(
+                        "list the application's ports there and write " Set("other_ports: refuse")
+                        ", or `pass` to leave the others open"
+                    )),
             );
         }
         if let Some(problem) = address(&name.value, listener) {
@@ -88,12 +103,12 @@ fn address(name: &str, listener: &Listener) -> Option<Diagnostic> {
         ConfigAddress::Tcp { host: Some(ConfigHost::Ip(ip)), .. } if ip.is_ipv6() && ip.is_unspecified() => None,
         ConfigAddress::Tcp { port, .. } => Some(
             Diagnostic::warning("W0625", format!("listener `{name}` can miss captured connections"))
-                .at(at, format!("write \":{port}\""))
+                .at(at, advice!("write " Yaml("\":{port}\"")))
                 .note("outbound connections arrive at 127.0.0.1 and ::1, inbound ones at the addresses of their interface"),
         ),
         ConfigAddress::Unix(_) => Some(
             Diagnostic::error("E0625", format!("listener `{name}` cannot capture on a Unix socket"))
-                .at(at, "write a port, such as \":15001\""),
+                .at(at, advice!("write a port, such as " YamlSample("\":15001\""))),
         ),
     }
 }

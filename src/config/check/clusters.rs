@@ -5,7 +5,7 @@ use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::effective::Effective;
 use super::super::leader::{Leader, LeaderGrpc, Preset};
 use super::super::tls::ClusterTls;
-use super::super::{Config, List, Sp};
+use super::super::{Config, List, Sp, advice};
 use super::{Alternatives, elections, kubernetes};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
@@ -49,7 +49,9 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                     tls.insecure_skip_verify.span,
                     "any server at an endpoint's address is trusted",
                 )
-                .help("remove it, and name the authority that signs them: `ca: FILE`"),
+                .help(advice!(
+                    "remove " RemoveMarked("it") ", and name the authority that signs them: `ca: FILE`"
+                )),
             );
         }
         let lb = &cluster.load_balancing;
@@ -61,9 +63,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                     format!("`{word}` of cluster `{}` has nothing to hash", name.value),
                 )
                 .at(lb.policy.span, "`hash_on` is missing")
-                .help(format!(
-                    "write `load_balancing: {{ policy: {word}, hash_on: client_ip }}`"
-                )),
+                .help(advice!("write " Set("load_balancing: {{ policy: {word}, hash_on: client_ip }}"))),
             );
         }
     }
@@ -81,7 +81,10 @@ fn preference(cluster: &Sp<Cluster>, config: &Config, out: &mut Diagnostics) {
         out.push(
             Diagnostic::error("E0202", "`prefer` needs a cluster with `leader`")
                 .at(prefer.key, "the endpoints have no roles")
-                .help("add `leader`, or remove it; to prefer some endpoints without a leader, use their `priority` or `zone`"),
+                .help(advice!(
+                    "add `leader`, or remove " RemoveMarked("it")
+                    "; to prefer some endpoints without a leader, use their `priority` or `zone`"
+                )),
         );
     }
 }
@@ -172,7 +175,7 @@ fn endpoints(name: &str, cluster: &Sp<Cluster>, out: &mut Diagnostics) {
                 ),
             )
             .at(at, "a dead one is found by failing requests only")
-            .help("add `health_check: /healthz`"),
+            .help(advice!("add " Add("health_check: /healthz"))),
         );
     }
 }
@@ -263,7 +266,7 @@ fn leads(name: &str, cluster: &Sp<Cluster>, leader: &Leader, out: &mut Diagnosti
     {
         out.push(
             Diagnostic::error("E0202", format!("`clusters.{name}.leader.http` has no `path`"))
-                .at(http.key, "add `path: /raft`"),
+                .at(http.key, advice!("add " Add("path: /raft"))),
         );
     }
     if let Some(grpc) = &leader.grpc {
@@ -294,9 +297,7 @@ fn hears_beats(name: &str, cluster: &Cluster, beats: Span, out: &mut Diagnostics
         out.push(
             Diagnostic::error("E0202", format!("cluster `{name}` listens to no heartbeats"))
                 .at(beats, "heartbeats would name the leader")
-                .help(format!(
-                    "add `heartbeat: {{ source: push }}` to `clusters.{name}`"
-                )),
+                .help(advice!("add " Add("heartbeat: {{ source: push }}") " to " Within("clusters.{name}"))),
         );
     }
 }
@@ -345,7 +346,7 @@ fn epochs(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Diagnostics)
                 format!("endpoints of `{name}` name an epoch when they push and none when they are asked"),
             )
             .at(beats.key, "the two cannot be compared")
-            .help("add `epoch:` to the probe, or remove `heartbeat` or the probe"),
+            .help(advice!("add `epoch:` to the probe, or remove " Remove("heartbeat") " or the probe")),
         );
         return;
     }
@@ -360,7 +361,10 @@ fn epochs(name: &str, cluster: &Cluster, leader: &Leader, out: &mut Diagnostics)
         out.push(
             Diagnostic::warning("W0504", format!("no source of cluster `{name}` gives an epoch"))
                 .at(cluster.leader.key, "two leaders at once cannot be told apart")
-                .help("if members report an epoch, add its place, as in `http: { epoch: /term }`; `etcd_key` and `kubernetes_lease` have one"),
+                .help(advice!(
+                    "if members report an epoch, add its place, as in " Add("http: {{ epoch: /term }}")
+                    "; `etcd_key` and `kubernetes_lease` have one"
+                )),
         );
     }
 }
@@ -387,8 +391,10 @@ fn calls(name: &str, leader: &Leader, grpc: &Sp<LeaderGrpc>, out: &mut Diagnosti
     }
     match (first, second) {
         (None, _) if !of_preset && !out.has_errors_within(grpc.span) => out.push(
-            Diagnostic::error("E0202", format!("`clusters.{name}.leader.grpc` calls nothing"))
-                .at(grpc.key, "add `health: NAME` or `method: package.Service/Method`"),
+            Diagnostic::error("E0202", format!("`clusters.{name}.leader.grpc` calls nothing")).at(
+                grpc.key,
+                advice!("add " Add("health: NAME") " or " Add("method: package.Service/Method")),
+            ),
         ),
         (Some(first), Some(second)) => out.push(
             Diagnostic::error(

@@ -1,10 +1,10 @@
 //! Checks of elections: whether the proxies can elect a leader, and whether requests wait long enough for it.
 
-use super::super::Config;
 use super::super::cluster::{Cluster, HeartbeatSource};
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::leader::{KeyMatch, Leader};
 use super::super::units::Scalar as _;
+use super::super::{Config, advice};
 
 /// Checks that a cluster with `leader.elect` has a place for its lease.
 pub(super) fn has_registry(name: &str, cluster: &Cluster, config: &Config, out: &mut Diagnostics) {
@@ -79,10 +79,7 @@ pub(super) fn check(name: &str, leader: &Leader, out: &mut Diagnostics) {
                 elect.span,
                 format!("the next one leads after {lasts}, and writes wait for {waits}"),
             )
-            .help(format!(
-                "write a shorter `elect`, or `hold: {}`",
-                (elect.value * 2).written()
-            )),
+            .help(advice!("write a shorter `elect`, or " Set("hold: {}", (elect.value * 2).written()))),
     );
 }
 
@@ -105,7 +102,7 @@ fn decided(name: &str, leader: &Leader, elect: Span, out: &mut Diagnostics) {
             Diagnostic::error("E0205", format!("two decide who leads `{name}`"))
                 .at(elect, "the proxies")
                 .also(at, format!("or whoever decides behind `{key}`"))
-                .help("remove `elect` if the service has a leader of its own"),
+                .help(advice!("remove " Remove("elect") " if the service has a leader of its own")),
         );
     }
     if let Some(max_age) = &leader.max_age {
@@ -116,7 +113,7 @@ fn decided(name: &str, leader: &Leader, elect: Span, out: &mut Diagnostics) {
             )
             .at(max_age.key, "this one has no effect")
             .also(elect, "because the proxies elect the leader for this long")
-            .help("remove `max_age`"),
+            .help(advice!("remove " Remove("max_age"))),
         );
     }
     if let Some(key) = leader.etcd_key.as_ref().filter(|key| key.election.value) {
@@ -151,7 +148,10 @@ pub(super) fn lives(name: &str, cluster: &Cluster, out: &mut Diagnostics) {
     out.push(
         Diagnostic::error("E0511", format!("cluster `{name}` cannot elect a leader"))
             .at(elect.key, "nothing here tells which endpoint is alive")
-            .help("add `health_check: /healthz`, or `heartbeat: { source: push }` if the endpoints send heartbeats"),
+            .help(advice!(
+                "add " Add("health_check: /healthz") ", or " Add("heartbeat: {{ source: push }}")
+                " if the endpoints send heartbeats"
+            )),
     );
 }
 
@@ -187,7 +187,10 @@ pub(super) fn local_endpoints(name: &str, cluster: &Cluster, config: &Config, ou
             )
             .at(
                 endpoint.address.span,
-                "a local address, and the registry is on another machine; it needs one such as `10.0.0.7:9001`",
+                advice!(
+                    "a local address, and the registry is on another machine; it needs one such as "
+                    Sample("10.0.0.7:9001")
+                ),
             )
             .note("while it leads, proxies on other machines have no leader to send requests to")
             .help("list the endpoints of all machines, by addresses that every proxy can reach"),

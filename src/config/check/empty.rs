@@ -2,7 +2,6 @@
 //!
 //! Such a restriction admits nobody. The file stays valid, because a list may well be empty for a while.
 
-use super::super::Config;
 use super::super::diagnostic::{Diagnostic, Diagnostics, SourceFiles, Span};
 use super::super::leader::Condition;
 use super::super::policy::Policy;
@@ -10,6 +9,7 @@ use super::super::route::{RouteMatch, ValueMatch};
 use super::super::table::{Many, Sp};
 use super::super::tls::ListenerTls;
 use super::super::units::Secret;
+use super::super::{Advice, Config, advice};
 
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     routes(config, out);
@@ -38,7 +38,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     }
 }
 
-fn warn(key: &str, at: Span, effect: &str, help: &str, out: &mut Diagnostics) {
+fn warn(key: &str, at: Span, effect: &str, help: impl Into<Advice>, out: &mut Diagnostics) {
     // Values that could not be read leave a list empty too.
     if !out.has_errors_within(at) {
         let warning = Diagnostic::warning("W0631", format!("`{key}` is empty"));
@@ -152,7 +152,9 @@ fn admin(config: &Config, out: &mut Diagnostics) {
         return;
     };
     if auth.is_empty() {
-        let help = "write `bearer_token: \"${file:/run/secrets/admin}\"`, or remove `auth`";
+        let help = advice!(
+            "write " Set("bearer_token: \"${{file:/run/secrets/admin}}\"") ", or remove " Remove("auth")
+        );
         return warn(
             "auth",
             auth.span,

@@ -1,10 +1,10 @@
 //! Checks of what proxies share: settings and store belong together.
 
-use crate::Config;
 use crate::diagnostic::{Diagnostic, Diagnostics, Span};
 use crate::effective::Effective;
 use crate::policy::{RateScope, TokenStore};
 use crate::process::{Fleet, FleetRedis, OnLoss};
+use crate::{Config, advice};
 
 /// Checks the store, and the settings that need it.
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
@@ -51,16 +51,19 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
                     *at,
                     "without `runtime.session_keys` no proxy believes the tokens of another one",
                 )
-                .help("add `runtime: { session_keys: \"${file:/run/secrets/session-key}\" }`"),
+                .help(advice!(
+                    "add " Add("runtime: {{ session_keys: \"${{file:/run/secrets/session-key}}\" }}")
+                )),
         );
     }
     if tokens.is_empty() && limits.is_empty() {
         out.push(
             Diagnostic::warning("W0505", "nothing is shared through this Redis")
                 .at(redis.key, "each proxy limits and remembers alone")
-                .help(
-                    "write `scope: fleet` in a `rate_limit`, or `token: { store: fleet }` in `consistency`",
-                ),
+                .help(advice!(
+                    "write " Set("scope: fleet") " in a `rate_limit`, or "
+                    Set("token: {{ store: fleet }}") " in `consistency`"
+                )),
         );
     }
 }
@@ -94,7 +97,10 @@ pub(super) fn named_routes(config: &Config, effective: &Effective, out: &mut Dia
                         config.route_name(index)
                     ),
                 )
-                .help("add `name: login` or the like: when a route is added above, it counts anew or with another route"),
+                .help(advice!(
+                    "add " Add("name: login")
+                    " or the like: when a route is added above, it counts anew or with another route"
+                )),
             );
         }
     }
@@ -124,7 +130,7 @@ fn without_redis(config: &Config, fleet: &Fleet, out: &mut Diagnostics) {
 fn needs_fleet(what: &str, at: Span) -> Diagnostic {
     Diagnostic::error("E0511", format!("`{what}` needs a fleet with Redis"))
         .at(at, "no `fleet.redis` in this configuration")
-        .help("add for example `fleet: { redis: { url: redis://state.internal:6379/0 } }`")
+        .help(advice!("add for example " Add("fleet: {{ redis: {{ url: redis://state.internal:6379/0 }} }}")))
 }
 
 /// E0306: addresses that cannot be of one Redis.

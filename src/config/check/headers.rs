@@ -1,10 +1,10 @@
 //! Checks of header names and values.
 
-use super::super::Config;
 use super::super::diagnostic::{Diagnostic, Diagnostics};
 use super::super::route::HeaderEdits;
 use super::super::table::{Map, Sp};
 use super::super::units::is_token;
+use super::super::{Config, advice};
 
 /// Headers that cannot be changed: those of a single connection (RFC 9110 §7.6.1), and those that the proxy computes itself.
 const OURS: [&str; 9] = [
@@ -93,8 +93,10 @@ pub(super) fn of_login(name: &Sp<super::super::units::HeaderName>, out: &mut Dia
         || lower.starts_with("x-bellwether-")
     {
         out.push(
-            Diagnostic::error("E0314", format!("header `{}` cannot be copied", name.0))
-                .at(name.span, "the proxy sets it; remove it from the list"),
+            Diagnostic::error("E0314", format!("header `{}` cannot be copied", name.0)).at(
+                name.span,
+                advice!("the proxy sets it; remove " RemoveMarked("it") " from the list"),
+            ),
         );
     }
 }

@@ -1,13 +1,13 @@
 //! Checks of `discovery.kubernetes`. A wrong name would break the selector of a watch that other clusters share.
 
-use super::super::Sp;
 use super::super::cluster::DiscoveryKubernetes;
 use super::super::diagnostic::{Diagnostic, Diagnostics};
+use super::super::{Sp, advice};
 
 pub(super) fn check(written: &DiscoveryKubernetes, out: &mut Diagnostics) {
     if let Some(error) = wrong_name("Service", &written.service) {
         out.push(match separate_keys(&written.service.value) {
-            Some(keys) => error.help(format!("write `{keys}`")),
+            Some(keys) => error.help(advice!("write " Set("{keys}"))),
             None => error,
         });
     }
@@ -35,10 +35,10 @@ fn wrong_name(kind: &str, name: &Sp<String>) -> Option<Diagnostic> {
 fn wrong_port(port: &Sp<String>) -> Option<Diagnostic> {
     match port.value.parse::<i64>() {
         Ok(1..=65_535) => None,
-        Ok(number) => Some(
-            Diagnostic::error("E0620", format!("{number} is not a port"))
-                .at(port.span, "write 1 to 65535, or a name"),
-        ),
+        Ok(number) => Some(Diagnostic::error("E0620", format!("{number} is not a port")).at(
+            port.span,
+            advice!("write " Bound("1") " to " Bound("65535") ", or a name"),
+        )),
         Err(_) => wrong_name("port", port),
     }
 }

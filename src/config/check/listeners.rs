@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
-use super::super::Config;
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::listener::{Direction, Listener, ListenerTcp, PassOrRefuse, Protocol};
 use super::super::suggest;
 use super::super::table::{Lower, ShownValue, Sp};
 use super::super::units::{ConfigAddress, ConfigHost, Scalar as _};
+use super::super::{Config, advice};
 use super::{cluster_exists, fleet, promises};
 
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
@@ -69,7 +69,9 @@ fn byte_stream(config: &Config, name: &str, listener: &Listener, tcp: &ListenerT
         out.push(
             Diagnostic::error("E0511", format!("listener `{name}` cannot promise `{word}`"))
                 .at(policy.span, "a byte stream carries no session")
-                .help("write `consistency: leader`, or put the clients behind an HTTP listener"),
+                .help(advice!(
+                    "write " Set("consistency: leader") ", or put the clients behind an HTTP listener"
+                )),
         );
     }
 }
@@ -108,7 +110,10 @@ fn bytes_only(name: &str, listener: &Listener, out: &mut Diagnostics) {
         out.push(
             Diagnostic::error("E0514", message)
                 .at(key, "these bytes are not parsed as HTTP")
-                .help("remove it; `tcp.idle_timeout` ends connections on which nothing moves"),
+                .help(advice!(
+                    "remove " RemoveMarked("it")
+                    "; `tcp.idle_timeout` ends connections on which nothing moves"
+                )),
         );
     }
 }
@@ -128,7 +133,7 @@ pub(super) fn required(config: &Config, written: &[Rc<str>], out: &mut Diagnosti
     if !meant("listeners") {
         out.push(
             Diagnostic::error("E0202", "the configuration has no `listeners`")
-                .at(at, "add `listeners: { web: 127.0.0.1:8080 }`"),
+                .at(at, advice!("add " Add("listeners: {{ web: 127.0.0.1:8080 }}"))),
         );
         return;
     }
@@ -146,7 +151,7 @@ pub(super) fn required(config: &Config, written: &[Rc<str>], out: &mut Diagnosti
         out.push(
             Diagnostic::error("E0202", "the configuration has no `routes`")
                 .at(at, "requests arrive here, and no route takes them")
-                .help("add `routes: [{ cluster: app }]`"),
+                .help(advice!("add " Add("routes: [{{ cluster: app }}]"))),
         );
     }
 }
@@ -256,10 +261,22 @@ fn admin(config: &Config, out: &mut Diagnostics) {
         .is_some_and(|auth| out.has_errors_within(auth.span));
     if !admin.address.is_local() && !active_breaker && !is_broken {
         out.push(
-            Diagnostic::error("E0604", format!("the admin listener on {} can be reached without a token", admin.address.written()))
-                .at(admin.address.span, "not a loopback address, no `auth`, not `read_only`")
-                .help("write `auth: { bearer_token: \"${file:/run/secrets/admin}\" }`, or `read_only: true`, or listen on 127.0.0.1")
-                .note("`telemetry.metrics.address` serves /metrics and probes to others without control"),
+            Diagnostic::error(
+                "E0604",
+                format!(
+                    "the admin listener on {} can be reached without a token",
+                    admin.address.written()
+                ),
+            )
+            .at(
+                admin.address.span,
+                "not a loopback address, no `auth`, not `read_only`",
+            )
+            .help(advice!(
+                "write " Set("auth: {{ bearer_token: \"${{file:/run/secrets/admin}}\" }}") ", or "
+                Set("read_only: true") ", or listen on 127.0.0.1"
+            ))
+            .note("`telemetry.metrics.address` serves /metrics and probes to others without control"),
         );
     }
 }

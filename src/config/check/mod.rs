@@ -34,6 +34,7 @@ use super::diagnostic::{Diagnostic, Diagnostics, Severity, Span};
 use super::effective::Effective;
 use super::suggest;
 use super::table::Sp;
+use crate::Advice;
 
 /// Number of errors after which no similar name is suggested, because each search compares all names.
 const MAX_SUGGESTIONS: usize = 100;
@@ -132,7 +133,7 @@ fn undefined(
     let near = is_among_first
         .then(|| suggest::nearest(name, known.iter().copied()))
         .flatten();
-    let label = near.map_or_else(String::new, |near| format!("did you mean `{near}`?"));
+    let label = Advice::did_you_mean(near);
     let mut diagnostic = Diagnostic::error(code, message).at(at, label);
     diagnostic.note = Some(if known.is_empty() {
         format!("there are no {noun} in this file")

@@ -10,7 +10,7 @@ use super::super::effective::Effective;
 use super::super::leader::{Leader, Preset};
 use super::super::policy::{Consistency, ConsistencyPolicy};
 use super::super::units::{MaxStaleness, Scalar as _};
-use super::super::{Config, Sp};
+use super::super::{Config, Sp, advice};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
     for (route, policy) in config.routes.iter().zip(&effective.policies) {
@@ -85,8 +85,14 @@ fn promise(
             .at(level.span, "")
             .also(declared.span, "no `leader:` here")
             .help(match level.value {
-                ConsistencyPolicy::Strong => format!("add `leader: etcd` (or another source that can prove `strong`) to `clusters.{name}`"),
-                _ => format!("add `leader: patroni` (or etcd, consul, vault, rqlite, or your own probe) to `clusters.{name}`"),
+                ConsistencyPolicy::Strong => advice!(
+                    "add " Add("leader: etcd") " (or another source that can prove `strong`) to "
+                    Within("clusters.{name}")
+                ),
+                _ => advice!(
+                    "add " Add("leader: patroni") " (or etcd, consul, vault, rqlite, or your own probe) to "
+                    Within("clusters.{name}")
+                ),
             }),
         );
         return;
@@ -122,7 +128,10 @@ fn strong(
                     lease.key,
                     "a lease in Redis is lost with its primary, and two may lead then",
                 )
-                .help("write `consistency: leader`, or let `etcd_key` or `kubernetes_lease` name the leader"),
+                .help(advice!(
+                    "write " Set("consistency: leader")
+                    ", or let `etcd_key` or `kubernetes_lease` name the leader"
+                )),
         );
         return;
     }
@@ -146,7 +155,7 @@ fn strong(
                 cluster.leader.key,
                 "its leader must be asked for that with each read, and a connection is not read here",
             )
-            .help("write `consistency: leader`, or use a route"),
+            .help(advice!("write " Set("consistency: leader") ", or use a route")),
         );
     } else if !asks_quorum && !can_be_asked {
         out.push(
@@ -156,9 +165,9 @@ fn strong(
                     cluster.leader.key,
                     "this leader may answer from memory when another one leads already",
                 )
-                .help(format!(
-                    "write `consistency: leader`; or say in `clusters.{name}.leader` how a quorum is asked: `strong_read`, \
-                     `position_is_confirmed`, or `assume_leader_linearizable` if it always is"
+                .help(advice!(
+                    "write " Set("consistency: leader")
+                    "; or say in `clusters.{name}.leader` how a quorum is asked: `strong_read`, `position_is_confirmed`, or `assume_leader_linearizable` if it always is"
                 )),
         );
     }
@@ -176,20 +185,28 @@ fn positions(
     if told || preset.is_some_and(Preset::has_positions) {
         return;
     }
-    let add = match (&leader.http, preset) {
-        (Some(_), _) => format!("add `position: /position` to `clusters.{name}.leader.http`"),
-        (None, Some(_)) => format!("add `http: {{ position: /position }}` to `clusters.{name}.leader`"),
-        (None, None) => format!(
-            "add `http: {{ path: /replication, leader_when: {{ json: /role, equals: leader }}, position: /position }}` \
-             to `clusters.{name}.leader`"
-        ),
+    let mut add = match (&leader.http, preset) {
+        (Some(_), _) => {
+            advice!("add " Add("position: /position") " to " Within("clusters.{name}.leader.http"))
+        }
+        (None, Some(_)) => {
+            advice!("add " Add("http: {{ position: /position }}") " to " Within("clusters.{name}.leader"))
+        }
+        (None, None) => {
+            advice!(
+                "add "
+                Add("http: {{ path: /replication, leader_when: {{ json: /role, equals: leader }}, position: /position }}")
+                " to " Within("clusters.{name}.leader")
+            )
+        }
     };
+    add.push(format_args!(", where each member reports its position"), None);
     let word = level.value.word();
     out.push(
         Diagnostic::error("E0511", format!("cluster `{name}` cannot promise `{word}`"))
             .at(level.span, "")
             .also(cluster.leader.key, "no source reports the positions of members")
-            .help(format!("{add}, where each member reports its position")),
+            .help(add),
     );
 }
 
@@ -219,9 +236,9 @@ fn bound(name: &str, leader: &Leader, promised: &Consistency, out: &mut Diagnost
         format!("less than {} cannot be proven", least.written()),
     )
     .also(leader.interval.span, "two of these")
-    .help(format!(
-        "write `max_staleness: {}`, or a shorter `interval` in `clusters.{name}.leader`",
-        least.written()
+    .help(advice!(
+        "write " Set("max_staleness: {}", least.written())
+        ", or a shorter `interval` in `clusters.{name}.leader`"
     ));
     if !leader.interval.is_written() {
         diagnostic = diagnostic.note(format!("members are asked every {} by default", every.written()));
@@ -236,7 +253,9 @@ pub(super) fn bounded(consistency: &Consistency, out: &mut Diagnostics) {
         out.push(
             Diagnostic::error("E0503", "`bounded_staleness` has no bound")
                 .at(consistency.policy.span, "`max_staleness` is missing")
-                .help("write `consistency: { policy: bounded_staleness, max_staleness: 2s }`"),
+                .help(
+                    advice!("write " Set("consistency: {{ policy: bounded_staleness, max_staleness: 2s }}")),
+                ),
         );
     }
 }

@@ -1,5 +1,6 @@
 //! Checks of `fleet.raft`: three or five voters that can reach each other.
 
+use crate::advice;
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::process::FleetRaft;
 use crate::table::Sp;
@@ -67,8 +68,9 @@ fn is_complete(raft: &Sp<FleetRaft>, out: &mut Diagnostics) -> bool {
         out.push(
             Diagnostic::error("E0202", format!("`fleet.raft` has no `{key}`"))
                 .at(raft.key, "a voter needs `name`, `address` and `file`")
-                .help(format!(
-                    "add for example `{key}: {example}`; a proxy that does not vote has none of the three"
+                .help(advice!(
+                    "add for example " Add("{key}: {example}")
+                    "; a proxy that does not vote has none of the three"
                 )),
         );
     }
@@ -88,7 +90,10 @@ fn reachable(address: &Sp<ConfigAddress>, out: &mut Diagnostics) {
                     address.value.written()
                 ),
             )
-            .at(address.span, "write a host and a port, such as `10.0.0.11:9700`"),
+            .at(
+                address.span,
+                advice!("write a host and a port, such as " Sample("10.0.0.11:9700")),
+            ),
         );
     }
 }

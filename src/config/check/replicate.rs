@@ -8,7 +8,7 @@ use crate::replicate::{KeptVersions, Replicate};
 use crate::route::Route;
 use crate::table::{Lower as _, ShownValue, clip};
 use crate::units::WordOr;
-use crate::{Config, Sp};
+use crate::{Config, Sp, advice};
 
 const MAX_ENDPOINTS: usize = 64;
 /// Keys of a route that have no meaning for a register.
@@ -51,7 +51,11 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                 "E0209",
                 "`conflicts` needs a cluster with `replicate: { versions: all }`",
             );
-            out.push(error.at(conflicts.key, "").help("remove it"));
+            out.push(
+                error
+                    .at(conflicts.key, "")
+                    .help(advice!("remove " RemoveMarked("it"))),
+            );
         }
         indirect.extend(
             route
@@ -111,7 +115,8 @@ fn members(cluster: &Cluster, out: &mut Diagnostics) {
     if let Some(endpoints) = cluster.endpoints.as_ref().filter(|all| all.len() > MAX_ENDPOINTS) {
         let message = format!("`replicate` cannot have {} endpoints", endpoints.len());
         out.push(
-            Diagnostic::error("E0312", message).at(endpoints.key, format!("write at most {MAX_ENDPOINTS}")),
+            Diagnostic::error("E0312", message)
+                .at(endpoints.key, advice!("write at most " Bound("{MAX_ENDPOINTS}"))),
         );
     }
 }
@@ -124,14 +129,23 @@ fn storage(name: &str, cluster: &Cluster, replicate: &Replicate, out: &mut Diagn
             Diagnostic::error("E0209", "registers have no late writes")
                 .at(key, "")
                 .also(versions.key, "reads repair a store that has missed a write")
-                .help("remove `late` and `max_late`"),
+                .help(advice!("remove " Remove("late") " and " Remove("max_late"))),
         ),
         // Both keys show that the operator has decided about the queue.
         (None, None) => out.push(
-            Diagnostic::warning("W0503", format!("the endpoints of cluster `{name}` can come to differ"))
-                .at(cluster.replicate.key, "concurrent writes can arrive in different orders, and a restart loses late ones")
-                .help("for appends, purges or one writer per key, write `replicate: { late: /var/lib/bellwether/late }`")
-                .note("values that several clients overwrite need `replicate: { versions: latest }`"),
+            Diagnostic::warning(
+                "W0503",
+                format!("the endpoints of cluster `{name}` can come to differ"),
+            )
+            .at(
+                cluster.replicate.key,
+                "concurrent writes can arrive in different orders, and a restart loses late ones",
+            )
+            .help(advice!(
+                "for appends, purges or one writer per key, write "
+                Set("replicate: {{ late: /var/lib/bellwether/late }}")
+            ))
+            .note("values that several clients overwrite need `replicate: { versions: latest }`"),
         ),
         (Some(_), None) | (None, Some(_)) => {}
     }
@@ -156,7 +170,11 @@ fn stores(replicate: &Replicate, out: &mut Diagnostics) {
             "E0209",
             "only registers have `etcd`, `leaving` and `roster_headers`",
         );
-        out.push(error.at(key, "").help("remove it, or add `versions: latest`"));
+        out.push(
+            error
+                .at(key, "")
+                .help(advice!("remove " RemoveMarked("it") ", or add " Add("versions: latest"))),
+        );
     }
     if let Some(etcd) = replicate
         .etcd
@@ -180,7 +198,11 @@ fn keys(route: &Route, replicate: &Replicate, out: &mut Diagnostics) {
                 format!("`{key}` does not apply to this replicated cluster"),
                 clip(out, span),
             );
-            out.push(Diagnostic::error("E0209", message).at(at, "").help("remove it"));
+            out.push(
+                Diagnostic::error("E0209", message)
+                    .at(at, "")
+                    .help(advice!("remove " RemoveMarked("it"))),
+            );
         }
     }
 }
@@ -192,8 +214,13 @@ fn guarantees(policy: &Policy, cluster: &Cluster, replicate: &Replicate, out: &m
         && !(is_register && level.value == ConsistencyPolicy::Strong)
     {
         let help = match is_register {
-            true => "write `consistency: strong`, which includes it",
-            false => "remove it; reads already avoid endpoints that lack a write of this proxy",
+            true => advice!("write " Set("consistency: strong") ", which includes it"),
+            false => {
+                advice!(
+                    "remove " RemoveMarked("it")
+                    "; reads already avoid endpoints that lack a write of this proxy"
+                )
+            }
         };
         let message = format!("this replicated cluster cannot promise `{}`", level.value.word());
         out.push(Diagnostic::error("E0511", message).at(level.span, "").help(help));
@@ -206,7 +233,7 @@ fn guarantees(policy: &Policy, cluster: &Cluster, replicate: &Replicate, out: &m
             Diagnostic::error("E0511", format!("no write can reach {copies} endpoints"))
                 .at(ack.copies.span, "")
                 .also(endpoints.key, format!("there are {}", endpoints.len()))
-                .help("write `ack: all`"),
+                .help(advice!("write " Set("ack: all"))),
         );
     }
 }

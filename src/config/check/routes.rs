@@ -9,7 +9,7 @@ use super::super::policy::{Operation, OperationKind, Policy, TokenStore};
 use super::super::route::{DirectResponse, Redirect, Route, RouteMatch, ValueMatch};
 use super::super::table::Map;
 use super::super::units::{MethodSet, Scalar as _, WordOr};
-use super::super::{Config, Sp};
+use super::super::{Config, Sp, advice};
 use super::{Alternatives, cluster_exists, names, promises, undefined};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
@@ -142,8 +142,13 @@ fn needs_prefix(at: Span, matched: &RouteMatch, out: &mut Diagnostics) {
 fn redirects(name: &str, redirect: &Sp<Arc<Redirect>>, matched: &RouteMatch, out: &mut Diagnostics) {
     if !matches!(redirect.status.value, 301 | 302 | 303 | 307 | 308) {
         out.push(
-            Diagnostic::error("E0309", format!("{} is not a redirect", redirect.status.value))
-                .at(redirect.status.span, "write 301, 302, 303, 307 or 308"),
+            Diagnostic::error("E0309", format!("{} is not a redirect", redirect.status.value)).at(
+                redirect.status.span,
+                advice!(
+                    "write " Bound("301") ", " Bound("302") ", " Bound("303") ", " Bound("307") " or "
+                    Bound("308")
+                ),
+            ),
         );
     }
     let written = [
@@ -195,7 +200,10 @@ fn direct_response(response: &Sp<Arc<DirectResponse>>, out: &mut Diagnostics) {
                 "E0309",
                 format!("{} cannot be the status of an answer", response.status.value),
             )
-            .at(response.status.span, "write 200 to 599"),
+            .at(
+                response.status.span,
+                advice!("write " Bound("200") " to " Bound("599")),
+            ),
         );
     }
     let written = [
@@ -336,7 +344,7 @@ fn grpc(config: &Config, route: &Route, out: &mut Diagnostics) {
                     ),
                 )
                 .at(grpc.key, "gRPC needs HTTP/2")
-                .also(cluster.protocol.span, "write `http2`"),
+                .also(cluster.protocol.span, advice!("write " Replace("http2"))),
             );
         }
     }
@@ -364,7 +372,9 @@ fn settings(name: &str, route: &Sp<Route>, policy: &Policy, out: &mut Diagnostic
         )
         .at(at, "no time is left for a second try")
         .also(also, "the other limit")
-        .help("make `per_try_timeout` smaller than `timeout`, or write `per_try_timeout: auto`");
+        .help(
+            advice!("make `per_try_timeout` smaller than `timeout`, or write " Set("per_try_timeout: auto")),
+        );
         if !also.is_written() {
             diagnostic.note = Some(format!("`timeout` is {} by default", timeout.written()));
         }
@@ -386,8 +396,14 @@ fn settings(name: &str, route: &Sp<Route>, policy: &Policy, out: &mut Diagnostic
     {
         out.push(
             Diagnostic::warning("W0503", format!("route `{name}` may execute a write twice"))
-                .at(all.span, "POST and PATCH are sent again after a failure that may have come too late")
-                .help("write `methods: idempotent` or name the methods that may be repeated; write `operation: read` if nothing is written here"),
+                .at(
+                    all.span,
+                    "POST and PATCH are sent again after a failure that may have come too late",
+                )
+                .help(advice!(
+                    "write " Set("methods: idempotent") " or name the methods that may be repeated; write "
+                    Set("operation: read") " if nothing is written here"
+                )),
         );
     }
     content_rules(name, &policy.operation, out);
@@ -428,7 +444,7 @@ fn operation(operation: &Operation, out: &mut Diagnostics) {
             Diagnostic::error("E0205", format!("`kind: {word}` leaves nothing to tell apart"))
                 .at(rule, "nobody would ask this")
                 .also(kind.span, format!("every request is a {word}"))
-                .help("remove `kind`, or all that would find it out"),
+                .help(advice!("remove " Remove("kind") ", or all that would find it out")),
         );
     }
     let Some(grpc) = &operation.grpc else { return };
@@ -482,7 +498,7 @@ fn block(config: &Config, policy: &Policy, out: &mut Diagnostics) {
         out.push(
             Diagnostic::error("E0202", "`circuit_breaker` has no `slow_call_duration`").at(
                 breaker.slow_call_rate.key,
-                "this needs to know what is slow: add `slow_call_duration: 1s`",
+                advice!("this needs to know what is slow: add " Add("slow_call_duration: 1s")),
             ),
         );
     }
@@ -500,9 +516,9 @@ fn block(config: &Config, policy: &Policy, out: &mut Diagnostics) {
                 format!("`store: {store}` needs a `session` key"),
             )
             .at(consistency.token.store.span, "`session` is missing")
-            .help(format!(
-                "write `consistency: {{ policy: {}, session: \"cookie:sid\", token: {{ store: {store} }} }}`",
-                consistency.policy.value.word()
+            .help(advice!(
+                "write "
+                Set("consistency: {{ policy: {}, session: \"cookie:sid\", token: {{ store: {store} }} }}", consistency.policy.value.word())
             )),
         );
     }

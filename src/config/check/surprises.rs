@@ -8,7 +8,7 @@ use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::route::Route;
 use super::super::table::{Map, Sp};
 use super::super::units::{ConfigAddress, Scalar as _};
-use super::super::{Document, flow, jobs};
+use super::super::{Advice, Document, advice, flow, jobs};
 
 /// Adds the notices about a valid configuration.
 pub fn surprises(document: &Document, out: &mut Diagnostics) {
@@ -32,7 +32,7 @@ pub fn surprises(document: &Document, out: &mut Diagnostics) {
                         log.redact.key,
                         "`fields` cannot show request headers, so there is nothing to hide",
                     )
-                    .help("remove it"),
+                    .help(advice!("remove " RemoveMarked("it"))),
             );
         }
     }
@@ -61,7 +61,10 @@ fn shared_limits(document: &Document, out: &mut Diagnostics) {
                     ),
                 )
                 .at(limit.rate.span, "one client can use it up for all")
-                .help("add `key: client_ip` for a limit per client, or `key: route` to keep it shared"),
+                .help(advice!(
+                    "add " Add("key: client_ip") " for a limit per client, or " Add("key: route")
+                    " to keep it shared"
+                )),
             );
         }
     }
@@ -77,7 +80,9 @@ fn plain_http(document: &Document, out: &mut Diagnostics) {
                     format!("listener `{}` speaks plain HTTP on port 443", name.value),
                 )
                 .at(listener.address.span, "the port does not switch TLS on")
-                .help("add `tls: { certificates: [{ cert: tls/cert.pem, key: tls/key.pem }] }`")
+                .help(advice!(
+                    "add " Add("tls: {{ certificates: [{{ cert: tls/cert.pem, key: tls/key.pem }}] }}")
+                ))
                 .note("`tls: off` confirms plain HTTP"),
             );
         }
@@ -115,7 +120,7 @@ fn plain_endpoints(name: &str, cluster: &Cluster, out: &mut Diagnostics) {
         out.push(
             Diagnostic::notice("H0713", format!("cluster `{name}` sends plain HTTP to port 443"))
                 .at(at, "the port does not switch TLS on")
-                .help("add `tls: true`")
+                .help(advice!("add " Add("tls: true")))
                 .note("`tls: off` confirms plain HTTP"),
         );
     }
@@ -130,7 +135,7 @@ fn only_the_root(last: &Route, out: &mut Diagnostics) {
         out.push(
             Diagnostic::notice("H0714", "the last route takes `/` and no other path")
                 .at(only.span, "`/index.html` does not match")
-                .help("write `path_prefix: /` instead to take every path")
+                .help(advice!("write " Instead("path_prefix: /") " instead to take every path"))
                 .note("`path: [/]` confirms that only `/` is meant"),
         );
     }
@@ -162,10 +167,7 @@ fn patterns(route: &Route, out: &mut Diagnostics) {
             out.push(
                 Diagnostic::notice("H0710", format!("`{}` is not a pattern here", path.0))
                     .at(path.span, "only a path with these very characters matches")
-                    .help(format!(
-                        "write `{key}: {}` instead",
-                        flow::scalar(&(value + below))
-                    ))
+                    .help(advice!("write " Instead("{key}: {}", flow::scalar(&(value + below))) " instead"))
                     .note("if the characters are meant, `path_regex` with a backslash before them says so"),
             );
         }
@@ -201,7 +203,7 @@ fn patterns(route: &Route, out: &mut Diagnostics) {
             )
             .at(
                 exact.span,
-                format!("it is compared literally; write `{{ {meant} }}`"),
+                advice!("it is compared literally; write " Block("{{ {meant} }}")),
             )
             .note("`{ exact: … }` confirms that the characters are meant"),
         );
@@ -260,7 +262,7 @@ fn written_variables(raw: &str) -> impl Iterator<Item = &str> {
         .map(|(_, variable)| variable)
 }
 
-fn literal(variable: &str, at: Span, label: String) -> Diagnostic {
+fn literal(variable: &str, at: Span, label: impl Into<Advice>) -> Diagnostic {
     let notice = Diagnostic::notice(
         "H0711",
         format!("`{variable}` is not filled in here, and is sent as it is"),
@@ -280,7 +282,7 @@ fn template(at: Span, out: &mut Diagnostics) {
     };
     let text = flow::parse(raw).and_then(|node| node.text().map(jobs::templates));
     let notice = match text.filter(|text| !text.contains(variable)) {
-        Some(ours) => literal(variable, at, format!("write {}", flow::scalar(&ours))),
+        Some(ours) => literal(variable, at, advice!("write " Yaml("{}", flow::scalar(&ours)))),
         None => literal(variable, at, String::new())
             .help("the fields are {client_ip}, {host}, {path}, {request_id}, {route}, {cluster}, {endpoint} and {tls_peer}; `path_prefix` in `redirect` and `rewrite` keeps the rest of a path"),
     };

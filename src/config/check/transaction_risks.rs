@@ -3,12 +3,12 @@
 use bellwether_core::transaction::caller::{is_credential, is_descriptive, is_token, user_rank};
 use bellwether_core::transaction::placeholder::{self, TextPart};
 
-use crate::Sp;
 use crate::diagnostic::{Diagnostic, Diagnostics, Span};
 use crate::policy::Policy;
 use crate::route::Route;
 use crate::transaction::Transaction;
 use crate::units::RequestKey;
+use crate::{Sp, advice};
 
 /// Checks a transaction that has no errors.
 pub(super) fn check(
@@ -50,7 +50,7 @@ fn methods(route: &Route, key: Span, out: &mut Diagnostics) {
                     at,
                     "crawlers, link previews and CORS preflights send such requests",
                 )
-                .help("write `method: POST` in `match`"),
+                .help(advice!("write " Set("method: POST") " in `match`")),
         );
     }
 }

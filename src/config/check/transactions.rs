@@ -12,7 +12,7 @@ use crate::json::JsonPart;
 use crate::route::Route;
 use crate::table::{Lower as _, ShownValue, clip};
 use crate::transaction::{FORWARDING_KEYS, StepRequest, Transaction, TransactionStep};
-use crate::{Config, Sp};
+use crate::{Advice, Config, Sp, advice};
 
 const MAX_STEPS: usize = 16;
 const MAX_DEADLINE: Duration = Duration::from_secs(3600);
@@ -35,7 +35,10 @@ pub(super) fn check(
             out.push(
                 Diagnostic::error("E0511", "a transaction needs a store, and there is none")
                     .at(transaction.key, "no `transactions:` in this configuration")
-                    .help("add for example `transactions: { file: /var/lib/bellwether/transactions.db }`"),
+                    .help(advice!(
+                        "add for example "
+                        Add("transactions: {{ file: /var/lib/bellwether/transactions.db }}")
+                    )),
             );
         }
         forwarding_keys(route, out);
@@ -103,7 +106,10 @@ fn forwarding_keys(route: &Route, out: &mut Diagnostics) {
             out.push(
                 Diagnostic::error("E0209", format!("`{key}` does not apply to a transaction"))
                     .at(at, "only for routes that forward requests")
-                    .help("remove it; the requests of steps have `timeout`, `repeat` and `headers`"),
+                    .help(advice!(
+                        "remove " RemoveMarked("it")
+                        "; the requests of steps have `timeout`, `repeat` and `headers`"
+                    )),
             );
         }
     }
@@ -113,18 +119,21 @@ fn whole(transaction: &Transaction, out: &mut Diagnostics) {
     let steps = &transaction.steps;
     if !(1..=MAX_STEPS).contains(&steps.len()) {
         let message = format!("a transaction cannot have {} steps", steps.len());
-        let mut problem =
-            Diagnostic::error("E0312", message).at(steps.key, format!("write 1 to {MAX_STEPS}"));
+        let mut problem = Diagnostic::error("E0312", message).at(
+            steps.key,
+            advice!("write " Bound("1") " to " Bound("{MAX_STEPS}")),
+        );
         if steps.is_empty() {
-            problem =
-                problem.help("write for example `steps: [{ name: order, cluster: app, do: POST /orders }]`");
+            problem = problem.help(advice!(
+                "write for example " Set("steps: [{{ name: order, cluster: app, do: POST /orders }}]")
+            ));
         }
         out.push(problem);
     }
     if transaction.deadline.value > MAX_DEADLINE {
         out.push(
             Diagnostic::error("E0312", "`deadline` is too long")
-                .at(transaction.deadline.span, "write at most 1h"),
+                .at(transaction.deadline.span, advice!("write at most " Bound("1h"))),
         );
     }
     if transaction.repeat_for.is_written() && transaction.repeat_for.value < transaction.deadline.value {
@@ -134,7 +143,7 @@ fn whole(transaction: &Transaction, out: &mut Diagnostics) {
                     transaction.repeat_for.span,
                     "a `do` is repeated until the deadline",
                 )
-                .help("remove it, or shorten `deadline` too"),
+                .help(advice!("remove " RemoveMarked("it") ", or shorten `deadline` too")),
         );
     }
     if let Some(answer) = &transaction.answer {
@@ -195,7 +204,7 @@ impl StepCheck<'_> {
         }
     }
 
-    fn error(&mut self, code: &'static str, message: impl Into<String>, at: Span, label: &str) {
+    fn error(&mut self, code: &'static str, message: impl Into<String>, at: Span, label: impl Into<Advice>) {
         self.out.push(Diagnostic::error(code, message).at(at, label));
     }
 
@@ -228,7 +237,7 @@ impl StepCheck<'_> {
                     "E0202",
                     format!("step `{name}` has no `do`"),
                     step.name.span,
-                    "add `do: POST /path`; only `confirm` can stand alone",
+                    advice!("add " Add("do: POST /path") "; only `confirm` can stand alone"),
                 );
             }
             return;
@@ -240,8 +249,13 @@ impl StepCheck<'_> {
         });
         if let (None, Some((_, other))) = (&step.undo, other) {
             let help = match together {
-                true => "add `undo`, or write `undo: none` if its effect may stay",
-                false => "add `undo`, make it the last step, or write `undo: none` if its effect may stay",
+                true => advice!("add `undo`, or write " Set("undo: none") " if its effect may stay"),
+                false => {
+                    advice!(
+                        "add `undo`, make it the last step, or write " Set("undo: none")
+                        " if its effect may stay"
+                    )
+                }
             };
             self.out.push(
                 Diagnostic::error("E0515", format!("step `{name}` cannot be undone"))
@@ -260,7 +274,7 @@ impl StepCheck<'_> {
                 "E0316",
                 "this is not a request",
                 at,
-                "write a method in capitals and a path: `POST /orders`",
+                advice!("write a method in capitals and a path: " Sample("POST /orders")),
             ),
         }
         let written = [
@@ -288,7 +302,10 @@ impl StepCheck<'_> {
                     "E0312",
                     format!("status {} cannot settle a request", status.value),
                     status.span,
-                    "remove it: only 202, or a 4xx other than 401, 408, 425 and 429 can",
+                    advice!(
+                        "remove " RemoveMarked("it")
+                        ": only 202, or a 4xx other than 401, 408, 425 and 429 can"
+                    ),
                 );
             }
         }
@@ -316,7 +333,10 @@ impl StepCheck<'_> {
 
     fn placeholders(&mut self, verb: Verb, text: &str, at: Span) {
         let Some(parts) = placeholder::parse(text) else {
-            let label = "write {transaction}, {request:/pointer} or {STEP:/pointer}; a literal brace is `{{`";
+            let label = advice!(
+                "write {{transaction}}, {{request:/pointer}} or {{STEP:/pointer}}; a literal brace is "
+                Sample("{{{{")
+            );
             return self.error("E0315", "`{` does not begin a placeholder", at, label);
         };
         for part in parts {
@@ -356,14 +376,20 @@ impl StepCheck<'_> {
             .as_ref()
             .and_then(|action| action.repeat.as_ref());
         let help = if !repeat.is_some_and(|repeat| repeat.value) {
-            "use `{transaction}` here, or add `repeat: true` to `do` if the service honours `Idempotency-Key`"
+            advice!(
+                "use `{{transaction}}` here, or add " Add("repeat: true") " to " Within("do")
+                " if the service honours `Idempotency-Key`"
+            )
         } else if self
             .transaction
             .pass
             .as_ref()
             .is_some_and(|pass| !pass.is_empty())
         {
-            "use `{transaction}` here, or remove `pass`: its headers are not stored, so `do` cannot be repeated after a restart"
+            advice!(
+                "use `{{transaction}}` here, or remove " Remove("pass")
+                ": its headers are not stored, so `do` cannot be repeated after a restart"
+            )
         } else {
             return;
         };

@@ -33,6 +33,7 @@ pub(crate) fn masked(found: &Diagnostics) -> Diagnostics {
         let is_secret = |fix: &Fix| !related.is_empty() || has_stars(fix, &found.sources, &shown.sources);
         // A tool would write the stars into the file.
         problem.fix.take_if(|fix| is_secret(fix));
+        problem.suggestions.clear();
         let labels = problem.primary.iter_mut().chain(&mut problem.secondary);
         let texts = labels.map(|label| &mut label.text).chain([&mut problem.message]);
         for text in texts.chain(&mut problem.help).chain(&mut problem.note) {

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use super::CompileContext;
 use super::route::{self, CompiledRoute};
 use crate::Action;
-use bellwether_config::Sp;
 use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::listener::Listener;
 use bellwether_config::tls::{Acme, ListenerTls};
 use bellwether_config::units::{HostPatternText, Url};
+use bellwether_config::{Sp, advice};
 use bellwether_net::tls::{AcmeAuthority, AcmeChallenges, AcmeSettings, covers, names_in_file};
 use bellwether_route::{HostPattern, MatchSettings, PathMatch};
 
@@ -48,7 +48,10 @@ pub(super) fn all(routes: &mut Vec<Option<CompiledRoute>>, cx: &mut CompileConte
                     format!("listener `{}` has no name to get a certificate for", name.value),
                 )
                 .at(acme.key, "none of its routes has a host that needs a certificate")
-                .help("add `match: { host: shop.example }` to a route, or `names: shop.example` to `acme`"),
+                .help(advice!(
+                    "add " Add("match: {{ host: shop.example }}") " to a route, or "
+                    Add("names: shop.example") " to " Within("acme")
+                )),
             );
         }
         all.insert(name.value.clone(), settings(acme, &hosts, cx));
@@ -63,7 +66,9 @@ pub(super) fn all(routes: &mut Vec<Option<CompiledRoute>>, cx: &mut CompileConte
 fn settings(acme: &Acme, hosts: &[&Sp<HostPatternText>], cx: &mut CompileContext<'_>) -> AcmeSettings {
     let email = &acme.email.value;
     if !is_email(email) {
-        let label = "write one address at which the authority can reach you, such as `ops@shop.example`";
+        let label = advice!(
+            "write one address at which the authority can reach you, such as " Sample("ops@shop.example")
+        );
         cx.error(
             "E0640",
             format!("`{email}` is not an email address"),
@@ -199,7 +204,12 @@ fn challenge_route(all: &AcmeListeners, at: Span, cx: &mut CompileContext<'_>) -
         .filter_map(|route| route.name.as_ref());
     if let Some(taken) = names.find(|name| name.value == ROUTE) {
         let message = format!("`{ROUTE}` is the name of the route that `acme` adds");
-        cx.error("E0640", message, taken.span, "rename this route, or remove it");
+        cx.error(
+            "E0640",
+            message,
+            taken.span,
+            advice!("rename this route, or remove " RemoveMarked("it")),
+        );
     }
     let hosts = all.values().flat_map(|settings| &settings.names);
     let matches = MatchSettings {

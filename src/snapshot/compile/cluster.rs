@@ -18,9 +18,9 @@ use bellwether_cluster::discovery::{
 use bellwether_cluster::heartbeat::{self, SignsOfLife};
 use bellwether_cluster::probe::{self, CheckKind, HttpCheck};
 use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, Protocol};
-use bellwether_config::Sp;
 use bellwether_config::cluster as written;
 use bellwether_config::units::{self, Scalar as _, WordOr};
+use bellwether_config::{Sp, advice};
 use bellwether_net::tls::{Alpn, ClientTls};
 use bellwether_net::{Address, SocketAddress, proxy_protocol};
 use bellwether_route::HashKey;
@@ -428,7 +428,7 @@ fn dns_source(written: &written::DiscoveryDns, cx: &mut CompileContext<'_>) -> O
                     "E0306",
                     format!("`{name}` has no port"),
                     written.name.span,
-                    format!("write `{name}:8080`"),
+                    advice!("write " Replace("{name}:8080")).or_say(""),
                 );
                 return None;
             };

@@ -10,7 +10,7 @@ use bellwether_config::cluster::Cluster;
 use bellwether_config::edge::{Compression, Cors, StatusOr};
 use bellwether_config::policy::{Fallback, Policy};
 use bellwether_config::units::is_token;
-use bellwether_config::{Many, Sp};
+use bellwether_config::{Advice, Many, Sp, advice};
 use bellwether_message::compression::{CompressionRules, DEFAULT_TYPES, is_message_stream};
 use bellwether_message::cors::{CorsRules, origin_pattern};
 use bellwether_message::sticky::StickyCookie;
@@ -114,7 +114,7 @@ fn origins(written: &Cors, cx: &mut CompileContext<'_>) -> Arc<[String]> {
                 "E0632",
                 format!("`{}` is not an origin", origin.value),
                 origin.span,
-                why,
+                Advice::with_samples(why, &["https://app.example"]),
             ),
         }
     }
@@ -159,7 +159,8 @@ fn media_types(listed: &Sp<Many<String>>, cx: &mut CompileContext<'_>) -> Arc<[S
                 label,
             );
         } else if is_message_stream(name) {
-            let label = "its clients read message by message; remove it from the list";
+            let label =
+                advice!("its clients read message by message; remove " RemoveMarked("it") " from the list");
             cx.error(
                 "E0633",
                 format!("`{name}` is never compressed"),

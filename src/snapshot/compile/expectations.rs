@@ -9,7 +9,7 @@ use crate::{Action, Listener, Route, Snapshot};
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::listener::ReadOrWrite;
 use bellwether_config::process::{Expect, Test};
-use bellwether_config::{Document, Sp};
+use bellwether_config::{Document, Sp, advice};
 use bellwether_headers::Headers;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::operation::{AvailableContent, Classification, Head, Operation, PEEK};
@@ -46,7 +46,7 @@ struct Asks<'a> {
 fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
     let request = &test.request;
     let Some((method, uri)) = split(&request.value) else {
-        let label = "write `GET https://shop.example/api`";
+        let label = advice!("write " Replace("GET https://shop.example/api")).or_say("");
         let message = format!("`{}` is not a request", request.value);
         out.push(Diagnostic::error("E0510", message).at(request.span, label));
         return;

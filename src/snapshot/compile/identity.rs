@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::CompileContext;
 use bellwether_config::diagnostic::Span;
 use bellwether_config::tls::{ClusterTls, ListenerTls};
-use bellwether_config::{Many, Sp};
+use bellwether_config::{Advice, Many, Sp, advice};
 use bellwether_net::tls::{NamePattern, SpiffePeers, WorkloadIdentity};
 
 /// Identity from the Workload API; none if there is no such block, or an error in it.
@@ -19,7 +19,12 @@ pub(super) fn workload(cx: &mut CompileContext<'_>) -> Option<Arc<WorkloadIdenti
     let path = Path::new(path.unwrap_or(text));
     if !path.is_absolute() {
         let message = format!("`{text}` is not the absolute path of a Unix socket");
-        cx.error("E0306", message, written.span, format!("write `{USUAL_SOCKET}`"));
+        cx.error(
+            "E0306",
+            message,
+            written.span,
+            advice!("write " Replace("{USUAL_SOCKET}")).or_say(""),
+        );
         return None;
     }
     Some(cx.registry.identity(path))
@@ -62,7 +67,7 @@ fn peers(
         .iter()
         .filter(|id| !id.starts_with("spiffe://") && NamePattern::mistake(id).is_none())
     {
-        let advice = "write the IDs that peers may have: `spiffe://prod/ns/shop/sa/*`";
+        let advice = advice!("write the IDs that peers may have: " Sample("spiffe://prod/ns/shop/sa/*"));
         cx.error(
             "E0621",
             format!("`{}` is not a SPIFFE ID", id.value),
@@ -71,7 +76,7 @@ fn peers(
         );
     }
     if cx.document.config.identity.is_none() {
-        let advice = format!("add `identity: {{ spiffe: \"{USUAL_SOCKET}\" }}` at the top level");
+        let advice = advice!("add " Add("identity: {{ spiffe: \"{USUAL_SOCKET}\" }}") " at the top level");
         cx.error("E0202", "`spiffe` needs the socket of an agent", ids.key, advice);
     }
     Some(SpiffePeers {
@@ -109,6 +114,8 @@ fn patterns(names: &Sp<Many<String>>, cx: &mut CompileContext<'_>) -> Vec<NamePa
     for name in names.iter() {
         if let Some(advice) = NamePattern::mistake(name) {
             let message = format!("`{}` can match no certificate", name.value);
+            let advice =
+                Advice::with_samples(advice, &["spiffe://prod/ns/shop/sa/*", "spiffe://prod/ns/*/sa/*"]);
             cx.error("E0621", message, name.span, advice);
         }
     }

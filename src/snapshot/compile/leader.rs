@@ -26,7 +26,7 @@ use bellwether_cluster::group::{FALLBACK_WINDOW, Leadership};
 use bellwether_config::cluster::{Cluster, Role};
 use bellwether_config::leader::{self as written, Leader, LeaderHttp};
 use bellwether_config::units::{self, Pointer, StatusRange};
-use bellwether_config::{Many, Map, Sp, Span};
+use bellwether_config::{Many, Map, Sp, Span, advice};
 use bellwether_message::grpc;
 use bellwether_net::tls::Alpn;
 use bellwether_route::PatternInput;
@@ -567,7 +567,7 @@ fn condition(written: &Sp<written::Condition>, cx: &mut CompileContext<'_>) -> O
                 "E0202",
                 "a condition compares nothing",
                 at,
-                "add `json: /role` or `header: name`",
+                advice!("add " Add("json: /role") " or " Add("header: name")),
             );
             return None;
         }

@@ -56,9 +56,9 @@ pub use transaction::check_same_store;
 use super::registry::StateStore;
 use super::{ClusterId, OverloadSettings, Snapshot};
 use bellwether_cluster::fleet::FleetStore;
-use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::units::{self, WordOr};
+use bellwether_config::{Advice, Document};
 use bellwether_net::Address;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::WorkloadIdentity;
@@ -142,7 +142,7 @@ impl<'a> CompileContext<'a> {
         }
     }
 
-    fn error(&mut self, code: &'static str, message: impl Into<String>, at: Span, label: impl Into<String>) {
+    fn error(&mut self, code: &'static str, message: impl Into<String>, at: Span, label: impl Into<Advice>) {
         self.out.push(Diagnostic::error(code, message).at(at, label));
     }
 

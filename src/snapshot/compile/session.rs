@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::{CompileContext, cluster, leader};
 use crate::{ClusterId, Copies, WriteAck};
 use bellwether_cluster::group::sessions::{SessionTerms, Store};
+use bellwether_config::advice;
 use bellwether_config::policy::{
     self as written, AckCopies, ConsistencyPolicy, OnAckTimeout, OnLost, Policy, TokenStore,
 };
@@ -85,7 +86,7 @@ fn terms(consistency: &written::Consistency, cx: &mut CompileContext<'_>) -> Opt
                 "E0202",
                 message,
                 at,
-                "add `session: header:authorization` or another key",
+                advice!("add " Add("session: header:authorization") " or another key"),
             );
             return None;
         }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{Certificates, CompileContext, identity};
-use bellwether_config::Sp;
 use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::process::FleetTls;
 use bellwether_config::tls::{ClientAuthMode, ClusterTls, ListenerTls, TlsVersion};
 use bellwether_config::units::FilePath;
+use bellwether_config::{Sp, advice};
 use bellwether_net::tls::{
     AcmeSettings, Alpn, CertificateFacts, CertificateSource, ClientAuth, ClientSettings, ClientTls, Identity,
     Material, MinVersion, NamePattern, ServerSettings, ServerTls, TlsProblem, TlsProblemKind as Kind,
@@ -85,8 +85,10 @@ fn require_certificates(tls: &ListenerTls, at: Span, cx: &mut CompileContext<'_>
     if tls.certificates.is_some() || tls.acme.is_some() || tls.spiffe.is_some() {
         return Some(());
     }
-    let label =
-        "add `certificates: [{ cert: tls/cert.pem, key: tls/key.pem }]`, or `acme` with your email address";
+    let label = advice!(
+        "add " Add("certificates: [{{ cert: tls/cert.pem, key: tls/key.pem }}]")
+        ", or `acme` with your email address"
+    );
     cx.error("E0202", "`tls` has no `certificates`", at, label);
     None
 }

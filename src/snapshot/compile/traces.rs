@@ -9,7 +9,7 @@ use crate::TraceSettings;
 use bellwether_cluster::collector::{CollectorUrl, TraceCollector};
 use bellwether_config::telemetry::{Propagation, Tracing};
 use bellwether_config::units::Secret;
-use bellwether_config::{Map, Sp};
+use bellwether_config::{Advice, Map, Sp, advice};
 use bellwether_message::propagation::TraceFormats;
 use bellwether_net::tls::Alpn;
 
@@ -32,7 +32,7 @@ pub(super) fn settings(cx: &mut CompileContext<'_>) -> Option<Arc<TraceSettings>
             "E0204",
             "`propagation` is empty",
             written.propagation.span,
-            "write `w3c`, `b3` or both",
+            advice!("write " Replace("w3c") ", " Replace("b3") " or both"),
         );
     }
     if written.service_name.trim().is_empty() {
@@ -40,7 +40,7 @@ pub(super) fn settings(cx: &mut CompileContext<'_>) -> Option<Arc<TraceSettings>
             "E0204",
             "`service_name` is empty",
             written.service_name.span,
-            "write a name, or remove the line",
+            advice!("write a name, or remove " RemoveMarked("the line")),
         );
     }
     let has = |format| written.propagation.iter().any(|known| known.value == format);
@@ -66,7 +66,7 @@ fn collector(written: &Tracing, cx: &mut CompileContext<'_>) -> Option<TraceColl
                 "E0306",
                 "`otlp` is not the URL of a collector",
                 written.otlp.span,
-                advice,
+                Advice::with_samples(advice, &["http://host:4318"]),
             );
         })
         .ok()?;
@@ -90,7 +90,7 @@ fn collector(written: &Tracing, cx: &mut CompileContext<'_>) -> Option<TraceColl
             "E0306",
             message,
             written.otlp.span,
-            "write `https://` or `grpcs://`, or remove `tls`",
+            advice!("write `https://` or `grpcs://`, or remove " Remove("tls")),
         );
     }
     Some(TraceCollector { url, tls, headers })
