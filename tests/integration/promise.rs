@@ -277,6 +277,7 @@ async fn one_read_finds_out_whether_an_endpoint_has_a_worker_beside_a_slow_page(
     for (workers, expected) in [(1, 0..=1), (2, 2..=30)] {
         let servers = [with_workers(workers), with_workers(workers)];
         let proxy = proxy(&to(&[servers[0].address(), servers[1].address()])).await;
+        steady_reads(&proxy, 20).await;
         assert_eq!(get(proxy.web(), "/report").await.status, 200);
         steady_reads(&proxy, 20).await;
         let got = |target: &str| {
