@@ -2,10 +2,10 @@
 # Installs what the tests need and is not here yet; ci/test.sh begins with it. Nothing that is here is touched, nothing is left
 # running.
 #
-# Required: a Rust toolchain with rustfmt and clippy, and a C compiler (TLS). Wanted by some tests: nginx, Node, Flask, PHP, Tomcat,
+# Required: a Rust toolchain, and a C compiler (TLS). Wanted by some tests: nginx, Node, Flask, PHP, Tomcat,
 # redis, etcd, PostgreSQL, curl, and `script` for a terminal; each says what it misses.
-# For lints: shellcheck, and ruff of one version in target/ruff.
-# Optional: cargo-nextest, used where it is present; cargo-deny, built here within ten minutes or left out.
+# With --linters, as ci/check.sh calls it: also rustfmt, clippy, shellcheck, ruff of one version in target/ruff, and cargo-deny,
+# which is built here within ten minutes or left out.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -54,7 +54,7 @@ have pebble || missing+=(pebble)
 have nft || [ -x /usr/sbin/nft ] || missing+=(nftables)
 have ss || missing+=(iproute2)
 have openssl || missing+=(openssl)
-have shellcheck || missing+=(shellcheck)
+[ "${1:-}" != --linters ] || have shellcheck || missing+=(shellcheck)
 python3 -m pip --version >/dev/null 2>&1 || missing+=(python3-pip)
 if [ "${#missing[@]}" -eq 0 ]; then
     echo "nothing is missing"
@@ -70,9 +70,19 @@ if ! have cargo; then
     echo "cargo is not here; see https://rustup.rs" >&2
     exit 1
 fi
+rustc --version
+
+say "rotel"
+# The collector for the tests of tracing.
+[ -x target/rotel/rotel/rotel-agent ] ||
+    python3 -m pip install --quiet --disable-pip-version-check --target target/rotel "rotel==0.0.1a15" ||
+    echo "could not be installed; its tests are left out"
+
+[ "${1:-}" = --linters ] || exit 0
+
+say "rustfmt and clippy"
 cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt
 cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
-rustc --version
 
 say "ruff"
 # Pinned, because new versions add rules. Fix their findings when you change the number.
@@ -82,12 +92,6 @@ if [ "$(target/ruff/bin/ruff --version 2>/dev/null)" != "ruff $ruff" ]; then
     python3 -m pip install --quiet --disable-pip-version-check --target target/ruff "ruff==$ruff" ||
         echo "could not be installed; its lints are left out"
 fi
-
-say "rotel"
-# The collector for the tests of tracing.
-[ -x target/rotel/rotel/rotel-agent ] ||
-    python3 -m pip install --quiet --disable-pip-version-check --target target/rotel "rotel==0.0.1a15" ||
-    echo "could not be installed; its tests are left out"
 
 say "cargo-deny"
 if cargo deny --version >/dev/null 2>&1; then

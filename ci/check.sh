@@ -1,0 +1,64 @@
+#!/usr/bin/env bash
+# Everything but the tests: formatting, lints, supply chain, documentation, examples, fuzz targets and models of concurrency.
+# Installs what is missing, and stops at the first step that fails.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+ci/install.sh --linters
+
+# Nothing is built twice here, and the incremental caches would be a third of the disk space.
+export CARGO_INCREMENTAL=0
+export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-always}"
+
+step() { printf '\n=== %s (%s s)\n' "$*" "$SECONDS"; }
+have() { cargo "$1" --version >/dev/null 2>&1; }
+
+step "formatting"
+cargo fmt --all --check
+
+step "lints"
+if [ -x target/ruff/bin/ruff ]; then target/ruff/bin/ruff check; else echo "ruff is not installed: left out"; fi
+if command -v shellcheck >/dev/null; then
+    git ls-files -z '*.sh' | xargs -0 shellcheck
+else
+    echo "shellcheck is not installed: left out"
+fi
+cargo clippy --workspace --all-targets --locked -- -D warnings
+
+step "supply chain"
+if have deny; then
+    cargo deny --all-features check licenses bans sources
+    # The database may be out of reach, which says nothing about this code.
+    if cargo deny fetch db >/dev/null 2>&1; then
+        cargo deny --all-features check --disable-fetch advisories
+    else
+        echo "the advisory database cannot be reached: left out"
+    fi
+else
+    echo "cargo-deny is not installed: left out"
+fi
+
+step "documentation"
+RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
+
+step "examples"
+cargo build --locked --bin bellwether
+# The files for later versions may say "not supported by this version" (E0610), and nothing else. Certificates (E0601)
+# and secrets (E0310) of the examples are placeholders.
+for file in config/*.yaml; do
+    if said=$(NO_COLOR=1 target/debug/bellwether check -c "$file" 2>&1); then
+        echo "$file: valid"
+    elif other=$(grep -E '^error' <<<"$said" | grep -vE '^error\[E(0610|0601|0310)\]'); then
+        printf '%s\n' "$said"
+        echo "$file: $other" >&2
+        exit 1
+    else
+        echo "$file: valid, but for what this version does not support or find"
+    fi
+done
+
+step "fuzz targets compile"
+cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir target/fuzz
+
+step "models of concurrency"
+RUSTFLAGS="--cfg loom" cargo test --locked -p bellwether-core --lib --target-dir target/loom loom_
