@@ -29,6 +29,11 @@ const RENEWED: [&str; 7] = [
     "cookie",
     "sess",
 ];
+/// Last words of the names of headers with a whole token, or with a part that each new one has anew.
+const OF_ONE_TOKEN: [&str; 15] = [
+    "id", "jti", "exp", "expires", "expiry", "iat", "nbf", "at", "in", "claim", "claims", "payload", "data",
+    "raw", "value",
+];
 /// Parts of the names of other credentials.
 const SECRET: [&str; 5] = ["auth", "secret", "password", "api-key", "apikey"];
 /// Parts of the names of headers that describe a request, and give no rights.
@@ -66,6 +71,16 @@ pub fn is_token(name: &str) -> bool {
             || name.split(['-', '_', '.']).any(|word| word == "sid"))
 }
 
+/// True if the header may differ between two requests of one caller: it has a token itself, or its ID or times. Any other
+/// part of a token, as in `x-jwt-tenant`, says who the caller is.
+#[must_use]
+pub fn changes_with_token(name: &str) -> bool {
+    let mut words = name.rsplit(['-', '_', '.']);
+    words
+        .find(|word| !OF_ONE_TOKEN.contains(word))
+        .is_some_and(is_token)
+}
+
 /// True if the header has a credential of any kind.
 #[must_use]
 pub fn is_credential(name: &str) -> bool {
@@ -76,4 +91,33 @@ pub fn is_credential(name: &str) -> bool {
 #[must_use]
 pub fn is_descriptive(name: &str) -> bool {
     !is_credential(name) && DESCRIPTIVE.iter().any(|part| name.contains(part))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_about_the_caller_does_not_change_with_the_token() {
+        for name in [
+            "authorization",
+            "x-access-token",
+            "x-jwt-payload",
+            "x-jwt-claim-exp",
+            "x-session-id",
+            "x-goog-iap-jwt-assertion",
+        ] {
+            assert!(changes_with_token(name), "{name}");
+        }
+        for name in [
+            "x-jwt-sub",
+            "x-jwt-tenant",
+            "x-jwt-claim-org-id",
+            "x-jwt-iss",
+            "x-session-tenant",
+            "x-user-id",
+        ] {
+            assert!(!changes_with_token(name), "{name}");
+        }
+    }
 }

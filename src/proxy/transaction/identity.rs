@@ -8,7 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bellwether_core::transaction::caller::{is_credential, is_descriptive, is_token, user_rank};
+use bellwether_core::transaction::caller::{
+    changes_with_token, is_credential, is_descriptive, is_token, user_rank,
+};
 use http::header::{AUTHORIZATION, COOKIE};
 
 use crate::cx::RequestCx;
@@ -128,7 +130,11 @@ impl<'a> RequestIdentity<'a> {
                 self.caller.verified.insert("(claims)".to_owned(), hash);
             }
         }
-        for name in edge.identity.keys().filter(|name| !is_token(name.as_str())) {
+        for name in edge
+            .identity
+            .keys()
+            .filter(|name| !changes_with_token(name.as_str()))
+        {
             let lines = edge.identity.get_all(name).iter();
             let hash = self.hash(lines.map(http::HeaderValue::as_bytes).collect());
             if !hash.is_empty() {
@@ -161,7 +167,7 @@ impl<'a> RequestIdentity<'a> {
                 .edge
                 .as_ref()
                 .is_some_and(|edge| edge.identity.contains_key(name))
-                && !is_token(name.as_str())
+                && !changes_with_token(name.as_str())
                 || name == AUTHORIZATION && self.caller.verified.contains_key("user@");
             if !is_verified {
                 let hash = self.header(name.as_str());
@@ -277,13 +283,12 @@ impl<'a> RequestIdentity<'a> {
     fn passes_alike(&self, known: &StoredCaller) -> bool {
         self.transaction.pass.iter().all(|name| {
             let (name, own) = (name.as_str(), self.header(name.as_str()));
-            known
-                .credentials
-                .get(name)
-                .is_none_or(|hash| match is_token(name) || name.contains("sign") {
+            known.credentials.get(name).is_none_or(|hash| {
+                match changes_with_token(name) || name.contains("sign") {
                     true => hash.is_empty() || !own.is_empty(),
                     false => user_rank(name).is_none() && !is_credential(name) || *hash == own,
-                })
+                }
+            })
         })
     }
 
