@@ -326,6 +326,12 @@ impl CopyLog {
         Some(verdict)
     }
 
+    /// True if an endpoint gets writes only after the others have decided them.
+    #[must_use]
+    pub fn has_added(&self) -> bool {
+        self.queues.values().any(EndpointQueue::is_added)
+    }
+
     /// True if an endpoint was there for the earlier writes.
     fn has_source(&self) -> bool {
         !self.queues.values().all(EndpointQueue::is_added)

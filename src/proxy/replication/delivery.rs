@@ -136,6 +136,7 @@ struct CopyClient {
     /// Best response so far, and its rank.
     response: Result<Response<Bytes>, Reason>,
     rank: u8,
+    began: Instant,
 }
 
 impl<'a> CopyDelivery<'a> {
@@ -312,6 +313,7 @@ impl<'a> CopyDelivery<'a> {
                     writer,
                     response: Err(Reason::NoEndpoint),
                     rank: 0,
+                    began: Instant::now(),
                 },
             );
         }
@@ -373,8 +375,16 @@ impl<'a> CopyDelivery<'a> {
             (client.rank, client.response) = (rank, ended.response);
         }
         if ended.result == DeliveryResult::Applied {
+            // An added endpoint begins only now, and gets the time that this one has taken.
+            let head_start = if self.log.has_added() {
+                client.began.elapsed()
+            } else {
+                Duration::ZERO
+            };
             let writer = &mut client.writer;
-            writer.until = writer.until.min(Instant::now() + writer.route.ack.within);
+            writer.until = writer
+                .until
+                .min(Instant::now() + head_start + writer.route.ack.within);
         }
         self.settle(ended.write);
     }
