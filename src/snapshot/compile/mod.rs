@@ -318,7 +318,7 @@ pub fn check_restart_only(running: &Plan, next: &Document, diagnostics: &mut Dia
     let mut refuse = |what: &str, at: Span, label: String| {
         let help = match what {
             "fleet.raft" => {
-                "restart the proxy to apply it, but only a reload may change the registry of an election, or two endpoints lead: add `fleet.raft` before a reload removes the old registry, and remove it after a reload has named the new one"
+                "restart the proxy to apply it, but only a reload may change the registry of an election, or two endpoints lead: add `fleet.raft` before a reload removes the old registry, and remove it when a reload has named the new one and `bellwether leader` shows a leader at every proxy"
             }
             _ => "restart the proxy to apply it; the other changes were not applied either",
         };
