@@ -277,3 +277,21 @@ async fn a_try_that_is_still_connecting_leaves_no_mark() {
     late_writes_become(&second, 1.0).await;
     assert!(!copies_command(&second, &[]).contains("incomplete"));
 }
+
+#[tokio::test]
+async fn a_slow_write_that_needs_an_added_endpoint_is_acknowledged() {
+    let slow = || {
+        crate::support::upstream::Upstream::each(|mut peer| async move {
+            while let Some(request) = peer.request().await? {
+                tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
+                peer.answer(&request, 200, "", b"").await?;
+            }
+            Ok(())
+        })
+    };
+    let (old, new) = (slow(), slow());
+    let replicate = format!("    replicate: {{ joining: '{}' }}\n", new.address());
+    let route = "    ack: { copies: all, within: 1s }\n";
+    let config = crate::support::proxy::with(route, &replicate, &[old.address(), new.address()]);
+    assert_eq!(post(&proxy(&config).await, "a").await.status, 200);
+}
