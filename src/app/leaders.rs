@@ -257,6 +257,8 @@ impl LeaderKeeper {
             return;
         };
         let result = match answer {
+            // It shows neither that the member can be reached, nor, by its status, which role it has.
+            Ok(answer) if answer.is_failure_of_sidecar() => LeaderProbe::Broken,
             Ok(answer) => {
                 let host = self.control_cx.about(&self.cluster, id, |cluster, index, _| {
                     Arc::clone(&cluster.endpoints[index].host)

@@ -4,13 +4,14 @@ use bytes::Bytes;
 use http::Request;
 use tonic::Code;
 
-use crate::support::client::Client;
+use crate::support::client::{Client, ask};
 use crate::support::eventually_async;
-use crate::support::group::{Member, config, group, held, outcome, three, write_later};
+use crate::support::group::{Member, config, group, held, outcome, three, write, write_later};
 use crate::support::grpc::{GrpcClient, say};
 use crate::support::h2::{H2, collect, uri};
-use crate::support::proxy::{Proxy, proxy};
+use crate::support::proxy::{Proxy, proxy, with};
 use crate::support::soon;
+use crate::support::upstream::Upstream;
 
 async fn without_a_leader(hold: &str) -> ([Member; 3], Proxy) {
     let members = three();
@@ -70,6 +71,39 @@ async fn a_held_write_reaches_a_leader_that_has_joined_meanwhile() {
     assert_eq!(soon("the write", write).await.expect("no panic").text(), "c");
     let line = proxy.logged(|line| line["method"] == "POST").await;
     assert_eq!(line["endpoint"], members[2].upstream.address().to_string());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_error_of_a_sidecar_does_not_show_that_its_leader_is_back() {
+    let (members, away) = (three(), Upstream::answers(200, ""));
+    away.stop();
+    away.stopped().await;
+    let leader = members[0].upstream.address();
+    let to = |service| {
+        with(
+            "    circuit_breaker: off\n",
+            "    limits: { max_queue: 0 }\n",
+            &[service],
+        )
+    };
+    let sidecar = proxy(&to(leader)).await;
+    let config = config(&members, "", "      hold: { max_wait: 20s }\n");
+    let proxy = proxy(&config.replace(&leader.to_string(), &sidecar.web().to_string())).await;
+    members[0].leads(1);
+    assert_eq!(write(&proxy, "before").await.status, 200);
+    sidecar.reload(&to(away.address())).await;
+    let write = tokio::spawn(ask(proxy.web(), "POST", "/held", "", b"held"));
+    held(&proxy, 1).await;
+    let questions = || async { proxy.metrics().await.sum("bellwether_leader_probe_total", &[]) };
+    let before = questions().await;
+    eventually_async("further questions", || async { questions().await > before + 9.0 }).await;
+    sidecar.reload(&to(leader)).await;
+    assert_eq!(soon("the write", write).await.expect("no panic").status, 200);
+    let line = proxy.logged(|line| line["path"] == "/held").await;
+    assert!(
+        line["attempts"].as_u64().is_some_and(|attempts| attempts <= 2),
+        "{line}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,6 +25,7 @@ use super::user::Login;
 use bellwether_headers::AnyHeaders;
 use bellwether_message::grpc::GrpcCode;
 use bellwether_message::protobuf;
+use bellwether_message::reply::REJECTED;
 use bellwether_net::tls::ClientTls;
 use bellwether_route::Pattern;
 
@@ -229,6 +230,11 @@ impl MemberAnswer {
                 AnswerContent::Other
             },
         }
+    }
+
+    /// True if a Bellwether in front of the member has failed to get its answer.
+    pub fn is_failure_of_sidecar(&self) -> bool {
+        self.status.is_server_error() && self.headers.contains_key(REJECTED)
     }
 
     /// Value at a place, as text.
