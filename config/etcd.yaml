@@ -28,6 +28,8 @@ routes:
     match: { path: [/etcdserverpb.KV/Range, /etcdserverpb.Watch/Watch] }
     cluster: etcd
     operation: read
+    # A member fails the reads that are under way when the leader changes.
+    retry: { methods: all, retry_on: [connect_failure, refused_stream, reset, gateway_error, "grpc:unavailable"] }
 
   - name: rest
     cluster: etcd
