@@ -136,7 +136,8 @@ struct CopyClient {
     /// Best response so far, and its rank.
     response: Result<Response<Bytes>, Reason>,
     rank: u8,
-    began: Instant,
+    /// Start of the write, if an added endpoint gets it only after the others.
+    began: Option<Instant>,
 }
 
 impl<'a> CopyDelivery<'a> {
@@ -313,7 +314,7 @@ impl<'a> CopyDelivery<'a> {
                     writer,
                     response: Err(Reason::NoEndpoint),
                     rank: 0,
-                    began: Instant::now(),
+                    began: self.log.has_added().then(Instant::now),
                 },
             );
         }
@@ -376,11 +377,7 @@ impl<'a> CopyDelivery<'a> {
         }
         if ended.result == DeliveryResult::Applied {
             // An added endpoint begins only now, and gets the time that this one has taken.
-            let head_start = if self.log.has_added() {
-                client.began.elapsed()
-            } else {
-                Duration::ZERO
-            };
+            let head_start = client.began.map_or(Duration::ZERO, |began| began.elapsed());
             let writer = &mut client.writer;
             writer.until = writer
                 .until
