@@ -30,9 +30,26 @@ const RENEWED: [&str; 7] = [
     "sess",
 ];
 /// Last words of the names of headers with a whole token, or with a part that each new one has anew.
-const OF_ONE_TOKEN: [&str; 15] = [
-    "id", "jti", "exp", "expires", "expiry", "iat", "nbf", "at", "in", "claim", "claims", "payload", "data",
-    "raw", "value",
+const OF_ONE_TOKEN: [&str; 19] = [
+    "id",
+    "jti",
+    "exp",
+    "expires",
+    "expiry",
+    "expiration",
+    "issued",
+    "on",
+    "state",
+    "iat",
+    "nbf",
+    "at",
+    "in",
+    "claim",
+    "claims",
+    "payload",
+    "data",
+    "raw",
+    "value",
 ];
 /// Parts of the names of other credentials.
 const SECRET: [&str; 5] = ["auth", "secret", "password", "api-key", "apikey"];
