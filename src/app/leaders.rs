@@ -272,10 +272,13 @@ impl LeaderKeeper {
                     received_at: now,
                     ttl: leadership.settings.claim_ttl,
                 };
-                if question.port.is_none() {
+                let read = question.reading.read(&answer, asked);
+                // A member that is stopping still responds for a moment, but only with errors.
+                let is_failing = answer.status.is_server_error() || answer.status.as_u16() == 408;
+                if question.port.is_none() && (read.is_ok() || !is_failing) {
                     leadership.apply(GroupEvent::Connected(member, sent_at), now);
                 }
-                match question.reading.read(&answer, asked) {
+                match read {
                     Ok(said) => {
                         self.puzzling.remove(&id);
                         leadership.apply(GroupEvent::Observed(said), now);

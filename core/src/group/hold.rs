@@ -27,6 +27,9 @@ use std::time::Duration;
 use crate::mode::Mode;
 use crate::moment::Moment;
 
+/// Time without a leader that does not count as a failover. A leader that is stopping comes and goes for some moments.
+const BLIP: Duration = Duration::from_millis(100);
+
 /// Settings of a hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HoldLimits {
@@ -144,6 +147,8 @@ pub struct Hold {
     ended: Option<Moment>,
     /// Number of failovers in a row.
     row: u32,
+    /// Start of the last of them, until it ends.
+    counted_at: Option<Moment>,
     /// True once the group has had a leader: before that there was nothing to fail over.
     has_led: bool,
     counts: [u64; HoldRefusal::ALL.len()],
@@ -176,6 +181,7 @@ impl Hold {
                 if self.row > Self::ROW {
                     HoldState::Declined
                 } else {
+                    self.counted_at = Some(now);
                     HoldState::Holding(now)
                 }
             }
@@ -409,7 +415,10 @@ impl Hold {
     }
 
     fn end(&mut self, now: Moment) -> HoldState {
-        self.ended = Some(now);
+        match self.counted_at.take() {
+            Some(began) if now.since(began) < BLIP => self.row = self.row.saturating_sub(1),
+            _ => self.ended = Some(now),
+        }
         HoldState::Idle
     }
 }
@@ -722,6 +731,23 @@ mod tests {
         assert_eq!(come(&mut hold, 10, 41_000), HoldDecision::Go);
         hold.leaderless(&limits(), at(91_000));
         assert!(matches!(come(&mut hold, 10, 91_000), HoldDecision::Wait(..)));
+    }
+
+    #[test]
+    fn a_leader_that_comes_and_goes_for_moments_uses_up_no_failover() {
+        for (away, is_held) in [(20, true), (200, false)] {
+            let mut hold = Hold::new();
+            hold.leader(at(0));
+            for second in 1..=5 {
+                hold.leaderless(&limits(), at(1000 * second));
+                hold.leader(at(1000 * second + away));
+            }
+            hold.leaderless(&limits(), at(6000));
+            assert_eq!(
+                matches!(come(&mut hold, 10, 6000), HoldDecision::Wait(..)),
+                is_held
+            );
+        }
     }
 
     #[test]
