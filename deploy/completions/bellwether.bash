@@ -900,13 +900,17 @@ _bellwether() {
             return 0
             ;;
         bellwether__subcmd__transaction)
-            opts="-o -c -h --reason --state --route --output --admin --admin-token-file --admin-ca --config --help retry undo skip"
+            opts="-o -c -h --reason --if-state --state --route --output --admin --admin-token-file --admin-ca --config --help retry undo skip"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
                 --reason)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --if-state)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

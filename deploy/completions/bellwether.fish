@@ -127,6 +127,7 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l admin-c
 complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l reason -d 'Reason, which is recorded in the history' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l if-state -d 'Refuse the command unless the transaction is still in this state' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l state -d 'List transactions in this state: open, stuck, doing, confirming, undoing, done, undone or unknown' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l route -d 'List transactions of this route only' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -s o -l output -d 'Format of the output' -r -f -a "text\t''
