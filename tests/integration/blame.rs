@@ -62,6 +62,7 @@ async fn streams_that_end_with_their_service_cost_other_requests_nothing() {
         let streams = open_streams(&proxy, 50).await;
         restarts.stop();
         eventually("the service has gone", || restarts.open() == 0).await;
+        restarts.stopped().await;
         let socket = std::net::TcpListener::bind(address).expect("the port of the service");
         let _back = Upstream::on(socket, streams_and_pages);
         let failed = failed(&proxy, 40, Duration::from_millis(100)).await;
