@@ -58,7 +58,7 @@ for file in config/*.yaml; do
 done
 
 step "fuzz targets compile"
-cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir target/fuzz
+cargo check --locked --manifest-path tests/fuzz/Cargo.toml --target-dir target/fuzz
 
 step "models of concurrency"
 RUSTFLAGS="--cfg loom" cargo test --locked -p bellwether-core --lib --target-dir target/loom loom_

@@ -124,7 +124,7 @@ fn char_literal(rest: &str) -> Option<usize> {
 
 #[test]
 fn the_checkers_depend_on_nothing() {
-    let manifest = read("checkers/Cargo.toml");
+    let manifest = read("tests/checkers/Cargo.toml");
     assert!(
         !manifest.contains("\n[dependencies]"),
         "bellwether-checkers has a dependency"
@@ -133,14 +133,14 @@ fn the_checkers_depend_on_nothing() {
 
 #[test]
 fn core_depends_on_nothing() {
-    let manifest = read("core/Cargo.toml");
+    let manifest = read("src/core/Cargo.toml");
     let dependencies = manifest
         .split("[dependencies]")
         .nth(1)
         .map_or("", |rest| rest.split('[').next().unwrap_or(""));
     assert_eq!(dependencies.trim(), "", "bellwether-core has a dependency");
-    for file in sources("core/src") {
-        if file.ends_with("tests.rs") {
+    for file in sources("src/core") {
+        if file.ends_with("tests.rs") || file.starts_with("src/core/tests") {
             continue;
         }
         let code = code(&read(&file));

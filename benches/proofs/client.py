@@ -101,7 +101,7 @@ async def read(reader):
 
 
 class History:
-    """Operations as the judges read them (`checkers/src/history.rs`), and the figures that a table needs."""
+    """Operations as the judges read them (`tests/checkers/src/history.rs`), and the figures that a table needs."""
 
     def __init__(self):
         self.lines = []

@@ -5,7 +5,7 @@
     python3 benches/proofs/run.py --quick                     # etcd and a small register, 3 minutes
     python3 benches/proofs/run.py --claims strong --seconds 600 --seed 7 --keep
 
-Clients write down what they asked and what they were told; the systems say what they have applied; `checkers/` judges
+Clients write down what they asked and what they were told; the systems say what they have applied; `tests/checkers/` judges
 both. A claim is shown when the treatment has no anomaly and the control, which lacks the feature and nothing else, has some.
 Exits with 1 if one is not. See benches/README.md for how to read the table.
 """

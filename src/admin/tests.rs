@@ -19,10 +19,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
+use bellwether_compile::dry_run;
 use bellwether_net::SocketAddress;
 use bellwether_net::tcp::{BoundSocket, ConnectOptions, ListenOptions, WorkerListener, listen, listen_unix};
 use bellwether_snapshot::cell::Cell;
-use bellwether_snapshot::compile::dry_run;
 use bellwether_telemetry::diagnostics::{LogFormat, LogLevel, subscriber};
 use bellwether_telemetry::{BuildInfo, EventDetails, EventKind, Events, Recorder, RecorderSettings, Vitals};
 

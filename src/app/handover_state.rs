@@ -165,7 +165,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use bellwether_cluster::discovery::DiscoveredEndpoint;
+    use bellwether_discovery::DiscoveredEndpoint;
     use bellwether_net::SocketAddress;
     use bellwether_net::clock::Clock;
     use bellwether_telemetry::{Recorder, RecorderSettings};

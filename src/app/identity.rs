@@ -16,8 +16,8 @@ use tokio::time::{sleep, timeout};
 
 use super::supervisor::Supervisor;
 use bellwether_admin::{Awaited, Readiness};
-use bellwether_cluster::workload_api::{AgentError, SvidStream};
 use bellwether_net::tls::{Svid, WorkloadIdentity};
+use bellwether_remote::workload_api::{AgentError, SvidStream};
 
 impl Supervisor {
     /// Starts, replaces or stops the task until it matches the plan.

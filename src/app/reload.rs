@@ -24,13 +24,14 @@ use super::watch::{FileWatch, WatchOptions};
 use super::worker::WorkerOrder;
 use super::{registry_move, replicas, report, scratch, systemd};
 use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
-use bellwether_cluster::discovery::{self, DiscoveryEvent, Task};
 use bellwether_cluster::{Cluster, Endpoint, probe};
+use bellwether_compile::diff;
+use bellwether_compile::{self as compile, Certificates, Compiled, DiscoveryTask, Plan};
 use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics};
+use bellwether_discovery::{self as discovery, DiscoveryEvent, Task};
 use bellwether_net::tcp;
-use bellwether_snapshot::compile::{self, Certificates, Compiled, DiscoveryTask, Plan};
-use bellwether_snapshot::{Listener, Snapshot, diff};
+use bellwether_snapshot::{Listener, Snapshot};
 use bellwether_telemetry::{EventKind, Recorder, ReloadResult, ReloadTrigger};
 
 /// A valid configuration that differs from the one in force.

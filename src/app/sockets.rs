@@ -11,7 +11,7 @@ use super::systemd::Activated;
 use super::upgrade::{Inherited, distribute};
 use bellwether_net::tcp::{self, BoundSocket, ListenOptions, bind_workers};
 use bellwether_net::{Address, SocketAddress};
-use bellwether_server::ListenerCounts;
+use bellwether_proxy::listen::ListenerCounts;
 use bellwether_snapshot::{Direction, Listener};
 
 /// Sockets of one listener.

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::supervisor::{Supervisor, told};
 use super::systemd;
 use bellwether_admin::{AdminContext, ReloadOutcome, ReloadReport};
-use bellwether_cluster::discovery::DiscoveryEvent;
+use bellwether_discovery::DiscoveryEvent;
 
 /// Interval at which the configuration files are compared with those of the last reload.
 const COMPARE: Duration = Duration::from_secs(4);

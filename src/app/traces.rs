@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use bellwether_cluster::collector::ExportError;
+use bellwether_remote::collector::ExportError;
 use bellwether_snapshot::TraceSettings;
 use bellwether_snapshot::cell::Cell;
 use bellwether_telemetry::{Recorder, SpanBatch, SpanQueue, SpanResult};
@@ -100,7 +100,7 @@ impl SpanExporter {
         if self.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged = Some(Instant::now());
             detail.truncate(detail.floor_char_boundary(512));
-            let collector = &settings.collector.url.address;
+            let collector = settings.collector.server.url.address();
             tracing::warn!(%collector, spans = lost, error = detail, "spans are lost (`telemetry.tracing.otlp`)");
         }
         self.queue.count(SpanResult::Exported, count - lost);

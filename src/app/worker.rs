@@ -17,15 +17,15 @@ use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use bellwether_cluster::fleet::link::FleetLink;
 use bellwether_cluster::pool::Pools;
 use bellwether_net::clock::Clock;
 use bellwether_net::tcp::{self, BoundSocket};
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Detached, PeerInfo};
+use bellwether_proxy::listen::ListenerCounts;
+use bellwether_proxy::listen::listener::{Accepting, ConnectionCounts};
 use bellwether_proxy::{Worker, change_stores, deliver_copies, resume_transaction};
-use bellwether_server::ListenerCounts;
-use bellwether_server::listener::{Accepting, ConnectionCounts};
+use bellwether_remote::fleet::link::FleetLink;
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::{Cell, SnapshotReader};
 use bellwether_snapshot::replication::{CopyOrder, CopyQueue};

@@ -6,7 +6,6 @@
 //! not receive a command such as `quit`. Every failure contains the address and its origin, because "connection refused"
 //! alone does not show whether the proxy is down or the address is wrong.
 
-use std::io;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -22,11 +21,10 @@ use tokio::time::timeout;
 
 use super::check;
 use bellwether_admin::guard::ADMIN_HEADER;
-use bellwether_cluster::http_client::HttpClient;
 use bellwether_config::ConfigReader;
-use bellwether_net::tcp::{self, ConnectOptions};
-use bellwether_net::tls::{ClientSettings, ClientTls, MinVersion};
-use bellwether_net::{Address, Io, SocketAddress};
+use bellwether_net::tls::ClientTls;
+use bellwether_net::{Address, Io};
+use bellwether_remote::{Client, RemoteError, dial, secure, trusting};
 
 /// Default address of the admin listener.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9900";
@@ -231,18 +229,17 @@ impl AdminClient {
         method: &str,
         path: &str,
         content: Option<&serde_json::Value>,
-    ) -> Result<AdminResponse, Box<dyn std::error::Error + Send + Sync>> {
-        let mut client = HttpClient::new(self.connect().await?).await?;
+    ) -> Result<AdminResponse, RemoteError> {
         let host = match &self.address {
             Address::Unix(_) => "localhost".to_owned(),
             // An address for all interfaces is not a host name, and the request goes to the loopback interface.
             Address::Tcp { port, .. } if self.is_unspecified() => format!("localhost:{port}"),
             Address::Tcp { .. } => self.address.to_string(),
         };
+        let mut client = Client::new(self.connect().await?, &host).await?;
         let mut request = Request::builder()
             .method(method)
             .uri(path)
-            .header(header::HOST, host)
             .header(header::ACCEPT, "application/json");
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
@@ -270,23 +267,20 @@ impl AdminClient {
         }
     }
 
-    async fn connect(&self) -> io::Result<Io> {
-        let address = match &self.address {
+    async fn connect(&self) -> Result<Io, RemoteError> {
+        let io = match self.address {
             Address::Tcp { port, .. } if self.is_unspecified() => {
-                SocketAddress::Ip(([127, 0, 0, 1], *port).into())
+                let host = "127.0.0.1".to_owned();
+                dial(&Address::Tcp { host, port }).await?
             }
-            // Resolving a name blocks, but nothing else is running.
-            address => address.to_listen()?,
+            _ => dial(&self.address).await?,
         };
-        let io = tcp::connect(&address, &ConnectOptions::default()).await?;
-        let Some(tls) = &self.tls else {
-            return Ok(io);
-        };
-        let host = self.address.host().unwrap_or("localhost");
-        tls.connect(io, host)
-            .await
-            .map(|(io, _)| io)
-            .map_err(io::Error::other)
+        secure(
+            io,
+            self.tls.as_deref(),
+            self.address.host().unwrap_or("localhost"),
+        )
+        .await
     }
 
     fn unreachable(&self, why: &str) -> CommandFailure {
@@ -343,25 +337,7 @@ fn wrong_url(url: &str) -> CommandFailure {
 }
 
 fn trust(ca: Option<&Path>) -> Result<Arc<ClientTls>, CommandFailure> {
-    let settings = ClientSettings {
-        server_name: None,
-        ca: ca.map(Path::to_path_buf),
-        identity: None,
-        min_version: MinVersion::default(),
-        peer_names: Vec::new(),
-        spiffe: None,
-        insecure_skip_verify: false,
-        alpn: Vec::new(),
-    };
-    let problems = match ClientTls::load(&settings) {
-        Ok(tls) => return Ok(Arc::new(tls)),
-        Err(problems) => problems,
-    };
-    let lines: Vec<String> = problems
-        .iter()
-        .map(|problem| format!("error: {problem}\n"))
-        .collect();
-    Err(CommandFailure::new(4, lines.concat()))
+    trusting(ca).map_err(|problems| CommandFailure::new(4, format!("error: {problems}\n")))
 }
 
 /// Runs a command against the proxy: finds the proxy, does the work, and reports a failure.
@@ -400,7 +376,7 @@ pub(crate) fn escaped(text: &str) -> String {
 
 /// Writes data to standard output.
 pub fn print(text: &str) -> ExitCode {
-    match io::stdout().lock().write_all(text.as_bytes()) {
+    match std::io::stdout().lock().write_all(text.as_bytes()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::from(1),
     }

@@ -13,8 +13,8 @@ use clap::{Args, ValueEnum};
 use super::check;
 use super::client::{self, AdminArgs, CommandFailure};
 use bellwether_admin::{ExplainedRequest, Explanation, HeaderValues, explain};
+use bellwether_compile as compile;
 use bellwether_config::Mask;
-use bellwether_snapshot::compile;
 
 /// Shows how a request would be handled.
 #[derive(Debug, Args)]

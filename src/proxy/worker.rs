@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_core::{Moment, Prng};
 
-use super::leader_lease::LeaderLeases;
-use super::login::ConnectionLogins;
-use bellwether_cluster::fleet::link::FleetLink;
+use crate::forward::login::ConnectionLogins;
+use crate::leader::lease::LeaderLeases;
 use bellwether_cluster::pool::Pools;
 use bellwether_message::forwarded::{Hop, Scheme, Trust};
 use bellwether_message::request_id::RequestId;
 use bellwether_net::PeerInfo;
+use bellwether_remote::fleet::link::FleetLink;
 use bellwether_snapshot::cell::{SnapshotReader, World};
 use bellwether_snapshot::{Listener, Snapshot};
 use bellwether_telemetry::{AccessWriter, Events, ProcessMetrics, Vitals, WorkerId};

@@ -14,9 +14,9 @@ use super::Snapshot;
 use super::registry::StateStore;
 use super::unchanged::{Unchanged as _, compare};
 use bellwether_cluster::active_breaker::{ActiveBreaker, BreakerSpec};
-use bellwether_cluster::discovery::DiscoveredEndpoint;
 use bellwether_cluster::group::Leadership;
 use bellwether_cluster::{Cluster, ClusterSettings, Endpoint, EndpointState};
+use bellwether_discovery::DiscoveredEndpoint;
 use bellwether_net::tls::ClientTls;
 use bellwether_net::{Address, SocketAddress};
 

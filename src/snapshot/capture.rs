@@ -21,7 +21,7 @@ use bellwether_net::{Address, capture};
 use bellwether_telemetry::{ClusterMetrics, EndpointMetrics};
 
 /// Name of the route and of the cluster of passed traffic.
-pub(crate) const PASSED: &str = "(original destination)";
+pub const PASSED: &str = "(original destination)";
 
 /// Number of destinations whose connections can be reused by other clients.
 const MAX_DESTINATIONS: usize = 256;
@@ -38,14 +38,14 @@ pub struct Capture {
     /// The last connection from this host seemed to come from the proxy itself.
     pub suspects_loop: AtomicBool,
     /// Routes of the snapshot, followed by those of `unrouted`.
-    pub(crate) routes: OnceLock<Arc<[Arc<Route>]>>,
+    pub routes: OnceLock<Arc<[Arc<Route>]>>,
     /// Addresses on which this proxy listens.
-    pub(crate) own_addresses: Box<[Address]>,
-    pub(crate) settings: ClusterSettings,
-    pub(crate) cluster_metrics: Arc<ClusterMetrics>,
-    pub(crate) endpoint_metrics: Arc<EndpointMetrics>,
+    pub own_addresses: Box<[Address]>,
+    pub settings: ClusterSettings,
+    pub cluster_metrics: Arc<ClusterMetrics>,
+    pub endpoint_metrics: Arc<EndpointMetrics>,
     /// Clusters for HTTP/1.1 and HTTP/2. Locked once per connection and snapshot.
-    pub(crate) destinations: Mutex<HashMap<SocketAddr, [Arc<Cluster>; 2]>>,
+    pub destinations: Mutex<HashMap<SocketAddr, [Arc<Cluster>; 2]>>,
 }
 
 impl Capture {

@@ -9,11 +9,11 @@ use http::{HeaderName, HeaderValue, Uri};
 use ipnet::IpNet;
 
 use super::Listener;
-use bellwether_cluster::jwks::JwksSource;
 use bellwether_message::compression::CompressionRules;
 use bellwether_message::cors::CorsRules;
 use bellwether_message::jwt::BearerToken;
 use bellwether_message::users::UserFile;
+use bellwether_remote::jwks::JwksSource;
 
 /// Edge settings of a route.
 #[derive(Debug)]

@@ -26,9 +26,9 @@ use bellwether_core::{ejection, idle, window};
 use serde::{Deserialize, Serialize};
 
 use super::registry::{KeptRecord, StateStore};
-use bellwether_cluster::discovery::{DiscoveredEndpoint, MAX_MEMBERS};
 use bellwether_cluster::group::record::GroupRecord as LeaderRecord;
 use bellwether_cluster::{EndpointState, endpoint};
+use bellwether_discovery::{DiscoveredEndpoint, MAX_MEMBERS};
 use bellwether_net::SocketAddress;
 
 /// Content of a [`StateStore`].

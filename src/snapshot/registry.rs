@@ -23,16 +23,16 @@ use parking_lot::Mutex;
 
 use super::RouteState;
 use super::replication::CopyQueue;
-use bellwether_cluster::discovery::DiscoveredEndpoint;
-use bellwether_cluster::fleet::{FleetSettings, FleetStore};
-use bellwether_cluster::jwks::JwksCache;
 use bellwether_cluster::{ClusterState, EndpointState};
+use bellwether_discovery::DiscoveredEndpoint;
 use bellwether_message::session::Keyring;
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::{
     ClientSettings, ClientTls, ServerSettings, ServerTls, TlsProblem, WorkloadIdentity,
 };
+use bellwether_remote::fleet::{FleetSettings, FleetStore};
+use bellwether_remote::jwks::JwksCache;
 use bellwether_store::TransactionStore;
 use bellwether_telemetry::Recorder;
 
@@ -138,7 +138,7 @@ impl StateStore {
     }
 
     /// Start value of the load balancer of this cluster.
-    pub(super) fn seed(&self, cluster: &str) -> u64 {
+    pub fn seed(&self, cluster: &str) -> u64 {
         xxhash_rust::xxh3::xxh3_64_with_seed(cluster.as_bytes(), self.seed)
     }
 
@@ -149,7 +149,7 @@ impl StateStore {
     }
 
     /// Secret for signing session tokens; empty without a source of randomness.
-    pub(super) fn session_secret(&self) -> &[u8] {
+    pub fn session_secret(&self) -> &[u8] {
         self.session_secret
             .get_or_init(|| Keyring::secret().map_or_else(|_none| Vec::new(), |secret| secret.to_vec()))
     }
@@ -184,11 +184,7 @@ impl StateStore {
     }
 
     /// The queue of copied writes of a cluster. Only a running proxy starts its task.
-    pub(crate) fn copy_queue(
-        &self,
-        cluster: &Arc<str>,
-        folder: Option<std::path::PathBuf>,
-    ) -> Arc<CopyQueue> {
+    pub fn copy_queue(&self, cluster: &Arc<str>, folder: Option<std::path::PathBuf>) -> Arc<CopyQueue> {
         let mut state = self.known.lock();
         let inherited = state.copy_marks.remove(cluster).unwrap_or_default();
         let queues = &mut state.copy_queues;

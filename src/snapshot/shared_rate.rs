@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 
 use super::RateLimit;
 use super::rate::{OverRateLimit, RateLimitStatus, judge};
-use bellwether_cluster::fleet::{FleetStore, SharedBucket, client_key};
+use bellwether_remote::fleet::{FleetStore, SharedBucket, client_key};
 use bellwether_route::KeySource;
 use bellwether_telemetry::WorkerId;
 
@@ -138,8 +138,8 @@ mod tests {
 
     use super::super::rate::tests::limit;
     use super::*;
-    use bellwether_cluster::fleet::FleetSettings;
-    use bellwether_cluster::redis::RedisAccess;
+    use bellwether_remote::fleet::FleetSettings;
+    use bellwether_remote::redis::RedisAccess;
     use bellwether_telemetry::{Recorder, RecorderSettings};
 
     const W0: WorkerId = WorkerId::new(0);

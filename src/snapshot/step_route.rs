@@ -38,7 +38,7 @@ pub struct StepRoutes {
 impl Listener {
     /// Creates a listener for requests of the proxy itself, which all take the route with this index. `metrics` can be those
     /// of any listener: they count connections, and this one has none.
-    pub(crate) fn internal(name: &str, route: u32, metrics: Arc<ListenerMetrics>) -> Option<Self> {
+    pub fn internal(name: &str, route: u32, metrics: Arc<ListenerMetrics>) -> Option<Self> {
         Some(Self {
             name: name.into(),
             address: Address::Unix(std::path::PathBuf::new()),
@@ -68,7 +68,7 @@ impl Listener {
 }
 
 impl StepRoutes {
-    pub(crate) fn new(
+    pub fn new(
         recorder: Arc<Recorder>,
         metrics: Arc<ListenerMetrics>,
         failure_when: FailureWhen,

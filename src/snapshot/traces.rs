@@ -1,7 +1,7 @@
 //! Settings of `telemetry.tracing`.
 
-use bellwether_cluster::collector::TraceCollector;
 use bellwether_message::propagation::TraceFormats;
+use bellwether_remote::collector::TraceCollector;
 
 /// Selection of the requests that get spans, and the destination of these.
 #[derive(Debug)]

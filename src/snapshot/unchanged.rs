@@ -13,7 +13,7 @@ use super::{Action, ActiveBreaker, Breakers, ClusterId, Guards, RateLimit, Route
 use bellwether_cluster::Endpoint;
 
 /// A compiled value that can be compared with that of an earlier compilation.
-pub(crate) trait Unchanged {
+pub trait Unchanged {
     /// True only if `before` can be used in place of this value.
     fn is_unchanged(&self, before: &Self) -> bool;
 }

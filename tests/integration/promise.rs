@@ -1,6 +1,6 @@
 //! While one endpoint works, a request that may be repeated succeeds, directly and behind sidecars.
 //!
-//! The simulator has the statistics (`core/tests/simulation/promise.rs`); these tests show that the proxy is wired alike.
+//! The simulator has the statistics (`src/core/tests/simulation/promise.rs`); these tests show that the proxy is wired alike.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;

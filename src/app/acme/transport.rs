@@ -6,16 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use http::header::{HOST, RETRY_AFTER, USER_AGENT};
-use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use http::header::{RETRY_AFTER, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error};
 use parking_lot::Mutex;
 
-use bellwether_cluster::http_client::HttpClient;
-use bellwether_cluster::remote::dial;
-use bellwether_net::Address;
-use bellwether_net::tls::{Alpn, ClientSettings, ClientTls, MinVersion};
+use bellwether_net::tls::ClientTls;
+use bellwether_remote::{RemoteError, Server, Url, trusting};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE: usize = 1 << 20;
@@ -31,20 +29,8 @@ pub(super) struct AcmeTransport {
 impl AcmeTransport {
     /// Creates a client that trusts the roots in `ca`, or those of the system.
     pub(super) fn new(ca: Option<&Path>) -> Result<Self, String> {
-        let settings = ClientSettings {
-            server_name: None,
-            peer_names: Vec::new(),
-            spiffe: None,
-            ca: ca.map(Path::to_owned),
-            identity: None,
-            min_version: MinVersion::Tls12,
-            insecure_skip_verify: false,
-            alpn: vec![Alpn::Http1],
-        };
-        let tls = tokio::task::block_in_place(|| ClientTls::load(&settings));
-        let tls = tls.map_err(|problems| problems.first().map(ToString::to_string).unwrap_or_default())?;
         Ok(Self {
-            tls: Arc::new(tls),
+            tls: tokio::task::block_in_place(|| trusting(ca))?,
             retry_after: Arc::default(),
         })
     }
@@ -57,23 +43,18 @@ impl AcmeTransport {
     async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<Response<Bytes>, String> {
         let (mut head, body) = request.into_parts();
         let Ok(body) = body.collect().await;
-        let url = std::mem::take(&mut head.uri);
-        let authority = url.authority().filter(|_| url.scheme_str() == Some("https"));
-        let authority = authority.ok_or("not an https URL")?;
-        let host = authority.host().trim_matches(['[', ']']);
-        let field = HeaderValue::from_str(authority.as_str()).map_err(|error| error.to_string())?;
-        head.headers.insert(HOST, field);
+        let url = Url::http(&head.uri.to_string()).ok();
+        let url = url.filter(|url| url.is_tls).ok_or("not an https URL")?;
         head.headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
-        head.uri = url.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        let address = Address::Tcp {
-            host: host.to_owned(),
-            port: authority.port_u16().unwrap_or(443),
-        };
-        let secured = self.tls.connect(dial(&address).await?, host).await;
-        let (io, _) = secured.map_err(|error| format!("{error} (a private authority needs `acme.ca`)"))?;
+        head.uri = url.target.parse().or(Err("not an https URL"))?;
+        let tls = Some(Arc::clone(&self.tls));
         let is_post = head.method == http::Method::POST;
         let request = Request::from_parts(head, Full::new(body.to_bytes()));
-        let response = HttpClient::new(io).await?.fetch(request, MAX_RESPONSE).await?;
+        let response = Server { url, tls }.fetch(request, MAX_RESPONSE).await;
+        let response = response.map_err(|error| match error {
+            RemoteError::Tls(why) => format!("{why} (a private authority needs `acme.ca`)"),
+            error => error.into(),
+        })?;
         *self.retry_after.lock() = retry_after(response.headers());
         // The library would report an error page as a mistake in JSON.
         let is_problem = is_post && response.body().trim_ascii_start().starts_with(b"{");

@@ -11,23 +11,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderName, Method, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Full};
+use http::{HeaderName, Method, Request, StatusCode};
+use http_body_util::Full;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::ledger::{NODE, POSITION};
-use bellwether_cluster::http_client::HttpClient;
 use bellwether_message::reply::REJECTED;
 use bellwether_net::SocketAddress;
 use bellwether_net::tcp::{self, ConnectOptions};
+use bellwether_remote::Client;
 
 /// Time between two requests.
 const PACE: Duration = Duration::from_millis(25);
 /// Maximum number of requests in flight; above it, no new ones are sent.
 const MOST: usize = 200;
+/// Greatest length of a response in bytes.
+const MAX_BODY: usize = 1 << 20;
 /// Time limit of a client, longer than that of the proxy.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
 /// Time after which a confirmed write must be visible to reads, according to the route.
@@ -251,18 +253,14 @@ impl DemoClients {
         entry: &str,
     ) -> Result<Result<(u64, String), String>, Box<dyn Error + Send + Sync>> {
         let io = tcp::connect(&SocketAddress::Ip(self.proxy), &ConnectOptions::default()).await?;
-        let mut client = HttpClient::new(io).await?;
-        let mut request = Request::builder()
-            .method(&method)
-            .uri("/ledger")
-            .header(header::HOST, self.proxy.to_string());
+        let mut client = Client::new(io, &self.proxy.to_string()).await?;
+        let mut request = Request::builder().method(&method).uri("/ledger");
         if method == Method::POST {
             request = request.header("idempotency-key", entry);
         }
         let content = Full::new(Bytes::copy_from_slice(entry.as_bytes()));
-        let answer = client.send(request.body(content)?).await?;
-        let (head, content) = answer.into_parts();
-        content.collect().await?;
+        let answer = client.fetch(request.body(content)?, MAX_BODY).await?;
+        let (head, _) = answer.into_parts();
         let field = |name: HeaderName| head.headers.get(&name).and_then(|value| value.to_str().ok());
         if !matches!(head.status, StatusCode::OK | StatusCode::CREATED) {
             let why = field(REJECTED).unwrap_or("from the ledger");

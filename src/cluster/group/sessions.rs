@@ -16,8 +16,8 @@ use http::HeaderName;
 use parking_lot::Mutex;
 
 use super::question::FactLocation;
-use crate::fleet::store::FleetStore;
 use bellwether_message::session::Carrier;
+use bellwether_remote::fleet::FleetStore;
 use bellwether_route::HashKey;
 
 /// Session settings of a route.

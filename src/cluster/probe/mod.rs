@@ -20,18 +20,19 @@ use bellwether_core::heartbeat::ReportedState;
 use bytes::{Bytes, BytesMut};
 use http::header::{CONNECTION, HOST, USER_AGENT};
 use http::{HeaderValue, Request, Response, Version};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::Full;
 
 pub use self::outcome::{CheckOutcome, Checked};
 pub use self::settings::{CheckKind, CheckSettings, Http2Fallback, HttpCheck, MAX_BODY};
 use super::connect::announce;
-use super::http_client::{HttpClient, Incoming};
 use super::{Cluster, Endpoint};
 use bellwether_message::fail;
 use bellwether_net::tcp::{self, ConnectOptions};
 use bellwether_net::tls::{Alpn, ClientTls};
 use bellwether_net::{Address, Io, SocketAddress, proxy_protocol};
-pub use grpc::{Call, GrpcReply, HEALTH};
+use bellwether_remote::Client;
+pub use bellwether_remote::grpc::{Call, GrpcReply};
+pub use grpc::HEALTH;
 
 /// Destination of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,7 +156,7 @@ async fn check_over(
         let request = request(&host, check)?;
         let response = match fallback {
             Some(_) => http2::ask(io, tls.is_some(), request, check).await?,
-            None => ask(io, request, check).await?,
+            None => ask(io, &host, request, check).await?,
         };
         Ok(judge(&response, check))
     };
@@ -177,15 +178,7 @@ pub async fn fetch(
     let fetching = async {
         let (io, host) = dial(target, port, tls, &[Alpn::Http1]).await?;
         let request = with_own_headers(request, &host)?;
-        let mut client = HttpClient::new(io).await.map_err(broken)?;
-        let (head, body) = client.send(request).await.map_err(broken)?.into_parts();
-        match Limited::new(body, most).collect().await {
-            Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
-            Err(error) if error.is::<LengthLimitError>() => Err(CheckOutcome::Unexpected(
-                format!("an answer longer than {} KiB", most >> 10).into(),
-            )),
-            Err(error) => Err(broken(format!("reading the response: {error}"))),
-        }
+        Ok(Client::new(io, &host).await?.fetch(request, most).await?)
     };
     tokio::time::timeout(timeout, fetching)
         .await
@@ -205,7 +198,7 @@ pub async fn call(
 ) -> Result<GrpcReply, CheckOutcome> {
     let calling = async {
         let (io, host) = dial(target, port, tls, &[Alpn::Http2]).await?;
-        grpc::call(io, &host, tls.is_some(), call).await
+        Ok(call.unary(io, &host, tls.is_some()).await?)
     };
     tokio::time::timeout(timeout, calling)
         .await
@@ -318,12 +311,19 @@ fn request(host: &str, check: &HttpCheck) -> Result<Request<()>, CheckOutcome> {
 }
 
 /// Sends the request of a check over HTTP/1.1. Returns the response with the beginning of its body, if the check needs that.
-async fn ask(io: Io, request: Request<()>, check: &HttpCheck) -> Result<Response<BytesMut>, CheckOutcome> {
-    let mut client = HttpClient::new(io).await.map_err(broken)?;
-    let response = client.send(request.map(|()| Full::default())).await;
-    let (head, body) = response.map_err(broken)?.into_parts();
+async fn ask(
+    io: Io,
+    host: &str,
+    request: Request<()>,
+    check: &HttpCheck,
+) -> Result<Response<BytesMut>, CheckOutcome> {
+    let client = Client::new(io, host).await?;
+    let (head, body) = client
+        .stream(request.map(|()| Full::default()))
+        .await?
+        .into_parts();
     let body = if check.needs_body(head.status) {
-        beginning(body).await?
+        body.beginning(MAX_BODY).await?
     } else {
         BytesMut::new()
     };
@@ -348,23 +348,6 @@ fn judge(response: &Response<BytesMut>, check: &HttpCheck) -> ProtocolResult {
         checked: Checked { outcome, word },
         is_misunderstood: !is_expected && refuses_http1,
     }
-}
-
-/// Reads up to [`MAX_BODY`] bytes of a body.
-async fn beginning(mut body: Incoming) -> Result<BytesMut, CheckOutcome> {
-    let mut read = BytesMut::new();
-    while read.len() < MAX_BODY
-        && let Some(frame) = body.frame().await
-    {
-        if let Ok(data) = frame.map_err(|error| broken(error.to_string()))?.into_data() {
-            read.extend_from_slice(&data[..data.len().min(MAX_BODY - read.len())]);
-        }
-    }
-    Ok(read)
-}
-
-fn broken(why: String) -> CheckOutcome {
-    CheckOutcome::Broken(why.into())
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bellwether_core::health::{CheckFailure, CheckResult};
 use bellwether_core::heartbeat::ReportedState;
+use bellwether_remote::RemoteError;
 
 /// Result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,5 +61,18 @@ pub struct Checked {
 impl From<CheckOutcome> for Checked {
     fn from(outcome: CheckOutcome) -> Self {
         Self { outcome, word: None }
+    }
+}
+
+impl From<RemoteError> for CheckOutcome {
+    fn from(error: RemoteError) -> Self {
+        match error {
+            RemoteError::TooLong(most) => {
+                Self::Unexpected(format!("an answer longer than {} KiB", most >> 10).into())
+            }
+            RemoteError::Status(_) | RemoteError::NotGrpc(_) => Self::Unexpected(error.to_string().into()),
+            RemoteError::Connect(why) => Self::Refused(why.into()),
+            RemoteError::Tls(why) | RemoteError::Broken(why) => Self::Broken(why.into()),
+        }
     }
 }

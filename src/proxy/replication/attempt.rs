@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::member::{MemberFailure, MemberSender};
 use super::prepared::PreparedRequest;
-use crate::connecting::{RUNNING_SINCE, RunningSince};
+use crate::forward::connecting::{RUNNING_SINCE, RunningSince};
 
 /// Maximum time for which a try outlasts the `timeout` of its route.
 const OVERTIME: Duration = Duration::from_secs(30);

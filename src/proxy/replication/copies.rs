@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::prepared::PreparedRequest;
-use crate::cx::RequestCx;
+use crate::request::cx::RequestCx;
 use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_message::reply::OUTCOME;
 use bellwether_snapshot::replication::{

@@ -18,7 +18,7 @@ use super::attempt::{EndedCopy, send};
 use super::member::MemberSender;
 use super::prepared::PreparedRequest;
 use super::storage::CopyStorage;
-use crate::connecting::RunningSince;
+use crate::forward::connecting::RunningSince;
 use crate::transaction::RequestPath;
 use crate::worker::Worker;
 use bellwether_snapshot::replication::{

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use tokio::time::Instant;
 
-use crate::cx::RequestCx;
-use crate::enter::Entered;
-use crate::request_head::time_limit;
+use crate::forward::request_head::time_limit;
+use crate::request::cx::RequestCx;
+use crate::request::enter::Entered;
 use bellwether_headers::Headers;
 use bellwether_message::deadline;
 use bellwether_snapshot::Route;

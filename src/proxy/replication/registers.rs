@@ -19,7 +19,7 @@ use super::quorum::Quorum;
 use super::store::{KeyAtStore, PATIENCE, StoreFailure, StoredValue};
 use super::value::{VERSION, text_response, value_response};
 use super::{roster, siblings};
-use crate::cx::RequestCx;
+use crate::request::cx::RequestCx;
 use bellwether_snapshot::replication::ReplicatedRoute;
 
 /// Maximum size of a value.

@@ -12,7 +12,7 @@ use bellwether_core::group::{Leader, LeaderRouting, Member, Need, RouteTo, Routi
 use bellwether_core::{Moment, Reason};
 
 use super::ConnectionCx;
-use crate::leader_lease::{LeaderClaim, LeaseGuard};
+use crate::leader::lease::{LeaderClaim, LeaseGuard};
 use bellwether_cluster::group::GroupSnapshot;
 use bellwether_cluster::{Cluster, Tried};
 use bellwether_snapshot::OnLeaderChange;

@@ -31,9 +31,9 @@ use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::{Deadline, Moment, Phase, Reason, TerminatedBy};
 use bytes::Bytes;
 
-use super::leader_lease::{LeaseGuard, while_leading};
-use super::permit::ConnectionPermit;
-use super::worker::Worker;
+use crate::leader::lease::{LeaseGuard, while_leading};
+use crate::request::permit::ConnectionPermit;
+use crate::worker::Worker;
 use attempt::Attempt;
 
 use bellwether_cluster::pool::Held;
@@ -381,7 +381,7 @@ impl ConnectionCx {
             Err(NoPick::AtLimit) => None,
             entered => Some(entered.map_err(NoPick::reason)),
         };
-        let queued = super::admit::Queued::begin(cluster, worker, now);
+        let queued = crate::request::admit::Queued::begin(cluster, worker, now);
         let waited = cluster.state.gate().wait(wait_limit, wheel, try_again).await;
         drop(queued);
         match waited {

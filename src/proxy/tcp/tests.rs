@@ -12,13 +12,14 @@ use tempfile::TempDir;
 use tokio::net::UnixListener;
 
 use super::*;
-use bellwether_cluster::fleet::link::FleetLink;
 use bellwether_cluster::pool::Pools;
+use bellwether_compile::compile;
 use bellwether_config::read::ConfigReader as Files;
 use bellwether_net::clock::Clock;
 use bellwether_net::memory;
+use bellwether_remote::fleet::link::FleetLink;
 use bellwether_snapshot::cell::{Cell as SnapshotCell, SnapshotReader};
-use bellwether_snapshot::{LeaderTerms, OnLeaderChange, StateStore, compile};
+use bellwether_snapshot::{LeaderTerms, OnLeaderChange, StateStore};
 use bellwether_telemetry::{
     AccessLog, AccessOutput, Events, Recorder, RecorderSettings, Sink, Vitals, WorkerId,
 };

@@ -13,8 +13,8 @@ use bellwether_core::transaction::caller::{
 };
 use http::header::{AUTHORIZATION, COOKIE};
 
-use crate::cx::RequestCx;
-use crate::enter::Entered;
+use crate::request::cx::RequestCx;
+use crate::request::enter::Entered;
 use bellwether_headers::{Headers, ValueRef};
 use bellwether_message::jwt::BearerToken;
 use bellwether_message::list;

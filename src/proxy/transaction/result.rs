@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::compose::restore;
 use super::step::TRANSACTION;
-use crate::cx::RequestCx;
+use crate::request::cx::RequestCx;
 use bellwether_message::reply::OUTCOME;
 use bellwether_store::record::{StepReply, TransactionRecord};
 

@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use http_body::Body as _;
 
 use super::compose::{self, MAX_BODY};
-use crate::body::Body;
+use crate::forward::body::Body;
 use crate::worker::{Crowd, Worker};
 use bellwether_message::deadline::DEADLINE;
 use bellwether_message::repeatable::{IDEMPOTENCY_KEY, REPEAT};
@@ -46,7 +46,7 @@ pub(crate) struct InternalRequest {
     pub(crate) peer: PeerInfo,
     pub(crate) crowd: Arc<dyn Crowd>,
     /// Logins of the client's connection, if the request may log that in.
-    pub(crate) logins: Rc<crate::login::ConnectionLogins>,
+    pub(crate) logins: Rc<crate::forward::login::ConnectionLogins>,
     pub(crate) inbound: Inbound,
 }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use super::names::By;
 use super::report::{NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
-use crate::discovery::dns::{DnsQuestion, KnownHosts, Resolver};
-use crate::discovery::keep::{SourceAnswer, TTL_BOUNDS};
-use crate::remote::PAUSE;
+use bellwether_discovery::dns::{DnsQuestion, KnownHosts, Resolver};
+use bellwether_discovery::keep::{SourceAnswer, TTL_BOUNDS};
+use bellwether_remote::PAUSE;
 
 /// Settings of a DNS registry.
 #[derive(Debug, Clone, PartialEq, Eq)]

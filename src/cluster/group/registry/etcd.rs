@@ -27,17 +27,17 @@ use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::Full;
 use serde_json::{Value, json};
 
-use super::http::{RegistryConnection, RegistryServer, ResponseLines};
 use super::names::By;
 use super::report::{NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
 use super::watches::Watches;
-use crate::remote::{PAUSE, Password};
+use bellwether_remote::{Client, RemoteError, ResponseBody, Server, client};
+use bellwether_remote::{PAUSE, Password};
 
 /// Settings of an etcd registry.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EtcdSettings {
     /// Members of etcd; another one is used when one does not answer.
-    pub servers: Vec<RegistryServer>,
+    pub servers: Vec<Server>,
     /// User name and password, if etcd needs them.
     pub user: Option<(Arc<str>, Password)>,
     /// The key, or the common prefix of all keys of an election.
@@ -142,7 +142,7 @@ pub(super) async fn follow(settings: &EtcdSettings, pace: RegistryTiming, report
 /// Requests to one member of etcd.
 pub(super) struct EtcdClient<'a> {
     pub(super) settings: &'a EtcdSettings,
-    pub(super) server: &'a RegistryServer,
+    pub(super) server: &'a Server,
     /// Time limit for an answer.
     timeout: Duration,
     /// Authentication token, until it expires.
@@ -159,11 +159,7 @@ struct EtcdSession<'a> {
 }
 
 impl<'a> EtcdClient<'a> {
-    pub(super) const fn new(
-        settings: &'a EtcdSettings,
-        server: &'a RegistryServer,
-        timeout: Duration,
-    ) -> Self {
+    pub(super) const fn new(settings: &'a EtcdSettings, server: &'a Server, timeout: Duration) -> Self {
         Self {
             settings,
             server,
@@ -173,14 +169,14 @@ impl<'a> EtcdClient<'a> {
     }
 
     /// Connects and logs in.
-    pub(super) async fn open(&mut self) -> Result<RegistryConnection, String> {
+    pub(super) async fn open(&mut self) -> Result<Client, String> {
         let mut questions = self.in_time(self.server.open()).await?;
         self.log_in(&mut questions).await?;
         Ok(questions)
     }
 
     /// Logs in, if there is a user. Without a token where authentication is off, so that a user can be configured in advance.
-    async fn log_in(&mut self, questions: &mut RegistryConnection) -> Result<(), String> {
+    async fn log_in(&mut self, questions: &mut Client) -> Result<(), String> {
         self.token = None;
         let Some((name, Password(password))) = &self.settings.user else {
             return Ok(());
@@ -200,7 +196,7 @@ impl<'a> EtcdClient<'a> {
     /// Sends a request and returns the answer, after another login where the token has expired.
     pub(super) async fn question(
         &mut self,
-        questions: &mut RegistryConnection,
+        questions: &mut Client,
         path: &'static str,
         content: &Value,
     ) -> Result<Value, String> {
@@ -218,11 +214,13 @@ impl<'a> EtcdClient<'a> {
 
     async fn put(
         &self,
-        questions: &mut RegistryConnection,
+        questions: &mut Client,
         path: &'static str,
         content: &Value,
     ) -> Result<Value, EtcdError> {
-        let answer = self.in_time(questions.ask(self.post(path, content))).await;
+        let answer = self
+            .in_time(questions.fetch(self.post(path, content), client::MOST))
+            .await;
         let answer = answer.map_err(|why| EtcdError { code: 0, why })?;
         let mut said: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
         if said["result"].is_object() {
@@ -261,9 +259,9 @@ impl<'a> EtcdClient<'a> {
         }
     }
 
-    async fn in_time<T>(&self, doing: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    async fn in_time<T>(&self, doing: impl Future<Output = Result<T, RemoteError>>) -> Result<T, String> {
         let done = tokio::time::timeout(self.timeout, doing).await;
-        done.unwrap_or_else(|_elapsed| Err(format!("no answer within {:?}", self.timeout)))
+        Ok(done.map_err(|_elapsed| format!("no answer within {:?}", self.timeout))??)
     }
 }
 
@@ -327,8 +325,8 @@ impl EtcdSession<'_> {
     /// Reports the content after every change and at every interval, until the watch ends.
     async fn keep_up(
         &mut self,
-        questions: &mut RegistryConnection,
-        watch: &mut ResponseLines,
+        questions: &mut Client,
+        watch: &mut ResponseBody,
         tenure: &mut Option<Tenure>,
         mut was_behind: bool,
     ) -> Result<WatchEnd, String> {
@@ -390,7 +388,7 @@ impl EtcdSession<'_> {
     }
 
     /// Reads the present state with a quorum.
-    async fn ask(&mut self, questions: &mut RegistryConnection) -> Result<KeyReading, String> {
+    async fn ask(&mut self, questions: &mut Client) -> Result<KeyReading, String> {
         let sent_at = self.report.clock.now();
         let mut question = self.client.keys();
         if self.client.settings.form == LeadershipForm::Election {
@@ -407,13 +405,13 @@ impl EtcdSession<'_> {
         })
     }
 
-    async fn watch(&self, from: u64) -> Result<ResponseLines, String> {
+    async fn watch(&self, from: u64) -> Result<ResponseBody, String> {
         let mut wanted = self.client.keys();
         wanted["start_revision"] = from.into();
         let request = self
             .client
             .post("/v3/watch", &json!({ "create_request": wanted }));
-        let opening = async { self.client.server.open().await?.listen(request).await };
+        let opening = async { self.client.server.open().await?.watch(request).await };
         self.client.in_time(opening).await
     }
 }

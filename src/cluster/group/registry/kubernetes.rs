@@ -23,12 +23,13 @@ use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use serde_json::Value;
 
-use super::http::ResponseLines;
 use super::names::By;
 use super::report::{NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
 use super::watches::Watches;
-use crate::kubernetes::{KubernetesApi, KubernetesClient, encoded};
-use crate::remote::PAUSE;
+use bellwether_remote::PAUSE;
+use bellwether_remote::ResponseBody;
+use bellwether_remote::client::MOST;
+use bellwether_remote::kubernetes::{KubernetesApi, KubernetesClient, encoded};
 
 /// Settings of a Kubernetes registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,7 +124,7 @@ impl<'a> LeaseFollower<'a> {
     async fn watch(&mut self, access: &ApiAccess, version: &str) {
         let opening = async {
             let request = access.get(&format!("&watch=1&resourceVersion={version}"))?;
-            access.client.server.open().await?.listen(request).await
+            Ok(access.client.server.open().await?.watch(request).await?)
         };
         let opened = self.in_time(opening).await;
         let since = self.report.clock.now();
@@ -142,11 +143,11 @@ impl<'a> LeaseFollower<'a> {
     }
 
     /// Processes changes; returns the reason why the watch has ended, or `None` if there were no changes for a while.
-    async fn hear(&mut self, changes: &mut ResponseLines) -> Option<String> {
+    async fn hear(&mut self, changes: &mut ResponseBody) -> Option<String> {
         while let Ok(line) = tokio::time::timeout(self.pace.max_age / 2, changes.next()).await {
             let change: Value = match line {
                 Ok(line) => serde_json::from_slice(&line).unwrap_or_default(),
-                Err(why) => return Some(why),
+                Err(why) => return Some(why.into()),
             };
             let lease = match change["type"].as_str() {
                 Some("ADDED" | "MODIFIED") => lease(&change["object"]),
@@ -232,7 +233,7 @@ impl KubernetesLease {
 impl ApiAccess {
     /// Reads the list.
     pub(super) async fn read(&self) -> Result<Value, String> {
-        let answer = self.client.server.open().await?.ask(self.get("")?).await?;
+        let answer = self.client.server.fetch(self.get("")?, MOST).await?;
         let list: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
         if answer.status() == StatusCode::OK && list["metadata"]["resourceVersion"].is_string() {
             return Ok(list);
@@ -263,7 +264,7 @@ impl ApiAccess {
             .header(CONTENT_TYPE, "application/json");
         let request = request.body(Full::from(object.to_string()));
         let request = request.map_err(|error| error.to_string())?;
-        let answer = self.client.server.open().await?.ask(request).await?;
+        let answer = self.client.server.fetch(request, MOST).await?;
         let said = serde_json::from_slice(answer.body()).unwrap_or_default();
         Ok((answer.status(), said))
     }

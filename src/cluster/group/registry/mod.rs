@@ -11,7 +11,7 @@
 
 pub mod dns;
 pub mod etcd;
-pub mod http;
+pub use bellwether_remote::client as http;
 pub mod kubernetes;
 pub mod lease;
 pub mod names;
@@ -22,7 +22,7 @@ mod watches;
 use bellwether_core::group::observation::ObservationSource;
 
 pub use self::report::{NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
-pub use crate::remote::Password;
+pub use bellwether_remote::Password;
 
 /// A registry, with the key, lease or name to follow.
 #[derive(Debug, Clone, PartialEq)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bellwether_core::Moment;
 use bellwether_core::backoff::exponential;
 
-use super::http;
-use crate::remote::PAUSE;
+use bellwether_remote::PAUSE;
+use bellwether_remote::Server;
 
 /// Success of the consecutive watches of one registry.
 ///
@@ -27,7 +27,7 @@ impl Watches {
     }
 
     /// Records that a watch has ended after `lived`, which is zero if it was never opened.
-    pub(super) fn ended(&mut self, lived: Duration, now: Moment, server: &http::RegistryServer, why: &str) {
+    pub(super) fn ended(&mut self, lived: Duration, now: Moment, server: &Server, why: &str) {
         if lived >= OF_USE {
             *self = Self::default();
             return;
@@ -55,8 +55,8 @@ mod tests {
 
     /// Number of watches opened within a minute, if each lasts for `lives`.
     fn opened(lives: Duration) -> u32 {
-        let written = http::WrittenServer::parse("10.0.0.1:2379", None).unwrap();
-        let server = http::RegistryServer::new(&written, None);
+        let url = bellwether_remote::Url::server("10.0.0.1:2379").unwrap();
+        let server = Server { url, tls: None };
         let (mut watches, mut now, mut count) = (Watches::default(), Moment::ZERO, 0);
         let end = now.plus(Duration::from_secs(60));
         while now < end {

@@ -15,8 +15,8 @@ use bellwether_core::group::{Epoch, EpochKind};
 use serde_json::{Value, json};
 
 use super::super::etcd::{EtcdClient, EtcdSettings, KeyState, base64, entry, number};
-use super::super::http::RegistryConnection;
 use super::grant::{Granted, LeaseTiming};
+use bellwether_remote::Client;
 
 /// Key with a lease in etcd.
 pub struct EtcdLeases<'a> {
@@ -24,7 +24,7 @@ pub struct EtcdLeases<'a> {
     timing: LeaseTiming,
     /// Index of the member that is asked.
     server: usize,
-    open: Option<(EtcdClient<'a>, RegistryConnection)>,
+    open: Option<(EtcdClient<'a>, Client)>,
     /// Lease that the key was last attached to.
     lease: Option<u64>,
     /// As of the last read.

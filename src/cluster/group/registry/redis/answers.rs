@@ -8,8 +8,8 @@ use std::time::Duration;
 use redis::{RedisError, Value};
 
 use super::settings::RedisSettings;
-use crate::redis::{not_understood, refusal, short, text};
 use bellwether_net::Address;
+use bellwether_remote::redis::{not_understood, refusal, short, text};
 
 /// Server that is asked for the lease.
 #[derive(Debug, PartialEq, Eq)]
@@ -169,7 +169,7 @@ const LONGEST: usize = 4 << 10;
 mod tests {
     use super::*;
     use crate::group::registry::names::By;
-    use crate::redis::RedisAccess;
+    use bellwether_remote::redis::RedisAccess;
 
     fn settings(key: &str) -> RedisSettings {
         RedisSettings {

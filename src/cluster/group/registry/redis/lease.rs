@@ -16,7 +16,7 @@ use super::record::LeaseRecord;
 use super::settings::RedisSettings;
 use super::{MOST, REDIRECTS};
 use crate::group::registry::lease::grant::{Granted, LeaseTiming};
-use crate::redis::{REPLICA, RedisClient, RedisConnection, text};
+use bellwether_remote::redis::{REPLICA, RedisClient, RedisConnection, text};
 
 /// Key in Redis with a lease.
 pub struct RedisLeases<'a> {

@@ -25,9 +25,9 @@ use redis::Value;
 use self::answers::{LeaseServer, SENTINEL, TRANSACTION, Trouble};
 pub use self::settings::RedisSettings;
 use super::report::{FAST_POLL, NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
-use crate::redis::{HUNG_UP, REPLICA, RedisClient};
-use crate::remote::PAUSE;
 use bellwether_net::Address;
+use bellwether_remote::PAUSE;
+use bellwether_remote::redis::{HUNG_UP, REPLICA, RedisClient};
 
 /// Follows the lease for ever, at one address after the other.
 pub(super) async fn follow(settings: &RedisSettings, pace: RegistryTiming, report: &RegistryReports) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::group::registry::names::By;
-use crate::redis::RedisAccess;
+use bellwether_remote::redis::RedisAccess;
 
 /// Settings of a Redis registry.
 #[derive(Debug, Clone, PartialEq)]

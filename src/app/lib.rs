@@ -1,0 +1,609 @@
+//! The composition root: all long-lived objects are created here, once.
+//!
+//! There are two kinds of threads: workers, with a runtime each, which serve requests without waiting for locks of
+//! others, and a control runtime for everything else. [`start`] creates all of them from a configuration.
+
+mod acme;
+mod checks;
+mod control_cx;
+mod copies;
+mod drain;
+mod elections;
+mod epochs;
+mod file_events;
+mod handover_state;
+mod heartbeats;
+mod identity;
+mod leaders;
+mod members;
+mod namespaces;
+mod pending_reload;
+mod pressure;
+mod registries;
+mod registry_move;
+mod reload;
+mod replicas;
+pub mod report;
+pub mod scratch;
+pub mod sockets;
+mod status;
+pub mod supervisor;
+pub mod systemd;
+mod task_set;
+mod test_connects;
+mod traces;
+mod transactions;
+pub mod upgrade;
+mod upkeep;
+mod voter;
+pub mod watch;
+pub mod worker;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use arc_swap::ArcSwap;
+use bellwether_core::shed::Overload;
+use bellwether_core::{Moment, Prng};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
+
+use bellwether_admin::{self as admin, AdminContext, Readiness, Security};
+use bellwether_compile as compile;
+use bellwether_config::Document;
+use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
+use bellwether_discovery::dns;
+use bellwether_net::clock::Clock;
+use bellwether_net::tcp;
+use bellwether_net::{Address, SocketAddress};
+use bellwether_proxy::listen::listener::ConnectionCounts;
+use bellwether_snapshot::cell::Cell;
+use bellwether_snapshot::memory::RestoredCounts;
+use bellwether_snapshot::registry::StateStore;
+use bellwether_store::StoreUpkeep;
+use bellwether_telemetry::{
+    AccessLog, AccessOutput, BuildInfo, EventDetails, EventKind, Events, LogControl, Recorder, Sink, Vitals,
+};
+use epochs::Epochs;
+use handover_state::HandoverState;
+use sockets::Sockets;
+use supervisor::{Inbox, Outbox, Supervisor, Tasks};
+pub use supervisor::{ProcessEnd, ReadConfig as Source, Signal};
+
+/// Exit code if the machine does not provide a resource.
+const MACHINE_REFUSES: u8 = 4;
+
+/// Inputs for starting the proxy.
+pub struct StartOptions {
+    /// First configuration, without errors.
+    pub document: Document,
+    /// Function that reads the configuration again.
+    pub source: Source,
+    /// Control of the log level.
+    pub log: LogControl,
+    /// Seed from which all random numbers follow.
+    pub seed: u64,
+    /// Sockets from a previous process or from systemd.
+    pub sockets: Sockets,
+    /// Program and arguments for starting the next process.
+    pub successor: upgrade::Successor,
+    /// Signals to the process.
+    pub signals: mpsc::Receiver<Signal>,
+    /// Start time of the process, for the banner.
+    pub began: Instant,
+}
+
+/// A proxy that serves requests.
+pub struct RunningProxy {
+    /// Task that applies all changes. It must be run, and ends with the process.
+    pub supervisor: Supervisor,
+    /// Actual address of each listener, by name.
+    pub listeners: Vec<(Arc<str>, SocketAddress)>,
+    /// Actual address of the admin listener; none if it is off.
+    pub admin: Option<SocketAddress>,
+    /// Summary of the configuration in force.
+    pub banner: String,
+    /// Warnings and hints.
+    pub diagnostics: Diagnostics,
+    /// Admin listeners, which are served when the process is ready; until then, a previous process responds at the same
+    /// addresses.
+    operators: Vec<Operators>,
+}
+
+/// Failure of a start. All objects and threads of the attempt are gone.
+#[derive(Debug)]
+pub struct NotStarted {
+    /// Problems that prevented the start.
+    pub diagnostics: Diagnostics,
+    /// Exit code: 3 for the configuration, 4 for the machine.
+    pub code: u8,
+    /// Connection to a previous process that waits for the result.
+    pub inherited: Option<upgrade::Inherited>,
+}
+
+impl RunningProxy {
+    /// Reports to a previous process and to systemd that this process serves, and starts the admin listeners.
+    pub fn report_ready(&mut self) {
+        if let Some(inherited) = self.supervisor.sockets.inherited.take()
+            && let Err(error) = tokio::task::block_in_place(|| inherited.report_ready())
+        {
+            tracing::warn!(%error, "the previous process was not told that this one serves");
+        }
+        for Operators {
+            listener,
+            router,
+            rules,
+        } in self.operators.drain(..)
+        {
+            let cancel = self.supervisor.operators.clone();
+            let serving = tokio::spawn(admin::serve(listener, router, rules, cancel));
+            self.supervisor.serving_operators.push(serving);
+        }
+        if let Some(activated) = self.supervisor.sockets.activated.take() {
+            for address in activated.left() {
+                tracing::warn!(%address, "systemd passed a socket that no listener wants");
+            }
+        }
+        if let Err(error) = systemd::ready(&self.supervisor.status_line()) {
+            tracing::debug!(%error, "systemd was not told");
+        }
+    }
+}
+
+/// Objects that outlive every configuration.
+struct SharedState {
+    clock: Clock,
+    recorder: Arc<Recorder>,
+    registry: StateStore,
+    events: Arc<Events>,
+}
+
+/// Resources of the first configuration. Opening them is the part of a start that can fail.
+struct OpenedResources {
+    plan: compile::Plan,
+    /// Sockets of the listeners.
+    fresh: Vec<sockets::Fresh>,
+    epochs: Option<Arc<Epochs>>,
+    store: Option<StoreUpkeep>,
+    parts: worker::Parts,
+    workers: Vec<worker::Handle>,
+    rng: Prng,
+    admin: Arc<AdminContext>,
+    commands: mpsc::Receiver<admin::OperatorCommand>,
+    voter: Option<bellwether_raft::Voter>,
+    operators: Vec<Operators>,
+}
+
+/// Starts the proxy. Must be called on the control runtime.
+///
+/// # Errors
+/// The configuration has errors, or the machine does not provide a resource.
+pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted> {
+    report::mask_log(Arc::new(options.document.diagnostics.secrets.mask(None)));
+    let mut diagnostics = options.document.diagnostics.clone();
+    let shared = SharedState::new(&options.document);
+    let handover_state = restore_state(&options, &shared);
+    let opened = match open(&mut options, &shared, &mut diagnostics) {
+        Ok(opened) => opened,
+        Err(code) => {
+            return Err(NotStarted {
+                diagnostics,
+                code,
+                inherited: options.sockets.inherited,
+            });
+        }
+    };
+    let admin = opened.plan.admin.as_ref().and(opened.operators.first());
+    let admin = admin.map(|admin| admin.listener.local_addr().clone());
+    let (outbox, inbox) = channels(opened.commands, options.signals);
+    let mut supervisor = Supervisor {
+        transactions: transactions::start(opened.store, &opened.parts.cell, &opened.workers).await,
+        spans: traces::SpanExportTask::start(&opened.parts.cell, &shared.recorder),
+        load: options.source,
+        registry: shared.registry,
+        clock: shared.clock,
+        rng: opened.rng,
+        cell: opened.parts.cell,
+        workers: opened.workers,
+        sockets: options.sockets,
+        plan: opened.plan,
+        events: shared.events,
+        admin: opened.admin,
+        vitals: opened.parts.vitals,
+        log: opened.parts.log,
+        resolver: Arc::new(dns::Resolver::default()),
+        tasks: Tasks::default(),
+        inbox,
+        outbox,
+        operators: CancellationToken::new(),
+        serving_operators: Vec::new(),
+        successor: options.successor,
+        replacement: None,
+        pending_reload: None,
+        signalled: false,
+        epochs: opened.epochs,
+        voter: opened.voter,
+        watchdog: watchdog(),
+    };
+    if let Some(handover_state) = handover_state {
+        handover_state.go_on(&supervisor.admin);
+    }
+    supervisor.begin(opened.fresh);
+    watch_pressure(&supervisor, &shared.recorder, opened.parts.overload);
+    // The proxy is ready when every worker accepts connections.
+    supervisor.obeyed().await;
+    let took = options.began.elapsed();
+    Ok(RunningProxy {
+        listeners: addresses(&supervisor),
+        banner: banner(&supervisor, &options.document, admin.as_ref(), took),
+        supervisor,
+        admin,
+        diagnostics,
+        operators: opened.operators,
+    })
+}
+
+impl SharedState {
+    fn new(document: &Document) -> Self {
+        let clock = Clock::start();
+        let recorder = Arc::new(Recorder::new(compile::recorder_settings(document)));
+        Self {
+            clock,
+            registry: StateStore::new(Arc::clone(&recorder), clock),
+            recorder,
+            events: Arc::default(),
+        }
+    }
+}
+
+/// Compiles the configuration, and opens sockets, files, workers and the admin listeners. An error is the exit code; its
+/// reason is in the diagnostics.
+fn open(
+    options: &mut StartOptions,
+    shared: &SharedState,
+    diagnostics: &mut Diagnostics,
+) -> Result<OpenedResources, u8> {
+    let (document, sockets) = (&options.document, &mut options.sockets);
+    let Some(compiled) = compile::compile(document, &shared.registry, 1, diagnostics) else {
+        return Err(match diagnostics.only_the_machine_refuses() {
+            true => MACHINE_REFUSES,
+            false => 3,
+        });
+    };
+    let compile::Compiled { snapshot, plan } = compiled;
+    reload::configure(&shared.recorder, &plan);
+    let count = plan.runtime.worker_threads;
+    // A busy proxy runs out of descriptors first, so the soft limit is raised to the hard limit.
+    if let Err(error) = tcp::raise_descriptor_limit() {
+        tracing::warn!(%error, "the limit of open files stays as it is");
+    }
+    let fresh = reload::bind(sockets, &snapshot.listeners, count, document, diagnostics);
+    let fresh = fresh.ok_or(MACHINE_REFUSES)?;
+    let (log, epochs) = open_files(&plan, &shared.recorder, diagnostics)?;
+    let queues = copies::NewQueues::open(&snapshot, document, diagnostics).ok_or(MACHINE_REFUSES)?;
+    let store = transactions::open(&snapshot, document, diagnostics).or(Err(MACHINE_REFUSES))?;
+    let parts = worker::Parts {
+        cell: Arc::new(Cell::new(Arc::new(snapshot))),
+        clock: shared.clock,
+        events: Arc::clone(&shared.events),
+        log,
+        metrics: shared.recorder.process(),
+        load: Arc::new(ConnectionCounts::new(count)),
+        vitals: Arc::new(Vitals::new(count)),
+        overload: Arc::default(),
+    };
+    let mut rng = Prng::new(options.seed);
+    let workers = worker::start(count, &parts, &mut rng)
+        .map_err(|error| machine(diagnostics, "a worker could not be started", &error))?;
+    queues.start(&workers);
+    let (control, commands) = mpsc::channel(16);
+    let log_level = options.log.clone();
+    let admin = Arc::new(context(
+        &parts,
+        &shared.recorder,
+        &plan,
+        document,
+        log_level,
+        control,
+    ));
+    let operators = open_operators(&plan, &admin, sockets, document, diagnostics).ok_or(MACHINE_REFUSES)?;
+    let voter = voter::open(&plan, sockets, &parts, document, diagnostics).or(Err(MACHINE_REFUSES))?;
+    Ok(OpenedResources {
+        voter,
+        plan,
+        fresh,
+        epochs,
+        store,
+        parts,
+        workers,
+        rng,
+        admin,
+        commands,
+        operators,
+    })
+}
+
+/// State that the admin listener shows and changes.
+fn context(
+    parts: &worker::Parts,
+    recorder: &Arc<Recorder>,
+    plan: &compile::Plan,
+    document: &Document,
+    log: LogControl,
+    control: mpsc::Sender<admin::OperatorCommand>,
+) -> AdminContext {
+    let metrics_path = plan.metrics.as_ref().map(|metrics| metrics.path.to_string());
+    AdminContext {
+        cell: Arc::clone(&parts.cell),
+        clock: parts.clock,
+        vitals: Arc::clone(&parts.vitals),
+        recorder: Arc::clone(recorder),
+        events: Arc::clone(&parts.events),
+        log,
+        readiness: Arc::new(Readiness::default()),
+        control,
+        security: ArcSwap::from_pointee(plan.admin.as_ref().map_or_else(Security::default, Security::of)),
+        config: ArcSwap::from_pointee(admin::ConfigText::of(document)),
+        metrics_path: metrics_path.unwrap_or_else(|| "/metrics".to_owned()),
+        started: SystemTime::now(),
+        build: BuildInfo::default(),
+        kept: admin::AdminState::default(),
+    }
+}
+
+/// Starts to sample how busy the process is, and to look for problems.
+fn watch_pressure(supervisor: &Supervisor, recorder: &Recorder, overload: Arc<Overload>) {
+    let sampler = pressure::Sampler {
+        admin: Arc::clone(&supervisor.admin),
+        vitals: Arc::clone(&supervisor.vitals),
+        cell: Arc::clone(&supervisor.cell),
+        clock: supervisor.clock,
+        events: Arc::clone(&supervisor.events),
+        metrics: recorder.process(),
+        overload,
+        workers: supervisor.workers.iter().map(worker::Handle::sender).collect(),
+    };
+    tokio::spawn(sampler.run());
+    tokio::spawn(admin::monitor(
+        Arc::clone(&supervisor.admin),
+        supervisor.operators.clone(),
+    ));
+}
+
+/// State of the previous process: handed over by one that still runs, or read from the state file.
+fn restore_state(options: &StartOptions, shared: &SharedState) -> Option<HandoverState> {
+    let now = shared.clock.now();
+    if let Some(inherited) = &options.sockets.inherited {
+        let then = now.minus(options.began.elapsed());
+        return restore(inherited.state(), &shared.registry, &shared.events, then);
+    }
+    let (state, age) = compile::state_file(&options.document).and_then(handover_state::kept)?;
+    restore(&state, &shared.registry, &shared.events, now.minus(age))
+}
+
+type OutputFiles = (Arc<AccessLog>, Option<Arc<Epochs>>);
+
+/// Opens the access log and the file of epochs.
+fn open_files(
+    plan: &compile::Plan,
+    recorder: &Recorder,
+    diagnostics: &mut Diagnostics,
+) -> Result<OutputFiles, u8> {
+    let output = plan.access_output.clone().unwrap_or(AccessOutput::Stdout);
+    let access = Sink::open(output)
+        .and_then(|sink| AccessLog::start(sink, recorder.process()))
+        .map_err(|error| machine(diagnostics, "the access log cannot be written", &error))?;
+    let epochs = plan.runtime.state_file.as_deref().map(Epochs::open);
+    let epochs = epochs.transpose().map_err(|error| {
+        let what = "the leader epochs of `runtime.state_file` cannot be read";
+        machine(diagnostics, what, &error)
+    })?;
+    Ok((Arc::new(access), epochs.map(Arc::new)))
+}
+
+/// Timer for systemd's watchdog, if it is on.
+fn watchdog() -> Option<tokio::time::Interval> {
+    systemd::watchdog_interval().map(|every| {
+        let mut watchdog = tokio::time::interval(every);
+        watchdog.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        watchdog
+    })
+}
+
+/// Addresses of the listeners, by name.
+fn addresses(supervisor: &Supervisor) -> Vec<(Arc<str>, SocketAddress)> {
+    let snapshot = supervisor.cell.load();
+    let bound = snapshot.listeners.iter().filter_map(|listener| {
+        let socket = supervisor.sockets.of(&listener.name)?;
+        Some((Arc::clone(&listener.name), socket.local.clone()))
+    });
+    bound.collect()
+}
+
+/// Text that a person at a terminal reads after the start.
+fn banner(
+    supervisor: &Supervisor,
+    document: &Document,
+    admin: Option<&SocketAddress>,
+    took: Duration,
+) -> String {
+    let main = document.diagnostics.sources.iter().next();
+    let admin = admin.map(|address| admin_url(address, supervisor.plan.admin.as_ref()));
+    report::banner(
+        &supervisor.cell.load(),
+        &supervisor.plan,
+        &supervisor.sockets,
+        admin.as_deref(),
+        main.map_or("", |source| &source.name),
+        main.map_or(0, bellwether_config::diagnostic::SourceFile::lines),
+        took,
+    )
+}
+
+/// Restores the state of a previous process, and logs how much was restored or why it was refused.
+fn restore(state: &[u8], registry: &StateStore, events: &Events, then: Moment) -> Option<HandoverState> {
+    if state.is_empty() {
+        return None;
+    }
+    let (handover_state, to, evidence) = match HandoverState::read(state) {
+        Ok(handover_state) => {
+            let RestoredCounts {
+                breakers,
+                ejected,
+                endpoints,
+            } = handover_state.restore(registry, then);
+            let evidence = format!(
+                "{endpoints} endpoints, {ejected} of them ejected, and {breakers} breakers that are not closed"
+            );
+            tracing::info!("taken over from the previous process: {evidence}");
+            (Some(handover_state), "recalled", evidence)
+        }
+        Err(error) => {
+            tracing::warn!("the state of the previous process is not taken over: {error}");
+            (None, "forgotten", error.to_string())
+        }
+    };
+    events.push(EventDetails {
+        kind: EventKind::Replacement,
+        subject: "state".to_owned(),
+        from: String::new(),
+        to: to.to_owned(),
+        reason: "hand_over".to_owned(),
+        evidence,
+        generation: 0,
+    });
+    handover_state
+}
+
+fn admin_url(address: &SocketAddress, settings: Option<&compile::AdminSettings>) -> String {
+    let scheme = if settings.is_some_and(|settings| settings.tls.is_some()) {
+        "https"
+    } else {
+        "http"
+    };
+    match address {
+        SocketAddress::Ip(address) => format!("{scheme}://{address}"),
+        SocketAddress::Unix(_) => address.to_string(),
+    }
+}
+
+/// An admin listener that is open, but not served yet.
+struct Operators {
+    listener: tcp::WorkerListener,
+    router: admin::Router,
+    /// Source of TLS settings and tokens; none for the metrics listener.
+    rules: Option<Arc<AdminContext>>,
+}
+
+/// Opens the admin listener and the separate listener for metrics. None if one of them cannot be opened.
+fn open_operators(
+    plan: &compile::Plan,
+    context: &Arc<AdminContext>,
+    sockets: &mut Sockets,
+    document: &Document,
+    diagnostics: &mut Diagnostics,
+) -> Option<Vec<Operators>> {
+    let mut wanted = Vec::new();
+    if let Some(admin) = &plan.admin {
+        let written = document.config.admin.value.as_ref();
+        let span = written.map_or(Span::DEFAULT, |admin| admin.address.span);
+        wanted.push((
+            "admin",
+            &admin.address,
+            span,
+            admin::router(context),
+            Some(Arc::clone(context)),
+        ));
+    }
+    if let Some(address) = plan.metrics.as_ref().and_then(|metrics| metrics.address.as_ref()) {
+        wanted.push((
+            "metrics",
+            address,
+            Span::DEFAULT,
+            admin::public_router(context),
+            None,
+        ));
+    }
+    let opened = wanted.into_iter().map(|(role, address, span, router, rules)| {
+        match sockets.operators(role, address) {
+            Ok(listener) => Some(Operators {
+                listener,
+                router,
+                rules,
+            }),
+            Err(error) => {
+                diagnostics.push(unavailable(role, address, span, &error));
+                None
+            }
+        }
+    });
+    opened.collect()
+}
+
+fn unavailable(role: &str, address: &Address, span: Span, error: &io::Error) -> Diagnostic {
+    let diagnostic = Diagnostic::error(
+        "E0603",
+        format!("the {role} listener cannot use {address}: {error}"),
+    )
+    .at(span, "");
+    if error.kind() != io::ErrorKind::AddrInUse {
+        return diagnostic;
+    }
+    let holder = address
+        .socket_addr()
+        .and_then(|address: SocketAddr| tcp::holder(&address));
+    diagnostic
+        .note(holder.map_or_else(
+            || "held by another process".to_owned(),
+            |holder| format!("held by {holder}"),
+        ))
+        .help("stop it, or set `admin.address` (or `admin: off`)")
+}
+
+/// Reports a resource that the machine does not provide. Returns the exit code.
+fn machine(diagnostics: &mut Diagnostics, what: &str, error: &io::Error) -> u8 {
+    diagnostics.push(Diagnostic::error("E0609", format!("{what}: {error}")));
+    MACHINE_REFUSES
+}
+
+fn channels(
+    commands: mpsc::Receiver<admin::OperatorCommand>,
+    signals: mpsc::Receiver<Signal>,
+) -> (Outbox, Inbox) {
+    let (discovery, discovered) = mpsc::channel(members::BATCH);
+    let (config_files, config_changed) = mpsc::channel(4);
+    let (certificate_files, certificates_changed) = mpsc::channel(4);
+    let (replaced, replacements) = mpsc::channel(1);
+    let outbox = Outbox {
+        discovery,
+        config_files,
+        certificate_files,
+        replaced,
+    };
+    let inbox = Inbox {
+        commands,
+        discovery: discovered,
+        config_files: config_changed,
+        certificate_files: certificates_changed,
+        signals,
+        replaced: replacements,
+    };
+    (outbox, inbox)
+}
+
+/// Creates the control runtime.
+///
+/// # Errors
+/// The system cannot create a thread.
+pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .max_blocking_threads(4)
+        .thread_keep_alive(Duration::from_secs(5))
+        .thread_name("control")
+        .enable_all()
+        .build()
+}

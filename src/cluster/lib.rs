@@ -1,0 +1,477 @@
+//! Clusters: endpoints, connections to them, and where their addresses come from.
+//!
+//! A [`Cluster`] is part of a snapshot and immutable; what is learned about its members lives in [`EndpointState`]
+//! and is found again by the next snapshot. Picking reads that state in place. Connections belong to one worker each
+//! ([`pool`]), so checking one out takes no lock.
+
+pub mod active_breaker;
+pub mod connect;
+pub mod endpoint;
+mod endpoint_breakers;
+pub mod exchange;
+pub mod gate;
+pub mod group;
+pub mod health;
+pub mod heartbeat;
+mod http2_support;
+pub mod last_failure;
+mod liveness;
+pub mod outliers;
+pub mod pool;
+pub mod probe;
+mod seat;
+mod settings;
+mod state;
+mod sticky;
+#[cfg(test)]
+mod testing;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bellwether_core::adaptive::{LimitSample, Readings};
+use bellwether_core::arbiter::{Availability, OpinionSource};
+use bellwether_core::balance::{Balancer, Load};
+use bellwether_core::breaker::AdmissionForecast;
+use bellwether_core::budget::Budget;
+use bellwether_core::ejection::Probe;
+use bellwether_core::group::{Member, Set};
+use bellwether_core::last_response::LastResponse;
+use bellwether_core::limit::RequestClass;
+use bellwether_core::panic;
+pub use bellwether_core::pick::NoPick;
+use bellwether_core::pick::{self, AttemptNeeds, PickReason, Preference};
+use bellwether_core::shed::Priority;
+use bellwether_core::slow_start::{self, SlowStart};
+use bellwether_core::{Mode, Moment, Prng};
+use smallvec::SmallVec;
+
+pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
+use self::group::Leadership;
+pub use self::seat::{ClusterPlaces, ClusterSeat};
+pub use self::settings::{AdaptiveLimit, ClusterSettings, Protocol};
+pub use self::state::{AwaitingReturn, ClusterState};
+use active_breaker::BreakerSpec;
+use bellwether_net::tls::ClientTls;
+use bellwether_telemetry::ClusterMetrics;
+pub use endpoint::{Endpoint, EndpointState};
+
+/// A named set of equivalent endpoints, in one snapshot.
+#[derive(Debug)]
+pub struct Cluster {
+    /// Name in the configuration.
+    pub name: Arc<str>,
+    /// Settings, shared with clusters that have equal ones.
+    pub settings: Arc<ClusterSettings>,
+    /// TLS towards endpoints.
+    pub tls: Option<Arc<ClientTls>>,
+    /// Fingerprint of the connection settings: when it changes, connections made before are not used any more.
+    pub transport: u64,
+    /// Members.
+    pub endpoints: Box<[Endpoint]>,
+    /// Load balancer over `endpoints`, with the same indices.
+    pub balancer: Balancer,
+    /// Budget for retries.
+    pub budget: Option<Arc<Budget>>,
+    /// State that outlives the snapshot.
+    pub state: Arc<ClusterState>,
+    /// Circuit breakers that every endpoint of the cluster has.
+    pub guards: Arc<[BreakerSpec]>,
+    /// Leadership of the group that the endpoints form; `None` where all endpoints are alike.
+    pub leadership: Option<Arc<Leadership>>,
+    /// Metrics of the cluster.
+    pub metrics: Arc<ClusterMetrics>,
+}
+
+/// Endpoints that a request has tried already.
+pub type Tried = SmallVec<[u32; 4]>;
+
+/// An endpoint for one attempt.
+#[derive(Debug)]
+pub struct Picked {
+    /// Index of the endpoint in the cluster.
+    pub index: usize,
+    /// Set when the endpoint is ejected and this attempt tests whether it may return.
+    pub probe: Option<Probe>,
+    /// Place under the limit of the endpoint, where there is one.
+    pub seat: Option<ClusterSeat>,
+}
+
+/// Conditions of one attempt for the choice of its endpoint.
+#[derive(Debug, Clone, Copy)]
+pub struct Ask<'a> {
+    /// Endpoints to avoid, because the request has tried them.
+    pub tried: &'a Tried,
+    /// Allowed endpoints, by their index in the cluster; `None` for any.
+    pub among: Option<&'a Set>,
+    /// Hash of the request, and the endpoints out of service that the attempt may go to.
+    pub needs: AttemptNeeds,
+    /// Priority of the request, which decides how much of a limit it may use.
+    pub priority: Priority,
+    /// Expected duration, which decides under which of the two limits the request counts.
+    pub request_class: RequestClass,
+    /// Index of the breaker that the attempt has to pass, among those of each endpoint.
+    pub guard: Option<usize>,
+}
+
+impl Ask<'_> {
+    fn admits(&self, index: usize) -> bool {
+        is_among(self.among, index)
+    }
+}
+
+fn is_among(among: Option<&Set>, index: usize) -> bool {
+    among.is_none_or(|among| among.contains(Member(u16::try_from(index).unwrap_or(u16::MAX))))
+}
+
+impl Cluster {
+    /// True if requests may have to wait for a place in this cluster.
+    #[inline]
+    pub fn is_limited(&self) -> bool {
+        self.settings.max_in_flight.is_some()
+            || self.settings.max_in_flight_per_endpoint.is_some()
+            || self.settings.adaptive.is_some()
+    }
+
+    /// Present value of the adaptive limit, and whether it is enforced.
+    pub fn adaptive_limit(&self) -> Option<(u32, Mode)> {
+        let AdaptiveLimit { mode, range } = self.settings.adaptive?;
+        let known = self.state.adaptive.get();
+        Some((known.map_or(range.max, |adaptive| adaptive.limit(range)), mode))
+    }
+
+    /// Measurements behind the adaptive limit.
+    pub fn adaptive_readings(&self) -> Option<Readings> {
+        let AdaptiveLimit { range, .. } = self.settings.adaptive?;
+        Some(self.state.adaptive.get_or_init(Box::default).readings(range))
+    }
+
+    /// Feeds the adaptive limit with the result of an attempt.
+    pub fn adapt(&self, sample: LimitSample, now: Moment) {
+        if let Some(AdaptiveLimit { range, .. }) = self.settings.adaptive {
+            let adaptive = self.state.adaptive.get_or_init(Box::default);
+            adaptive.record(sample, self.requests(), range, now);
+        }
+    }
+
+    /// Requests that count under the limit of the cluster now, without long-lasting ones.
+    fn requests(&self) -> u32 {
+        self.state.places.of(RequestClass::Brief).in_flight()
+    }
+
+    /// True if a request of this priority that already has a place may use that place for a retry.
+    pub fn has_room_for_retry(&self, priority: Priority) -> bool {
+        self.limit(RequestClass::Brief)
+            .is_none_or(|limit| self.requests() <= priority.share(limit))
+    }
+
+    /// True if the limit of the cluster has no place for a new request of this priority.
+    pub fn is_full(&self, priority: Priority) -> bool {
+        self.limit(RequestClass::Brief)
+            .is_some_and(|limit| self.requests() >= priority.share(limit))
+    }
+
+    /// Limit of the cluster as a whole: the configured one, or the adaptive one if that is lower.
+    fn limit(&self, request_class: RequestClass) -> Option<u32> {
+        let set = self.settings.max_in_flight;
+        match (request_class, self.adaptive_limit()) {
+            (RequestClass::Brief, Some((found, Mode::Enforce))) => {
+                Some(set.map_or(found, |set| set.min(found)))
+            }
+            // Counted all the same: the adaptive limit needs to know how many requests are in flight.
+            (RequestClass::Brief, Some((_, Mode::Observe))) => Some(set.unwrap_or(u32::MAX)),
+            (RequestClass::Lasting, _) | (RequestClass::Brief, None) => set,
+        }
+    }
+
+    /// Mode of the adaptive limit if a request of this priority is above it.
+    pub fn is_above_adaptive(&self, priority: Priority) -> Option<Mode> {
+        let (found, mode) = self.adaptive_limit()?;
+        (self.requests() >= priority.share(found)).then_some(mode)
+    }
+
+    /// Takes a place under the cluster's limit; `None` where there is no limit.
+    ///
+    /// # Errors
+    /// All places that this priority may use are taken.
+    pub fn seat(
+        &self,
+        request_class: RequestClass,
+        priority: Priority,
+    ) -> Result<Option<ClusterSeat>, NoPick> {
+        let Some(limit) = self.limit(request_class) else {
+            return Ok(None);
+        };
+        let seat = ClusterSeat::take(
+            ClusterPlaces::new(&self.state, None),
+            request_class,
+            priority.share(limit),
+        );
+        seat.map(Some).ok_or(NoPick::AtLimit)
+    }
+
+    /// Takes a place for a request and picks the endpoint of its first attempt.
+    ///
+    /// # Errors
+    /// The reason why no endpoint was picked; [`NoPick::AtLimit`] is temporary.
+    pub fn enter(
+        &self,
+        ask: &Ask<'_>,
+        now: Moment,
+        rng: &mut Prng,
+    ) -> Result<(Option<ClusterSeat>, Picked), NoPick> {
+        let seat = self.seat(ask.request_class, ask.priority)?;
+        match self.pick(ask, now, rng) {
+            Ok(picked) => Ok((seat, picked)),
+            Err(no_pick) => {
+                seat.into_iter().for_each(ClusterSeat::give_back_quietly);
+                Err(no_pick)
+            }
+        }
+    }
+
+    /// Picks the same endpoint once more, if it is still in service and has a place.
+    pub fn again(&self, index: usize, ask: &Ask<'_>) -> Option<Picked> {
+        self.endpoints
+            .get(index)
+            .filter(|endpoint| endpoint.is_usable() && ask.admits(index))?;
+        self.take_place(index, ask).map(|seat| Picked {
+            index,
+            probe: None,
+            seat,
+        })
+    }
+
+    /// Takes a place at an endpoint; `Some(None)` where there is no limit, `None` where the limit is reached.
+    fn take_place(&self, index: usize, ask: &Ask<'_>) -> Option<Option<ClusterSeat>> {
+        let Some(limit) = self.settings.max_in_flight_per_endpoint else {
+            return Some(None);
+        };
+        let endpoint = &self.endpoints[index].state;
+        let places = ClusterPlaces::new(&self.state, Some(endpoint));
+        ClusterSeat::take(places, ask.request_class, ask.priority.share(limit)).map(Some)
+    }
+
+    /// Picks the endpoint for the next attempt. An ejected endpoint whose probe is due comes first if the attempt may fail
+    /// ([`AttemptNeeds::probing`]), because nothing else brings it back.
+    ///
+    /// # Errors
+    /// The reason why no endpoint was picked.
+    pub fn pick(&self, ask: &Ask<'_>, now: Moment, rng: &mut Prng) -> Result<Picked, NoPick> {
+        let candidates = ClusterCandidates {
+            cluster: self,
+            ask,
+            // Ordering: Relaxed; a hint that the next tick sets right.
+            guard: ask.guard.filter(|_| self.state.any_shut.load(Ordering::Relaxed)),
+        };
+        let panic = self.settings.panic.as_ref();
+        let picked = pick::pick(&self.balancer, &candidates, panic, ask.needs, now, rng)?;
+        Ok(Picked {
+            index: picked.index,
+            probe: match picked.role {
+                PickReason::Probe(probe) => Some(probe),
+                PickReason::Usual | PickReason::Panic => None,
+            },
+            seat: picked.place,
+        })
+    }
+
+    /// True if a request could go to an endpoint other than `index` that it has not `tried` and that accepts connections.
+    pub fn has_other(&self, index: usize, tried: &[u32], among: Option<&Set>) -> bool {
+        let reach = match self
+            .settings
+            .panic
+            .as_ref()
+            .is_some_and(panic::PanicSettings::asks_all)
+        {
+            true => Preference::Unhealthy,
+            false => Preference::InService,
+        };
+        self.endpoints.iter().enumerate().any(|(other, endpoint)| {
+            let group = Preference::of(endpoint.state.availability(), &endpoint.state.last_response);
+            other != index
+                && endpoint.weight > 0
+                && group.is_some_and(|group| group <= reach)
+                && !tried.contains(&index_of(other))
+                && is_among(among, other)
+        })
+    }
+
+    /// Time at which the last of the refusing endpoints began to refuse; none if none does, or if no request may wait.
+    pub fn refusing_since(&self) -> Option<Moment> {
+        if self.settings.max_queue == 0 {
+            return None;
+        }
+        self.endpoints
+            .iter()
+            .filter(|endpoint| endpoint.weight > 0 && !panic::is_taken_out(endpoint.state.availability()))
+            .filter_map(|endpoint| endpoint.state.last_response.refusing_since())
+            .max()
+    }
+
+    /// Recomputes the lower bound of the slow-start factor from the share of endpoints in slow start, so that the others do not
+    /// have to carry too much. Only the first priority with a usable endpoint counts: the others get no traffic.
+    pub(crate) fn share_starts(&self, now: Moment) {
+        let Some(window) = self.settings.slow_start else {
+            return;
+        };
+        let serving = || self.endpoints.iter().filter(|endpoint| endpoint.is_usable());
+        let Some(first) = serving().map(|endpoint| endpoint.priority).min() else {
+            return;
+        };
+        let (mut total, mut starting) = (0.0, 0.0);
+        for endpoint in serving().filter(|endpoint| endpoint.priority == first) {
+            let (weight, entered) = (endpoint.weight as f32, endpoint.state.arbiter.entered());
+            total += weight;
+            if entered > Moment::ZERO && now.since(entered) < window {
+                starting += weight;
+            }
+        }
+        let least = slow_start::floor(total, starting);
+        // Ordering: Relaxed; a lone value.
+        self.state.least_start.store(least.to_bits(), Ordering::Relaxed);
+    }
+
+    /// True if no endpoint is in service and, by the panic settings, all of them are used therefore.
+    pub fn asks_all(&self) -> bool {
+        let settings = self.settings.panic.as_ref();
+        self.state.panic.since().is_some()
+            && settings.is_some_and(panic::PanicSettings::asks_all)
+            && !self.endpoints.iter().any(Endpoint::is_usable)
+    }
+
+    /// Number of available endpoints, and of all endpoints. Endpoints taken out on purpose (by an operator or by discovery) do
+    /// not count.
+    fn standing(&self) -> (usize, usize) {
+        let counts = self
+            .endpoints
+            .iter()
+            .filter(|endpoint| endpoint.weight > 0 && !panic::is_taken_out(endpoint.state.availability()));
+        counts.fold((0, 0), |(available, total), endpoint| {
+            (available + usize::from(endpoint.is_usable()), total + 1)
+        })
+    }
+}
+
+fn index_of(index: usize) -> u32 {
+    u32::try_from(index).unwrap_or(u32::MAX)
+}
+
+/// The members at the moment of a pick.
+struct ClusterCandidates<'a> {
+    cluster: &'a Cluster,
+    ask: &'a Ask<'a>,
+    /// Index of the breaker to ask; `None` while no breaker can refuse.
+    guard: Option<usize>,
+}
+
+impl pick::Candidates for ClusterCandidates<'_> {
+    type Probe = Probe;
+    type Place = Option<ClusterSeat>;
+
+    fn count(&self) -> usize {
+        self.cluster.endpoints.len()
+    }
+
+    fn takes_part(&self, index: usize) -> bool {
+        self.cluster.endpoints[index].weight > 0
+    }
+
+    fn availability(&self, index: usize) -> Availability {
+        self.cluster.endpoints[index].state.availability()
+    }
+
+    fn last_response(&self, index: usize) -> &LastResponse {
+        &self.cluster.endpoints[index].state.last_response
+    }
+
+    fn load(&self, index: usize) -> &Load {
+        &self.cluster.endpoints[index].state.load
+    }
+
+    fn share(&self, index: usize, now: Moment) -> f32 {
+        let arbiter = &self.cluster.endpoints[index].state.arbiter;
+        let factor = arbiter.factor() / self.cluster.state.greatest_share();
+        let entered = arbiter.entered();
+        match self.cluster.settings.slow_start {
+            Some(window) if entered > Moment::ZERO => {
+                let start = SlowStart { window }.factor(entered, now);
+                factor * start.max(self.cluster.state.least_start())
+            }
+            _ => factor,
+        }
+    }
+
+    fn is_tried(&self, index: usize) -> bool {
+        self.ask.tried.contains(&index_of(index)) || !self.ask.admits(index)
+    }
+
+    /// True if the endpoint is at its limit, including one that it has asked for itself.
+    fn is_full(&self, index: usize) -> bool {
+        let state = &self.cluster.endpoints[index].state;
+        let (asked, ask) = (state.asked_at_most(), self.ask);
+        let limit = self.cluster.settings.max_in_flight_per_endpoint;
+        (asked != u32::MAX && state.load.in_flight() >= asked)
+            || limit.is_some_and(|limit| {
+                state.places.of(ask.request_class).in_flight() >= ask.priority.share(limit)
+            })
+    }
+
+    fn take(&self, index: usize) -> Option<Self::Place> {
+        self.cluster.take_place(index, self.ask)
+    }
+
+    fn may_be_due(&self) -> bool {
+        // Ordering: Relaxed; a hint that the sweep sets right.
+        self.cluster.settings.outlier.is_some() && self.cluster.state.any_out.load(Ordering::Relaxed)
+    }
+
+    fn try_probe(&self, index: usize, now: Moment, _: &mut Prng) -> Option<Probe> {
+        let settings = self.cluster.settings.outlier.as_ref()?;
+        let ejection = &self.cluster.endpoints[index].state.ejection;
+        ejection.try_probe(&settings.ejection, now)
+    }
+
+    fn try_early(&self, index: usize, now: Moment, _: &mut Prng) -> Option<Probe> {
+        let settings = self.cluster.settings.outlier.as_ref()?;
+        let ejection = &self.cluster.endpoints[index].state.ejection;
+        ejection.try_early(&settings.ejection, now)
+    }
+
+    fn try_trial(&self, index: usize, now: Moment) -> Option<Probe> {
+        let settings = self.cluster.settings.outlier.as_ref()?;
+        let state = &self.cluster.endpoints[index].state;
+        let is_only_ejected = state.availability().is_removed_only_by(OpinionSource::Ejection);
+        is_only_ejected.then(|| state.ejection.try_trial(&settings.ejection, now))?
+    }
+
+    fn awaits_read(&self, index: usize, now: Moment) -> bool {
+        self.cluster.endpoints[index].state.ejection.awaits_read(now)
+    }
+
+    fn is_failing(&self, index: usize, now: Moment) -> bool {
+        let stats = self.cluster.endpoints[index].stats.as_ref();
+        stats.is_some_and(|stats| stats.has_just_failed(now))
+    }
+
+    fn ejects(&self) -> bool {
+        let settings = self.cluster.settings.outlier.as_ref();
+        settings.is_some_and(|settings| settings.mode.enforces())
+    }
+
+    fn forecast(&self, index: usize, now: Moment) -> AdmissionForecast {
+        self.cluster.endpoints[index].forecast(self.guard, now)
+    }
+
+    fn may_be_shut(&self) -> bool {
+        self.guard.is_some()
+    }
+
+    fn is_sole(&self, index: usize) -> bool {
+        self.ask.among.is_some_and(|among| among.len() == 1) && self.ask.admits(index)
+    }
+
+    fn panics(&self) -> bool {
+        self.cluster.state.panic.since().is_some()
+    }
+}

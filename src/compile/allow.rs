@@ -1,0 +1,249 @@
+//! Access rules: addresses, files of users, login services and tokens.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use http::Uri;
+
+use super::sharing::once;
+use super::{CompileContext, tls};
+use bellwether_config::edge::{AllowEntry, AllowList, ForwardAuth, Jwt};
+use bellwether_config::units::{Cidr, FilePath};
+use bellwether_config::{Diagnostic, Document, Many, Sp};
+use bellwether_message::path;
+use bellwether_message::session::Keyring;
+use bellwether_message::users::{BadUserLine, UserFile};
+use bellwether_net::tls::Alpn;
+use bellwether_remote::jwks::JwksSource;
+use bellwether_remote::{Server, Url};
+use bellwether_snapshot::edge::{AccessRule, AllowedNetworks, LoginService, PasswordRule, TokenRule};
+use bellwether_snapshot::{Listener, Snapshot};
+
+/// Greatest size of a file of users in bytes.
+const MAX_FILE: u64 = 8 << 20;
+/// Greatest number of bad lines that are reported for one file.
+const MAX_REPORTED: usize = 10;
+
+/// Files of users with a hash of their text. They are part of the configuration, so a change causes a reload.
+pub(super) type UserFiles = BTreeMap<PathBuf, (Arc<UserFile>, u64)>;
+
+/// Clusters of login services, each once. Their routes follow those of the file, in this order.
+pub(super) fn login_clusters(document: &Document) -> Vec<&Sp<String>> {
+    let logins = document.effective.logins();
+    let by_name: BTreeMap<_, _> = logins
+        .map(|login| (&login.cluster.value, &login.cluster))
+        .collect();
+    by_name.into_values().collect()
+}
+
+/// Compiles a list of networks.
+pub(super) fn networks(written: Option<&Many<Cidr>>) -> AllowedNetworks {
+    AllowedNetworks(written.map(|networks| networks.iter().map(|network| network.0).collect()))
+}
+
+/// Compiles the entries of `allow`, once for all routes that inherit them.
+pub(super) fn rules(written: &Sp<AllowList<AllowEntry>>, cx: &mut CompileContext<'_>) -> Arc<[AccessRule]> {
+    once(
+        cx,
+        |shared| &mut shared.access_rules,
+        written.span,
+        |cx| {
+            let rules = written.0.iter().filter_map(|entry| rule(entry, cx)).collect();
+            cx.shared.running_or(rules)
+        },
+    )
+}
+
+/// Compiles an entry; none if any of its conditions has an error.
+fn rule(written: &AllowEntry, cx: &mut CompileContext<'_>) -> Option<AccessRule> {
+    let users = written.users.as_ref().map(|file| users(file, cx).ok_or(()));
+    let jwt = written.jwt.as_ref().map(|jwt| token(jwt, cx).ok_or(()));
+    let login = written
+        .forward_auth
+        .as_ref()
+        .map(|auth| login(auth, cx).ok_or(()));
+    Some(AccessRule {
+        networks: networks(written.client_ip.as_deref()),
+        users: users.transpose().ok()?,
+        jwt: jwt.transpose().ok()?,
+        login: login.transpose().ok()?,
+    })
+}
+
+fn users(written: &Sp<FilePath>, cx: &mut CompileContext<'_>) -> Option<PasswordRule> {
+    if !cx.user_files.contains_key(&written.path) {
+        let text = read(&written.path)
+            .inspect_err(|why| {
+                cx.error(
+                    "E0601",
+                    format!("the file `{}` cannot be used", written.written),
+                    written.span,
+                    why,
+                );
+            })
+            .ok()?;
+        let mut file = UserFile::parse(&text, &Keyring::secret().ok()?)
+            .inspect_err(|lines| {
+                for bad in lines.iter().take(MAX_REPORTED) {
+                    cx.out.push(bad_line(written, bad));
+                }
+            })
+            .ok()?;
+        if let Some(before) = cx
+            .running
+            .and_then(|running| users_in_force(running, &written.written))
+        {
+            file.inherit(before);
+        }
+        let hash = xxhash_rust::xxh3::xxh3_64(text.as_bytes());
+        cx.user_files.insert(written.path.clone(), (Arc::new(file), hash));
+    }
+    let (file, _) = cx.user_files.get(&written.path)?;
+    Some(PasswordRule {
+        name: written.written.clone(),
+        file: Arc::clone(file),
+    })
+}
+
+/// Content of the file with this name in the running configuration.
+fn users_in_force<'a>(running: &'a Snapshot, name: &str) -> Option<&'a UserFile> {
+    let rules = running
+        .routes
+        .iter()
+        .filter_map(|route| route.edge.as_ref()?.allow.as_deref());
+    let mut files = rules.flatten().filter_map(|rule| rule.users.as_ref());
+    files.find(|users| users.name == name).map(|users| &*users.file)
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? as u64 > MAX_FILE {
+        return Err("it is larger than 8MiB; use `forward_auth` for so many users".to_owned());
+    }
+    let text = bellwether_core::text::decode(&bytes).or(Err("save it as UTF-8"))?;
+    Ok(text.into_owned())
+}
+
+fn bad_line(file: &Sp<FilePath>, bad: &BadUserLine) -> Diagnostic {
+    let help = match &bad.user {
+        Some(user) => format!(
+            "set the password again: htpasswd -B {} {}",
+            shell_word(&file.path.to_string_lossy()),
+            shell_word(user)
+        ),
+        None => "remove that line from the file".to_owned(),
+    };
+    Diagnostic::error(
+        "E0631",
+        format!("line {} of `{}` {}", bad.line, file.written, bad.why),
+    )
+    .at(file.span, "")
+    .help(help)
+}
+
+/// Quotes a word of a command that an operator may paste into a shell.
+fn shell_word(text: &str) -> String {
+    if text.chars().all(|c| c.is_alphanumeric() || "/._-@".contains(c)) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace(char::is_control, "?").replace('\'', "'\\''"))
+}
+
+fn token(written: &Sp<Jwt>, cx: &mut CompileContext<'_>) -> Option<TokenRule> {
+    let Ok(url) = Url::http(&written.jwks.0) else {
+        let label = "use `https://` or `http://`, a valid host and port, and no password";
+        cx.error(
+            "E0306",
+            "keys cannot be fetched from this address",
+            written.jwks.span,
+            label,
+        );
+        return None;
+    };
+    let tls = if url.is_tls {
+        Some(tls::wanted(
+            &format!("jwks {url}"),
+            &written.tls,
+            written.jwks.span,
+            &[Alpn::Http1],
+            cx,
+        )?)
+    } else if written.tls.is_written() {
+        cx.error(
+            "E0209",
+            "`tls` has no effect on an `http` address",
+            written.tls.key,
+            "let `jwks` start with `https://`",
+        );
+        return None;
+    } else {
+        None
+    };
+    if written.tls.insecure_skip_verify.value {
+        cx.out.push(
+            Diagnostic::warning("W0508", "the certificate of `jwks` is not verified").at(
+                written.tls.insecure_skip_verify.span,
+                "any server at this address can supply keys",
+            ),
+        );
+    }
+    let cache = cx.registry.issuer_keys(&written.jwks.0);
+    Some(TokenRule {
+        keys: Arc::new(JwksSource {
+            server: Server { url, tls },
+            cache,
+        }),
+        issuer: written.issuer.value.clone(),
+        audiences: names(&written.audience),
+        types: written.types.as_deref().map(names),
+    })
+}
+
+/// Entries of a list that are not blank.
+fn names(written: &Many<String>) -> Vec<String> {
+    let usable = written.iter().filter(|name| !name.trim().is_empty());
+    usable.map(|name| name.value.clone()).collect()
+}
+
+fn login(written: &ForwardAuth, cx: &mut CompileContext<'_>) -> Option<LoginService> {
+    let text = &written.path.value;
+    let target = text.parse::<Uri>().ok().filter(|target| {
+        text.starts_with('/')
+            && text.is_ascii()
+            && !text.contains('#')
+            && path::normalise(target.path()).is_ok()
+    });
+    let Some(target) = target else {
+        let label = "a path starts with `/` and is percent-encoded; the address belongs into the cluster";
+        cx.error(
+            "E0316",
+            format!("`{text}` is not a path"),
+            written.path.span,
+            label,
+        );
+        return None;
+    };
+    let config = &cx.document.config;
+    let position = cx
+        .login_clusters
+        .iter()
+        .position(|name| name.value == written.cluster.value)?;
+    let route = u32::try_from(config.routes.len() + position).ok()?;
+    let metrics = cx
+        .registry
+        .recorder()
+        .listener(&config.listeners.entries.first()?.name.value);
+    Some(LoginService {
+        cluster: written.cluster.value.clone(),
+        listener: Arc::new(Listener::internal("(forward_auth)", route, metrics)?),
+        target,
+        copy: written
+            .copy
+            .iter()
+            .filter_map(|name| name.0.parse().ok())
+            .collect(),
+    })
+}

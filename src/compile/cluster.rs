@@ -1,0 +1,593 @@
+//! Clusters: settings, first members, discovery, and health checks.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use bellwether_core::balance::BalancePolicy;
+use bellwether_core::{Moment, adaptive, budget, ejection, health, outlier, panic, phi};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+
+use super::policy::mode;
+use super::{CompileContext, DiscoveryTask, ProbePlan, address, kubernetes, leader, tls};
+use bellwether_cluster::heartbeat::{self, SignsOfLife};
+use bellwether_cluster::probe::{self, CheckKind, HttpCheck};
+use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, Protocol};
+use bellwether_config::cluster as written;
+use bellwether_config::units::{self, Scalar as _, WordOr};
+use bellwether_config::{Sp, advice};
+use bellwether_discovery::fixed::{ConfiguredEndpoint, EndpointLocation};
+use bellwether_discovery::{
+    DiscoveredEndpoint, DiscoverySource, dns, file, fixed, http as http_source, keep,
+};
+use bellwether_net::tls::{Alpn, ClientTls};
+use bellwether_net::{Address, SocketAddress, proxy_protocol};
+use bellwether_route::HashKey;
+use bellwether_snapshot::blueprint::Blueprint;
+
+/// A cluster and the tasks that it needs.
+pub(super) struct CompiledCluster {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) discovery: Option<Box<DiscoveryTask>>,
+    pub(super) probe: Option<ProbePlan>,
+}
+
+pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<CompiledCluster> {
+    let document = cx.document;
+    document
+        .effective
+        .clusters
+        .iter()
+        .map(|(name, cluster)| one(name, cluster, cx))
+        .collect()
+}
+
+fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> CompiledCluster {
+    let label: Arc<str> = name.value.as_str().into();
+    let owner = format!("cluster {label}");
+    let settings = settings(name, cluster, cx);
+    let settings = cx.shared.clusters.share(settings);
+    let tls = tls::client(&owner, &cluster.tls, alpn(settings.protocol), cx);
+    let check = cluster.health_check.value.as_ref();
+    let probe = check
+        .and_then(|check| probe(check, cluster, tls.as_ref(), &owner, cx))
+        .map(|settings| ProbePlan {
+            cluster: Arc::clone(&label),
+            settings: Arc::new(settings),
+        });
+    let leadership = leader::leadership(&label, cluster, probe.as_ref(), cx);
+    let blueprint = Blueprint {
+        name: Arc::clone(&label),
+        transport: transport(&settings, tls.as_deref().map(ClientTls::settings)),
+        policy: policy(cluster.load_balancing.policy.value),
+        guards: cx
+            .clusters
+            .get(name.value.as_str())
+            .and_then(|id| cx.guards.get(id))
+            .map(|guards| guards.as_slice().into())
+            .unwrap_or_default(),
+        settings,
+        tls,
+        leadership,
+    };
+    let source = source(cluster, cx);
+    let mut members = match &source {
+        Sourced::Known(fixed) | Sourced::Told(DiscoverySource::Fixed(fixed)) => fixed.known(),
+        Sourced::Told(_) | Sourced::Nowhere => Vec::new(),
+    };
+    if let Sourced::Told(source) = &source
+        && let Some(last) = cx.registry.members(&label)
+    {
+        members = last_known(source, &last, members);
+    }
+    let at = if cx.at_start {
+        Moment::ZERO
+    } else {
+        cx.registry.now()
+    };
+    let running = cx.running.and_then(|running| running.cluster_named(&label));
+    let made = blueprint.assemble(&members, running, cx.registry, at, cx.at_start);
+    CompiledCluster {
+        cluster: made,
+        probe,
+        discovery: match source {
+            Sourced::Told(source) => Some(Box::new(DiscoveryTask {
+                cluster: label,
+                source,
+            })),
+            Sourced::Known(_) | Sourced::Nowhere => None,
+        },
+    }
+}
+
+fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> ClusterSettings {
+    let pool = &cluster.connection_pool;
+    ClusterSettings {
+        protocol: match cluster.protocol.value {
+            written::UpstreamProtocol::Auto => Protocol::Auto,
+            written::UpstreamProtocol::Http1 => Protocol::Http1,
+            written::UpstreamProtocol::Http2 => Protocol::Http2,
+        },
+        connect_timeout: cluster.connect_timeout.value,
+        tcp_keepalive: pool.tcp_keepalive.value,
+        proxy_protocol: match cluster.proxy_protocol.value {
+            written::ProxyProtocolOut::Off => None,
+            written::ProxyProtocolOut::V1 => Some(proxy_protocol::ProxyVersion::V1),
+            written::ProxyProtocolOut::V2 => Some(proxy_protocol::ProxyVersion::V2),
+        },
+        max_connections: pool.max_connections_per_endpoint.value,
+        max_idle: pool.max_idle_per_endpoint.value as usize,
+        idle_timeout: match pool.idle_timeout.value {
+            WordOr::Word(_) => None,
+            WordOr::Value(timeout) => Some(timeout),
+        },
+        max_requests: pool.max_requests_per_connection.value,
+        max_in_flight: cluster.limits.max_in_flight.value,
+        max_in_flight_per_endpoint: cluster.limits.max_in_flight_per_endpoint.value,
+        max_queue: cluster.limits.max_queue.value,
+        queue_timeout: cluster.limits.queue_timeout.value,
+        adaptive: cluster.adaptive_concurrency.value.as_ref().map(adaptive_limit),
+        slow_start: cluster.slow_start.value,
+        heartbeat: heartbeat(cluster).map(|settings| heartbeat::HeartbeatSettings {
+            probes_by_request: cluster.leader.value.is_none() && !carries_tcp(name, cx),
+            ..settings
+        }),
+        heeds_answers: cluster.health_check.value.is_some() || heartbeat(cluster).is_some(),
+        outlier: cluster
+            .outlier_detection
+            .value
+            .as_ref()
+            .map(|written| outlier_settings(written, cluster)),
+        load_bound: (cluster.load_balancing.hash_balance_factor.value).map(|percent| percent as f32 / 100.0),
+        rehearsals: cluster
+            .outlier_detection
+            .value
+            .as_ref()
+            .is_some_and(|written| written.rehearsals.value),
+        panic: cluster.panic.value.as_ref().map(panic_settings),
+        retry_budget: cluster.retry_budget.value.as_deref().map(retry_budget),
+        zone: cluster
+            .load_balancing
+            .zone_aware
+            .value
+            .then(|| own_zone(cx))
+            .flatten(),
+        sticky: super::edge::sticky(name, cluster),
+        hash_on: hash_keys(cluster.load_balancing.hash_on.as_ref(), cx),
+    }
+}
+
+fn adaptive_limit(written: &written::AdaptiveConcurrency) -> AdaptiveLimit {
+    AdaptiveLimit {
+        mode: mode(written.mode.value),
+        range: adaptive::Range {
+            min: written.min.value,
+            max: written.max.value,
+        },
+    }
+}
+
+fn panic_settings(written: &written::Panic) -> panic::PanicSettings {
+    panic::PanicSettings {
+        threshold: written.threshold.fraction(),
+        to: match written.to.value {
+            written::PanicTo::All => panic::To::All,
+            written::PanicTo::Reject => panic::To::Reject,
+        },
+    }
+}
+
+fn retry_budget(written: &written::RetryBudget) -> budget::BudgetSettings {
+    budget::BudgetSettings {
+        share: written.percent.fraction(),
+        per_second: written.min_per_second.value,
+        window: written.window.value,
+    }
+}
+
+/// True if a TCP listener uses the cluster, whose endpoints then need not speak HTTP.
+fn carries_tcp(name: &str, cx: &CompileContext<'_>) -> bool {
+    let mut listeners = cx.document.config.listeners.iter();
+    listeners.any(|(_, listener)| listener.tcp.as_ref().is_some_and(|tcp| tcp.cluster.value == name))
+}
+
+/// Settings for detecting silent endpoints. A cluster with a leader has them by default: writes cannot go elsewhere, so
+/// the loss of the leader should be noticed early.
+fn heartbeat(cluster: &written::Cluster) -> Option<heartbeat::HeartbeatSettings> {
+    let outlier = cluster.outlier_detection.value.as_ref();
+    let max_percent = outlier.map_or(0.5, |outlier| outlier.max_ejection_percent.fraction());
+    let Some(written) = &cluster.heartbeat else {
+        return cluster
+            .leader
+            .value
+            .as_ref()
+            .map(|_| heartbeat::HeartbeatSettings {
+                signs: SignsOfLife::Any,
+                probes_by_request: false,
+                phi: phi::PhiSettings::default(),
+                max_percent,
+            });
+    };
+    let written = written.value.as_ref()?;
+    let threshold = f64::from(written.phi_threshold.value);
+    Some(heartbeat::HeartbeatSettings {
+        signs: match written.source.value {
+            written::HeartbeatSource::Any => SignsOfLife::Any,
+            written::HeartbeatSource::Probe => SignsOfLife::Probe,
+            written::HeartbeatSource::Push => SignsOfLife::Push,
+            written::HeartbeatSource::Traffic => SignsOfLife::Traffic,
+        },
+        probes_by_request: false,
+        phi: phi::PhiSettings {
+            interval: written.interval.value,
+            phi_threshold: threshold,
+            // The usual ratio of 3 to 8.
+            degraded_at: threshold * 0.375,
+            acceptable_pause: written.acceptable_pause.value,
+            timeout: written.timeout.value,
+        },
+        max_percent,
+    })
+}
+
+/// Zone of the proxy: as configured, otherwise from the environment.
+fn own_zone(cx: &CompileContext<'_>) -> Option<Arc<str>> {
+    let written = cx
+        .document
+        .config
+        .runtime
+        .zone
+        .as_ref()
+        .map(|zone| zone.value.clone());
+    let zone = written.or_else(|| std::env::var("BELLWETHER_ZONE").ok())?;
+    (!zone.is_empty()).then(|| zone.into())
+}
+
+fn outlier_settings(
+    written: &written::OutlierDetection,
+    cluster: &written::Cluster,
+) -> outlier::OutlierSettings {
+    let is_sticky = cluster.sticky.value.is_some();
+    let has_own_times = written.base_ejection_time.is_written() || written.max_ejection_time.is_written();
+    let count = |count: Option<u32>| count.and_then(NonZeroU32::new);
+    outlier::OutlierSettings {
+        mode: mode(written.mode.value),
+        standard: match is_sticky || policy(cluster.load_balancing.policy.value).is_hashing() {
+            true => outlier::Standard::Retries,
+            false => outlier::Standard::Siblings,
+        },
+        consecutive_gateway_errors: count(written.consecutive_gateway_errors.value),
+        consecutive_local_errors: count(written.consecutive_local_errors.value),
+        consecutive_5xx: count(written.consecutive_5xx.value),
+        failure_rate: written.failure_rate.value.map(|rate| rate.fraction()),
+        min_requests: written.min_requests.value,
+        relative: written.failure_rate.value.map(|_| outlier::Relative::default()),
+        latency_factor: written.latency_factor.value.map(f64::from),
+        window: written.window.value,
+        max_ejection_percent: written.max_ejection_percent.fraction(),
+        is_cap_strict: written.max_ejection_percent.is_written(),
+        ejection: ejection::EjectionSettings {
+            trials: if has_own_times || written.rehearsals.value {
+                0
+            } else if is_sticky {
+                // The client of the trial gets a cookie for the endpoint, which must then be in service.
+                1
+            } else {
+                ejection::SHADOW_PROBES
+            },
+            base: written.base_ejection_time.value,
+            max: written.max_ejection_time.value,
+            ..ejection::EjectionSettings::default()
+        },
+        ..outlier::OutlierSettings::default()
+    }
+}
+
+const fn policy(written: written::LbPolicy) -> BalancePolicy {
+    match written {
+        written::LbPolicy::PeakEwma => BalancePolicy::PeakEwma,
+        written::LbPolicy::LeastRequest => BalancePolicy::LeastRequest,
+        written::LbPolicy::RoundRobin => BalancePolicy::RoundRobin,
+        written::LbPolicy::Random => BalancePolicy::Random,
+        written::LbPolicy::RingHash => BalancePolicy::RingHash,
+        written::LbPolicy::Maglev => BalancePolicy::Maglev,
+    }
+}
+
+pub(super) fn hash_keys(
+    keys: Option<&Sp<bellwether_config::Many<units::RequestKey>>>,
+    cx: &mut CompileContext<'_>,
+) -> Vec<HashKey> {
+    let mut read = Vec::new();
+    for key in keys.iter().flat_map(|keys| keys.iter()) {
+        match HashKey::parse(&key.written()) {
+            Ok(key) => read.push(key),
+            Err(error) => cx.error(
+                "E0311",
+                format!("`{}` is not a key", key.written()),
+                key.span,
+                error.to_string(),
+            ),
+        }
+    }
+    read
+}
+
+const fn alpn(protocol: Protocol) -> &'static [Alpn] {
+    match protocol {
+        Protocol::Auto => &[Alpn::Http2, Alpn::Http1],
+        Protocol::Http1 => &[Alpn::Http1],
+        Protocol::Http2 => &[Alpn::Http2],
+    }
+}
+
+/// Hash of the settings on which connections depend. When it changes, existing connections are not reused.
+fn transport(settings: &ClusterSettings, tls: Option<&bellwether_net::tls::ClientSettings>) -> u64 {
+    let text = format!("{:?} {:?} {tls:?}", settings.protocol, settings.proxy_protocol);
+    xxhash_rust::xxh3::xxh3_64(text.as_bytes())
+}
+
+/// Source of the members.
+enum Sourced {
+    /// All members are addresses.
+    Known(fixed::FixedSettings),
+    /// Members come from a discovery task.
+    Told(DiscoverySource),
+    /// No valid source; the problem has been reported.
+    Nowhere,
+}
+
+fn source(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> Sourced {
+    if let Some(endpoints) = &cluster.endpoints {
+        let fixed = fixed::FixedSettings {
+            entries: endpoints.iter().map(|endpoint| entry(endpoint, cx)).collect(),
+            keep: keep::KeepSettings::new(keep::QueryInterval::Ttl),
+        };
+        return match fixed.has_names() {
+            true => Sourced::Told(DiscoverySource::Fixed(fixed)),
+            false => Sourced::Known(fixed),
+        };
+    }
+    let Some(discovery) = &cluster.discovery else {
+        return Sourced::Nowhere;
+    };
+    let told = if let Some(dns) = &discovery.dns {
+        dns_source(dns, cx)
+    } else if let Some(file) = &discovery.file {
+        Some(DiscoverySource::File(file::FileSettings {
+            path: file.path.path.clone(),
+        }))
+    } else if let Some(written) = &discovery.kubernetes {
+        kubernetes::discovery(written, cx)
+    } else if let Some(http) = &discovery.http {
+        match http_source::HttpSourceSettings::new(&http.url.0, http.interval.value) {
+            Ok(settings) => Some(DiscoverySource::Http(settings)),
+            Err(why) => {
+                cx.error(
+                    "E0306",
+                    "this address cannot be asked for endpoints",
+                    http.url.span,
+                    why,
+                );
+                None
+            }
+        }
+    } else {
+        None
+    };
+    told.map_or(Sourced::Nowhere, Sourced::Told)
+}
+
+fn entry(endpoint: &written::Endpoint, cx: &CompileContext<'_>) -> ConfiguredEndpoint {
+    let place = match address(&endpoint.address.value) {
+        // For a client, an empty host means this machine.
+        Address::Tcp { host, port } if host.is_empty() => {
+            EndpointLocation::Address(SocketAddress::Ip((std::net::Ipv4Addr::LOCALHOST, port).into()))
+        }
+        address => EndpointLocation::from(&address),
+    };
+    let is_witness = endpoint
+        .role
+        .as_ref()
+        .is_some_and(|role| role.value == written::Role::Witness);
+    let labels: BTreeMap<String, String> = endpoint
+        .labels
+        .iter()
+        .flat_map(|labels| labels.iter())
+        .map(|(name, value)| (name.value.clone(), value.value.clone()))
+        .collect();
+    ConfiguredEndpoint {
+        place,
+        // A witness votes, but serves no requests.
+        weight: if is_witness { 0 } else { endpoint.weight.value },
+        zone: endpoint.zone.as_ref().map(|zone| zone.value.as_str().into()),
+        priority: u8::try_from(endpoint.priority.value).unwrap_or(u8::MAX),
+        labels: cx.shared.labels.share(labels),
+    }
+}
+
+fn dns_source(written: &written::DiscoveryDns, cx: &mut CompileContext<'_>) -> Option<DiscoverySource> {
+    let name = written.name.value.as_str();
+    let question = match written.record.value {
+        written::DnsRecord::Srv if !dns::KNOWS_SERVICES => {
+            cx.error(
+                "E0610",
+                "`srv` is not supported by this build",
+                written.record.span,
+                "feature `dns` is off",
+            );
+            return None;
+        }
+        written::DnsRecord::Srv => dns::DnsQuestion::Services { name: name.into() },
+        written::DnsRecord::A => {
+            let split = name
+                .rsplit_once(':')
+                .map(|(host, port)| (host, port.parse::<u16>()));
+            let Some((host, Ok(port))) = split else {
+                cx.error(
+                    "E0306",
+                    format!("`{name}` has no port"),
+                    written.name.span,
+                    advice!("write " Replace("{name}:8080")).or_say(""),
+                );
+                return None;
+            };
+            dns::DnsQuestion::Addresses {
+                host: host.into(),
+                port,
+            }
+        }
+    };
+    let pace = match written.refresh.value {
+        WordOr::Word(_) => dns::pace(None),
+        WordOr::Value(interval) => dns::pace(Some(interval)),
+    };
+    let mut keep = keep::KeepSettings::new(pace);
+    keep.hold = written.hold.value;
+    Some(DiscoverySource::Dns(dns::DnsSettings { question, keep }))
+}
+
+/// Members from the last response of discovery, until the next one arrives. Endpoints of the configuration are kept only
+/// if they are still in it, with their new settings.
+fn last_known(
+    source: &DiscoverySource,
+    last: &[DiscoveredEndpoint],
+    known: Vec<DiscoveredEndpoint>,
+) -> Vec<DiscoveredEndpoint> {
+    let DiscoverySource::Fixed(fixed) = source else {
+        return last.to_vec();
+    };
+    let mut members = known;
+    for entry in &fixed.entries {
+        let EndpointLocation::Name { host, port } = &entry.place else {
+            continue;
+        };
+        for member in last {
+            let is_same = member.host.as_ref() == Some(host)
+                && member.address.ip().is_some_and(|address| address.port() == *port)
+                && members.iter().all(|known| known.address != member.address);
+            if is_same {
+                members.push(DiscoveredEndpoint {
+                    address: member.address.clone(),
+                    host: member.host.clone(),
+                    weight: entry.weight,
+                    zone: entry.zone.clone(),
+                    priority: entry.priority,
+                    labels: Arc::clone(&entry.labels),
+                });
+            }
+        }
+    }
+    members
+}
+
+fn probe(
+    written: &written::HealthCheck,
+    cluster: &written::Cluster,
+    cluster_tls: Option<&Arc<ClientTls>>,
+    owner: &str,
+    cx: &mut CompileContext<'_>,
+) -> Option<probe::CheckSettings> {
+    let kind = if let Some(path) = &written.path {
+        http_check(written, path, cx)?
+    } else if let Some(service) = &written.grpc_service {
+        CheckKind::Grpc(service.value.as_str().into())
+    } else if written.tcp.as_ref().is_some_and(|tcp| tcp.value) {
+        CheckKind::Tcp
+    } else {
+        return None;
+    };
+    // Separate TLS settings, because a health check can need another protocol than the cluster.
+    let tls = match &cluster.tls.value {
+        Some(_) => Some(tls::client(
+            &format!("{owner} (health check)"),
+            &cluster.tls,
+            kind.alpn(),
+            cx,
+        )?),
+        None => None,
+    };
+    let may_need_http2 = match cluster.protocol.value {
+        written::UpstreamProtocol::Http1 => false,
+        written::UpstreamProtocol::Auto => tls.is_some(),
+        written::UpstreamProtocol::Http2 => true,
+    };
+    let http2 = (may_need_http2 && kind.alpn() == [Alpn::Http1]).then(|| probe::Http2Fallback {
+        tls: cluster_tls.cloned(),
+    });
+    Some(probe::CheckSettings {
+        http2,
+        kind,
+        port: written
+            .port
+            .as_ref()
+            .and_then(|port| u16::try_from(port.value).ok()),
+        tls,
+        pace: health::HealthSettings {
+            interval: written.interval.value,
+            timeout: written.timeout.value,
+            healthy_threshold: written.healthy_threshold.value,
+            unhealthy_threshold: written.unhealthy_threshold.value,
+        },
+    })
+}
+
+/// Header fields that a health check sends.
+fn check_headers(written: &written::HealthCheck, cx: &mut CompileContext<'_>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for (name, value) in written.headers.iter().flat_map(|headers| headers.iter()) {
+        let field = HeaderName::from_bytes(name.value.as_bytes());
+        match (field, HeaderValue::from_str(&value.value)) {
+            (Ok(field), Ok(value)) => {
+                headers.append(field, value);
+            }
+            (Err(_), _) => cx.error(
+                "E0314",
+                format!("`{}` is not a header name", name.value),
+                name.span,
+                "",
+            ),
+            (Ok(_), Err(_)) => cx.error("E0314", "a header cannot have this value", value.span, ""),
+        }
+    }
+    headers
+}
+
+fn http_check(
+    written: &written::HealthCheck,
+    path: &Sp<units::UrlPath>,
+    cx: &mut CompileContext<'_>,
+) -> Option<CheckKind> {
+    let uri: Uri = match path.0.parse() {
+        Ok(uri) => uri,
+        Err(error) => {
+            cx.error(
+                "E0316",
+                format!("`{}` is not a path", path.0),
+                path.span,
+                format!("{error}"),
+            );
+            return None;
+        }
+    };
+    let headers = check_headers(written, cx);
+    let expect_body = match &written.expect_body {
+        None => None,
+        Some(pattern) => Some(super::route::pattern_of(
+            pattern,
+            bellwether_route::PatternInput::Text,
+            cx,
+        )?),
+    };
+    Some(CheckKind::Http(Box::new(HttpCheck {
+        method: Method::from_bytes(written.method.0.as_bytes()).unwrap_or(Method::GET),
+        path: uri,
+        headers,
+        expect_status: written
+            .expect_status
+            .iter()
+            .map(|statuses| statuses.from..=statuses.to)
+            .collect(),
+        expect_body,
+    })))
+}

@@ -1,0 +1,357 @@
+//! The `tests:` of a configuration: each request is matched by the compiled tables, without a socket.
+//!
+//! The tests run with every check and before every reload, so a file that fails its own tests is refused.
+
+use http::{HeaderName, HeaderValue, Method, Uri};
+use std::net::{IpAddr, Ipv4Addr};
+
+use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
+use bellwether_config::listener::ReadOrWrite;
+use bellwether_config::process::{Expect, Test};
+use bellwether_config::{Document, Sp, advice};
+use bellwether_headers::Headers;
+use bellwether_message::forwarded::Scheme;
+use bellwether_message::operation::{AvailableContent, Classification, Head, Operation, PEEK};
+use bellwether_message::path::{self, Spellings};
+use bellwether_message::redirect::RedirectedRequest;
+use bellwether_message::template::TemplateValues;
+use bellwether_route::RequestView;
+use bellwether_snapshot::{Action, Listener, Route, Snapshot};
+
+/// Client address in all tests.
+const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+/// Runs all tests.
+pub(super) fn all(document: &Document, snapshot: &Snapshot, out: &mut Diagnostics) {
+    for test in document.config.tests.iter() {
+        run(test, snapshot, out);
+    }
+}
+
+/// The parsed request of a test.
+struct Asks<'a> {
+    method: Method,
+    scheme: Scheme,
+    port: u16,
+    authority: &'a str,
+    host: &'a str,
+    /// Normalised path, by which the request is matched, and the path as written in the test.
+    path: String,
+    sent: &'a str,
+    query: Option<&'a str>,
+    headers: Headers,
+    body: &'a str,
+}
+
+fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
+    let request = &test.request;
+    let Some((method, uri)) = split(&request.value) else {
+        let label = advice!("write " Replace("GET https://shop.example/api")).or_say("");
+        let message = format!("`{}` is not a request", request.value);
+        out.push(Diagnostic::error("E0510", message).at(request.span, label));
+        return;
+    };
+    let asks = match asks(test, method, &uri) {
+        Ok(asks) => asks,
+        Err(why) => {
+            let message = format!("`{}` is not a request", request.value);
+            out.push(Diagnostic::error("E0510", message).at(request.span, why));
+            return;
+        }
+    };
+    let Some(listener) = arrives(test, &asks, snapshot, out) else {
+        return;
+    };
+    let view = RequestView {
+        host: asks.authority,
+        path: &asks.path,
+        query: asks.query,
+        method: &asks.method,
+        headers: &asks.headers,
+        client_ip: CLIENT,
+    };
+    let resolved = match listener.resolve(snapshot, &view, asks.sent) {
+        Ok(resolved) if !resolved.is_denied => resolved,
+        refused => {
+            let (status, why) = match refused {
+                Ok(_) => (
+                    403,
+                    "a service could read its headers or query in several ways".to_owned(),
+                ),
+                Err(error) => (400, error.to_string()),
+            };
+            if test.expect.status.as_ref().map(|status| status.value) != Some(status) {
+                let message = format!(
+                    "test `{}` fails: the request is refused with {status}",
+                    request.value
+                );
+                out.push(Diagnostic::error("E0510", message).at(request.span, why));
+            }
+            return;
+        }
+    };
+    let found = listener.route_at(snapshot, resolved.index);
+    let mut report = ExpectationReport {
+        request: &request.value,
+        explain: explain(listener, snapshot, &view, found),
+        out,
+    };
+    let path = Spellings {
+        one: &asks.path,
+        sent: if resolved.is_as_sent {
+            asks.sent
+        } else {
+            &asks.path
+        },
+    };
+    compare(&test.expect, &asks, path, found, snapshot, &mut report);
+}
+
+fn split(text: &str) -> Option<(Method, Uri)> {
+    let (method, uri) = text.split_once(char::is_whitespace)?;
+    Some((method.parse().ok()?, uri.trim().parse().ok()?))
+}
+
+fn asks<'a>(test: &'a Test, method: Method, uri: &'a Uri) -> Result<Asks<'a>, String> {
+    let scheme = match uri.scheme_str() {
+        Some("https") => Scheme::Https,
+        Some("http") => Scheme::Http,
+        _ => return Err("the address starts with `http://` or `https://`".to_owned()),
+    };
+    let authority = uri.authority().map_or("", |authority| authority.as_str());
+    let mut headers = Headers::new();
+    for (name, value) in super::policy::pairs(test.headers.as_ref()) {
+        let field = HeaderName::from_bytes(name.value.as_bytes());
+        let value = HeaderValue::from_str(&value.value);
+        if let (Ok(field), Ok(value)) = (field, value) {
+            headers.append(field, value);
+        } else {
+            return Err(format!("`{}` is not a header", name.value));
+        }
+    }
+    Ok(Asks {
+        method,
+        scheme,
+        port: uri.port_u16().unwrap_or(match scheme {
+            Scheme::Http => 80,
+            Scheme::Https => 443,
+        }),
+        authority,
+        host: uri.host().unwrap_or_default(),
+        path: path::normalise(uri.path())
+            .map_err(|error| error.to_string())?
+            .into_owned(),
+        sent: uri.path(),
+        query: uri.query(),
+        headers,
+        body: test.body.as_ref().map_or("", |body| &body.value),
+    })
+}
+
+/// The listener that the test names; otherwise the first with the scheme and port of the request, with the scheme, or at all.
+fn arrives<'a>(
+    test: &Test,
+    asks: &Asks<'_>,
+    snapshot: &'a Snapshot,
+    out: &mut Diagnostics,
+) -> Option<&'a Listener> {
+    if let Some(name) = &test.listener {
+        let found = snapshot.listener(&name.value);
+        if found.is_none() {
+            let message = format!("listener `{}` does not exist", name.value);
+            out.push(Diagnostic::error("E0402", message).at(name.span, ""));
+        }
+        return found.map(AsRef::as_ref);
+    }
+    let same_scheme = |listener: &&Listener| listener.tls.is_some() == (asks.scheme == Scheme::Https);
+    let same_port = |listener: &&Listener| listener.address.port() == Some(asks.port);
+    let mut all = snapshot
+        .listeners
+        .iter()
+        .map(AsRef::as_ref)
+        .filter(|listener: &&Listener| listener.tcp.is_none());
+    (all.clone()
+        .find(|listener| same_scheme(listener) && same_port(listener)))
+    .or_else(|| all.clone().find(same_scheme))
+    .or_else(|| all.next())
+}
+
+/// Route and listener of the request, and if no route matched, the reasons for the nearest ones.
+fn explain(
+    listener: &Listener,
+    snapshot: &Snapshot,
+    view: &RequestView<'_>,
+    found: Option<&Route>,
+) -> String {
+    let name = &listener.name;
+    if let Some(route) = found {
+        return format!(
+            "listener `{name}` gives it to route `{}` ({})",
+            route.name,
+            snapshot.origin(route)
+        );
+    }
+    let near = listener.table.nearest(view, 1).into_iter().next();
+    let near = near.and_then(|miss| {
+        let route = snapshot.routes.get(*listener.routes.get(miss.index)? as usize)?;
+        let failing: Vec<String> = miss
+            .failing
+            .iter()
+            .map(|mismatch| format!("{mismatch:?}").to_lowercase())
+            .collect();
+        Some(format!(
+            "; the nearest is `{}`, which differs in {}",
+            route.name,
+            failing.join(", ")
+        ))
+    });
+    format!(
+        "listener `{name}` has no route for it{}",
+        near.unwrap_or_default()
+    )
+}
+
+struct ExpectationReport<'a> {
+    request: &'a str,
+    explain: String,
+    out: &'a mut Diagnostics,
+}
+
+impl ExpectationReport<'_> {
+    fn differs(&mut self, what: &str, at: Span, expected: &str, got: Option<&str>) {
+        if got == Some(expected) {
+            return;
+        }
+        let got = got.map_or_else(|| format!("got no {what}"), |got| format!("got {what} `{got}`"));
+        self.out.push(
+            Diagnostic::error(
+                "E0510",
+                format!("test `{}` fails: expected {what} `{expected}`", self.request),
+            )
+            .at(at, got)
+            .note(self.explain.clone()),
+        );
+    }
+}
+
+fn compare(
+    expect: &Sp<Expect>,
+    asks: &Asks<'_>,
+    path: Spellings<'_>,
+    found: Option<&Route>,
+    snapshot: &Snapshot,
+    report: &mut ExpectationReport<'_>,
+) {
+    let prefix = found.and_then(|route| route.path.matched_prefix(&asks.path));
+    let values = TemplateValues {
+        client_ip: CLIENT,
+        host: asks.host,
+        path: &asks.path,
+        request_id: "",
+        route: found.map_or("", |route| &route.name),
+        cluster: "",
+        endpoint: "",
+        tls_peer: "",
+    };
+    let asked = RedirectedRequest {
+        scheme: asks.scheme,
+        host: asks.authority,
+        path,
+        query: asks.query,
+        matched_prefix: prefix,
+    };
+    if let Some(name) = &expect.route {
+        report.differs("route", name.span, &name.value, found.map(|route| &*route.name));
+    }
+    if let Some(name) = &expect.cluster {
+        let targets = found.map_or_else(Vec::new, |route| targets(route, snapshot));
+        // A weighted split can lead to any of its clusters.
+        if !targets.contains(&name.value.as_str()) {
+            report.differs("cluster", name.span, &name.value, targets.first().copied());
+        }
+    }
+    if let Some(status) = &expect.status {
+        let got = match found.map(|route| &route.action) {
+            None => Some(404),
+            Some(Action::Redirect(redirect)) => Some(redirect.status().as_u16()),
+            Some(Action::Direct(answer)) => Some(answer.response(&asks.headers, &values).status().as_u16()),
+            Some(Action::Forward(_) | Action::Transaction(_) | Action::AcmeChallenge(_)) => None,
+        };
+        let got = got.map(|status| status.to_string());
+        report.differs("status", status.span, &status.value.to_string(), got.as_deref());
+    }
+    if let Some(location) = &expect.location {
+        let got = match found.map(|route| &route.action) {
+            Some(Action::Redirect(redirect)) => redirect.location(&asked, &values),
+            _ => None,
+        };
+        report.differs("location", location.span, &location.value, got.as_deref());
+    }
+    if let Some(expected) = &expect.path {
+        let got = found.and_then(|route| target(route, path, asks.query, prefix));
+        report.differs("path", expected.span, &expected.value, got.as_deref());
+    }
+    if let Some(operation) = &expect.operation {
+        let got = found.and_then(|route| operation_of(route, asks, path, prefix));
+        report.differs(
+            "operation",
+            operation.span,
+            operation.value.word(),
+            got.map(ReadOrWrite::word),
+        );
+    }
+}
+
+fn targets<'a>(route: &Route, snapshot: &'a Snapshot) -> Vec<&'a str> {
+    let ids = route.action.clusters().iter();
+    ids.filter_map(|id| snapshot.cluster(*id))
+        .map(|cluster| &*cluster.name)
+        .collect()
+}
+
+/// Path and query that the service receives.
+fn target(route: &Route, path: Spellings<'_>, query: Option<&str>, prefix: Option<&str>) -> Option<String> {
+    if !matches!(route.action, Action::Forward(_)) {
+        return None;
+    }
+    let rewritten = match &route.rewrite {
+        Some(rewrite) => rewrite.target(path, query, prefix).ok()?,
+        None => None,
+    };
+    Some(rewritten.unwrap_or_else(|| match query {
+        Some(query) => format!("{}?{query}", path.sent),
+        None => path.sent.to_owned(),
+    }))
+}
+
+/// Read or write; none if the proxy responds itself.
+fn operation_of(
+    route: &Route,
+    asks: &Asks<'_>,
+    path: Spellings<'_>,
+    prefix: Option<&str>,
+) -> Option<ReadOrWrite> {
+    // Based on the normalised path, as for real requests.
+    let target = target(route, path.one.into(), asks.query, prefix)?;
+    let (path, query) = match target.split_once('?') {
+        Some((path, query)) => (path, Some(query)),
+        None => (&*target, None),
+    };
+    let head = Head {
+        method: &asks.method,
+        path,
+        query,
+        headers: &asks.headers,
+    };
+    let content = match asks.body.as_bytes() {
+        body if body.len() > PEEK => AvailableContent::TooLong,
+        body => AvailableContent::Whole(body),
+    };
+    match route.operation.classify(&head, content) {
+        Classification::Is(verdict) => Some(match verdict.operation {
+            Operation::Read => ReadOrWrite::Read,
+            Operation::Write => ReadOrWrite::Write,
+        }),
+        Classification::Refused | Classification::Look => None,
+    }
+}

@@ -1,0 +1,98 @@
+//! Settings for the Kubernetes API: discovery and leases.
+
+use std::time::Duration;
+
+use super::CompileContext;
+use bellwether_discovery::DiscoverySource;
+use bellwether_discovery::kubernetes::{KubernetesService, NamespaceWatch, ServicePort};
+
+use bellwether_cluster::group::registry::kubernetes::KubernetesSettings;
+use bellwether_config::Sp;
+use bellwether_config::cluster::DiscoveryKubernetes;
+use bellwether_config::leader::LeaderLease;
+use bellwether_config::units::{FilePath, Url};
+use bellwether_remote::kubernetes::KubernetesApi;
+
+pub(super) fn discovery(
+    written: &DiscoveryKubernetes,
+    cx: &mut CompileContext<'_>,
+) -> Option<DiscoverySource> {
+    let port = written.port.as_ref().map_or(ServicePort::Only, |port| {
+        let number = port.value.parse();
+        number.map_or_else(
+            |_name| ServicePort::Named(port.value.clone()),
+            ServicePort::Target,
+        )
+    });
+    let DiscoveryKubernetes {
+        namespace,
+        server,
+        token,
+        ca,
+        ..
+    } = written;
+    Some(DiscoverySource::Kubernetes {
+        watch: NamespaceWatch {
+            api: api(
+                namespace.as_ref(),
+                server.as_ref(),
+                token.as_ref(),
+                ca.as_ref(),
+                cx,
+            )?,
+            // The API takes whole seconds.
+            timeout: Duration::from_secs(written.watch_timeout.value.as_secs().max(1)),
+        },
+        service: KubernetesService {
+            name: written.service.value.clone(),
+            port,
+            hold: written.hold.value,
+        },
+    })
+}
+
+pub(super) fn lease(written: &LeaderLease, cx: &mut CompileContext<'_>) -> Option<KubernetesSettings> {
+    let LeaderLease {
+        name,
+        namespace,
+        server,
+        token,
+        ca,
+    } = written;
+    Some(KubernetesSettings {
+        name: name.value.as_str().into(),
+        api: api(
+            namespace.as_ref(),
+            server.as_ref(),
+            token.as_ref(),
+            ca.as_ref(),
+            cx,
+        )?,
+    })
+}
+
+fn api(
+    namespace: Option<&Sp<String>>,
+    server: Option<&Sp<Url>>,
+    token: Option<&Sp<FilePath>>,
+    ca: Option<&Sp<FilePath>>,
+    cx: &mut CompileContext<'_>,
+) -> Option<KubernetesApi> {
+    let server = server.map(|url| {
+        let text = &url.value.0;
+        bellwether_remote::Url::server(text).map_err(|why| {
+            cx.error(
+                "E0306",
+                format!("`{text}` is not an API server"),
+                url.span,
+                why.to_string(),
+            )
+        })
+    });
+    Some(KubernetesApi {
+        namespace: namespace.map(|namespace| namespace.value.as_str().into()),
+        server: server.transpose().ok()?,
+        token: token.map(|file| file.path.clone()),
+        ca: ca.map(|file| file.path.clone()),
+    })
+}

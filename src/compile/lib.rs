@@ -1,0 +1,467 @@
+//! Compilation of a configuration into a snapshot, the only link between the written and the running settings.
+//!
+//! There is one module per section. Each turns strings and options into checked settings, adds problems to the collector
+//! that was created when the file was read, and continues, so that an operator sees all mistakes at once. Names become
+//! indices. Learned state comes from the [`StateStore`].
+//!
+//! Only files of certificates and response bodies are opened here: binding, resolving and health checks begin when the
+//! snapshot is published, from the [`Plan`]. `bellwether check` is [`dry_run`].
+//!
+//! Invariant: if there is an error in the collector, there is no snapshot.
+
+mod acme;
+mod allow;
+mod breaker;
+mod capture;
+mod cluster;
+pub mod diff;
+mod edge;
+mod expectations;
+mod fleet;
+mod identity;
+mod kubernetes;
+mod leader;
+mod listener;
+mod operation;
+mod plan;
+mod policy;
+mod raft;
+mod registries;
+#[cfg(test)]
+mod reload_tests;
+mod replication;
+mod route;
+mod samples;
+mod session;
+mod sharing;
+mod telemetry;
+#[cfg(test)]
+#[path = "../../tests/integration/support/pki.rs"]
+mod test_pki;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod traces;
+mod transaction;
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hasher as _};
+use std::num::NonZero;
+use std::path::Path;
+use std::sync::Arc;
+
+pub use plan::{
+    AdminSettings, Certificates, DiscoveryTask, LogSettings, MetricsSettings, Plan, ProbePlan,
+    RuntimeSettings,
+};
+pub use samples::sample_requests;
+pub use transaction::check_same_store;
+
+use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
+use bellwether_config::units::{self, WordOr};
+use bellwether_config::{Advice, Document};
+use bellwether_net::Address;
+use bellwether_net::clock::Clock;
+use bellwether_net::tls::WorkloadIdentity;
+use bellwether_raft::RaftClient;
+use bellwether_remote::fleet::FleetStore;
+use bellwether_snapshot::{ClusterId, OverloadSettings, Snapshot, StateStore};
+use bellwether_telemetry::{Bounds, Recorder, RecorderSettings};
+
+/// A compiled configuration, ready to be published.
+#[derive(Debug)]
+pub struct Compiled {
+    /// Settings that requests use.
+    pub snapshot: Snapshot,
+    /// Tasks and settings of the process.
+    pub plan: Plan,
+}
+
+/// Inputs and intermediate results of all sections.
+struct CompileContext<'a> {
+    document: &'a Document,
+    registry: &'a StateStore,
+    out: &'a mut Diagnostics,
+    /// Snapshot in force, whose unchanged routes and clusters are kept.
+    running: Option<&'a Snapshot>,
+    shared: sharing::SharedSettings,
+    /// Hash of the files that are read on the way.
+    contents: DefaultHasher,
+    /// Index of each cluster, by name.
+    clusters: HashMap<&'a str, ClusterId>,
+    /// TLS contexts whose files are to be watched, collected on the way.
+    certificates: Vec<Certificates>,
+    /// Circuit breakers that routes require for endpoints.
+    guards: breaker::BreakerPlans,
+    /// Store that proxies share.
+    fleet: Option<Arc<FleetStore>>,
+    /// Identity from the Workload API.
+    identity: Option<Arc<WorkloadIdentity>>,
+    /// Client of the voters.
+    raft: Option<Arc<RaftClient>>,
+    /// Clusters that the proxy replicates.
+    replicated: Vec<Arc<bellwether_snapshot::replication::ReplicatedCluster>>,
+    /// Guarantees for sessions.
+    sessions: session::SessionPlans,
+    /// Files of users, collected on the way.
+    user_files: allow::UserFiles,
+    /// Clusters of login services.
+    login_clusters: Vec<&'a bellwether_config::Sp<String>>,
+    /// True if the proxy has just started, so that endpoints get their full share at once.
+    at_start: bool,
+}
+
+impl<'a> CompileContext<'a> {
+    fn new(
+        document: &'a Document,
+        registry: &'a StateStore,
+        running: Option<&'a Snapshot>,
+        generation: u64,
+        diagnostics: &'a mut Diagnostics,
+    ) -> Self {
+        let effective = &document.effective;
+        let ids = (0_u32..).map(ClusterId);
+        let clusters = effective.clusters.iter().zip(ids);
+        Self {
+            running,
+            shared: running.map(sharing::SharedSettings::after).unwrap_or_default(),
+            contents: DefaultHasher::new(),
+            document,
+            registry,
+            out: diagnostics,
+            clusters: clusters
+                .map(|((name, _), id)| (name.value.as_str(), id))
+                .collect(),
+            certificates: Vec::new(),
+            guards: breaker::BreakerPlans::new(),
+            fleet: None,
+            identity: None,
+            raft: None,
+            replicated: Vec::new(),
+            sessions: session::SessionPlans::default(),
+            user_files: allow::UserFiles::new(),
+            login_clusters: allow::login_clusters(document),
+            at_start: generation <= 1,
+        }
+    }
+
+    fn error(&mut self, code: &'static str, message: impl Into<String>, at: Span, label: impl Into<Advice>) {
+        self.out.push(Diagnostic::error(code, message).at(at, label));
+    }
+
+    fn cluster_name(&self, id: ClusterId) -> Option<&str> {
+        let (name, _) = self.document.effective.clusters.get(id.0 as usize)?;
+        Some(name)
+    }
+
+    fn cluster(&mut self, name: &bellwether_config::Sp<String>) -> Option<ClusterId> {
+        let found = self.clusters.get(name.value.as_str()).copied();
+        if found.is_none() {
+            self.error(
+                "E0401",
+                format!("cluster `{}` does not exist", name.value),
+                name.span,
+                "",
+            );
+        }
+        found
+    }
+}
+
+/// Compiles a configuration into a snapshot. **Blocks** on the files that it names.
+///
+/// `diagnostics` must contain the problems of the document; new ones are added. None if there is any error.
+pub fn compile(
+    document: &Document,
+    registry: &StateStore,
+    generation: u64,
+    diagnostics: &mut Diagnostics,
+) -> Option<Compiled> {
+    build(
+        CompileContext::new(document, registry, None, generation, diagnostics),
+        generation,
+    )
+}
+
+/// Compiles the configuration that follows `running`, and keeps its routes and clusters where they are unchanged.
+/// Otherwise like [`compile`].
+pub fn compile_next(
+    document: &Document,
+    registry: &StateStore,
+    running: &Snapshot,
+    diagnostics: &mut Diagnostics,
+) -> Option<Compiled> {
+    let generation = running.generation + 1;
+    build(
+        CompileContext::new(document, registry, Some(running), generation, diagnostics),
+        generation,
+    )
+}
+
+fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
+    bellwether_net::tls::forget_system_roots();
+    let (document, registry) = (cx.document, cx.registry);
+    document.recording.hash_contents(&mut cx.contents);
+    cx.identity = identity::workload(&mut cx);
+    cx.guards = breaker::plans(&cx);
+    cx.fleet = fleet::store(&mut cx);
+    let voter = raft::voter(&mut cx);
+    cx.sessions = session::plans(&mut cx);
+    cx.replicated = replication::clusters(&mut cx);
+    let clusters = cluster::all(&mut cx);
+    let mut routes = route::all(&mut cx);
+    let listeners = listener::all(&mut routes, &mut cx);
+    let transactions = transaction::store(&listeners, &mut cx);
+    let telemetry = telemetry::all(&mut cx);
+    let tracing = traces::settings(&mut cx);
+    let admin = admin(&mut cx);
+    let session_keys = session::keys(&cx);
+    let certificates = std::mem::take(&mut cx.certificates);
+    let compiled = Compiled {
+        snapshot: Snapshot {
+            generation,
+            replication: replication::all(&listeners, &mut cx),
+            hash: hash(document, &cx.user_files),
+            mask: Arc::new(
+                document
+                    .diagnostics
+                    .secrets
+                    .mask(cx.running.map(|running| &*running.mask)),
+            ),
+            listeners: listeners.into(),
+            routes: routes
+                .iter()
+                .flatten()
+                .map(|made| Arc::clone(&made.route))
+                .collect(),
+            origins: routes.into_iter().flatten().map(|made| made.origin).collect(),
+            clusters: clusters.iter().map(|made| Arc::clone(&made.cluster)).collect(),
+            cluster_ids: bellwether_snapshot::ids_by_name(
+                clusters.iter().map(|made| Arc::clone(&made.cluster.name)),
+            ),
+            overload: overload(document),
+            fleet: cx.fleet,
+            raft: cx.raft,
+            transactions,
+            session_keys,
+            unrouted: registry.recorder().unrouted(),
+            tracing,
+            access_log: telemetry.access_log,
+            access_fields: telemetry.access_fields,
+        },
+        plan: Plan {
+            discovery: clusters
+                .iter()
+                .filter_map(|made| made.discovery.as_deref().cloned())
+                .collect(),
+            probes: clusters.iter().filter_map(|made| made.probe.clone()).collect(),
+            certificates,
+            identity: cx.identity,
+            admin,
+            voter,
+            metrics: telemetry.metrics,
+            log: telemetry.log,
+            access_output: telemetry.access_output,
+            runtime: runtime(document),
+            outline: diff::Outline::of(document),
+            profile: document.config.profile.value,
+            files: document
+                .diagnostics
+                .sources
+                .iter()
+                .filter_map(|source| source.path.clone())
+                .collect(),
+            user_files: cx.user_files.into_keys().collect(),
+            contents: cx.contents.finish(),
+        },
+    };
+    if cx.out.has_errors() {
+        return None;
+    }
+    expectations::all(document, &compiled.snapshot, cx.out);
+    (!cx.out.has_errors()).then_some(compiled)
+}
+
+/// Compiles like [`compile`], but without links to running state: for `bellwether check`. **Blocks** on the files that it
+/// names.
+pub fn dry_run(document: &Document, diagnostics: &mut Diagnostics) -> Option<Compiled> {
+    let recorder = Arc::new(Recorder::new(RecorderSettings::default()));
+    compile(
+        document,
+        &StateStore::new(recorder, Clock::start()),
+        1,
+        diagnostics,
+    )
+}
+
+/// Settings of the diagnostic log, which are needed before anything is compiled.
+pub fn log_settings(document: &Document) -> LogSettings {
+    telemetry::log(&document.config.telemetry.log)
+}
+
+/// File in which learned state survives a restart. Needed before anything is compiled.
+pub fn state_file(document: &Document) -> Option<&Path> {
+    let file = document.effective.runtime.state_file.as_ref()?;
+    Some(&file.path)
+}
+
+/// Settings of the metrics recorder. Needed before the first snapshot is compiled; a reload can change only some of them.
+pub fn recorder_settings(document: &Document) -> RecorderSettings {
+    let metrics = document.config.telemetry.metrics.value.as_ref();
+    let bounds = metrics
+        .and_then(telemetry::buckets)
+        .map(|buckets| Bounds::of_durations(&buckets));
+    RecorderSettings {
+        workers: worker_threads(document),
+        buckets: bounds.unwrap_or_else(Bounds::latency),
+        ..RecorderSettings::default()
+    }
+}
+
+/// Reports changes in the next configuration that need a restart.
+pub fn check_restart_only(running: &Plan, next: &Document, diagnostics: &mut Diagnostics) {
+    let mut refuse = |what: &str, at: Span, label: String| {
+        let help = match what {
+            "fleet.raft" => {
+                "restart the proxy to apply it, but only a reload may change the registry of an election, or two endpoints lead: add `fleet.raft` before a reload removes the old registry, and remove it when a reload has named the new one and `bellwether leader` shows a leader at every proxy"
+            }
+            _ => "restart the proxy to apply it; the other changes were not applied either",
+        };
+        let diagnostic = Diagnostic::error("E0608", format!("`{what}` cannot change while running"))
+            .at(at, label)
+            .help(help);
+        diagnostics.push(diagnostic);
+    };
+    let threads = &next.effective.runtime.worker_threads;
+    if worker_threads(next) != running.runtime.worker_threads {
+        refuse(
+            "runtime.worker_threads",
+            threads.span,
+            format!("was {}", running.runtime.worker_threads),
+        );
+    }
+    let state_file = self::state_file(next);
+    if state_file != running.runtime.state_file.as_deref() {
+        let at = next.config.runtime.state_file.as_ref();
+        let was = running.runtime.state_file.as_ref();
+        refuse(
+            "runtime.state_file",
+            at.map_or(Span::DEFAULT, |file| file.span),
+            was.map_or_else(
+                || "there was none".to_owned(),
+                |was| format!("was {}", was.display()),
+            ),
+        );
+    }
+    if let Some((at, was)) = raft::changed_voter(running.voter.as_ref(), next) {
+        refuse("fleet.raft", at, was);
+    }
+    let admin = &next.config.admin;
+    let address = admin.value.as_ref().map(|admin| address(&admin.address.value));
+    let before = running.admin.as_ref().map(|admin| &admin.address);
+    if address.as_ref() != before {
+        let at = admin
+            .value
+            .as_ref()
+            .map_or(admin.span, |admin| admin.address.span);
+        let was = before.map_or_else(|| "was off".to_owned(), |before| format!("was {before}"));
+        refuse("admin.address", at, was);
+    }
+    let metrics = next.config.telemetry.metrics.value.as_ref();
+    if let (Some(metrics), Some(before)) = (metrics, &running.metrics) {
+        let buckets = telemetry::buckets(metrics);
+        if buckets != before.buckets {
+            let at = metrics
+                .buckets
+                .as_ref()
+                .map_or(next.config.telemetry.metrics.span, |buckets| buckets.span);
+            refuse(
+                "telemetry.metrics.buckets",
+                at,
+                "other bounds are in use".to_owned(),
+            );
+        }
+    }
+}
+
+fn hash(document: &Document, user_files: &allow::UserFiles) -> Arc<str> {
+    let mut hash = xxhash_rust::xxh3::Xxh3::new();
+    for source in document.diagnostics.sources.iter() {
+        hash.update(source.text.as_bytes());
+        hash.update(&[0]);
+    }
+    for (_, of_text) in user_files.values() {
+        hash.update(&of_text.to_le_bytes());
+    }
+    format!("{:08x}", hash.digest() >> 32).into()
+}
+
+fn worker_threads(document: &Document) -> usize {
+    match document.effective.runtime.worker_threads.value {
+        // This number takes affinity masks and the quota of the control group into account.
+        WordOr::Word(_) => std::thread::available_parallelism().map_or(1, NonZero::get),
+        WordOr::Value(threads) => threads as usize,
+    }
+}
+
+fn overload(document: &Document) -> Option<OverloadSettings> {
+    let written = document.effective.runtime.overload.value.as_ref()?;
+    Some(OverloadSettings {
+        mode: policy::mode(written.mode.value),
+        max_memory: written.max_memory.as_ref().map(|max| max.0),
+    })
+}
+
+fn runtime(document: &Document) -> RuntimeSettings {
+    let runtime = &document.effective.runtime;
+    RuntimeSettings {
+        worker_threads: worker_threads(document),
+        drain_min: runtime.drain.min.value,
+        drain_max: runtime.drain.max.value,
+        wait_for_app: runtime.drain.wait_for_app.value,
+        watch: runtime.reload.watch.value,
+        debounce: runtime.reload.debounce.value,
+        state_file: runtime.state_file.as_ref().map(|file| file.path.clone()),
+    }
+}
+
+fn admin(cx: &mut CompileContext<'_>) -> Option<AdminSettings> {
+    let document = cx.document;
+    let written = document.config.admin.value.as_ref()?;
+    let token =
+        |token: Option<&bellwether_config::Sp<units::Secret>>| token.map(|token| Arc::from(token.reveal()));
+    let auth = written.auth.as_ref();
+    Some(AdminSettings {
+        address: address(&written.address.value),
+        read_only: written.read_only.value,
+        dashboard: written.dashboard.value,
+        bearer_token: match auth {
+            Some(auth) if auth.is_empty() => Some(Arc::from("")),
+            _ => token(auth.and_then(|auth| auth.bearer_token.as_ref())),
+        },
+        viewer_token: token(auth.and_then(|auth| auth.viewer_token.as_ref())),
+        heartbeat_token: token(auth.and_then(|auth| auth.heartbeat_token.as_ref())),
+        tls: tls::server(
+            "admin",
+            &written.tls,
+            None,
+            &[bellwether_net::tls::Alpn::Http1],
+            cx,
+        ),
+    })
+}
+
+/// Converts an address into the type of the sockets.
+fn address(written: &units::ConfigAddress) -> Address {
+    match written {
+        units::ConfigAddress::Unix(path) => Address::Unix(path.clone()),
+        units::ConfigAddress::Tcp { host, port } => Address::Tcp {
+            host: match host {
+                None => String::new(),
+                Some(units::ConfigHost::Ip(ip)) => ip.to_string(),
+                Some(units::ConfigHost::Name(name)) => name.clone(),
+            },
+            port: *port,
+        },
+    }
+}

@@ -1,0 +1,204 @@
+//! Listeners: protocols, limits for clients, and routes.
+
+use std::sync::Arc;
+
+use bellwether_core::group::Operation;
+use bellwether_core::turn::BodyRate;
+
+use super::route::{CompiledRoute, is_attached};
+use super::{CompileContext, acme, address, capture, policy, tls};
+use bellwether_config::Sp;
+use bellwether_config::listener as written;
+use bellwether_config::units::WordOr;
+use bellwether_message::forwarded::TrustedProxies;
+use bellwether_message::reply::Detail;
+use bellwether_net::proxy_protocol::Presence;
+use bellwether_net::tls::{AcmeSettings, Alpn};
+use bellwether_route::RouteTable;
+use bellwether_snapshot::{Action, Direction, LeaderTerms, Listener, OnLeaderChange, Tcp};
+use bellwether_wire::http1::{self, head};
+use bellwether_wire::http2;
+
+/// Maximum length of a request target, unless heads are limited to less.
+const MAX_TARGET: usize = 16 * 1024;
+
+pub(super) fn all(
+    routes: &mut Vec<Option<CompiledRoute>>,
+    cx: &mut CompileContext<'_>,
+) -> Vec<Arc<Listener>> {
+    let document = cx.document;
+    let mut acme = acme::all(routes, cx);
+    let listeners = document.config.listeners.iter();
+    listeners
+        .filter_map(|(name, listener)| one(name, listener, acme.remove(&name.value), routes, cx))
+        .map(Arc::new)
+        .collect()
+}
+
+fn one(
+    name: &Sp<String>,
+    listener: &Sp<written::Listener>,
+    acme: Option<AcmeSettings>,
+    routes: &[Option<CompiledRoute>],
+    cx: &mut CompileContext<'_>,
+) -> Option<Listener> {
+    let tcp = match &listener.tcp {
+        Some(written) => Some(Arc::new(tcp(name, written, cx)?)),
+        None => None,
+    };
+    // A TCP listener has no requests and no routes.
+    let speaks =
+        |protocol| listener.tcp.is_none() && listener.protocols.iter().any(|known| known.value == protocol);
+    let (http1, http2) = (speaks(written::Protocol::Http1), speaks(written::Protocol::Http2));
+    let alpn = [(http2, Alpn::Http2), (http1, Alpn::Http1)];
+    let alpn: Vec<Alpn> = alpn
+        .into_iter()
+        .filter_map(|(speaks, alpn)| speaks.then_some(alpn))
+        .collect();
+    let owner = format!("listener {}", name.value);
+    let tls = tls::server(&owner, &listener.tls, acme, &alpn, cx);
+    let (table, indices) = route_table(name, listener, routes, cx)?;
+    let (timeouts, limits) = (&listener.timeouts, &listener.limits);
+    let networks = listener
+        .trusted_proxies
+        .iter()
+        .flat_map(|networks| networks.iter());
+    Some(Listener {
+        name: name.value.as_str().into(),
+        address: address(&listener.address.value),
+        direction: match listener.direction.value {
+            written::Direction::Inbound => Direction::Inbound,
+            written::Direction::Outbound => Direction::Outbound,
+        },
+        tcp,
+        capture: capture::of_listener(&name.value, listener, cx),
+        http1: http1.then(|| Arc::new(http1_settings(listener))),
+        http2: http2.then(|| Arc::new(http2_settings(listener))),
+        tls,
+        handshake_timeout: timeouts.tls_handshake.value,
+        proxy_protocol: match listener.proxy_protocol.value {
+            written::ProxyProtocolIn::Off => None,
+            written::ProxyProtocolIn::Optional => Some(Presence::Optional),
+            written::ProxyProtocolIn::Required => Some(Presence::Required),
+        },
+        trusted: TrustedProxies::new(networks.map(|network| network.0)),
+        max_connections: limits.max_connections.value,
+        max_connections_per_ip: limits.max_connections_per_ip.value,
+        max_body: limits.max_body_size.value.map(|size| size.0),
+        merge_slashes: listener.merge_slashes.value,
+        body_idle: timeouts.body_idle.value,
+        body_rate: match timeouts.body_rate.value {
+            None => BodyRate::Off,
+            Some(WordOr::Word(_)) => BodyRate::Auto,
+            Some(WordOr::Value(rate)) => BodyRate::Least(rate.0.0),
+        },
+        detail: match listener.error_detail.value {
+            written::ErrorDetail::Minimal => Detail::Minimal,
+            written::ErrorDetail::Standard => Detail::Standard,
+            written::ErrorDetail::Full => Detail::Full,
+        },
+        access_log: listener.access_log.value,
+        table,
+        routes: indices,
+        metrics: cx.registry.recorder().listener(&name.value),
+    })
+}
+
+/// Conditions of the listener's routes, and the index of each route in the snapshot. A TCP listener has none.
+fn route_table(
+    name: &Sp<String>,
+    listener: &written::Listener,
+    routes: &[Option<CompiledRoute>],
+    cx: &mut CompileContext<'_>,
+) -> Option<(RouteTable, Box<[u32]>)> {
+    let written = &cx.document.config.routes;
+    // The route for ACME challenges follows the written ones in the snapshot, and precedes them in the table.
+    let is_plain = listener.tls.value.is_none() && listener.direction.value == written::Direction::Inbound;
+    let challenges = compiled(routes).filter(|made| {
+        is_plain && made.is_some_and(|(_, made)| matches!(made.route.action, Action::AcmeChallenge(_)))
+    });
+    let attached = written.iter().zip(compiled(routes)).filter(|(route, made)| {
+        let closes = made
+            .is_some_and(|(_, made)| super::route::closes(&made.route.action, made.route.edge.as_deref()));
+        is_attached(
+            route,
+            closes,
+            &name.value,
+            listener.direction.value,
+            &cx.out.sources,
+        )
+    });
+    let (indices, matches) = challenges
+        .chain(attached.map(|(_, made)| made))
+        .filter(|_| listener.tcp.is_none())
+        .filter_map(|made| made.map(|(index, made)| (index, made.matches.clone())))
+        .unzip::<u32, _, Vec<_>, Vec<_>>();
+    match RouteTable::new(matches) {
+        Ok(table) => Some((table, indices.into())),
+        Err(error) => {
+            let message = format!("the paths of listener `{}` are too many to search", name.value);
+            cx.error("E0307", message, name.span, error.to_string());
+            None
+        }
+    }
+}
+
+fn tcp(name: &Sp<String>, written: &written::ListenerTcp, cx: &mut CompileContext<'_>) -> Option<Tcp> {
+    Some(Tcp {
+        cluster: cx.cluster(&written.cluster)?,
+        idle_timeout: written.idle_timeout.value,
+        terms: LeaderTerms {
+            operation: match written.operation.value {
+                written::ReadOrWrite::Read => Operation::Read,
+                written::ReadOrWrite::Write => Operation::Write,
+            },
+            policy: policy::consistency(&written.consistency),
+            on_leader_change: match written.on_leader_change.value {
+                written::OnLeaderChange::Close => OnLeaderChange::Close,
+                written::OnLeaderChange::Keep => OnLeaderChange::Keep,
+            },
+        },
+        allow: super::allow::networks(Some(&written.allow.0).filter(|networks| !networks.is_empty())),
+        metrics: cx.registry.recorder().tcp(&name.value),
+    })
+}
+
+/// All routes, each with its index in the snapshot; none for those that could not be compiled.
+fn compiled(routes: &[Option<CompiledRoute>]) -> impl Iterator<Item = Option<(u32, &CompiledRoute)>> {
+    let mut next = 0_u32;
+    routes.iter().map(move |made| {
+        let made = made.as_ref()?;
+        let index = next;
+        next += 1;
+        Some((index, made))
+    })
+}
+
+fn http1_settings(listener: &written::Listener) -> http1::server::Http1Settings {
+    let (timeouts, limits) = (&listener.timeouts, &listener.limits);
+    let head_bytes = usize::try_from(limits.max_header_size.0).unwrap_or(usize::MAX);
+    http1::server::Http1Settings {
+        limits: head::HeadLimits {
+            head_bytes,
+            headers: limits.max_headers.value as usize,
+            target_bytes: head_bytes.min(MAX_TARGET),
+        },
+        headers: timeouts.headers.value,
+        keep_alive: timeouts.keep_alive.value,
+        max_age: timeouts.max_connection_age.value,
+        max_requests: limits.max_requests_per_connection.value,
+    }
+}
+
+fn http2_settings(listener: &written::Listener) -> http2::server::Http2Settings {
+    let (timeouts, limits) = (&listener.timeouts, &listener.limits);
+    http2::server::Http2Settings {
+        max_streams: limits.max_concurrent_streams.value,
+        header_list: u32::try_from(limits.max_header_size.0).unwrap_or(u32::MAX),
+        headers: limits.max_headers.value as usize,
+        head: timeouts.headers.value,
+        keep_alive: timeouts.keep_alive.value,
+        max_age: timeouts.max_connection_age.value,
+        max_requests: limits.max_requests_per_connection.value,
+    }
+}

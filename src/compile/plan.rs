@@ -1,0 +1,187 @@
+//! The part of a configuration that is not for requests: tasks, admin listener, logs.
+//!
+//! Tasks have keys that can be compared, so that the supervisor starts and stops only the difference. No request reads
+//! anything here.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::diff::Outline;
+use bellwether_cluster::probe;
+use bellwether_config as config;
+use bellwether_discovery::DiscoverySource;
+use bellwether_net::Address;
+use bellwether_net::tls::{Changed, ClientTls, ServerTls, TlsProblem, WorkloadIdentity};
+use bellwether_telemetry::{AccessOutput, LogFormat, LogLevel};
+
+/// Settings for the supervisor.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    /// Discovery tasks, at most one per cluster.
+    pub discovery: Vec<DiscoveryTask>,
+    /// Health checks, at most one plan per cluster, for all of its endpoints.
+    pub probes: Vec<ProbePlan>,
+    /// TLS contexts whose files are to be watched.
+    pub certificates: Vec<Certificates>,
+    /// Identity that is to be fetched from a SPIFFE agent.
+    pub identity: Option<Arc<WorkloadIdentity>>,
+    /// Settings of the admin listener; none if it is off.
+    pub admin: Option<AdminSettings>,
+    /// Settings of the Raft voter; none if this proxy does not vote.
+    pub voter: Option<bellwether_raft::VoterSettings>,
+    /// Settings of the metrics; none if they are off.
+    pub metrics: Option<MetricsSettings>,
+    /// Settings of the diagnostic log.
+    pub log: LogSettings,
+    /// Destination of the access log; none if it is off. The selection of requests is in the snapshot.
+    pub access_output: Option<AccessOutput>,
+    /// Settings of threads, draining and reload.
+    pub runtime: RuntimeSettings,
+    /// Role of the proxy in the network, which decides about defaults.
+    pub profile: config::Profile,
+    /// Files from which the configuration was read, including included ones.
+    pub files: Vec<PathBuf>,
+    /// Files of users, which cause a reload too.
+    pub user_files: Vec<PathBuf>,
+    /// Hash of response bodies, descriptor sets and the values of `${file:…}`. Never shown, because these can be secrets.
+    pub contents: u64,
+    /// Names and hashes with which the next reload is compared.
+    pub outline: Outline,
+}
+
+/// A discovery task. Tasks that are equal need no restart.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DiscoveryTask {
+    /// Cluster that gets the members.
+    pub cluster: Arc<str>,
+    /// Source of the members.
+    pub source: DiscoverySource,
+}
+
+/// Health checks of one cluster.
+#[derive(Debug, Clone)]
+pub struct ProbePlan {
+    /// Cluster whose endpoints are checked.
+    pub cluster: Arc<str>,
+    /// Settings of the checks.
+    pub settings: Arc<probe::CheckSettings>,
+}
+
+/// A TLS context with files to watch.
+#[derive(Debug, Clone)]
+pub enum Certificates {
+    /// Context of a listener.
+    Server {
+        /// Owner in messages, as `listener web` or `admin`.
+        owner: Arc<str>,
+        /// Context that handshakes use.
+        tls: Arc<ServerTls>,
+    },
+    /// Context of a cluster.
+    Client {
+        /// Owner in messages, as `cluster app`.
+        owner: Arc<str>,
+        /// Context that handshakes use.
+        tls: Arc<ClientTls>,
+    },
+}
+
+impl Certificates {
+    /// Owner in messages.
+    pub const fn owner(&self) -> &Arc<str> {
+        match self {
+            Self::Server { owner, .. } | Self::Client { owner, .. } => owner,
+        }
+    }
+
+    /// Files to watch.
+    pub fn files(&self) -> Vec<PathBuf> {
+        match self {
+            Self::Server { tls, .. } => tls.files(),
+            Self::Client { tls, .. } => tls.files(),
+        }
+    }
+
+    /// True if both are the same object.
+    pub fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Server { tls, .. }, Self::Server { tls: other, .. }) => Arc::ptr_eq(tls, other),
+            (Self::Client { tls, .. }, Self::Client { tls: other, .. }) => Arc::ptr_eq(tls, other),
+            _ => false,
+        }
+    }
+
+    /// Reads the files again and returns the problems. If a file is invalid, its previous content stays in use.
+    /// **Blocks** on the file system.
+    pub fn reload(&self) -> (Changed, Vec<TlsProblem>) {
+        match self {
+            Self::Server { tls, .. } => tls.reload(),
+            Self::Client { tls, .. } => tls.reload(),
+        }
+    }
+}
+
+/// Settings of the admin listener.
+#[derive(Debug, Clone)]
+pub struct AdminSettings {
+    /// Address of the listener. A change needs a restart.
+    pub address: Address,
+    /// True if requests that change something are refused.
+    pub read_only: bool,
+    /// True if the dashboard is served.
+    pub dashboard: bool,
+    /// Token that allows all requests. Like the others it may be blank: then it is required, and nobody has it.
+    pub bearer_token: Option<Arc<str>>,
+    /// Token that allows reading.
+    pub viewer_token: Option<Arc<str>>,
+    /// Token that allows sending heartbeats.
+    pub heartbeat_token: Option<Arc<str>>,
+    /// TLS context; none for plain text.
+    pub tls: Option<Arc<ServerTls>>,
+}
+
+/// Address and content of the metrics.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MetricsSettings {
+    /// Address of a separate listener, in addition to the admin listener.
+    pub address: Option<Address>,
+    /// Path of a scrape.
+    pub path: Arc<str>,
+    /// Labels that are added to every series.
+    pub labels: Vec<(String, String)>,
+    /// Bounds of the histograms of durations; none for the built-in ones. A change needs a restart.
+    pub buckets: Option<Vec<Duration>>,
+    /// Maximum number of endpoints per cluster that have series of their own.
+    pub max_endpoints: usize,
+    /// Series that are exported while they are 0.
+    pub zeros: bellwether_telemetry::Zeros,
+}
+
+/// Settings of the diagnostic log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogSettings {
+    /// Lowest severity of the messages that are written.
+    pub level: LogLevel,
+    /// Text or JSON.
+    pub format: LogFormat,
+}
+
+/// Settings of threads, draining and reload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RuntimeSettings {
+    /// Number of workers. A change needs a restart.
+    pub worker_threads: usize,
+    /// Time at the beginning of a drain in which the proxy is not ready, but still accepts connections.
+    pub drain_min: Duration,
+    /// Time after which a drain cuts the remaining requests.
+    pub drain_max: Duration,
+    /// True if outbound listeners stay open until the connections of the application have ended.
+    pub wait_for_app: bool,
+    /// True if changed files are reloaded without a signal.
+    pub watch: bool,
+    /// Time without further changes before changed files are read.
+    pub debounce: Duration,
+    /// File in which learned state survives a restart.
+    pub state_file: Option<PathBuf>,
+}

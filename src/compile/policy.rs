@@ -1,0 +1,392 @@
+//! Settings that routes share, such as retries and edits of headers.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::group::consistency::{OnStale, ReadFrom, StalenessBound};
+use bellwether_core::group::{self, CapPreference, ConsistencyLevel};
+use bellwether_core::rate::Rate;
+use bellwether_core::retry::{PerTry, RetryOn, RetryPolicy};
+use bellwether_core::shed::Priority;
+use bellwether_core::{Mode, hedge};
+use http::{HeaderName, Method, StatusCode};
+
+use super::{CompileContext, cluster};
+use bellwether_config::cluster::Prefer;
+use bellwether_config::policy as written;
+use bellwether_config::route::HeaderEdits as WrittenEdits;
+use bellwether_config::units::{
+    MaxStaleness, MethodSet, RetryCause as When, RetryCondition, Scalar as _, WordOr,
+};
+use bellwether_config::{Many, Map, Sp};
+use bellwether_message::edits::{EditError, HeaderEdits};
+use bellwether_snapshot::rate::RateLimitHeaders;
+use bellwether_snapshot::{
+    FailureWhen, Fault, HedgePlan, RateLimit, Retry, RetryMethods, RouteState, SharedLimits,
+};
+use bellwether_telemetry::FallbackCause;
+
+/// Idempotent methods according to RFC 9110 §9.2.2.
+const IDEMPOTENT: [Method; 6] = [
+    Method::GET,
+    Method::HEAD,
+    Method::OPTIONS,
+    Method::TRACE,
+    Method::PUT,
+    Method::DELETE,
+];
+
+/// Settings of retries; none if they are off.
+pub(super) fn retry(policy: &written::Policy, cx: &mut CompileContext<'_>) -> Option<Retry> {
+    let retry = policy.retry.value.as_ref()?;
+    if retry.num_retries.value == 0 {
+        return None;
+    }
+    let name = &retry.idempotency_key_header;
+    let Ok(idempotency_key) = HeaderName::from_bytes(name.0.as_bytes()) else {
+        cx.error(
+            "E0314",
+            format!("`{}` is not a header name", name.0),
+            name.span,
+            "",
+        );
+        return None;
+    };
+    Some(Retry {
+        policy: RetryPolicy {
+            num_retries: retry.num_retries.value,
+            on: retry_on(retry),
+            per_try: match retry.per_try_timeout.value {
+                None => PerTry::Off,
+                Some(WordOr::Word(_)) => PerTry::Auto,
+                Some(WordOr::Value(timeout)) => PerTry::After(timeout),
+            },
+            backoff_base: retry.backoff.base.value,
+            backoff_max: retry.backoff.max.value,
+            retry_after_max: retry.retry_after_max.value,
+        },
+        methods: methods(&retry.methods),
+        idempotency_key,
+        max_body: usize::try_from(retry.max_body_size.0).unwrap_or(usize::MAX),
+    })
+}
+
+fn retry_on(retry: &written::Retry) -> RetryOn {
+    let mut on = RetryOn {
+        suspect: !retry.retry_on.is_written(),
+        ..RetryOn::default()
+    };
+    for when in retry.retry_on.iter() {
+        match &when.value {
+            When::Condition(condition) => match condition {
+                RetryCondition::ConnectFailure => on.connect_failure = true,
+                RetryCondition::RefusedStream => on.refused_stream = true,
+                RetryCondition::Reset => on.reset = true,
+                RetryCondition::GatewayError => on.gateway_error = true,
+                RetryCondition::PerTryTimeout => on.per_try_timeout = true,
+                RetryCondition::FiveXx => on.server_error = true,
+                // Only relevant in clusters with a leader.
+                RetryCondition::NotLeader => {}
+            },
+            When::Status(statuses) => on.statuses.extend(statuses.from..=statuses.to),
+            When::Grpc(status) => on.grpc.push(status.0),
+        }
+    }
+    on
+}
+
+fn methods(written: &Many<MethodSet>) -> RetryMethods {
+    let sets = || written.iter().map(|set| &set.value);
+    if sets().any(|set| matches!(set, MethodSet::All)) {
+        return RetryMethods::All;
+    }
+    if !written.is_empty() && sets().all(|set| matches!(set, MethodSet::Idempotent)) {
+        return RetryMethods::Idempotent;
+    }
+    let mut methods = Vec::new();
+    for set in sets() {
+        match set {
+            MethodSet::Idempotent => methods.extend(IDEMPOTENT),
+            MethodSet::One(name) => methods.extend(Method::from_bytes(name.as_bytes())),
+            MethodSet::All => {}
+        }
+    }
+    RetryMethods::These(methods)
+}
+
+/// Consistency of reads. Settings that depend on the leader are added where the cluster is known.
+pub(super) fn consistency(written: &written::Consistency) -> group::ReadPolicy {
+    let bound = match written.max_staleness.as_ref().map(|bound| bound.value) {
+        Some(MaxStaleness::Time(age)) => StalenessBound::Age(age),
+        Some(MaxStaleness::Bytes(bytes)) => StalenessBound::Distance(bytes.0),
+        Some(MaxStaleness::Positions(positions)) => StalenessBound::Distance(u64::from(positions)),
+        // Only the leader is fresh enough.
+        None => StalenessBound::Age(Duration::ZERO),
+    };
+    group::ReadPolicy {
+        level: match written.policy.value {
+            written::ConsistencyPolicy::Eventual => ConsistencyLevel::Eventual,
+            written::ConsistencyPolicy::Monotonic => ConsistencyLevel::Monotonic,
+            written::ConsistencyPolicy::BoundedStaleness => ConsistencyLevel::BoundedStaleness(bound),
+            written::ConsistencyPolicy::ReadYourWrites => ConsistencyLevel::ReadYourWrites,
+            written::ConsistencyPolicy::Leader => ConsistencyLevel::Leader,
+            written::ConsistencyPolicy::Strong => ConsistencyLevel::Strong,
+        },
+        choice: match written.mode.value {
+            written::CpOrAp::Cp => CapPreference::Cp,
+            written::CpOrAp::Ap => CapPreference::Ap,
+        },
+        on_stale: match written.on_stale.value {
+            written::OnStale::Leader => OnStale::Leader,
+            written::OnStale::Reject => OnStale::Reject,
+            written::OnStale::Serve => OnStale::Serve,
+        },
+        read_from: match written.read_from.value {
+            written::ReadFrom::ReplicaPreferred if !written.read_from.is_written() => ReadFrom::Unset,
+            written::ReadFrom::ReplicaPreferred => ReadFrom::ReplicaPreferred,
+            written::ReadFrom::Replica => ReadFrom::Replica,
+            written::ReadFrom::LeaderPreferred => ReadFrom::LeaderPreferred,
+            written::ReadFrom::Any => ReadFrom::Any,
+        },
+        wait: written.wait_for_replica.value.unwrap_or_default(),
+        ..group::ReadPolicy::default()
+    }
+}
+
+/// Members that a cluster prefers for reads.
+pub(super) const fn preference(written: Prefer) -> Option<ReadFrom> {
+    match written {
+        Prefer::None => None,
+        Prefer::Leader => Some(ReadFrom::LeaderPreferred),
+        Prefer::Replica => Some(ReadFrom::ReplicaPreferred),
+    }
+}
+
+/// Settings of hedging; none if it is off.
+pub(super) fn hedge(policy: &written::Policy) -> Option<HedgePlan> {
+    let written = policy.hedge.value.as_ref()?;
+    Some(HedgePlan {
+        delay: match written.delay.value {
+            WordOr::Word(quantile) => hedge::Delay::Quantile(match quantile {
+                written::Quantile::P50 => 0.5,
+                written::Quantile::P90 => 0.9,
+                written::Quantile::P95 => 0.95,
+                written::Quantile::P99 => 0.99,
+            }),
+            WordOr::Value(delay) => hedge::Delay::After(delay),
+        },
+        max_extra: written.max_extra.value,
+        share: hedge::HedgeShare::new(written.budget.fraction()),
+        methods: methods(&written.methods),
+    })
+}
+
+/// Rules that classify responses as failures.
+pub(super) fn failure_when(policy: &written::Policy) -> FailureWhen {
+    let when = &policy.failure_when;
+    FailureWhen::new(
+        when.status.iter().map(|range| (range.from, range.to)),
+        when.grpc_status.iter().map(|status| status.0),
+        when.slower_than.value,
+    )
+}
+
+/// Cause for which a word of `fallback.when` stands.
+pub(super) const fn cause(written: written::FallbackWhen) -> FallbackCause {
+    match written {
+        written::FallbackWhen::BreakerOpen => FallbackCause::BreakerOpen,
+        written::FallbackWhen::NoEndpoint => FallbackCause::NoEndpoint,
+        written::FallbackWhen::NoLeader => FallbackCause::NoLeader,
+        written::FallbackWhen::Overflow => FallbackCause::Overflow,
+        written::FallbackWhen::UpstreamTimeout => FallbackCause::UpstreamTimeout,
+        written::FallbackWhen::RetryExhausted => FallbackCause::RetryExhausted,
+    }
+}
+
+/// Injected faults.
+pub(super) fn fault(policy: &written::Policy, cx: &mut CompileContext<'_>) -> Option<Fault> {
+    let fault = policy.fault.value.as_ref()?;
+    let only_with = match &fault.require_header {
+        None => None,
+        Some(name) => match HeaderName::from_bytes(name.0.as_bytes()) {
+            Ok(name) => Some(name),
+            Err(_) => {
+                cx.error(
+                    "E0314",
+                    format!("`{}` is not a header name", name.0),
+                    name.span,
+                    "",
+                );
+                return None;
+            }
+        },
+    };
+    Some(Fault {
+        delay: (fault.delay.as_ref()).map(|delay| (delay.duration.value, delay.percent.fraction())),
+        abort: fault.abort.as_ref().and_then(|abort| {
+            let status = u16::try_from(abort.status.value).ok()?;
+            Some((StatusCode::from_u16(status).ok()?, abort.percent.fraction()))
+        }),
+        only_with,
+    })
+}
+
+/// Priority of a route's requests in an overload.
+pub(super) const fn priority(policy: &written::Policy) -> Priority {
+    match policy.priority.value {
+        written::Priority::Critical => Priority::Critical,
+        written::Priority::High => Priority::High,
+        written::Priority::Normal => Priority::Normal,
+        written::Priority::Low => Priority::Low,
+    }
+}
+
+/// Rate limits of a route, in the order in which they are checked: its own, and those that all proxies share.
+pub(super) fn rate_limits(
+    policy: &written::Policy,
+    route: &Arc<str>,
+    state: &RouteState,
+    cx: &mut CompileContext<'_>,
+) -> (Box<[RateLimit]>, Option<Box<SharedLimits>>) {
+    let mut limits: Vec<RateLimit> = Vec::new();
+    let mut scopes = Vec::new();
+    for written in policy.rate_limit.value.iter().flat_map(|limits| limits.iter()) {
+        let keys = cluster::hash_keys(Some(&written.value.key), cx).into();
+        let name = rate_limit_name(written, &limits);
+        let count = NonZeroU32::new(written.rate.count).unwrap_or(NonZeroU32::MIN);
+        let burst = match &written.burst {
+            Some(burst) => NonZeroU32::new(burst.value).unwrap_or(NonZeroU32::MIN),
+            // Requests of one second, but at least one.
+            None => {
+                let seconds = u32::try_from(written.rate.per.as_secs())
+                    .unwrap_or(u32::MAX)
+                    .max(1);
+                NonZeroU32::new(count.get().div_ceil(seconds)).unwrap_or(NonZeroU32::MIN)
+            }
+        };
+        let rate = Rate::new(count, written.rate.per, burst);
+        scopes.push(written.scope.value);
+        limits.push(RateLimit {
+            told: RateLimitHeaders::new(&name, &rate),
+            rate,
+            keys,
+            mode: mode(written.mode.value),
+            status: u16::try_from(written.status.value)
+                .ok()
+                .and_then(|status| StatusCode::from_u16(status).ok())
+                .unwrap_or(StatusCode::TOO_MANY_REQUESTS),
+            max_keys: written.max_keys.value,
+            seed: cx.registry.seed(route),
+            buckets: state.buckets(&name),
+            metrics: cx.registry.recorder().rate_limit(route, &name),
+            name,
+        });
+    }
+    let (mut own, mut shared) = (Vec::new(), Vec::new());
+    for (limit, scope) in limits.into_iter().zip(scopes) {
+        match scope {
+            written::RateScope::Local => own.push(limit),
+            written::RateScope::Fleet => shared.push(limit),
+        }
+    }
+    let shared = shared_limits(shared, own.len(), route, cx);
+    (own.into(), shared)
+}
+
+/// Limits whose buckets are in the store of the fleet.
+fn shared_limits(
+    limits: Vec<RateLimit>,
+    others: usize,
+    route: &str,
+    cx: &CompileContext<'_>,
+) -> Option<Box<SharedLimits>> {
+    // A limit without a store has been refused.
+    let store = cx.fleet.as_ref().filter(|_| !limits.is_empty())?;
+    let keys = limits
+        .iter()
+        .map(|limit| store.keys("rate", &[route, &limit.name]));
+    Some(Box::new(SharedLimits {
+        store: Arc::clone(store),
+        keys: keys.collect(),
+        limits: limits.into(),
+        others,
+    }))
+}
+
+/// Name of a rate limit: its keys as written, such as `header:x-tenant+client_ip`, and from the second limit with the
+/// same keys on a number, such as `#2`. The rate is not part of the name, so buckets and series outlive a change of it.
+fn rate_limit_name(written: &Sp<written::RateLimit>, before: &[RateLimit]) -> Arc<str> {
+    let keys: Vec<String> = written.value.key.iter().map(|key| key.written()).collect();
+    // The name is sent to clients in quotes.
+    let plain = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\\' | '#');
+    let name = keys.join("+").replace(|c| !plain(c), "_");
+    let same = |limit: &&RateLimit| limit.name.split('#').next() == Some(&name);
+    match before.iter().filter(same).count() {
+        0 => name.into(),
+        count => format!("{name}#{}", count + 1).into(),
+    }
+}
+
+pub(super) const fn mode(written: written::Mode) -> Mode {
+    match written {
+        written::Mode::Enforce => Mode::Enforce,
+        written::Mode::Observe => Mode::Observe,
+    }
+}
+
+/// Edits of headers. Problems are reported at the name or value that causes them.
+pub(super) fn edits(written: Option<&Sp<Arc<WrittenEdits>>>, cx: &mut CompileContext<'_>) -> HeaderEdits {
+    let Some(written) = written else {
+        return HeaderEdits::default();
+    };
+    let none = || std::iter::empty::<(&str, &str)>();
+    let mut fine = true;
+    for (name, value) in pairs(written.set.as_ref()).chain(pairs(written.add.as_ref())) {
+        let one = HeaderEdits::compile([(name.value.as_str(), value.value.as_str())], none(), []);
+        if let Err(error) = one {
+            fine = false;
+            refuse(&error, name, value, cx);
+        }
+    }
+    for name in written.remove.iter().flat_map(|names| names.iter()) {
+        if let Err(error) = HeaderEdits::compile(none(), none(), [name.0.as_str()]) {
+            fine = false;
+            cx.error(
+                "E0314",
+                format!("header `{}` cannot be removed", name.0),
+                name.span,
+                error.to_string(),
+            );
+        }
+    }
+    if !fine {
+        return HeaderEdits::default();
+    }
+    let texts = |map| pairs(map).map(|(name, value)| (name.value.as_str(), value.value.as_str()));
+    let removed = written.remove.iter().flat_map(|names| names.iter());
+    let removed = removed.map(|name| name.0.as_str());
+    HeaderEdits::compile(texts(written.set.as_ref()), texts(written.add.as_ref()), removed)
+        .unwrap_or_default()
+}
+
+/// Names and values of an optional map.
+pub(super) fn pairs(map: Option<&Sp<Map<String>>>) -> impl Iterator<Item = (&Sp<String>, &Sp<String>)> {
+    map.into_iter().flat_map(|map| map.iter())
+}
+
+fn refuse(error: &EditError, name: &Sp<String>, value: &Sp<String>, cx: &mut CompileContext<'_>) {
+    match error {
+        EditError::Field(field) => cx.error("E0305", "no such template", value.span, field.to_string()),
+        EditError::Value(_) => cx.error(
+            "E0314",
+            "a header cannot have this value",
+            value.span,
+            error.to_string(),
+        ),
+        EditError::Name(_) | EditError::Framing(_) | EditError::Host => {
+            let message = format!("header `{}` cannot be set", name.value);
+            cx.error("E0314", message, name.span, error.to_string());
+        }
+    }
+}

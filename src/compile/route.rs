@@ -1,0 +1,600 @@
+//! Routes: their conditions and actions.
+
+use std::collections::HashMap;
+use std::hash::Hash as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::turn;
+use http::{HeaderName, Method};
+
+use super::sharing::once;
+use super::{CompileContext, breaker, cluster, edge, operation, policy, session, transaction};
+use bellwether_config::Sp;
+use bellwether_config::check::empty_condition;
+use bellwether_config::diagnostic::{SourceFiles, Span};
+use bellwether_config::edge::StatusOr;
+use bellwether_config::effective::{built_in_route, login_route};
+use bellwether_config::listener::Direction;
+use bellwether_config::policy::{Fallback as WrittenFallback, Policy};
+use bellwether_config::route as written;
+use bellwether_config::units::{Auto, UrlPath, WordOr};
+use bellwether_message::direct_response::{DirectContent, DirectResponse, DirectResponseError};
+use bellwether_message::edits::HeaderEdits;
+use bellwether_message::forwarded::Scheme;
+use bellwether_message::redirect::{Redirect, RedirectError, RedirectSettings};
+use bellwether_message::rewrite::{PathRewrite, Rewrite, RewriteError};
+use bellwether_message::{path, readings};
+use bellwether_route::{
+    GrpcMatch, HostPattern, MatchSettings, PathMatch, Pattern, PatternInput, ValueMatch, WeightedSplit,
+};
+use bellwether_snapshot::edge::EdgeRules;
+use bellwether_snapshot::unchanged::Unchanged as _;
+use bellwether_snapshot::{Action, Fallback, FallbackTo, Mirror, Route, Target};
+
+/// Maximum size of a `body_file` in bytes. The file is kept in memory.
+const MAX_BODY_FILE: u64 = 1 << 20;
+
+/// A route and its conditions.
+pub(super) struct CompiledRoute {
+    pub(super) route: Arc<Route>,
+    pub(super) matches: MatchSettings,
+    /// Position in the file.
+    pub(super) origin: Box<str>,
+}
+
+/// All routes, by index; none for those with errors.
+pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<Option<CompiledRoute>> {
+    let document = cx.document;
+    let policies = document.effective.policies.iter();
+    let routes = document.config.routes.iter().zip(policies).enumerate();
+    let running = cx.running.iter().flat_map(|running| running.routes.iter());
+    let running: HashMap<&str, &Arc<Route>> = running.map(|route| (&*route.name, route)).collect();
+    let mut all: Vec<_> = routes
+        .map(|(index, (route, policy))| {
+            let mut made = one(index, route, policy, cx)?;
+            if let Some(before) = running.get(&*made.route.name)
+                && Route::is_unchanged(&made.route, before)
+            {
+                made.route = Arc::clone(before);
+            }
+            Some(made)
+        })
+        .collect();
+    // No listener with a socket has the routes to login services.
+    for cluster in cx.login_clusters.clone() {
+        let route = login_route(cluster, cx.out);
+        all.push(route.and_then(|route| one(all.len(), &route, &route.policy, cx)));
+    }
+    all
+}
+
+/// True if the listener has this route. A route without `listeners` belongs to all inbound ones, and one with an empty
+/// condition to none, unless it closes: without it, a later route would open its paths.
+pub(super) fn is_attached(
+    route: &written::Route,
+    closes: bool,
+    listener: &str,
+    direction: Direction,
+    sources: &SourceFiles,
+) -> bool {
+    if !closes && empty_condition(&route.matches, sources).is_some() {
+        return false;
+    }
+    match &route.listeners {
+        Some(names) => names.iter().any(|name| name.value == listener),
+        None => direction == Direction::Inbound,
+    }
+}
+
+/// A route that the setting at `at` adds. `defaults` do not apply to it, so no limit or login can block it.
+pub(super) fn built_in(
+    name: &str,
+    at: Span,
+    matches: MatchSettings,
+    action: Action,
+    cx: &mut CompileContext<'_>,
+) -> Option<CompiledRoute> {
+    let written = built_in_route(name, at, cx.out)?;
+    let mut made = one(cx.document.config.routes.len(), &written, &written.policy, cx)?;
+    let own = Arc::get_mut(&mut made.route)?;
+    own.path = matches.path.clone();
+    own.action = action;
+    Some(CompiledRoute { matches, ..made })
+}
+
+/// Name of a route, or `route-N`.
+pub(super) fn name(index: usize, route: &written::Route) -> Arc<str> {
+    match &route.name {
+        Some(name) => name.value.as_str().into(),
+        None => format!("route-{}", index + 1).into(),
+    }
+}
+
+fn one(
+    index: usize,
+    route: &Sp<written::Route>,
+    policy: &Policy,
+    cx: &mut CompileContext<'_>,
+) -> Option<CompiledRoute> {
+    let name = name(index, route);
+    let matches = matches(&route.matches, cx);
+    let response_headers = policy::edits(route.response_headers.as_ref(), cx);
+    let action =
+        super::replication::action(route, policy, cx).or_else(|| action(&name, route, &response_headers, cx));
+    let rewrite = route.rewrite.as_ref().map(|written| rewrite(written, cx));
+    let mirror = route.mirror.as_ref().and_then(|written| mirror(written, cx));
+    let request_headers = policy::edits(route.request_headers.as_ref(), cx);
+    let retry = policy::retry(policy, cx).map(|retry| cx.shared.retries.share(retry));
+    let (mut matches, action) = (matches?, action?);
+    let state = cx.registry.route(&name);
+    let failure_when = policy::failure_when(policy);
+    let fallback = policy
+        .fallback
+        .value
+        .as_ref()
+        .and_then(|written| fallback(written, &response_headers, cx));
+    let fault = policy::fault(policy, cx);
+    let breakers = breaker::of_route(policy, &name, &state, &action, fallback.as_ref(), cx);
+    let operation = operation::rules(&policy.operation, operation::by_system(route, cx), cx);
+    let session = cx.sessions.of(index, action.clusters().first().copied());
+    let (rate_limits, shared_limits) = policy::rate_limits(policy, &name, &state, cx);
+    let edge = guarded_edge(route, policy, &action, cx);
+    close_other_spellings(&mut matches, &action, edge.as_deref());
+    Some(CompiledRoute {
+        route: Arc::new(Route {
+            path: matches.path.clone(),
+            edge,
+            action,
+            // An inner none is an error that has been reported.
+            rewrite: rewrite.flatten().map(Box::new),
+            mirror,
+            request_headers,
+            response_headers,
+            timeout: policy.timeout(),
+            timeout_grpc: chosen(&policy.timeout, None),
+            idle_timeout: chosen(&policy.idle_timeout, Some(turn::IDLE)),
+            idle_timeout_stream: chosen(&policy.idle_timeout, Some(turn::IDLE_STREAM)),
+            max_duration: policy.max_duration.value,
+            operation,
+            consistency: policy::consistency(&policy.consistency),
+            session,
+            ack: session::ack(policy),
+            retry,
+            fallback: fallback.map(Box::new),
+            fault: fault.map(Box::new),
+            priority: policy::priority(policy),
+            rate_limits,
+            shared_limits,
+            max_in_flight: policy.max_in_flight.value,
+            hedge: policy::hedge(policy).map(Box::new),
+            failure_when,
+            breakers,
+            state,
+            metrics: cx.registry.recorder().route(&name),
+            name,
+        }),
+        matches,
+        origin: cx.out.sources.origin(route.span).into(),
+    })
+}
+
+/// Edge settings, in which an `allow` admits nobody if the route has an empty condition.
+fn guarded_edge(
+    route: &written::Route,
+    policy: &Policy,
+    action: &Action,
+    cx: &mut CompileContext<'_>,
+) -> Option<Box<EdgeRules>> {
+    let mut edge = edge::rules(policy, action, cx)?;
+    if edge.allow.is_some() && empty_condition(&route.matches, &cx.out.sources).is_some() {
+        edge.allow = Some(Arc::new([]));
+    }
+    Some(edge)
+}
+
+/// True if a route keeps requests out.
+pub(super) fn closes(action: &Action, edge: Option<&EdgeRules>) -> bool {
+    edge.is_some_and(|edge| edge.allow.is_some())
+        || matches!(action, Action::Direct(direct) if direct.status().as_u16() >= 400)
+}
+
+/// Makes a route that closes `/db%3Adrop` take `/db:drop` too, which is the same to most services, and likewise for its other
+/// conditions.
+fn close_other_spellings(matches: &mut MatchSettings, action: &Action, edge: Option<&EdgeRules>) {
+    let is_closed = closes(action, edge);
+    let has_spellings = !(matches.methods.is_empty()
+        && matches.headers.is_empty()
+        && matches.query.is_empty()
+        && matches.grpc.is_none());
+    matches.is_guard = is_closed && has_spellings;
+    if is_closed && let PathMatch::Exact(paths) | PathMatch::Prefix(paths) = &mut matches.path {
+        let unescaped: Vec<String> = paths
+            .iter()
+            .filter_map(|path| readings::unescaped(path))
+            .collect();
+        paths.extend(unescaped);
+    }
+}
+
+fn mirror(written: &written::Mirror, cx: &mut CompileContext<'_>) -> Option<Mirror> {
+    Some(Mirror {
+        cluster: cx.cluster(&written.cluster)?,
+        share: written.percent.fraction(),
+    })
+}
+
+/// The configured value, or the default `own` for `auto`.
+fn chosen(written: &Sp<Option<WordOr<Auto, Duration>>>, own: Option<Duration>) -> Option<Duration> {
+    match &written.value {
+        None => None,
+        Some(WordOr::Word(_)) => own,
+        Some(WordOr::Value(value)) => Some(*value),
+    }
+}
+
+fn matches(written: &Sp<written::RouteMatch>, cx: &mut CompileContext<'_>) -> Option<MatchSettings> {
+    let mut fine = true;
+    let mut matches = MatchSettings::default();
+    for host in written.host.iter().flat_map(|hosts| hosts.iter()) {
+        match HostPattern::parse(&host.0) {
+            Ok(host) => matches.hosts.push(host),
+            Err(error) => {
+                fine = false;
+                cx.error(
+                    "E0306",
+                    format!("`{}` is not a host", host.0),
+                    host.span,
+                    error.to_string(),
+                );
+            }
+        }
+    }
+    matches.path = path_match(written, cx).unwrap_or_else(|| {
+        fine = false;
+        PathMatch::Any
+    });
+    for method in written.method.iter().flat_map(|methods| methods.iter()) {
+        matches.methods.extend(Method::from_bytes(method.0.as_bytes()));
+    }
+    for (name, value) in written.headers.iter().flat_map(|map| map.iter()) {
+        match (
+            HeaderName::from_bytes(name.value.as_bytes()),
+            value_match(value, cx),
+        ) {
+            (Ok(name), Some(value)) => matches.headers.push((name, value)),
+            (Err(_), _) => {
+                fine = false;
+                cx.error(
+                    "E0314",
+                    format!("`{}` is not a header name", name.value),
+                    name.span,
+                    "",
+                );
+            }
+            (Ok(_), None) => fine = false,
+        }
+    }
+    for (name, value) in written.query.iter().flat_map(|map| map.iter()) {
+        match value_match(value, cx) {
+            Some(value) => matches.query.push((name.value.clone(), value)),
+            None => fine = false,
+        }
+    }
+    matches.grpc = written.grpc.as_ref().map(|grpc| GrpcMatch {
+        service: grpc.service.value.clone(),
+        methods: grpc
+            .method
+            .iter()
+            .flat_map(|methods| methods.iter())
+            .map(|method| method.value.clone())
+            .collect(),
+    });
+    let networks = written.client_ip.iter().flat_map(|networks| networks.iter());
+    matches.client_ip = networks.map(|network| network.0).collect();
+    fine.then_some(matches)
+}
+
+fn path_match(written: &written::RouteMatch, cx: &mut CompileContext<'_>) -> Option<PathMatch> {
+    let (found, at) = if let Some(paths) = &written.path {
+        (PathMatch::exact(normalised(paths, cx)?), paths.span)
+    } else if let Some(prefixes) = &written.path_prefix {
+        (PathMatch::prefix(normalised(prefixes, cx)?), prefixes.span)
+    } else if let Some(pattern) = &written.path_regex {
+        return pattern_of(pattern, PatternInput::Path, cx).map(PathMatch::Regex);
+    } else {
+        return Some(PathMatch::Any);
+    };
+    match found {
+        Ok(found) => Some(found),
+        Err(error) => {
+            cx.error("E0316", "this path could never match", at, error.to_string());
+            None
+        }
+    }
+}
+
+/// Normalises paths like those of requests.
+fn normalised(paths: &[Sp<UrlPath>], cx: &mut CompileContext<'_>) -> Option<Vec<String>> {
+    let mut all = Vec::with_capacity(paths.len());
+    for written in paths {
+        match path::normalise(&written.0) {
+            Ok(path) => all.push(path.into_owned()),
+            Err(error) => {
+                cx.error(
+                    "E0316",
+                    format!("`{}` could never match", written.0),
+                    written.span,
+                    error.to_string(),
+                );
+            }
+        }
+    }
+    (all.len() == paths.len()).then_some(all)
+}
+
+pub(super) fn pattern_of(
+    written: &Sp<bellwether_config::units::RegexText>,
+    input: PatternInput,
+    cx: &mut CompileContext<'_>,
+) -> Option<Pattern> {
+    match cx.shared.pattern(&written.0, input) {
+        Ok(pattern) => Some(pattern),
+        Err(error) => {
+            cx.error(
+                "E0307",
+                "the regex does not compile",
+                written.span,
+                error.to_string(),
+            );
+            None
+        }
+    }
+}
+
+fn value_match(written: &Sp<written::ValueMatch>, cx: &mut CompileContext<'_>) -> Option<ValueMatch> {
+    let text = |value: &Sp<String>| value.value.clone();
+    if let Some(pattern) = &written.regex {
+        return pattern_of(pattern, PatternInput::Text, cx).map(ValueMatch::Regex);
+    }
+    let found = (written.exact.as_ref().map(text).map(ValueMatch::Exact))
+        .or_else(|| written.prefix.as_ref().map(text).map(ValueMatch::Prefix))
+        .or_else(|| written.suffix.as_ref().map(text).map(ValueMatch::Suffix))
+        .or_else(|| written.contains.as_ref().map(text).map(ValueMatch::Contains))
+        .or_else(|| {
+            written
+                .present
+                .as_ref()
+                .map(|present| ValueMatch::Present(present.value))
+        });
+    if found.is_none() {
+        let label = "one of exact, prefix, suffix, contains, regex, present";
+        cx.error("E0206", "this condition says nothing", written.span, label);
+    }
+    found
+}
+
+fn action(
+    name: &str,
+    route: &Sp<written::Route>,
+    edits: &HeaderEdits,
+    cx: &mut CompileContext<'_>,
+) -> Option<Action> {
+    if let Some(written) = &route.transaction {
+        return Some(Action::Transaction(Arc::new(transaction::route(
+            name, route, written, cx,
+        ))));
+    }
+    if let Some(redirect) = &route.redirect {
+        return self::redirect(redirect, cx).map(Box::new).map(Action::Redirect);
+    }
+    if let Some(answer) = &route.direct_response {
+        return direct(answer, edits, cx).map(Box::new).map(Action::Direct);
+    }
+    if let Some(name) = &route.cluster {
+        return cx.cluster(name).map(|id| Action::Forward(Target::Cluster(id)));
+    }
+    let Some(weighted) = &route.weighted_clusters else {
+        let label = "exactly one of cluster, weighted_clusters, redirect, direct_response, transaction";
+        cx.error("E0206", "the route has no action", route.span, label);
+        return None;
+    };
+    let clusters: Vec<_> = weighted.iter().map(|(name, _)| cx.cluster(name)).collect();
+    let clusters: Option<Box<[_]>> = clusters.into_iter().collect();
+    let keys = cluster::hash_keys(route.split_key.as_ref(), cx).into();
+    match WeightedSplit::new(weighted.iter().map(|(name, weight)| (&name.value, weight.value))) {
+        Ok(split) => Some(Action::Forward(Target::Split {
+            split,
+            clusters: clusters?,
+            keys,
+        })),
+        Err(error) => {
+            cx.error("E0507", error.to_string(), weighted.span, "");
+            None
+        }
+    }
+}
+
+fn redirect(written: &Sp<Arc<written::Redirect>>, cx: &mut CompileContext<'_>) -> Option<Redirect> {
+    let settings = RedirectSettings {
+        scheme: written.scheme.as_ref().map(|scheme| match scheme.value {
+            written::Scheme::Http => Scheme::Http,
+            written::Scheme::Https => Scheme::Https,
+        }),
+        host: written.host.as_ref().map(|host| host.value.as_str()),
+        port: written
+            .port
+            .as_ref()
+            .and_then(|port| u16::try_from(port.value).ok()),
+        path: written.path.as_ref().map(|path| path.value.as_str()),
+        path_prefix: written.path_prefix.as_ref().map(|path| path.0.as_str()),
+        status: u16::try_from(written.status.value).ok(),
+    };
+    let error = match Redirect::compile(&settings) {
+        Ok(redirect) => return Some(redirect),
+        Err(error) => error,
+    };
+    let path =
+        (written.path.as_ref().map(|path| path.span)).or(written.path_prefix.as_ref().map(|path| path.span));
+    let (code, at) = match &error {
+        RedirectError::ToItself => ("E0512", Some(written.span)),
+        RedirectError::Status(_) => ("E0309", Some(written.status.span)),
+        RedirectError::TwoPaths => ("E0205", path),
+        RedirectError::Path(_) => ("E0316", path),
+        RedirectError::Field(_) => ("E0305", written.host.as_ref().map(|host| host.span).or(path)),
+    };
+    cx.error(
+        code,
+        "this redirect is not possible",
+        at.unwrap_or(written.span),
+        error.to_string(),
+    );
+    None
+}
+
+fn fallback(written: &WrittenFallback, edits: &HeaderEdits, cx: &mut CompileContext<'_>) -> Option<Fallback> {
+    let to = match (&written.cluster, &written.direct_response) {
+        (Some(name), _) => FallbackTo::Cluster(cx.cluster(name)?),
+        (None, Some(answer)) => {
+            let key = (answer.span, edits.content_type().map(str::to_owned));
+            FallbackTo::Direct(once(
+                cx,
+                |shared| &mut shared.pages,
+                key,
+                |cx| direct(answer, edits, cx).map(|page| cx.shared.fallbacks.share(page)),
+            )?)
+        }
+        // Reported by the check of the configuration.
+        (None, None) => return None,
+    };
+    Some(Fallback {
+        when: written
+            .when
+            .iter()
+            .filter_map(|when| match when.value {
+                StatusOr::Word(word) => Some(policy::cause(word)),
+                StatusOr::Status(_) => None,
+            })
+            .collect(),
+        to,
+    })
+}
+
+/// Compiles a direct response, to which the route applies `edits`.
+fn direct(
+    written: &Sp<Arc<written::DirectResponse>>,
+    edits: &HeaderEdits,
+    cx: &mut CompileContext<'_>,
+) -> Option<DirectResponse> {
+    let content = match (&written.body_file, &written.body) {
+        (Some(file), _) => match read(&file.path, cx) {
+            Ok(bytes) => DirectContent::File(bytes),
+            Err(why) => {
+                cx.error(
+                    "E0601",
+                    format!("the file `{}` cannot be used", file.written),
+                    file.span,
+                    why,
+                );
+                return None;
+            }
+        },
+        (None, Some(text)) => DirectContent::Text(text.value.as_str()),
+        (None, None) => DirectContent::Text(""),
+    };
+    let status = u16::try_from(written.status.value).unwrap_or(u16::MAX);
+    let headers = policy::pairs(written.headers.as_ref())
+        .map(|(name, value)| (name.value.as_str(), value.value.as_str()));
+    let grpc = written.grpc_status.as_ref().map(|status| status.0.to_string());
+    let error = match DirectResponse::compile(status, &content, headers, grpc.as_deref()) {
+        Ok(answer) => return Some(answer.edited_by(edits)),
+        Err(error) => error,
+    };
+    let (code, at) = match &error {
+        DirectResponseError::Status(_) => ("E0309", Some(written.status.span)),
+        DirectResponseError::NoBody(_) => ("E0209", written.body.as_ref().map(|body| body.span)),
+        DirectResponseError::GrpcStatus(_) => {
+            ("E0309", written.grpc_status.as_ref().map(|status| status.span))
+        }
+        DirectResponseError::Header(_) => ("E0314", written.headers.as_ref().map(|headers| headers.span)),
+        DirectResponseError::Field(_) => ("E0305", written.body.as_ref().map(|body| body.span)),
+    };
+    cx.error(
+        code,
+        "this answer is not possible",
+        at.unwrap_or(written.span),
+        error.to_string(),
+    );
+    None
+}
+
+/// Content of a `body_file`, which is read once for all routes.
+fn read(path: &std::path::Path, cx: &mut CompileContext<'_>) -> Result<bytes::Bytes, String> {
+    if let Some(known) = cx.shared.bodies.get(path) {
+        return Ok(known.clone());
+    }
+    let size = std::fs::metadata(path).map_err(|error| error.to_string())?.len();
+    if size > MAX_BODY_FILE {
+        return Err(format!(
+            "{size} bytes are too many for an answer that is held in memory; the limit is 1MiB"
+        ));
+    }
+    let content = bytes::Bytes::from(std::fs::read(path).map_err(|error| error.to_string())?);
+    content.hash(&mut cx.contents);
+    cx.shared.bodies.insert(path.to_owned(), content.clone());
+    Ok(content)
+}
+
+fn rewrite(written: &Sp<Arc<written::Rewrite>>, cx: &mut CompileContext<'_>) -> Option<Rewrite> {
+    let path = if let Some(prefix) = &written.path_prefix {
+        Some((PathRewrite::prefix(&prefix.0), prefix.span))
+    } else if let Some(path) = &written.path {
+        Some((PathRewrite::whole(&path.0), path.span))
+    } else {
+        written.regex.as_ref().and_then(|regex| {
+            let pattern = pattern_of(&regex.pattern, PatternInput::Path, cx)?;
+            // Each rewrite has an automaton of its own.
+            if let Err(error) = cx.shared.count_pattern(pattern.memory_usage()) {
+                cx.error(
+                    "E0307",
+                    "the regex does not compile",
+                    regex.pattern.span,
+                    error.to_string(),
+                );
+                return None;
+            }
+            let made = PathRewrite::regex(&pattern.as_compiled(), &regex.substitution.value);
+            let at = match &made {
+                Err(RewriteError::Group(_) | RewriteError::Dollar) => regex.substitution.span,
+                _ => regex.pattern.span,
+            };
+            Some((made, at))
+        })
+    };
+    let path = match path {
+        None => None,
+        Some((Ok(path), _)) => Some(path),
+        Some((Err(error), at)) => {
+            let code = match &error {
+                RewriteError::Path(_) => "E0316",
+                RewriteError::Pattern(_) | RewriteError::Group(_) | RewriteError::Dollar => "E0307",
+                RewriteError::Field(_) => "E0305",
+            };
+            cx.error(code, "this rewrite is not possible", at, error.to_string());
+            return None;
+        }
+    };
+    let host = written.host.as_ref();
+    match Rewrite::new(path, host.map(|host| host.value.as_str())) {
+        Ok(rewrite) => Some(rewrite),
+        Err(error) => {
+            cx.error(
+                "E0305",
+                "no such template",
+                host.map_or(written.span, |host| host.span),
+                error.to_string(),
+            );
+            None
+        }
+    }
+}

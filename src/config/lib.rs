@@ -1,0 +1,177 @@
+//! The configuration as written: YAML with positions is lowered into typed sections, and all problems are reported at once.
+//!
+//! Text becomes a small tree in which every key and value has its position ([`yaml`]). One table per object of the schema
+//! ([`table`]) lowers it into the structs of this module, and adds all problems to one collector ([`diagnostic`]).
+//! [`effective`] combines defaults, policies and routes; [`check`] compares the parts with each other; [`supported`]
+//! refuses blocks that this version can read but not perform. The same tables generate the JSON Schema, the reference,
+//! and the output of `config show`.
+//!
+//! `compile` reads a [`Document`] and adds its problems to the same [`diagnostic::Diagnostics`].
+//!
+//! Invariant: nothing here opens a socket; only files that the configuration names are read.
+
+pub mod advice;
+pub mod check;
+pub mod cluster;
+pub mod codes;
+pub mod diagnostic;
+pub mod edge;
+pub mod effective;
+pub mod examples;
+pub mod flow;
+mod inputs;
+pub mod interpolate;
+mod invisible;
+pub mod jobs;
+pub mod json;
+pub mod leader;
+pub mod listener;
+pub mod policy;
+pub mod process;
+pub mod read;
+pub mod reference;
+pub mod render;
+pub mod replicate;
+pub mod route;
+pub mod schema;
+pub mod secrets;
+pub mod show;
+pub mod suggest;
+mod suggestion;
+pub mod supported;
+pub mod table;
+pub mod telemetry;
+pub mod tls;
+pub mod transaction;
+pub mod units;
+pub mod yaml;
+
+pub use diagnostic::{Diagnostic, Diagnostics, Severity, Span};
+pub use effective::Effective;
+pub use read::{ConfigReader, read, read_bytes};
+pub use secrets::Mask;
+pub use suggestion::{Advice, Suggestion};
+pub use table::{Entry, List, Many, Map, Sp};
+
+use cluster::Cluster;
+use listener::Listener;
+use policy::Policy;
+use process::{Admin, Fleet, Runtime, Test};
+use route::Route;
+use table::{Table, object, words};
+use telemetry::Telemetry;
+use transaction::Transactions;
+
+/// A configuration without errors, with its warnings and hints.
+#[derive(Clone, Debug)]
+pub struct Document {
+    /// Settings as written, with defaults filled in.
+    pub config: Config,
+    /// Settings that apply to each route and cluster.
+    pub effective: Effective,
+    /// Warnings and hints, and the files for further diagnostics.
+    pub diagnostics: Diagnostics,
+    /// Inputs from which this document can be read again.
+    pub recording: std::sync::Arc<read::ConfigRecording>,
+}
+
+words! {
+    /// Role of the proxy in the network, which changes a few defaults.
+    Profile: "profile", "profiles" { Edge = "edge", Sidecar = "sidecar" }
+}
+
+object! {
+    /// The whole file.
+    Config = "root" {
+        /// format version; a newer number is refused with an upgrade hint
+        version: Sp<u32> = "1";
+        /// changes a few defaults (limits, drain, trust)
+        profile: Sp<Profile> = "edge";
+        /// more files, globs relative to this file
+        include: Option<Sp<Many<String>>> = none;
+        /// addresses that accept connections, by name
+        listeners: Sp<Map<Listener>> = "{}" as "required";
+        /// first match wins
+        routes: Sp<List<Route>> = "[]" as "required unless every listener is `tcp`";
+        /// groups of endpoints, by name
+        clusters: Sp<Map<Cluster>> = "{}";
+        /// named bundles, used by `policy:`
+        policies: Sp<Map<Policy>> = "{}";
+        /// settings for every route and cluster
+        defaults: Sp<Defaults> = "{}";
+        /// SPIFFE agent that issues the certificate for `tls.spiffe`
+        identity: Option<Sp<tls::IdentitySource>> = none;
+        /// metrics, logs, traces
+        telemetry: Sp<Telemetry> = "{}";
+        /// API and dashboard
+        admin: Sp<Option<Admin>> = "{}" as "on, loopback";
+        /// threads, drain, reload
+        runtime: Sp<Runtime> = "{}";
+        /// state shared between proxies
+        fleet: Sp<Option<Fleet>> = "off";
+        /// where transactions are stored
+        transactions: Option<Sp<Transactions>> = none;
+        /// run by `check` and before every reload
+        tests: Sp<List<Test>> = "[]";
+    }
+}
+
+object! {
+    /// Settings for every route and cluster.
+    Defaults = "defaults" {
+        /// applies to every route
+        route: Option<Sp<Policy>> = none;
+        /// applies to every cluster (endpoints and discovery not allowed here)
+        cluster: Option<Sp<Cluster>> = none;
+    }
+}
+
+impl Config {
+    /// Name of a route, or `route-N` counted from 1.
+    #[must_use]
+    pub fn route_name(&self, index: usize) -> String {
+        let written = self.routes.get(index).and_then(|route| route.name.as_ref());
+        written.map_or_else(|| format!("route-{}", index + 1), |name| name.value.clone())
+    }
+}
+
+/// All tables of the schema, each once. The root comes first, and blocks follow the tables that refer to them.
+#[must_use]
+pub fn tables() -> Vec<Table> {
+    let mut tables = vec![Config::table()];
+    let mut at = 0;
+    while let Some(table) = tables.get(at) {
+        let mut more: Vec<Table> = Vec::new();
+        for row in &table.rows {
+            if let Some(block) = suggest::object_in(&row.ty) {
+                let block = block();
+                if tables.iter().chain(&more).all(|known| known.name != block.name) {
+                    more.push(block);
+                }
+            }
+        }
+        tables.extend(more);
+        at += 1;
+    }
+    tables
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn eight_lines_are_enough() {
+        let text = "listeners:\n  web: 127.0.0.1:8080\nroutes:\n  - cluster: app\nclusters:\n  app:\n    health_check: /healthz\n    endpoints: [127.0.0.1:9001, 127.0.0.1:9002]\n";
+        let document = read_bytes("bellwether.yaml", text.as_bytes()).expect("valid");
+        let policy = document.effective.policies.first().expect("one route");
+        assert_eq!(policy.timeout(), Some(std::time::Duration::from_secs(60)));
+        assert_eq!(
+            policy.retry.value.as_ref().map(|retry| retry.num_retries.value),
+            Some(1)
+        );
+        let (_, cluster) = document.effective.clusters.first().expect("one cluster");
+        assert_eq!(cluster.endpoints.as_ref().map(|list| list.len()), Some(2));
+        assert!(cluster.health_check.value.is_some());
+    }
+}

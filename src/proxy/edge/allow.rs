@@ -1,0 +1,225 @@
+//! The `allow` of a route: its entries are tried in order, and the first whose conditions all hold admits the request.
+//!
+//! Invariants: a condition that cannot be checked does not hold. Headers that a login service may set never come from the
+//! client, whichever entry admits it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::Reason;
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+
+use crate::edge::forward_auth;
+use crate::edge::hashing::HashingTurn;
+use crate::request::cx::{RequestCx, RequestPermit};
+use crate::request::enter::Entered;
+use crate::transaction::RequestPath;
+use bellwether_headers::Headers;
+use bellwether_message::jwt::BearerToken;
+use bellwether_message::users::BasicLogin;
+use bellwether_message::{grpc, list};
+use bellwether_snapshot::edge::{AccessRule, PasswordRule, TokenRule};
+
+/// Headers with which some frameworks serve another path than the one that the login service has approved.
+const PATH_OVERRIDES: [HeaderName; 2] = [
+    HeaderName::from_static("x-original-url"),
+    HeaderName::from_static("x-rewrite-url"),
+];
+
+/// Reason why a request is not admitted.
+pub(crate) enum AccessRefusal {
+    /// The client's address is not allowed.
+    Address,
+    /// Credentials are missing or wrong; with the values of `WWW-Authenticate`.
+    Challenge(Vec<HeaderValue>),
+    /// The login service has refused, with this response.
+    Login(Box<Response<Bytes>>),
+    /// A condition could not be checked, for this cause.
+    Unavailable(Arc<str>),
+}
+
+impl AccessRefusal {
+    /// Of two refusals, the one that is more useful to the client. An outage comes first: the credentials may be right.
+    fn or(self, later: Self) -> Self {
+        match (self, later) {
+            (Self::Challenge(mut all), Self::Challenge(more)) => {
+                all.extend(more);
+                all.dedup();
+                Self::Challenge(all)
+            }
+            (Self::Address, chosen)
+            | (_, chosen @ Self::Unavailable(_))
+            | (Self::Challenge(_), chosen @ Self::Login(_))
+            | (chosen, _) => chosen,
+        }
+    }
+
+    /// Response of the login service, or the reason of the proxy's own.
+    pub(crate) fn respond(self, cx: &mut RequestCx, request: &Headers) -> Result<Response<Bytes>, Reason> {
+        match self {
+            Self::Address => Err(Reason::Denied),
+            Self::Challenge(values) => {
+                let headers = values.into_iter().map(|value| (header::WWW_AUTHENTICATE, value));
+                cx.refusal.headers = Some(Box::new(headers.collect()));
+                Err(Reason::Unauthenticated)
+            }
+            Self::Unavailable(cause) => {
+                cx.refusal.detail = Some(cause);
+                Err(Reason::AuthUnavailable)
+            }
+            Self::Login(response) => {
+                let reason = match response.status() {
+                    StatusCode::FORBIDDEN => Reason::Denied,
+                    _ => Reason::Unauthenticated,
+                };
+                if grpc::is_grpc(request) {
+                    return Err(reason);
+                }
+                cx.end(reason);
+                Ok(*response)
+            }
+        }
+    }
+}
+
+/// Checks a request, and sets the headers of the login service in it.
+pub(crate) async fn check(
+    cx: &mut RequestCx,
+    rules: &[AccessRule],
+    entered: &Entered,
+    headers: &mut Headers,
+    path: RequestPath,
+) -> Result<(), AccessRefusal> {
+    let copied = || {
+        rules
+            .iter()
+            .filter_map(|rule| rule.login.as_ref())
+            .flat_map(|login| &login.copy)
+    };
+    // A login service may exchange the credentials for others, so it has to see them first.
+    copied()
+        .filter(|name| !matches!(**name, header::AUTHORIZATION | header::COOKIE))
+        .for_each(|name| headers.remove_every_spelling(name));
+    cx.replay.withhold_trailers(copied());
+    let mut refusal = AccessRefusal::Address;
+    for (index, rule) in rules.iter().enumerate() {
+        match (try_rule(cx, rule, entered, headers, path).await, &mut cx.edge) {
+            (Ok(user), Some(edge)) => {
+                cx.permit = Some(RequestPermit::new(entered, headers, Some(index)));
+                copied().for_each(|name| headers.remove_every_spelling(name));
+                if rule.login.is_some() {
+                    for name in &PATH_OVERRIDES {
+                        headers.remove_every_spelling(name);
+                    }
+                    cx.replay.withhold_trailers(&PATH_OVERRIDES);
+                }
+                edge.write_identity(headers);
+                edge.user = user;
+                edge.admitted_by = index;
+                edge.is_allowed = true;
+                // A slow login must not use up the service's time, and count against it.
+                cx.began = cx.worker.tools.wheel.now();
+                return Ok(());
+            }
+            (Ok(_), None) => {}
+            (Err(next), _) => refusal = refusal.or(next),
+        }
+    }
+    Err(refusal)
+}
+
+/// Checks the conditions of one entry, the cheapest first. Returns the name of the user, if one was verified.
+async fn try_rule(
+    cx: &mut RequestCx,
+    rule: &AccessRule,
+    entered: &Entered,
+    headers: &Headers,
+    path: RequestPath,
+) -> Result<Option<String>, AccessRefusal> {
+    if !rule.networks.admit(cx.client_ip) {
+        return Err(AccessRefusal::Address);
+    }
+    let mut user = None;
+    if let Some(users) = &rule.users {
+        user = Some(password(users, headers, cx.client_ip).await?);
+    }
+    if let Some(jwt) = &rule.jwt {
+        user = token(jwt, headers, cx.worker.since_epoch(cx.started)).await?;
+    }
+    if let Some(login) = &rule.login {
+        let response = forward_auth::ask(cx, login, entered, headers, path)
+            .await
+            .map_err(|cause| {
+                AccessRefusal::Unavailable(format!("login service `{}`: {cause}", login.cluster).into())
+            })?;
+        if !response.status().is_success() {
+            return Err(AccessRefusal::Login(Box::new(response)));
+        }
+        if let Some(edge) = &mut cx.edge {
+            let copied = response
+                .headers()
+                .iter()
+                .filter(|(name, _)| login.copy.contains(name));
+            edge.identity = copied
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect();
+            // Login services renew their session cookie in this response.
+            edge.edits
+                .cookies
+                .extend(response.headers().get_all(header::SET_COOKIE).iter().cloned());
+        }
+    }
+    Ok(user)
+}
+
+async fn password(rule: &PasswordRule, headers: &Headers, client: IpAddr) -> Result<String, AccessRefusal> {
+    let challenge = || AccessRefusal::Challenge(vec![PasswordRule::CHALLENGE]);
+    let login = BasicLogin::of(headers).ok_or_else(challenge)?;
+    if let Some(is_right) = rule.file.remembered(&login) {
+        return is_right.then_some(login.name).ok_or_else(challenge);
+    }
+    let Some(turn) = HashingTurn::wait(client, &rule.name, &login.name).await else {
+        return Err(AccessRefusal::Unavailable(
+            "too many passwords are waiting to be checked".into(),
+        ));
+    };
+    let file = Arc::clone(&rule.file);
+    let checked = tokio::task::spawn_blocking(move || {
+        // The thread holds the turn, because it goes on when the client disconnects.
+        let _turn = turn;
+        let is_right = file.remembered(&login).unwrap_or_else(|| file.verify(&login));
+        is_right.then_some(login.name)
+    });
+    let name = checked
+        .await
+        .map_err(|error| AccessRefusal::Unavailable(error.to_string().into()))?;
+    name.ok_or_else(challenge)
+}
+
+async fn token(
+    rule: &TokenRule,
+    headers: &Headers,
+    since_epoch: Duration,
+) -> Result<Option<String>, AccessRefusal> {
+    // RFC 6750 §3.
+    let invalid = |why: &str| {
+        let challenge = format!("Bearer error=\"invalid_token\", error_description=\"{why}\"");
+        AccessRefusal::Challenge(HeaderValue::try_from(challenge).into_iter().collect())
+    };
+    let Some(text) = list::credentials(headers, "bearer") else {
+        return Err(AccessRefusal::Challenge(vec![HeaderValue::from_static("Bearer")]));
+    };
+    let token = BearerToken::parse(text).ok_or_else(|| invalid("the token is malformed"))?;
+    rule.check(&token, since_epoch).map_err(invalid)?;
+    if !rule
+        .keys
+        .verify(&token)
+        .await
+        .map_err(AccessRefusal::Unavailable)?
+    {
+        return Err(invalid("the signature is not valid"));
+    }
+    Ok(token.subject().map(str::to_owned))
+}

@@ -1,0 +1,89 @@
+//! Data that the edge settings of a route need about a request. It is taken before the headers are edited.
+
+use http::{HeaderMap, HeaderValue, header};
+
+use bellwether_headers::{Headers, ValueRef};
+use bellwether_message::compression::ContentCoding;
+use bellwether_message::forwarded::Scheme;
+use bellwether_message::sticky::StickyEndpoint;
+use bellwether_message::{grpc, list};
+use bellwether_snapshot::edge::EdgeRules;
+
+/// Edge data of one request.
+#[derive(Debug)]
+pub(crate) struct EdgeRequest {
+    /// True if the route is open, or once `allow` has admitted the request.
+    pub(crate) is_allowed: bool,
+    /// True if the client accepts an error page.
+    pub(crate) wants_html: bool,
+    /// Scheme that the client used.
+    pub(crate) scheme: Scheme,
+    /// Verified name, for the access log.
+    pub(crate) user: Option<String>,
+    /// Index of the entry of `allow` that has admitted the request.
+    pub(crate) admitted_by: usize,
+    /// Headers from the login service.
+    pub(crate) identity: HeaderMap,
+    /// Lines of `Cookie`, if the route can lead to a sticky cluster.
+    pub(crate) cookies: Vec<HeaderValue>,
+    /// Endpoint that the sticky cookie names in the current cluster.
+    pub(crate) sticky: Option<StickyEndpoint>,
+    pub(crate) edits: ResponseEdits,
+}
+
+/// Changes to the response.
+#[derive(Debug, Default)]
+pub(crate) struct ResponseEdits {
+    /// Value of `Access-Control-Allow-Origin`.
+    pub(crate) origin: Option<HeaderValue>,
+    /// Coding that the client prefers.
+    pub(crate) coding: Option<ContentCoding>,
+    /// True if the client revalidates a copy with a weak `ETag`, such as a compressed one.
+    pub(crate) has_weak_copy: bool,
+    /// Values of `Set-Cookie`.
+    pub(crate) cookies: Vec<HeaderValue>,
+    /// True if the status of the response has an error page.
+    pub(crate) depends_on_accept: bool,
+}
+
+impl EdgeRequest {
+    pub(crate) fn new(rules: &EdgeRules, headers: &Headers, scheme: Scheme) -> Self {
+        Self {
+            is_allowed: rules.allow.is_none(),
+            wants_html: rules.error_page.is_some()
+                && !grpc::is_grpc(headers)
+                && list::weight(headers, header::ACCEPT, "text/html").is_some_and(|weight| weight > 0.0),
+            scheme,
+            user: None,
+            admitted_by: 0,
+            identity: HeaderMap::new(),
+            cookies: headers
+                .get_all(header::COOKIE)
+                .filter(|_| rules.is_sticky)
+                .map(ValueRef::to_value)
+                .collect(),
+            sticky: None,
+            edits: ResponseEdits {
+                origin: rules.cors.as_ref().and_then(|cors| cors.allowed_origin(headers)),
+                coding: rules
+                    .compression
+                    .as_ref()
+                    .and_then(|_| ContentCoding::accepted(headers)),
+                has_weak_copy: list::elements(headers, header::IF_NONE_MATCH)
+                    .any(|tag| tag.starts_with("W/")),
+                ..ResponseEdits::default()
+            },
+        }
+    }
+
+    /// Field of the access log with the verified name.
+    pub(crate) fn user_field(&self) -> Option<(&str, &[u8])> {
+        Some(("user", self.user.as_ref()?.as_bytes()))
+    }
+
+    /// Sets the headers from the login service.
+    #[cold]
+    pub(crate) fn write_identity(&self, headers: &mut Headers) {
+        headers.insert_all(&self.identity);
+    }
+}

@@ -1,0 +1,89 @@
+//! Error pages: the direct response of a fallback in place of an error of the service or of the proxy.
+//!
+//! Invariant: a client that `allow` has not admitted gets no page, because the page is content of the route.
+
+use bellwether_core::Reason;
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+
+use crate::forward::response_head::ClientResponse;
+use crate::request::cx::RequestCx;
+use crate::worker::ConnectionView;
+use bellwether_headers::Headers;
+use bellwether_message::reply::ErrorFormat;
+use bellwether_snapshot::edge::ErrorPage;
+use bellwether_snapshot::{FallbackTo, Route};
+use bellwether_telemetry::FallbackCause;
+
+/// Replaces the outcome for a client that accepts HTML. Returns true if the status has a page, whatever the client accepts.
+pub(crate) fn replace(
+    view: &ConnectionView,
+    cx: &mut RequestCx,
+    route: &Route,
+    page: &ErrorPage,
+    outcome: &mut Result<ClientResponse, Reason>,
+) -> bool {
+    let (Some(edge), Some(FallbackTo::Direct(direct))) =
+        (&cx.edge, route.fallback.as_ref().map(|fallback| &fallback.to))
+    else {
+        return false;
+    };
+    let own;
+    let (status, original) = match &*outcome {
+        // Responses of replicated clusters are assembled by the proxy.
+        Ok(ClientResponse::Local(response)) if cx.cluster.is_some() && cx.record.reason.is_none() => {
+            own = Headers::from(response.headers());
+            (response.status(), &own)
+        }
+        // The response to a stalled client has to close the connection.
+        Ok(ClientResponse::Local(_)) | Err(Reason::ClientTimeout | Reason::ClientClosed) => return false,
+        Ok(ClientResponse::Forwarded(forwarded)) => (forwarded.head.status, &forwarded.head.headers),
+        Err(reason) => {
+            let refusal = cx.refusal(view, *reason, ErrorFormat::Text);
+            own = Headers::from(refusal.headers());
+            (refusal.status(), &own)
+        }
+    };
+    let has_page = edge.is_allowed && page.statuses.iter().any(|range| range.contains(&status.as_u16()));
+    if !has_page || !edge.wants_html {
+        return has_page;
+    }
+    let mut response = direct.response(&Headers::new(), &cx.template_values());
+    complete(page, status, &mut response);
+    let original = original.to_map();
+    let kept = original
+        .iter()
+        .filter(|(name, _)| is_kept(name) && !response.headers().contains_key(*name));
+    let kept: HeaderMap = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+    response.headers_mut().extend(kept);
+    route.metrics.fell_back(cx.worker.id, FallbackCause::Status);
+    match std::mem::replace(outcome, Ok(ClientResponse::Local(response))) {
+        Ok(ClientResponse::Forwarded(forwarded)) => forwarded.discard(),
+        Ok(ClientResponse::Local(_)) => {}
+        Err(reason) => cx.end(reason),
+    }
+    true
+}
+
+/// Gives a page the status of the error and the type of its file, unless others are configured.
+pub(crate) fn complete(page: &ErrorPage, status: StatusCode, response: &mut Response<Bytes>) {
+    if page.keeps_status {
+        *response.status_mut() = status;
+    }
+    if page.is_html {
+        response.headers_mut().insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/html; charset=utf-8"),
+        );
+    }
+}
+
+/// True for headers that tell the client what to do next, and do not describe the replaced body.
+fn is_kept(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    name.starts_with("x-bellwether-")
+        || matches!(
+            name,
+            "allow" | "cache-control" | "retry-after" | "set-cookie" | "www-authenticate" | "x-request-id"
+        )
+}

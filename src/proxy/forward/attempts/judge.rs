@@ -1,0 +1,243 @@
+//! The step after an attempt: its response goes to the client, the request is sent again, or it fails.
+
+use std::time::Duration;
+
+use bellwether_core::Reason;
+use bellwether_core::blame::Ending;
+use bellwether_core::budget::Spent;
+use bellwether_core::retry::{AttemptResult, Exposure, RetryDecision, RetryTarget, RetryTrigger, RetryVeto};
+use bellwether_core::turn::TimeLimit;
+
+use super::{Forwarding, LastResult, NextStep, set_aside};
+use crate::forward::attempt::{self, FailedAttempt, UpstreamResponse};
+use crate::forward::attempt_guard::event_cx;
+use crate::forward::repeat::is_replaced;
+use crate::forward::retry_advice::{RetryWish, pushback_of, retryable};
+use crate::request::cx::RequestCx;
+use bellwether_cluster::Cluster;
+use bellwether_message::grpc;
+use bellwether_telemetry::DeadlineStage;
+
+impl Forwarding<'_> {
+    /// True if the head of a response is not enough to judge it. Most responses need no further wait.
+    pub(super) fn needs_more(&self, response: &UpstreamResponse) -> bool {
+        self.group_request.is_some() || response.rest.attempt.is_probe() || self.awaits_grpc_status(response)
+    }
+
+    fn awaits_grpc_status(&self, response: &UpstreamResponse) -> bool {
+        self.retries.depends_on_grpc_status()
+            && response.rest.attempt.grpc_status().is_none()
+            && grpc::is_grpc(&response.head.headers)
+    }
+
+    /// Reads the body of a probe or the status of a gRPC call, checks the response against the rules of a cluster with a leader, and decides.
+    pub(super) async fn judge_with_more(
+        &mut self,
+        cx: &mut RequestCx,
+        index: usize,
+        mut response: UpstreamResponse,
+    ) -> NextStep {
+        let attempt = &response.rest.attempt;
+        if attempt.is_probe()
+            && attempt.ending() == Ending::Answered
+            && self.retries.may_move()
+            && cx.replay.is_repeatable()
+            && !cx.is_grpc
+            && self.cluster.has_other_usable(index)
+        {
+            response = match attempt::read_probe(cx, response).await {
+                Ok(response) => response,
+                Err(failed) => return self.judge_failure(cx, index, failed),
+            };
+        }
+        if self.awaits_grpc_status(&response) {
+            response.rest.peek(cx, &self.route.failure_when).await;
+        }
+        self.count(cx, index, &response);
+        match self.judge_by_group(cx, index, response).await {
+            Ok(response) => self.judge_answer(cx, index, response),
+            Err(next) => next,
+        }
+    }
+
+    /// Counts a response for the log and for outlier detection.
+    pub(super) fn count(&mut self, cx: &mut RequestCx, index: usize, response: &UpstreamResponse) {
+        cx.took(response.took);
+        self.compare(cx, index, !response.rest.attempt.has_failed());
+    }
+
+    /// Decides whether a response goes to the client.
+    pub(super) fn judge_answer(
+        &mut self,
+        cx: &mut RequestCx,
+        index: usize,
+        response: UpstreamResponse,
+    ) -> NextStep {
+        if response.rest.attempt.ending() == Ending::Answered
+            && (self.retries)
+                .retryable_answer(response.head.status.as_u16(), response.rest.attempt.grpc_status())
+                .is_none()
+        {
+            return NextStep::Respond(response);
+        }
+        self.judge_failed_answer(cx, index, response)
+    }
+
+    /// The same for a response that is no success, or that the route retries.
+    #[cold]
+    fn judge_failed_answer(
+        &mut self,
+        cx: &mut RequestCx,
+        index: usize,
+        mut response: UpstreamResponse,
+    ) -> NextStep {
+        let attempt = &response.rest.attempt;
+        let has_other = self.cluster.has_other(index, &self.tried, self.among.as_ref());
+        let is_suspect = || {
+            attempt.ending() == Ending::AnsweredFailure
+                && self.retries.retries_suspects()
+                && self.cluster.is_suspect(index, cx.worker.tools.wheel.recent())
+        };
+        // A probe was this proxy's idea, so its client does not pay for it, whatever `retry_on` says.
+        let is_endpoints_fault = has_other && (attempt.is_failed_probe() || is_suspect());
+        let again = retryable(cx, &self.retries, &response)
+            .or(is_endpoints_fault.then_some((Exposure::Maybe, RetryTrigger::Status)));
+        if let Some((exposure, trigger)) = again {
+            self.was_refused = attempt.ending() == Ending::ConnectFailed && exposure == Exposure::Nothing;
+            if trigger == RetryTrigger::Connect {
+                self.unreachable(cx, index);
+            }
+            let wish = pushback_of(cx, &response, exposure);
+            if let Some(pause) = self.decide(cx, index, exposure, trigger, wish) {
+                // The response is kept during the pause, which is no part of its attempt.
+                response.rest.attempt.end_span();
+                self.last = LastResult::Answer(response, exposure);
+                return NextStep::Retry(pause);
+            }
+        }
+        if response.rest.attempt.has_failed() && is_replaced(cx, self.route, self.entered, self.head.headers)
+        {
+            set_aside(
+                cx,
+                response,
+                again.map_or(Exposure::Maybe, |(exposure, _)| exposure),
+            );
+            return NextStep::Fail(Reason::RetryExhausted);
+        }
+        NextStep::Respond(response)
+    }
+
+    /// Decides what follows from an attempt without a response.
+    pub(super) fn judge_failure(
+        &mut self,
+        cx: &mut RequestCx,
+        index: usize,
+        failed: FailedAttempt,
+    ) -> NextStep {
+        cx.took(failed.took);
+        self.compare(cx, index, false);
+        cx.exposed(failed.exposure);
+        cx.refusal.detail = failed.detail;
+        cx.breaker.ending = failed.ending;
+        let is_clients = matches!(cx.time.reached.get(), Some(TimeLimit::Deadline(_)));
+        if is_clients && failed.reason == Reason::UpstreamTimeout {
+            let stage = DeadlineStage::Attempt;
+            self.route.metrics.deadline_expired(cx.worker.id, stage);
+        }
+        if failed.exposure == Exposure::Maybe {
+            self.retries.maybe_executed(failed.reason);
+        }
+        let Some(trigger) = failed.trigger else {
+            return NextStep::Fail(failed.reason);
+        };
+        self.was_refused = failed.ending == Ending::ConnectFailed;
+        if trigger == RetryTrigger::Connect && failed.ending != Ending::NotAsked {
+            self.unreachable(cx, index);
+        }
+        match self.decide(cx, index, failed.exposure, trigger, RetryWish::default()) {
+            Some(pause) => {
+                self.last = LastResult::Failure(failed.reason);
+                NextStep::Retry(pause)
+            }
+            None => NextStep::Fail(failed.reason),
+        }
+    }
+
+    /// Tells outlier detection how a request went here that had failed elsewhere.
+    fn compare(&mut self, cx: &RequestCx, index: usize, went_well: bool) {
+        if let Some(before) = self.retries.take_failed_elsewhere(index) {
+            let mut rng = cx.worker.rng.borrow_mut();
+            self.cluster.retried(before, went_well, event_cx(cx), &mut rng);
+        }
+    }
+
+    /// Asks [`RetryState::decide`] about another attempt. Returns the pause before it.
+    fn decide(
+        &mut self,
+        cx: &RequestCx,
+        endpoint: usize,
+        exposure: Exposure,
+        trigger: RetryTrigger,
+        wish: RetryWish,
+    ) -> Option<Duration> {
+        let now = cx.worker.tools.wheel.recent();
+        let has_broken =
+            exposure == Exposure::Maybe && matches!(trigger, RetryTrigger::Reset | RetryTrigger::Stale);
+        if has_broken && !self.cluster.has_other(endpoint, &self.tried, self.among.as_ref()) {
+            // A process that is dying still accepts connections. One that was tried before may be back by now.
+            self.tried.clear();
+        }
+        let end = AttemptResult {
+            endpoint,
+            exposure,
+            trigger,
+            pushback: wish.pushback,
+            binds_only_here: wish.binds_only_here,
+            has_other: self.cluster.has_other(endpoint, &self.tried, self.among.as_ref()),
+            is_replayable: cx.replay.is_repeatable(),
+            left: cx.time.clock.borrow().left(now),
+        };
+        let last_response = &self.cluster.endpoints[endpoint].state.last_response;
+        let is_crash = trigger == RetryTrigger::Reset && last_response.broke(self.sent_at, now);
+        let pay = || if is_crash { Ok(None) } else { pay(cx, self.cluster) };
+        let decision = self.retries.decide(&end, pay, &mut cx.worker.rng.borrow_mut());
+        match decision {
+            RetryDecision::Retry { after, target } => {
+                if let RetryTarget::Other { .. } = target {
+                    self.exclude(endpoint);
+                }
+                self.next = Some(target);
+                if let Some(trace) = &cx.record.spans {
+                    trace.retry.set(Some(trigger));
+                }
+                Some(after)
+            }
+            RetryDecision::Stop(veto) => {
+                let metrics = &self.route.metrics;
+                if let Some(veto) = veto {
+                    metrics.retry_vetoed(cx.worker.id, veto);
+                }
+                if veto == Some(RetryVeto::Deadline) && cx.time.obeys_client {
+                    metrics.deadline_expired(cx.worker.id, DeadlineStage::Backoff);
+                }
+                None
+            }
+        }
+    }
+}
+
+/// Takes a retry from the budget, if the cluster and this process can bear one.
+fn pay(cx: &RequestCx, cluster: &Cluster) -> Result<Option<Spent>, RetryVeto> {
+    if !cx.worker.tools.level().allows_retries() {
+        return Err(RetryVeto::Overload);
+    }
+    if !cluster.has_room_for_retry(cx.priority.of_attempt(2)) {
+        return Err(RetryVeto::InFlightCap);
+    }
+    let (Some(budget), Some(settings)) = (&cluster.budget, &cluster.settings.retry_budget) else {
+        return Ok(None);
+    };
+    let active = u32::try_from(cluster.metrics.in_flight()).unwrap_or(u32::MAX);
+    let spent = budget.spend(settings, active, cx.worker.tools.wheel.recent())?;
+    Ok(Some(spent))
+}

@@ -1,0 +1,650 @@
+//! The retry loop: place, pick, send, judge, decide.
+//!
+//! [`bellwether_core::retry`] decides whether there is another attempt, at which endpoint and after which pause; this file
+//! carries it out. [`judge`] finds the step after an attempt, [`group`] adds the steps for a cluster with a leader, and
+//! [`restart`] waits while all endpoints refuse connections. After these waits a request may go on with [`later`] endpoints.
+//!
+//! Invariants: the client gets the last response rather than none; every response that it does not get releases its
+//! connection.
+
+mod group;
+mod judge;
+mod later;
+mod restart;
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::blame::Ending;
+use bellwether_core::group::Set;
+use bellwether_core::outlier::Choice;
+use bellwether_core::pick::{AttemptNeeds, NoPick, Probing};
+use bellwether_core::retry::{Exposure, RetryState, RetryTarget};
+use bellwether_core::shed::Priority;
+use bellwether_core::turn::TimeLimit;
+use bellwether_core::{Moment, Phase, Reason};
+use http::Method;
+
+use crate::edge::sticky;
+use crate::forward::attempt::{self, AttemptContext, AttemptTarget, FailedAttempt, UpstreamResponse};
+use crate::forward::attempt_guard::request_permit;
+use crate::forward::body::Streaming;
+use crate::forward::copy;
+use crate::forward::hedge::{self, Hedged};
+use crate::forward::repeat::{is_replaced, may_repeat};
+use crate::forward::request_head::{RequestHead, time_limit};
+use crate::forward::response_head::{Forwarded, ResponseWriter};
+use crate::forward::retry_advice::retryable;
+use crate::leader::GroupRequest;
+use crate::leader::lease::{LeaseGuard, while_leading};
+use crate::request::admit;
+use crate::request::cx::RequestCx;
+use crate::request::enter::Entered;
+use crate::worker::ConnectionView;
+use bellwether_cluster::pool::Freshness;
+use bellwether_cluster::{Ask, AwaitingReturn, Cluster, Picked, Tried};
+use bellwether_headers::{HeaderFlags, Headers};
+use bellwether_message::deadline;
+use bellwether_message::repeatable::forbids_repetition;
+use bellwether_route::{combined_hash, first_hash};
+use bellwether_snapshot::{ClusterId, RetryMethods, Route, Target};
+use bellwether_telemetry::{CloseReason, RetryResult};
+use bellwether_wire::Early;
+
+/// Sends a request until there is a response for the client.
+pub(crate) async fn attempts(
+    view: &ConnectionView,
+    cx: &mut RequestCx,
+    route: &Arc<Route>,
+    target: &Target,
+    entered: &Entered,
+    headers: &mut Headers,
+    early: &Early,
+) -> Result<Forwarded, Reason> {
+    let later = LaterClusters::default();
+    let mut request = Forwarding::new(view, cx, route, target, entered, headers)?;
+    cx.wait_for_service(route);
+    if request.cluster.leadership.is_some() {
+        Box::pin(request.prepare_group(cx)).await?;
+    }
+    request.admit(cx)?;
+    loop {
+        if request.group_request.is_some()
+            && let Err(reason) = Box::pin(request.place(cx, &later)).await
+        {
+            return request.end_without_endpoint(cx, reason);
+        }
+        let picked = match request.pick(cx) {
+            Some(picked) => picked,
+            None => Box::pin(request.queue(cx)).await,
+        };
+        let picked = match picked {
+            Ok(picked) => picked,
+            Err(reason) => match Box::pin(request.wait_for_return(cx, reason, &later)).await {
+                Ok(()) => continue,
+                Err(reason) => return request.end_without_endpoint(cx, reason),
+            },
+        };
+        if request.has_waited(cx)
+            && let Err(reason) = Box::pin(look_for_client(cx)).await
+        {
+            return Err(request.fail(cx, reason));
+        }
+        let Some(target) = request.target(cx, picked) else {
+            continue;
+        };
+        let mut index = target.picked.index;
+        request.begin(cx, index)?;
+        let result = if request.lease.is_none() && route.hedge.is_none() {
+            let call = AttemptContext {
+                cluster: request.cluster,
+                request: &request.head.upstream(),
+                early,
+            };
+            attempt::attempt(cx, &call, target).await
+        } else {
+            let (answered, result) = Box::pin(request.send(cx, target, early)).await;
+            index = answered;
+            result
+        };
+        cx.end_attempt();
+        let next = match result {
+            Ok(response) if request.needs_more(&response) => {
+                Box::pin(request.judge_with_more(cx, index, response)).await
+            }
+            Ok(response) => {
+                request.count(cx, index, &response);
+                request.judge_answer(cx, index, response)
+            }
+            Err(failed) => request.judge_failure(cx, index, failed),
+        };
+        match next {
+            NextStep::Retry(pause) => {
+                if let Err(limit) = Box::pin(wait(cx, pause)).await {
+                    return request.end_without_endpoint(cx, limit.reason());
+                }
+            }
+            NextStep::Respond(response) => return Ok(request.respond(cx, response)),
+            NextStep::Fail(reason) => return Err(request.fail(cx, reason)),
+        }
+    }
+}
+
+/// Next step after an attempt.
+enum NextStep {
+    /// Another attempt, after a pause.
+    Retry(Duration),
+    /// The response goes to the client.
+    Respond(UpstreamResponse),
+    /// The request fails.
+    Fail(Reason),
+}
+
+/// Result of the last attempt, while it is not certain that there is another one.
+enum LastResult {
+    /// There was no attempt, or its response has been dropped for the next one.
+    None,
+    /// A response that is worth a retry, and the part of the request that the service can have seen. It is kept until an
+    /// endpoint has been found for the retry.
+    Answer(UpstreamResponse, Exposure),
+    /// No response, for this reason.
+    Failure(Reason),
+}
+
+/// Clusters of later snapshots, kept for as long as the request borrows them.
+#[derive(Default)]
+struct LaterClusters(OnceCell<Box<(Arc<Cluster>, Self)>>);
+
+/// A request on its way to the endpoints of a cluster.
+struct Forwarding<'a> {
+    view: &'a ConnectionView,
+    route: &'a Arc<Route>,
+    cluster: &'a Arc<Cluster>,
+    entered: &'a Entered,
+    head: RequestHead<'a>,
+    writer: ResponseWriter<'a>,
+    /// Time until the response head has to be there.
+    time_limit: Option<Duration>,
+    /// Hash of the request, for policies that use one.
+    hash: Option<u64>,
+    /// Index of the breaker that attempts ask, among those of each endpoint.
+    endpoint_breaker: Option<usize>,
+    /// The request is a retry of a Bellwether in front of this one.
+    is_retry: bool,
+    /// Routing state, if one endpoint leads.
+    group_request: Option<Box<GroupRequest>>,
+    /// Endpoints that the next attempt may use; none for all.
+    among: Option<Set>,
+    /// Ends the attempt when its leader no longer leads.
+    lease: Option<LeaseGuard>,
+    /// The limits of the cluster have been passed.
+    is_admitted: bool,
+    retries: RetryState<'a>,
+    /// Endpoint of the next attempt, as far as that is decided.
+    next: Option<RetryTarget>,
+    tried: Tried,
+    last: LastResult,
+    sent_at: Moment,
+    /// The last attempt was refused a connection.
+    was_refused: bool,
+    /// Place among the requests that wait for an endpoint to return.
+    waiting: Option<AwaitingReturn>,
+}
+
+impl<'a> Forwarding<'a> {
+    /// Chooses the cluster, and writes the request head for it. Inlined, so that the value is built in place.
+    #[inline(always)]
+    fn new(
+        view: &'a ConnectionView,
+        cx: &mut RequestCx,
+        route: &'a Arc<Route>,
+        target: &Target,
+        entered: &'a Entered,
+        headers: &'a mut Headers,
+    ) -> Result<Self, Reason> {
+        let id = choose_cluster(cx, route, target, entered, headers)?;
+        let cluster = view.snapshot.cluster(id).ok_or(Reason::NoUpstream)?;
+        cx.cluster = Some(id);
+        let asked = if entered
+            .seen
+            .any(HeaderFlags::GRPC.or(HeaderFlags::OURS).or(HeaderFlags::ENVOY))
+        {
+            deadline::take(headers, view.hop.trust())
+        } else {
+            deadline::ClientDeadline::default()
+        };
+        let time_limit = time_limit(cx, route, &asked)?;
+        // Retries of another Bellwether are not retried here: layers of retries multiply.
+        let is_retry = entered.seen.any(HeaderFlags::OURS) && headers.contains_key(admit::ATTEMPT);
+        let hash = cluster
+            .balancer
+            .policy()
+            .is_hashing()
+            .then(|| combined_hash(&cluster.settings.hash_on, &entered.key_source(cx, route, headers)))
+            .flatten();
+        Ok(Self {
+            view,
+            route,
+            cluster,
+            entered,
+            writer: ResponseWriter::new(view, route, cluster, entered, headers),
+            head: RequestHead::prepare(cx, route, cluster, entered, headers, asked)?,
+            time_limit,
+            hash,
+            endpoint_breaker: route.breakers.at_endpoints(id),
+            is_retry,
+            group_request: None,
+            among: match target {
+                Target::Among(_, endpoints) => Some(endpoints.clone()),
+                _ => None,
+            },
+            lease: None,
+            is_admitted: false,
+            retries: RetryState::new(route.retry.as_ref().map(|retry| &retry.policy), false),
+            next: None,
+            tried: Tried::new(),
+            last: LastResult::None,
+            sent_at: Moment::ZERO,
+            was_refused: false,
+            waiting: None,
+        })
+    }
+
+    /// Asks the breaker, and decides whether the request may be repeated. Both depend on whether it is a write.
+    fn admit(&mut self, cx: &mut RequestCx) -> Result<(), Reason> {
+        let breakers = cx.cluster.and_then(|id| match cx.is_fallback {
+            false => self.route.breakers.toward(id),
+            true => self.route.breakers.toward_fallback(id),
+        });
+        if let Some(breakers) = breakers {
+            cx.ask_breaker(breakers)?;
+        }
+        if let (Some(budget), false) = (&self.cluster.budget, self.is_retry) {
+            budget.offer(cx.worker.tools.wheel.recent());
+        }
+        let is_repeatable = match &self.route.retry {
+            _ if self.is_retry => false,
+            // A PUT that is repeated after another client's PUT would undo that.
+            Some(retry) if self.is_write() && matches!(retry.methods, RetryMethods::Idempotent) => false,
+            Some(retry) => may_repeat(retry, &cx.method, self.entered, self.head.headers),
+            None => false,
+        };
+        self.retries.set_repeatable(is_repeatable);
+        self.retries.set_safe(cx.method.is_safe() && !self.is_write());
+        if cx.is_probe() {
+            self.retries.set_probe();
+        }
+        Ok(())
+    }
+
+    /// Picks the endpoint of the next attempt. The first one has to pass the limits of the cluster; none if it has to wait for
+    /// that.
+    fn pick(&mut self, cx: &mut RequestCx) -> Option<Result<(Picked, Freshness), Reason>> {
+        if self.is_admitted {
+            return Some(self.pick_again(cx));
+        }
+        let picked = admit::enter(cx, self.cluster, &self.ask(cx, cx.priority))?;
+        self.is_admitted = true;
+        Some(picked.map(|picked| (picked, Freshness::Any)))
+    }
+
+    /// Waits for a place in the cluster.
+    async fn queue(&mut self, cx: &mut RequestCx) -> Result<(Picked, Freshness), Reason> {
+        let ask = self.ask(cx, cx.priority);
+        let picked = admit::queue(cx, self.cluster, ask, self.time_limit).await?;
+        self.is_admitted = true;
+        Ok((picked, Freshness::Any))
+    }
+
+    /// Picks the endpoint of a retry.
+    fn pick_again(&mut self, cx: &mut RequestCx) -> Result<(Picked, Freshness), Reason> {
+        let target = self.next.take();
+        let ask = self.ask(cx, cx.priority.of_attempt(cx.attempts + 1));
+        let now = cx.worker.tools.wheel.recent();
+        let found = RetryTarget::find(target, |same| match same {
+            None if self.retries.needs_pause() => Err(NoPick::AllTried),
+            Some(same) => {
+                let same = self.cluster.again(same, &ask).ok_or(NoPick::AtLimit)?;
+                Ok((same, Freshness::Fresh))
+            }
+            None => {
+                let picked = self.cluster.pick(&ask, now, &mut cx.worker.rng.borrow_mut())?;
+                Ok((picked, Freshness::Any))
+            }
+        });
+        found.map_err(|no_pick| match self.last {
+            LastResult::None => admit::refused(cx, no_pick),
+            LastResult::Failure(reason) => reason,
+            LastResult::Answer(..) => Reason::RetryExhausted,
+        })
+    }
+
+    fn ask(&self, cx: &RequestCx, priority: Priority) -> Ask<'_> {
+        Ask {
+            tried: &self.tried,
+            among: self.among.as_ref(),
+            needs: self.needs(cx),
+            priority,
+            request_class: admit::request_class(self.entered),
+            guard: self.endpoint_breaker,
+        }
+    }
+
+    fn needs(&self, cx: &RequestCx) -> AttemptNeeds {
+        let mut needs = self.retries.needs(self.hash, &mut cx.worker.rng.borrow_mut());
+        // A body that is still coming may turn out too long to be sent again.
+        if !cx.replay.is_complete() {
+            needs.probing = needs.probing.min(Probing::WhenDue);
+        }
+        needs
+    }
+
+    /// Way in which the endpoint of an attempt was chosen.
+    #[inline]
+    fn choice(&self, cx: &RequestCx) -> Choice {
+        match (&self.among, self.hash) {
+            (Some(among), _) if among.len() == 1 => Choice::Sole,
+            (_, Some(hash)) => Choice::Key(hash as u32),
+            _ if self.cluster.settings.sticky.is_some() => Choice::Key(sticky::key(cx)),
+            _ => Choice::Balanced,
+        }
+    }
+
+    /// Gets the permits for a picked endpoint; none if it cannot be used any more.
+    fn target(&mut self, cx: &RequestCx, (picked, freshness): (Picked, Freshness)) -> Option<AttemptTarget> {
+        // The request may have waited since the endpoint was selected.
+        if let Some(group_request) = &mut self.group_request
+            && !group_request.holds(picked.index, &cx.worker.tools.wheel)
+        {
+            return None;
+        }
+        if self.retries.has_waited() {
+            let endpoint = &self.cluster.endpoints[picked.index].state;
+            if !endpoint
+                .last_response
+                .may_reconnect(cx.worker.tools.wheel.recent())
+            {
+                self.retries.pass_over();
+                self.exclude(picked.index);
+                return None;
+            }
+        }
+        let permit = match self.endpoint_breaker {
+            None => None,
+            Some(breaker) => match request_permit(cx, self.cluster, picked.index, breaker) {
+                Ok(permit) => permit,
+                Err(_) => {
+                    // Another request was faster; the next pick takes that into account.
+                    self.exclude(picked.index);
+                    return None;
+                }
+            },
+        };
+        Some(AttemptTarget {
+            picked,
+            permit,
+            freshness,
+            has_failed_before: self.retries.has_failed_before(),
+            choice: self.choice(cx),
+            may_move: self.retries.may_move(),
+        })
+    }
+
+    /// Excludes an endpoint from further attempts. Writes always go to the leader, even if it has been tried.
+    fn exclude(&mut self, index: usize) {
+        if !self.is_write() {
+            self.tried.push(u32::try_from(index).unwrap_or(u32::MAX));
+        }
+    }
+
+    fn is_write(&self) -> bool {
+        self.group_request
+            .as_ref()
+            .is_some_and(|group_request| group_request.is_write())
+    }
+
+    /// True if the client has had time to give up: in a queue, or during an attempt.
+    #[inline]
+    fn has_waited(&self, cx: &RequestCx) -> bool {
+        cx.phase.get() == Phase::Queue
+            || (!matches!(self.last, LastResult::None)
+                && cx.worker.tools.wheel.recent().since(self.sent_at) >= NOTICEABLE)
+    }
+
+    /// Starts an attempt, and drops the response before it.
+    fn begin(&mut self, cx: &mut RequestCx, index: usize) -> Result<(), Reason> {
+        if !matches!(self.last, LastResult::None) {
+            self.leave_last(cx);
+        }
+        self.retries.begin_attempt();
+        self.head.address(cx, self.route, self.cluster, index)?;
+        if let Some(group_request) = &self.group_request {
+            group_request.stamp(self.head.headers)?;
+            self.lease = group_request.lease(&cx.worker, self.cluster, self.entered.upgrade.is_some());
+        }
+        let left = || cx.time.clock.borrow().left(cx.worker.tools.wheel.recent());
+        cx.begin_attempt(self.retries.per_try_timeout(left));
+        self.head.write_deadline(cx);
+        cx.attempts += 1;
+        cx.endpoint = u32::try_from(index).ok();
+        self.sent_at = cx.worker.tools.wheel.recent();
+        Ok(())
+    }
+
+    #[cold]
+    fn leave_last(&mut self, cx: &mut RequestCx) {
+        self.was_refused = false;
+        self.waiting = None;
+        if let LastResult::Answer(response, exposure) = std::mem::replace(&mut self.last, LastResult::None) {
+            set_aside(cx, response, exposure);
+            if exposure == Exposure::Maybe {
+                self.retries.maybe_executed(Reason::RetryExhausted);
+            }
+        }
+    }
+
+    /// Sends the request with copies, or only as long as its endpoint leads. Returns the endpoint that the result belongs to.
+    async fn send(
+        &mut self,
+        cx: &mut RequestCx,
+        target: AttemptTarget,
+        early: &Early,
+    ) -> (usize, Result<UpstreamResponse, FailedAttempt>) {
+        let index = target.picked.index;
+        let request = self.head.upstream();
+        let call = AttemptContext {
+            cluster: self.cluster,
+            request: &request,
+            early,
+        };
+        let may_hedge = !self.is_retry && !self.is_write();
+        let plan = self
+            .route
+            .hedge
+            .as_deref()
+            .filter(|_| may_hedge && !forbids_repetition(self.head.headers));
+        if let Some(plan) = plan.filter(|plan| hedge::is_covered(plan, cx, &request, &target)) {
+            let ask = Ask {
+                needs: AttemptNeeds::of_copy(self.hash),
+                ..self.ask(cx, cx.priority.of_attempt(cx.attempts + 1))
+            };
+            let is_final = |response: &UpstreamResponse| retryable(cx, &self.retries, response).is_none();
+            let hedged = hedge::attempt(cx, self.route, plan, &call, target, ask, is_final).await;
+            self.count_copies(cx, &hedged);
+            return (hedged.index, hedged.result);
+        }
+        let trying = attempt::attempt(cx, &call, target);
+        let result = while_leading(self.lease.as_ref(), &cx.worker.tools.wheel, trying).await;
+        (
+            index,
+            result.unwrap_or_else(|| Err(FailedAttempt::leader_changed())),
+        )
+    }
+
+    /// Counts copies as attempts that may have been executed.
+    fn count_copies(&mut self, cx: &mut RequestCx, hedged: &Hedged) {
+        cx.attempts += u32::try_from(hedged.others.len()).unwrap_or(u32::MAX);
+        cx.endpoint = u32::try_from(hedged.index).ok();
+        cx.record.hedged |= !hedged.others.is_empty();
+        for other in &hedged.others {
+            cx.exposed(Exposure::Maybe);
+            self.exclude(*other);
+        }
+    }
+
+    /// Ends a request for which there is no further endpoint. The last response is better than none, unless the route has a
+    /// fallback for it.
+    fn end_without_endpoint(&mut self, cx: &mut RequestCx, reason: Reason) -> Result<Forwarded, Reason> {
+        let LastResult::Answer(response, exposure) = std::mem::replace(&mut self.last, LastResult::None)
+        else {
+            return Err(self.fail(cx, reason));
+        };
+        if is_replaced(cx, self.route, self.entered, self.head.headers) {
+            set_aside(cx, response, exposure);
+            return Err(self.fail(cx, Reason::RetryExhausted));
+        }
+        self.count_retry(cx, RetryResult::Failure);
+        Ok(self.forward(cx, response))
+    }
+
+    /// Ends the request without a response.
+    fn fail(&self, cx: &RequestCx, reason: Reason) -> Reason {
+        self.count_retry(cx, RetryResult::Failure);
+        self.retries.final_reason(reason)
+    }
+
+    /// Ends the request with a response.
+    fn respond(&mut self, cx: &mut RequestCx, response: UpstreamResponse) -> Forwarded {
+        let result = match response.head.status.as_u16() {
+            ..500 => RetryResult::Success,
+            _ => RetryResult::Failure,
+        };
+        self.count_retry(cx, result);
+        cx.lease = self.lease.take().map(Box::new);
+        if self.route.mirror.is_some() || self.cluster.wants_rehearsals() {
+            self.send_copies(cx);
+        }
+        self.forward(cx, response)
+    }
+
+    /// Sends copies of an answered request to the mirror, and to an endpoint that is out.
+    fn send_copies(&self, cx: &RequestCx) {
+        if cx.is_probe() || !cx.worker.tools.connection_level().allows_mirrors() {
+            return;
+        }
+        let request = self.head.upstream();
+        copy::mirror(self.view, cx, self.route, &request);
+        if *request.method == Method::GET
+            && !self.is_write()
+            && request.upgrade.is_none()
+            && cx.replay.is_empty()
+        {
+            copy::shadow_probe(cx, self.route, self.cluster, &request);
+        }
+    }
+
+    fn forward(&self, cx: &mut RequestCx, response: UpstreamResponse) -> Forwarded {
+        let has_retried = self.retries.retried_for().is_some();
+        self.writer.forward(cx, response, has_retried)
+    }
+
+    fn count_retry(&self, cx: &RequestCx, result: RetryResult) {
+        if let Some(trigger) = self.retries.retried_for() {
+            self.route.metrics.retried(cx.worker.id, trigger, result);
+        }
+    }
+}
+
+/// Chooses the cluster of a route: its only one, or one of several by hash or at random.
+fn choose_cluster(
+    cx: &RequestCx,
+    route: &Arc<Route>,
+    target: &Target,
+    entered: &Entered,
+    headers: &Headers,
+) -> Result<ClusterId, Reason> {
+    match target {
+        Target::Cluster(id) | Target::Among(id, _) => Ok(*id),
+        Target::Replicated(replicated) => Ok(replicated.cluster.id),
+        Target::Split {
+            split,
+            clusters,
+            keys,
+        } => {
+            let key = first_hash(keys, &entered.key_source(cx, route, headers));
+            let choice = match key {
+                Some(key) => split.by_key(key),
+                None => split.by_draw(cx.worker.rng.borrow_mut().next_u64()),
+            };
+            clusters.get(choice).copied().ok_or(Reason::NoUpstream)
+        }
+    }
+}
+
+/// Waits before the next attempt, unless a time limit of the request is reached.
+async fn wait(cx: &RequestCx, pause: Duration) -> Result<(), TimeLimit> {
+    if pause.is_zero() {
+        return Ok(());
+    }
+    cx.phase.set(Phase::Queue);
+    let wheel = cx.worker.tools.wheel.clone();
+    let mut sleep = std::pin::pin!(wheel.sleep_until(wheel.now().plus(pause)));
+    std::future::poll_fn(|task| {
+        if sleep.as_mut().poll(task).is_ready() {
+            return std::task::Poll::Ready(Ok(()));
+        }
+        cx.poll_limit(task).map(Err)
+    })
+    .await
+}
+
+/// Ends a request with content whose client has given up. That may have sent a newer write meanwhile, which this one would undo.
+/// Also ends one whose permission has been withdrawn meanwhile.
+async fn look_for_client(cx: &mut RequestCx) -> Result<(), Reason> {
+    // Over HTTP/2 a departure overtakes the content.
+    if cx.version != http::Version::HTTP_2 && !cx.replay.is_abandoned() {
+        let wheel = &cx.worker.tools.wheel;
+        tokio::select! {
+            biased;
+            read = cx.replay.catch_up() => read.map_err(bellwether_message::replay::ContentFailure::reason)?,
+            () = wheel.sleep_until(wheel.now().plus(CATCH_UP)) => {}
+        }
+    }
+    if cx.replay.is_abandoned() {
+        return Err(Reason::ClientClosed);
+    }
+    if let Some(mut permit) = cx.permit.take() {
+        if std::future::poll_fn(|task| std::task::Poll::Ready(permit.is_withdrawn(cx, task))).await {
+            return Err(Reason::Denied);
+        }
+        cx.permit = Some(permit);
+    }
+    Ok(())
+}
+
+/// Time of an attempt within which no client gives up.
+const NOTICEABLE: Duration = Duration::from_millis(50);
+/// Longest time for which content is read ahead, to see whether its client is still there.
+const CATCH_UP: Duration = Duration::from_millis(500);
+
+/// Drops a response. Its connection is reused if the response is complete.
+fn set_aside(cx: &mut RequestCx, response: UpstreamResponse, exposure: Exposure) {
+    let Streaming {
+        mut exchange,
+        attempt,
+        ..
+    } = *response.rest;
+    cx.breaker.ending = match exposure {
+        // A replica that refuses a write works as it should.
+        Exposure::Refused => Ending::EndedByProxy,
+        _ => attempt.ending(),
+    };
+    attempt.succeed();
+    if exchange.is_end_stream() {
+        exchange.finish();
+    } else {
+        exchange.abandon(CloseReason::Aborted);
+    }
+    cx.exposed(exposure);
+}

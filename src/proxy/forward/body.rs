@@ -1,0 +1,627 @@
+//! The body of a response, which carries the context of its request to the end.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bellwether_core::retry::RetryVeto;
+use bellwether_core::turn::TimeLimit;
+use bellwether_core::{Moment, Phase, Reason};
+use bellwether_net::splice::Spliced;
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, Version};
+use http_body::{Frame, SizeHint};
+
+use crate::edge::compressed::CompressedBody;
+use crate::forward::attempt_guard::AttemptGuard;
+use crate::request::cx::RequestCx;
+use bellwether_cluster::exchange::Exchange;
+use bellwether_core::blame::LEAST_PATIENCE;
+use bellwether_message::compression::BodyEncoder;
+use bellwether_message::reply::ErrorReply;
+use bellwether_message::{grpc, hygiene};
+use bellwether_net::wheel::Timer;
+use bellwether_snapshot::FailureWhen;
+use bellwether_wire::{BodyError, Content};
+
+/// The body of a response.
+#[derive(Debug)]
+pub struct Body {
+    kind: BodyKind,
+    /// Taken when everything has been passed on.
+    cx: Option<Box<RequestCx>>,
+}
+
+#[derive(Debug)]
+enum BodyKind {
+    Done,
+    Local(Bytes),
+    Upstream(Box<Streaming>),
+    /// The inner body has the context.
+    Compressed(Box<CompressedBody<Body>>),
+}
+
+/// Everything behind the head of an endpoint's response.
+#[derive(Debug)]
+pub(crate) struct Streaming {
+    pub(crate) exchange: Exchange,
+    pub(crate) attempt: AttemptGuard,
+    idle: Option<Duration>,
+    ends: Option<(Moment, Duration)>,
+    /// The idle timeout is running.
+    waiting: bool,
+    /// Bytes of the client when they were last looked at: an exchange is active while either side sends.
+    received: u64,
+    /// Runs while the endpoint stays ejected until the result is known: a stream must not keep out an endpoint that works.
+    verdict: Option<Timer>,
+    /// Runs while a body of known length does not move. Other bodies may be streams, which are free to be quiet.
+    stall: Option<Timer>,
+    /// Frames that were read before the response was passed on; see [`Streaming::peek`] and [`Streaming::gather`].
+    ahead: VecDeque<NextFrame>,
+}
+
+/// Next frame of a response; none at its end.
+type NextFrame = Option<Result<Frame<Bytes>, BodyError>>;
+
+/// Time for which a response head is held back for what follows it. A response whose first message takes longer is passed
+/// on as it is, because the client of a stream may want to see the head before it sends more.
+const PEEK: Duration = Duration::from_millis(250);
+
+/// Largest response to a probe that is read before it is passed on.
+const PROBE_BYTES: usize = 1 << 20;
+
+/// State of a body of which the start has been read ahead.
+pub(crate) enum BodyStart {
+    /// Complete, or a stream or a large body without a fault so far.
+    Fine,
+    /// Broken off.
+    Broken,
+    /// Overdue, although it is short.
+    Stalled,
+}
+
+/// Timer for reading ahead before the response is passed on.
+fn wait_limit(cx: &RequestCx, length: Duration) -> Timer {
+    let wheel = &cx.worker.tools.wheel;
+    let timer = wheel.timer();
+    timer.set(wheel.now().plus(length));
+    timer
+}
+
+impl Streaming {
+    /// Wraps an attempt whose exchange is yet to be started.
+    #[inline(always)]
+    pub(crate) fn new(attempt: AttemptGuard) -> Self {
+        Self {
+            exchange: Exchange::default(),
+            attempt,
+            idle: None,
+            ends: None,
+            waiting: false,
+            received: 0,
+            verdict: None,
+            stall: None,
+            ahead: VecDeque::new(),
+        }
+    }
+
+    /// Waits a moment for the first frame or the end. Trailers without a message are the whole gRPC response: they say
+    /// whether it is worth a retry, and the head does not (gRPC over HTTP/2, "Responses").
+    pub(crate) async fn peek(&mut self, cx: &RequestCx, when: &FailureWhen) {
+        if self.exchange.is_end_stream() || !self.ahead.is_empty() {
+            return;
+        }
+        let first = self.next_within(cx, &wait_limit(cx, PEEK)).await;
+        if let Some(Some(Ok(frame))) = &first
+            && let Some(trailers) = frame.trailers_ref()
+            && let Some(code) = grpc::GrpcCode::of(trailers)
+        {
+            self.attempt.grpc(code.number(), when);
+        }
+        self.ahead.extend(first);
+    }
+
+    /// Reads the whole response and returns it; returns none if more than `most` bytes come, or if it takes too long,
+    /// because a stream has no end. Everything that was read is passed on all the same.
+    pub(crate) async fn gather(&mut self, cx: &RequestCx, most: usize) -> Option<Bytes> {
+        self.gather_within(cx, most, PEEK).await
+    }
+
+    /// Reads ahead as much as tells whether the body of a probe will arrive.
+    pub(crate) async fn read_ahead(&mut self, cx: &RequestCx) -> BodyStart {
+        let length = self.exchange.size_hint().exact();
+        let is_short = length.is_some_and(|length| length <= PROBE_BYTES as u64);
+        let is_whole = self.gather(cx, PROBE_BYTES).await.is_some();
+        let frames = self.ahead.len();
+        if is_short && !is_whole {
+            self.gather_within(cx, PROBE_BYTES, LEAST_PATIENCE).await;
+        }
+        match self.ahead.back() {
+            Some(Some(Err(_))) => BodyStart::Broken,
+            _ if is_short && !is_whole && self.ahead.len() == frames => BodyStart::Stalled,
+            _ => BodyStart::Fine,
+        }
+    }
+
+    async fn gather_within(&mut self, cx: &RequestCx, most: usize, patience: Duration) -> Option<Bytes> {
+        if self.exchange.size_hint().lower() > most as u64 {
+            return None;
+        }
+        let mut content = BytesMut::new();
+        let read = self.ahead.iter().flatten().flatten();
+        for data in read.filter_map(|frame| frame.data_ref()) {
+            content.extend_from_slice(data);
+        }
+        let timer = wait_limit(cx, patience);
+        loop {
+            match self.ahead.back() {
+                Some(None) => break,
+                Some(Some(Err(_))) => return None,
+                _ if content.len() > most => return None,
+                _ if self.exchange.is_end_stream() => break,
+                _ => {}
+            }
+            let next = self.next_within(cx, &timer).await?;
+            if let Some(Ok(frame)) = &next
+                && let Some(data) = frame.data_ref()
+            {
+                content.extend_from_slice(data);
+            }
+            self.ahead.push_back(next);
+        }
+        Some(content.freeze())
+    }
+
+    /// The trailers, if they have been read ahead and nothing came before them.
+    pub(crate) fn first_trailers(&self) -> Option<&HeaderMap> {
+        match self.ahead.front() {
+            Some(Some(Ok(frame))) => frame.trailers_ref(),
+            _ => None,
+        }
+    }
+
+    /// Reads the next frame or the end; none if neither comes in time.
+    async fn next_within(&mut self, cx: &RequestCx, timer: &Timer) -> Option<NextFrame> {
+        poll_fn(|task| match self.exchange.poll_frame(task) {
+            Poll::Ready(next) => Poll::Ready(Some(next)),
+            Poll::Pending if timer.poll_expired(task).is_ready() || cx.poll_limit(task).is_ready() => {
+                Poll::Ready(None)
+            }
+            Poll::Pending => Poll::Pending,
+        })
+        .await
+    }
+
+    /// True if a frame has been read ahead, or if there is none.
+    pub(crate) fn has_begun(&self) -> bool {
+        !self.ahead.is_empty() || self.exchange.is_end_stream()
+    }
+
+    fn poll_next(&mut self, task: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        match self.ahead.pop_front() {
+            Some(next) => Poll::Ready(next),
+            None => self.exchange.poll_frame(task),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.ahead.is_empty() && self.exchange.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let mut hint = self.exchange.size_hint();
+        if self.ahead.is_empty() {
+            return hint;
+        }
+        let read = self.ahead.iter().flatten().flatten();
+        let read: u64 = read
+            .filter_map(|frame| frame.data_ref())
+            .map(|data| data.len() as u64)
+            .sum();
+        if let Some(upper) = hint.upper() {
+            hint.set_upper(upper + read);
+        }
+        hint.set_lower(hint.lower() + read);
+        hint
+    }
+
+    /// Stops the idle timeout until the next wait for the endpoint. The longest duration stays.
+    fn stop_waiting(&mut self, request: &mut RequestCx) {
+        if std::mem::take(&mut self.waiting) {
+            request.record.paused_since = None;
+            match self.ends {
+                Some((ends, _)) => request.time.timer.set(ends),
+                None => request.time.timer.clear(),
+            }
+        }
+    }
+
+    /// Records that more of the response has come.
+    fn progressed(&mut self, request: &mut RequestCx) {
+        self.stop_waiting(request);
+        self.stall = None;
+        self.attempt.progressed();
+        if request.seats.may_be_stream && request.age() > LASTING {
+            request.reclassify_as_stream();
+            self.attempt.lasts();
+        }
+        request.judge_frame(&mut self.attempt);
+    }
+
+    /// Records a frame that goes to the client.
+    fn pass_on(&mut self, request: &mut RequestCx, frame: &mut Frame<Bytes>) {
+        request.record.bytes_out += frame.data_ref().map_or(0, |data| data.len() as u64);
+        if let Some(trailers) = frame.trailers_mut() {
+            hygiene::filter_trailers(trailers);
+            if let Some(code) = grpc::GrpcCode::of(trailers) {
+                request.record.grpc_status = Some(code.number());
+                // Recorded once: trailers that were read ahead are known already.
+                if self.attempt.grpc_status().is_none()
+                    && let Some(route) = request.route(&request.view)
+                {
+                    self.attempt.grpc(code.number(), &route.failure_when);
+                }
+            }
+            if let Some(route) = request.route(&request.view) {
+                hygiene::remove_trailers(trailers, route.response_headers.replaced());
+            }
+        }
+        self.progressed(request);
+    }
+
+    /// Reports a body that has stopped coming.
+    fn poll_stall(&mut self, request: &RequestCx, task: &mut Context<'_>) {
+        let wheel = &request.worker.tools.wheel;
+        if self.stall.is_none() && self.exchange.size_hint().exact().is_some() && request.replay.is_complete()
+        {
+            self.stall = self.attempt.patience().map(|patience| {
+                let timer = wheel.timer();
+                timer.set(wheel.recent().plus(patience));
+                timer
+            });
+        }
+        if self
+            .stall
+            .as_ref()
+            .is_some_and(|timer| timer.poll_expired(task).is_ready())
+        {
+            self.stall = None;
+            self.attempt.stalled(request, wheel.recent());
+        }
+    }
+
+    /// Ready with the limit that is reached: the idle timeout or the longest duration of an exchange.
+    fn poll_limit(&mut self, request: &mut RequestCx, task: &mut Context<'_>) -> Poll<TimeLimit> {
+        request.judge_silence(&mut self.attempt, task);
+        self.poll_stall(request, task);
+        let received = request.replay.received();
+        if std::mem::replace(&mut self.received, received) != received {
+            self.waiting = false;
+        }
+        let wheel = &request.worker.tools.wheel;
+        if let Some(idle) = self.idle.filter(|_| !self.waiting) {
+            let now = wheel.now();
+            let has_length = !request.is_grpc && self.exchange.size_hint().exact().is_some();
+            request.record.paused_since = has_length.then_some(now);
+            let until = now.plus(idle);
+            let until = self.ends.map_or(until, |(ends, _)| ends.min(until));
+            request.time.timer.set(until);
+            self.waiting = true;
+        }
+        request
+            .time
+            .timer
+            .poll_expired(task)
+            .map(|()| match (self.ends, self.idle) {
+                (Some((ends, most)), _) if wheel.now() >= ends => TimeLimit::MaxDuration(most),
+                (_, idle) => TimeLimit::Idle(idle.unwrap_or_default()),
+            })
+    }
+}
+
+impl Body {
+    /// An empty body without a context.
+    pub(crate) fn none() -> Self {
+        Self {
+            kind: BodyKind::Done,
+            cx: None,
+        }
+    }
+
+    /// Context of the request, until the body has been passed on.
+    pub(crate) fn context(&self) -> Option<&RequestCx> {
+        self.cx.as_deref()
+    }
+
+    /// The same, to change what is logged.
+    pub(crate) fn context_mut(&mut self) -> Option<&mut RequestCx> {
+        self.cx.as_deref_mut()
+    }
+
+    /// A body that the proxy itself has made.
+    pub(crate) fn local(content: Bytes, mut cx: Box<RequestCx>) -> Self {
+        if content.is_empty() {
+            cx.complete();
+            return Self {
+                kind: BodyKind::Done,
+                cx: Some(cx),
+            };
+        }
+        if cx.record.reason.is_none() {
+            cx.phase.set(Phase::Body);
+        }
+        Self {
+            kind: BodyKind::Local(content),
+            cx: Some(cx),
+        }
+    }
+
+    /// A body that is still coming from an endpoint.
+    pub(crate) fn upstream(mut streaming: Box<Streaming>, mut cx: Box<RequestCx>) -> Self {
+        if let Some(route) = cx.view.snapshot.routes.get(cx.route_index()) {
+            let has_length = streaming.size_hint().exact().is_some() && !cx.is_grpc;
+            match &mut cx.permit {
+                Some(_) if has_length => cx.permit = None,
+                Some(permit) => permit.spare_short_response(cx.worker.tools.wheel.recent()),
+                None => {}
+            }
+            let idle = if has_length {
+                route.idle_timeout
+            } else {
+                route.idle_timeout_stream
+            };
+            let level = cx.worker.tools.connection_level();
+            streaming.idle = idle.map(|idle| level.idle_timeout(idle));
+            streaming.ends = route.max_duration.map(|most| (cx.started.plus(most), most));
+        }
+        cx.phase.set(Phase::Body);
+        cx.time.timer.clear();
+        if streaming.is_end_stream() {
+            streaming.exchange.finish();
+            streaming.attempt.succeed();
+            cx.complete();
+            return Self {
+                kind: BodyKind::Done,
+                cx: Some(cx),
+            };
+        }
+        if let Some((ends, _)) = streaming.ends {
+            cx.time.timer.set(ends);
+        }
+        if streaming.attempt.is_probe() {
+            let wheel = &cx.worker.tools.wheel;
+            let timer = wheel.timer();
+            timer.set(wheel.now().plus(VERDICT));
+            streaming.verdict = Some(timer);
+        }
+        Self {
+            kind: BodyKind::Upstream(streaming),
+            cx: Some(cx),
+        }
+    }
+
+    /// Compresses the body while it is passed on.
+    pub(crate) fn compress(&mut self, encoder: BodyEncoder) {
+        let inner = std::mem::replace(self, Self::none());
+        self.kind = BodyKind::Compressed(Box::new(CompressedBody::new(inner, encoder)));
+    }
+
+    /// Ends the request: everything has been passed on.
+    fn complete(&mut self) {
+        if let Some(mut cx) = self.cx.take() {
+            cx.complete();
+        }
+        // Dropping the attempt gives it the verdict of its response head.
+        self.kind = BodyKind::Done;
+    }
+
+    /// Ends the response early. gRPC clients are told by trailers, all others by an error of the connection or stream.
+    fn fail(&mut self, reason: Reason, abandoned: &'static str) -> Result<Frame<Bytes>, BodyError> {
+        let mut told = Err(BodyError::Abandoned(abandoned));
+        let is_broken = matches!(
+            reason,
+            Reason::UpstreamClosed | Reason::UpstreamReset | Reason::UpstreamProtocol
+        );
+        if let Some(mut cx) = self.cx.take() {
+            cx.end(reason);
+            if let Some(route) = cx.route(&cx.view)
+                && is_broken
+                && route.retry.is_some()
+            {
+                route.metrics.retry_vetoed(cx.worker.id, RetryVeto::Committed);
+            }
+            if cx.is_grpc && cx.version == Version::HTTP_2 {
+                let trailers = ErrorReply::new(reason, &cx.request_id).trailers(cx.view.listener.detail);
+                told = Ok(Frame::trailers(trailers));
+            }
+        }
+        if let BodyKind::Upstream(streaming) = std::mem::replace(&mut self.kind, BodyKind::Done) {
+            let Streaming {
+                exchange, attempt, ..
+            } = *streaming;
+            if is_broken {
+                attempt.broke_off(reason != Reason::UpstreamClosed || exchange.is_first_lost());
+            } else {
+                attempt.succeed();
+            }
+            exchange.abandon(bellwether_telemetry::CloseReason::Error);
+        }
+        told
+    }
+
+    /// Reads the next frame of an endpoint's response.
+    fn poll_upstream(&mut self, task: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let (BodyKind::Upstream(streaming), Some(request)) = (&mut self.kind, &mut self.cx) else {
+            return Poll::Ready(None);
+        };
+        if request.is_to_be_cut() {
+            let told = self.fail(Reason::Memory, "this process is short of memory");
+            return Poll::Ready(Some(told));
+        }
+        if let Some(mut permit) = request.permit.take() {
+            if permit.is_withdrawn(request, task) {
+                return Poll::Ready(Some(self.fail(Reason::Denied, "the permission was withdrawn")));
+            }
+            request.permit = Some(permit);
+        }
+        if let Some(timer) = &streaming.verdict
+            && timer.poll_expired(task).is_ready()
+        {
+            streaming.verdict = None;
+            streaming
+                .attempt
+                .report_to_ejection(request.worker.tools.wheel.recent());
+        }
+        match streaming.poll_next(task) {
+            Poll::Ready(Some(Ok(mut frame))) => {
+                streaming.pass_on(request, &mut frame);
+                if frame.is_trailers() || streaming.is_end_stream() {
+                    self.complete();
+                }
+                Poll::Ready(Some(Ok(frame)))
+            }
+            Poll::Ready(None) => {
+                self.complete();
+                Poll::Ready(None)
+            }
+            Poll::Ready(Some(Err(error))) => {
+                let (reason, what) = why_broken(request, &error);
+                Poll::Ready(Some(self.fail(reason, what)))
+            }
+            Poll::Pending => streaming
+                .poll_limit(request, task)
+                .map(|limit| Some(self.time_out(limit))),
+        }
+    }
+
+    /// Ends the response because a time limit is reached.
+    fn time_out(&mut self, limit: TimeLimit) -> Result<Frame<Bytes>, BodyError> {
+        if let Some(request) = &self.cx {
+            request.time.reached.set(Some(limit));
+        }
+        self.fail(limit.reason(), "the time for this answer is over")
+    }
+}
+
+/// Reason why a response is incomplete, and the error that the client's connection ends with.
+fn why_broken(request: &RequestCx, error: &BodyError) -> (Reason, &'static str) {
+    match error {
+        // The upload has failed, and with it both directions.
+        _ if let Some(failure) = request.replay.failure() => (failure.reason(), "the client broke off"),
+        BodyError::Truncated | BodyError::Io(_) => (Reason::UpstreamClosed, "the endpoint closed"),
+        BodyError::Reset(_) => (Reason::UpstreamReset, "the endpoint reset the stream"),
+        BodyError::Malformed(_) => (Reason::UpstreamProtocol, "the endpoint broke the protocol"),
+        BodyError::Unread | BodyError::TooLarge | BodyError::Abandoned(_) => {
+            (Reason::StreamIdle, "nothing moved")
+        }
+    }
+}
+
+impl http_body::Body for Body {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        task: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = self.get_mut();
+        match &mut this.kind {
+            BodyKind::Done => Poll::Ready(None),
+            BodyKind::Local(content) => {
+                let content = std::mem::take(content);
+                if let Some(request) = &mut this.cx {
+                    request.record.bytes_out = content.len() as u64;
+                }
+                this.complete();
+                Poll::Ready(Some(Ok(Frame::data(content))))
+            }
+            BodyKind::Upstream(_) => this.poll_upstream(task),
+            BodyKind::Compressed(compressed) => compressed.poll_frame(task),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self.kind, BodyKind::Done)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.kind {
+            BodyKind::Done => SizeHint::with_exact(0),
+            BodyKind::Local(content) => SizeHint::with_exact(content.len() as u64),
+            BodyKind::Upstream(streaming) => streaming.size_hint(),
+            BodyKind::Compressed(_) => SizeHint::default(),
+        }
+    }
+}
+
+impl Content for Body {
+    fn splice(&mut self) -> Option<Spliced> {
+        let (BodyKind::Upstream(streaming), Some(request)) = (&mut self.kind, &mut self.cx) else {
+            return None;
+        };
+        // Verdicts and cut-offs are left to `poll_upstream`.
+        let tools = &request.worker.tools;
+        let is_over = streaming
+            .ends
+            .is_some_and(|(ends, _)| tools.wheel.recent() >= ends);
+        if is_over
+            || tools.level().resets_streams()
+            || streaming.verdict.is_some()
+            || request.permit.is_some()
+            || !streaming.ahead.is_empty()
+        {
+            return None;
+        }
+        let spliced = streaming.exchange.splice()?;
+        request.record.bytes_out += spliced.len() as u64;
+        streaming.progressed(request);
+        if streaming.is_end_stream() {
+            self.complete();
+        }
+        Some(spliced)
+    }
+
+    fn poll_overdue(&mut self, task: &mut Context<'_>) -> Poll<()> {
+        match (&mut self.kind, &mut self.cx) {
+            (BodyKind::Compressed(compressed), _) => compressed.inner.poll_overdue(task),
+            (BodyKind::Upstream(streaming), Some(request)) if let Some((_, most)) = streaming.ends => {
+                streaming.stop_waiting(request);
+                let expired = request.time.timer.poll_expired(task);
+                expired.map(|()| drop(self.time_out(TimeLimit::MaxDuration(most))))
+            }
+            _ => Poll::Pending,
+        }
+    }
+
+    fn unread(&mut self) {
+        if let BodyKind::Compressed(compressed) = &mut self.kind {
+            compressed.inner.unread();
+        }
+        if let Some(cx) = &self.cx
+            && let Some(route) = cx.route(&cx.view)
+        {
+            cx.time.reached.set(route.idle_timeout.map(TimeLimit::Unread));
+        }
+        if let BodyKind::Upstream(_) = self.kind {
+            drop(self.fail(Reason::ClientTimeout, "nobody reads the answer"));
+        }
+    }
+}
+
+/// A gRPC call that takes longer than this counts as a stream.
+const LASTING: Duration = Duration::from_secs(10);
+/// Time after its head at which a response counts as a success for an ejected endpoint.
+const VERDICT: Duration = Duration::from_secs(10);
+
+impl Drop for Body {
+    fn drop(&mut self) {
+        match &self.kind {
+            // A response to HEAD has a body that is never read.
+            BodyKind::Local(_) => self.complete(),
+            BodyKind::Done | BodyKind::Upstream(_) | BodyKind::Compressed(_) => {}
+        }
+    }
+}

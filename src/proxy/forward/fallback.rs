@@ -1,0 +1,133 @@
+//! The fallback of a route: another cluster or a fixed response, when its own cluster fails.
+//!
+//! A fallback belongs to a route, and the cluster that it leads to has none. That cluster has its own limits, retry budget
+//! and breaker. It gets the route's timeout once more, because the first is usually used up, but never more than the
+//! client's deadline.
+//!
+//! Invariant: a request that may have been executed is sent to another cluster only if it may be sent twice.
+
+use std::sync::Arc;
+
+use bellwether_core::{Moment, Reason};
+use bytes::Bytes;
+use http::{Response, StatusCode};
+
+use crate::edge::error_page;
+use crate::forward::attempts;
+use crate::forward::repeat::may_be_sent_twice;
+use crate::forward::response_head::ClientResponse;
+use crate::request::cx::{BreakerCall, RefusalDetails, RequestCx};
+use crate::request::enter::Entered;
+use crate::worker::ConnectionView;
+use bellwether_headers::Headers;
+use bellwether_message::direct_response::DirectResponse;
+use bellwether_message::grpc;
+use bellwether_snapshot::{FallbackTo, Route, Target};
+use bellwether_telemetry::FallbackCause;
+use bellwether_wire::Early;
+
+/// Runs the fallback for a request that failed for `reason`. `headers` are those of the client.
+///
+/// # Errors
+/// Returns `reason` if the route has no fallback for it, otherwise the reason for which the fallback failed.
+pub(crate) async fn fall_back(
+    view: &ConnectionView,
+    cx: &mut RequestCx,
+    route: &Arc<Route>,
+    entered: &Entered,
+    headers: &mut Headers,
+    early: &Early,
+    reason: Reason,
+) -> Result<ClientResponse, Reason> {
+    let covered = route.fallback.as_ref().and_then(|fallback| {
+        let cause = FallbackCause::of(reason)?;
+        fallback.when.contains(&cause).then_some((&fallback.to, cause))
+    });
+    let Some((to, cause)) = covered else {
+        return Err(reason);
+    };
+    match to {
+        FallbackTo::Direct(answer) => {
+            route.metrics.fell_back(cx.worker.id, cause);
+            Ok(ClientResponse::Local(direct(
+                cx, route, entered, headers, answer, reason,
+            )))
+        }
+        FallbackTo::Cluster(cluster) => {
+            if !may_follow(cx, route, entered, headers) {
+                return Err(reason);
+            }
+            let now = cx.worker.tools.wheel.now();
+            let began = match cx.time.client_deadline {
+                None => now,
+                Some(deadline) if now.since(cx.started) < deadline => cx.started,
+                Some(_over) => return Err(reason),
+            };
+            route.metrics.fell_back(cx.worker.id, cause);
+            start_over(cx, reason, began);
+            let target = Target::Cluster(*cluster);
+            let forwarded = attempts::attempts(view, cx, route, &target, entered, headers, early).await;
+            forwarded.map(ClientResponse::Forwarded).map_err(|second| {
+                // 503 means that no endpoint has acted.
+                if second.status() == 503 && cx.may_have_acted() {
+                    reason
+                } else {
+                    second
+                }
+            })
+        }
+    }
+}
+
+/// Resets the context for the fallback, after reporting the result of the first cluster.
+fn start_over(cx: &mut RequestCx, reason: Reason, began: Moment) {
+    cx.record.reason = Some(reason);
+    cx.report_to_breaker(cx.worker.tools.wheel.recent());
+    if let Some(routed_to) = cx.routed_to.take() {
+        cx.count_routed(routed_to);
+    }
+    cx.record.reason = None;
+    cx.breaker = BreakerCall::NOT_ASKED;
+    // Only what is known about the request itself outlasts the first cluster.
+    cx.refusal = RefusalDetails {
+        format: cx.refusal.format,
+        outcome: cx.refusal.outcome,
+        ..RefusalDetails::default()
+    };
+    cx.seats.cluster = None;
+    cx.later_cluster = None;
+    cx.endpoint = None;
+    cx.is_fallback = true;
+    cx.began = began;
+    cx.time.timer.clear();
+    cx.time.reached.set(None);
+}
+
+/// True if the request can be sent to the fallback.
+fn may_follow(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers) -> bool {
+    cx.attempts == 0
+        || (cx.replay.is_repeatable()
+            && (!cx.may_have_acted() || may_be_sent_twice(cx, route, entered, headers)))
+}
+
+/// Builds the fixed response.
+fn direct(
+    cx: &mut RequestCx,
+    route: &Route,
+    entered: &Entered,
+    headers: &Headers,
+    answer: &DirectResponse,
+    reason: Reason,
+) -> Response<Bytes> {
+    let mut response = answer.response(headers, &entered.values(cx));
+    if let Some(page) = route.edge.as_ref().and_then(|edge| edge.error_page.as_ref())
+        && let Ok(status) = StatusCode::from_u16(reason.status())
+        && !grpc::is_grpc(headers)
+    {
+        error_page::complete(page, status, &mut response);
+    }
+    let fields = response.headers_mut();
+    cx.explain(reason, fields);
+    cx.end(reason);
+    response
+}

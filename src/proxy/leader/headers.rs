@@ -1,0 +1,89 @@
+//! Header fields by which requests and responses of a cluster with a leader tell epoch, freshness and consistency.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+use bellwether_core::Reason;
+use bellwether_core::group::fence::WriteOutcome;
+use bellwether_core::group::{Basis, ConsistencyLevel};
+use http::{HeaderValue, StatusCode};
+
+use crate::leader::session::RequestSession;
+use crate::leader::{CONSISTENCY, GroupRequest};
+use bellwether_headers::Headers;
+use bellwether_message::reply::OUTCOME;
+
+impl GroupRequest {
+    /// Tells the system how fresh the response to a read must be, where it wants to be told. Returns the new target.
+    pub(crate) fn freshen<'a>(&self, target: Cow<'a, str>, headers: &mut Headers) -> Cow<'a, str> {
+        if self.is_write() {
+            return target;
+        }
+        let asked = match self.routing.policy.level {
+            ConsistencyLevel::Strong if self.leadership.strong_read.is_empty() => None,
+            ConsistencyLevel::Strong => Some(self.leadership.strong_read.ask(&target, headers)),
+            level => {
+                let is_degraded = matches!(self.routing.basis(), Basis::Degraded(_));
+                let may_be_old = matches!(
+                    level,
+                    ConsistencyLevel::Eventual | ConsistencyLevel::BoundedStaleness(_)
+                ) || is_degraded;
+                let local = self.leadership.local_read.filter(|_| may_be_old);
+                local.and_then(|local| local.ask(&target))
+            }
+        };
+        asked.map_or(target, Cow::Owned)
+    }
+
+    /// Stamps a write with the epoch of the leader that it is meant for.
+    pub(crate) fn stamp(&self, headers: &mut Headers) -> Result<(), Reason> {
+        let (Some(name), Some(leader), true) = (
+            &self.leadership.epoch_header,
+            self.routing.leader(),
+            self.is_write(),
+        ) else {
+            return Ok(());
+        };
+        let value = HeaderValue::try_from(leader.epoch.to_string()).or(Err(Reason::NoLeader))?;
+        headers.remove_other_spellings(name);
+        headers.insert(name.clone(), value);
+        Ok(())
+    }
+
+    /// Labels a response: with the outcome of a write that failed, and with a consistency that is less than was promised.
+    pub(crate) fn label(&self, status: StatusCode, headers: &mut Headers) {
+        if self.is_write() && status.as_u16() >= 500 && !headers.contains_key(OUTCOME) {
+            headers.insert(OUTCOME, HeaderValue::from_static(WriteOutcome::Unknown.name()));
+        }
+        if let Some(label) = self.consistency_label() {
+            headers.insert(CONSISTENCY, label);
+        }
+    }
+
+    fn consistency_label(&self) -> Option<HeaderValue> {
+        if self.session.as_ref().is_some_and(RequestSession::is_unstored) {
+            return Some(HeaderValue::from_static("degraded; reason=session-not-stored"));
+        }
+        if let Basis::Degraded(degraded) = self.routing.basis() {
+            let (wanted, got) = (degraded.wanted.name(), degraded.got.name());
+            let mut label = format!("degraded; wanted={wanted}; got={got}");
+            if let Some(age) = degraded.staleness {
+                // Writing to a string does not fail.
+                write!(label, "; staleness={:.3}s", age.as_secs_f64()).unwrap_or(());
+            }
+            return HeaderValue::try_from(label).ok();
+        }
+        if self.is_short && !self.is_write() {
+            return Some(HeaderValue::from_static("degraded; wanted=strong; got=leader"));
+        }
+        if self.is_reset {
+            return Some(HeaderValue::from_static("reset; reason=lineage-lost"));
+        }
+        let is_unprovable = self.session.as_ref().is_some_and(RequestSession::is_unprovable);
+        if self.is_write() || !is_unprovable {
+            return None;
+        }
+        let level = self.routing.policy.level.name();
+        HeaderValue::try_from(format!("best-effort; wanted={level}")).ok()
+    }
+}

@@ -1,0 +1,102 @@
+//! Listeners and client connections of one worker.
+//!
+//! Each worker accepts from its own socket of a listener's group. Limits that hold over all workers (connections in total and per
+//! client) are counted in [`ListenerCounts`]; everything else belongs to the worker.
+
+mod capture;
+pub mod connection;
+pub mod listener;
+pub mod refusal;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::Crowd;
+use bellwether_net::address::network_of;
+
+/// Counts of one listener over all workers.
+#[derive(Debug, Default)]
+pub struct ListenerCounts {
+    connections: AtomicU32,
+    clients: Mutex<HashMap<IpAddr, u32>>,
+    /// Times and counts of log lines about refused connections.
+    refusals: refusal::RefusalLog,
+}
+
+impl Crowd for ListenerCounts {
+    fn connections(&self) -> u32 {
+        self.connections()
+    }
+
+    fn of_client(&self, client: IpAddr) -> u32 {
+        self.clients.lock().get(&network_of(client)).copied().unwrap_or(0)
+    }
+}
+
+/// Place of a connection under its listener's limits; dropping it gives the place back.
+#[derive(Debug)]
+pub struct ConnectionPlace {
+    shared: Arc<ListenerCounts>,
+    client: Option<IpAddr>,
+}
+
+impl ListenerCounts {
+    /// Number of open connections.
+    pub fn connections(&self) -> u32 {
+        self.connections.load(Ordering::Relaxed)
+    }
+
+    /// Counts a new connection; `None` if `limit` are open.
+    pub fn enter(self: &Arc<Self>, limit: Option<u32>) -> Option<ConnectionPlace> {
+        // Ordering: the count itself is exact; nothing else is published through it.
+        let before = self.connections.fetch_add(1, Ordering::Relaxed);
+        if limit.is_some_and(|limit| before >= limit) {
+            self.connections.fetch_sub(1, Ordering::Relaxed);
+            return None;
+        }
+        Some(ConnectionPlace {
+            shared: Arc::clone(self),
+            client: None,
+        })
+    }
+}
+
+impl ConnectionPlace {
+    /// Connection counts of the listener.
+    pub fn crowd(&self) -> Arc<ListenerCounts> {
+        Arc::clone(&self.shared)
+    }
+
+    /// Counts the connection for its client; false if the client already has `limit` connections.
+    pub fn for_client(&mut self, client: IpAddr, limit: u32) -> bool {
+        let client = network_of(client);
+        let mut clients = self.shared.clients.lock();
+        let count = clients.entry(client).or_insert(0);
+        if *count >= limit {
+            return false;
+        }
+        *count += 1;
+        self.client = Some(client);
+        true
+    }
+}
+
+impl Drop for ConnectionPlace {
+    fn drop(&mut self) {
+        self.shared.connections.fetch_sub(1, Ordering::Relaxed);
+        let Some(client) = self.client else { return };
+        let mut clients = self.shared.clients.lock();
+        if let Some(count) = clients.get_mut(&client) {
+            *count -= 1;
+            if *count == 0 {
+                clients.remove(&client);
+            }
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The circuit breaker of a request: asked once for permission, and told the result once.
+//!
+//! The result is reported with the response head, so that an exchange that lasts for hours closes a breaker as well as a
+//! short one. gRPC reports the status of a call after the head, so the first frame counts too. Without a response head the
+//! end of the request is the result.
+
+use std::task::Context;
+use std::time::Duration;
+
+use bellwether_core::blame::{Ending, blame};
+use bellwether_core::breaker::{BreakerState, Permit, Traits, Transition};
+use bellwether_core::{AttemptOutcome, Moment, Origin, Reason};
+use http::Method;
+
+use crate::forward::attempt_guard::AttemptGuard;
+use crate::forward::body::Streaming;
+use crate::request::cx::{RequestCx, VerdictAt};
+use bellwether_headers::Headers;
+use bellwether_message::grpc;
+use bellwether_message::operation::Operation;
+use bellwether_snapshot::{ActiveBreaker, FailureWhen, Guards};
+
+/// A gRPC response without a frame for this long after its head is a stream, and counts as a success.
+const FIRST_FRAME: Duration = Duration::from_millis(250);
+
+/// Reasons for an incomplete response that are caused by the endpoint.
+const BROKE_OFF: [Option<Reason>; 3] = [
+    Some(Reason::UpstreamClosed),
+    Some(Reason::UpstreamReset),
+    Some(Reason::UpstreamProtocol),
+];
+
+impl RequestCx {
+    /// Operation on the data: where one endpoint leads the route determines it, elsewhere the method.
+    pub(crate) fn operation(&self) -> Operation {
+        match &self.routed_to {
+            Some(routed_to) => routed_to.operation,
+            None if self.method.is_safe() => Operation::Read,
+            None => Operation::Write,
+        }
+    }
+
+    /// Properties that it shares with other requests; needed only when some have failed.
+    fn traits(&self) -> Traits {
+        Traits::of(self.method.as_str(), self.uri.path(), self.client_ip)
+    }
+
+    /// Asks the breaker for permission.
+    pub(crate) fn ask_breaker(&mut self, guards: &Guards) -> Result<(), Reason> {
+        let (active_breaker, worker) = (guards.of(self.operation()), &self.worker);
+        let now = worker.tools.wheel.recent();
+        if active_breaker.breaker.state() != BreakerState::Closed {
+            self.pass_sign_of_life(active_breaker, now);
+        }
+        let changed = |change: &Transition| self.report_change(active_breaker, change);
+        let rng = &mut worker.rng.borrow_mut();
+        let admitted = active_breaker.admit(&|| self.traits(), worker.id, now, rng, changed);
+        self.breaker.permit = Some(admitted.map_err(|left| {
+            // The header has whole seconds, and 0 would mean at once.
+            self.refusal.retry_after = Some(left.max(Duration::from_secs(1)));
+            Reason::BreakerOpen
+        })?);
+        self.breaker.verdict = VerdictAt::Head;
+        Ok(())
+    }
+
+    /// Tells a breaker that is not closed when its cluster last showed that it works.
+    fn pass_sign_of_life(&self, active_breaker: &ActiveBreaker, now: Moment) {
+        if let Some(cluster) = self.cluster.and_then(|id| self.view.snapshot.cluster(id))
+            && let Some(change) = active_breaker.breaker.heed(cluster.last_sign_of_life(), now)
+        {
+            self.report_change(active_breaker, &change);
+        }
+    }
+
+    /// Logs and counts a change of a breaker's state.
+    fn report_change(&self, active_breaker: &ActiveBreaker, change: &Transition) {
+        let worker = &self.worker;
+        active_breaker.changed(worker.id, &worker.events, self.view.snapshot.generation, change);
+    }
+
+    /// True if the request is a probe of a half-open breaker: it is sent once, and never copied.
+    pub(crate) fn is_probe(&self) -> bool {
+        self.breaker.permit.as_ref().is_some_and(Permit::is_probe)
+    }
+
+    /// Determines whether the response head is enough for the breakers.
+    pub(crate) fn judge_later(&mut self, headers: &Headers, rest: &mut Streaming) {
+        // All gRPC calls are POST.
+        if self.method == Method::POST
+            && self.record.grpc_status.is_none()
+            && !rest.has_begun()
+            && grpc::is_grpc(headers)
+        {
+            self.breaker.verdict = VerdictAt::Frame;
+        } else {
+            rest.attempt.begun();
+        }
+    }
+
+    /// Reports the result with the response head, unless gRPC tells it later.
+    pub(crate) fn answered(&mut self) {
+        self.record.ttfb = Some(self.worker.tools.wheel.recent().since(self.started));
+        if let VerdictAt::Head = self.breaker.verdict {
+            self.judge_begun();
+        }
+    }
+
+    /// Reports the result with the first frame of the response.
+    pub(crate) fn judge_frame(&mut self, attempt: &mut AttemptGuard) {
+        if let VerdictAt::Frame | VerdictAt::FrameOr(_) = self.breaker.verdict {
+            self.breaker.verdict = VerdictAt::Head;
+            attempt.begun();
+            self.judge_begun();
+        }
+    }
+
+    /// Reports a success if the first frame takes long.
+    pub(crate) fn judge_silence(&mut self, attempt: &mut AttemptGuard, task: &mut Context<'_>) {
+        if let VerdictAt::Frame = self.breaker.verdict {
+            let wheel = &self.worker.tools.wheel;
+            let timer = wheel.timer();
+            timer.set(wheel.now().plus(FIRST_FRAME));
+            self.breaker.verdict = VerdictAt::FrameOr(timer);
+        }
+        if let VerdictAt::FrameOr(timer) = &self.breaker.verdict
+            && timer.poll_expired(task).is_ready()
+        {
+            self.judge_frame(attempt);
+        }
+    }
+
+    /// Reports the result of a response that has begun, unless a configured failure rate counts how calls end.
+    fn judge_begun(&mut self) {
+        let Some(permit) = self.breaker.permit.take() else {
+            return;
+        };
+        let Some((when, active_breaker)) = self.active_breaker() else {
+            return;
+        };
+        let outcome = self.breaker_outcome(when);
+        // The end of an upgraded connection is not counted.
+        let is_tunnel = self.record.status == 101 || self.method == Method::CONNECT;
+        if outcome == AttemptOutcome::Success
+            && !is_tunnel
+            && active_breaker
+                .breaker
+                .waits_for_end(&active_breaker.settings, &permit)
+        {
+            self.breaker.permit = Some(permit);
+            self.breaker.verdict = VerdictAt::End;
+        } else {
+            self.judge(permit, active_breaker, outcome, self.worker.tools.wheel.recent());
+        }
+    }
+
+    /// Reports the result of the request, if that has not been done.
+    pub(crate) fn report_to_breaker(&mut self, now: Moment) {
+        let Some(permit) = self.breaker.permit.take() else {
+            return;
+        };
+        if let Some((when, active_breaker)) = self.active_breaker() {
+            self.judge(permit, active_breaker, self.breaker_outcome(when), now);
+        }
+    }
+
+    /// Breaker of this request, and the failures that its route defines.
+    fn active_breaker(&self) -> Option<(&FailureWhen, &ActiveBreaker)> {
+        let route = self.route(&self.view)?;
+        let guards = route.breakers.toward(self.cluster?)?;
+        Some((&route.failure_when, guards.of(self.operation())))
+    }
+
+    fn judge(&self, permit: Permit, active_breaker: &ActiveBreaker, outcome: AttemptOutcome, now: Moment) {
+        let outcome = match active_breaker.slow {
+            Some(slow) if self.waited_for_service(now) > slow => self.slow_outcome(active_breaker, outcome),
+            _ => outcome,
+        };
+        let who = || self.traits();
+        let mut rng = self.worker.rng.borrow_mut();
+        let breaker = &active_breaker.breaker;
+        let change = breaker.record(&active_breaker.settings, permit, outcome, &who, now, &mut rng);
+        drop(rng);
+        if let Some(change) = &change {
+            self.report_change(active_breaker, change);
+        }
+    }
+
+    /// Time until the response head, without the delays that this proxy or the client caused.
+    fn waited_for_service(&self, now: Moment) -> Duration {
+        let waited = self.record.ttfb.unwrap_or_else(|| now.since(self.started));
+        waited.saturating_sub(self.before_service())
+    }
+
+    /// Outcome of a call that took longer than its breaker allows.
+    fn slow_outcome(&self, active_breaker: &ActiveBreaker, outcome: AttemptOutcome) -> AttemptOutcome {
+        let gave_up = self.record.reason == Some(Reason::ClientClosed);
+        match outcome {
+            AttemptOutcome::Success => AttemptOutcome::Slow,
+            // Where slow responses open the breaker, a client that gave up on one counts like the response.
+            AttemptOutcome::Ignored if gave_up && active_breaker.settings.slow_rate.is_some() => {
+                AttemptOutcome::Slow
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Outcome of the request for its breaker.
+    fn breaker_outcome(&self, when: &FailureWhen) -> AttemptOutcome {
+        match self.breaker.ending {
+            Ending::AskedForLess => AttemptOutcome::Pushback(self.breaker.asked_to_wait),
+            // The response had begun and broke off.
+            Ending::Answered if BROKE_OFF.contains(&self.record.reason) => {
+                AttemptOutcome::Failure(Origin::Local)
+            }
+            // gRPC may send the status after the head.
+            Ending::Answered => self
+                .record
+                .grpc_status
+                .map_or(AttemptOutcome::Success, |code| when.of_grpc(code)),
+            ending => blame(ending).route.outcome(),
+        }
+    }
+}

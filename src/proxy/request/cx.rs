@@ -1,0 +1,411 @@
+//! The context of one request: all data that more than one step needs.
+//!
+//! The context travels with the response to the end of its body. Dropping it writes the log line and updates the metrics
+//! ([`crate::request::record`]), so a cancelled request is recorded like any other.
+
+use std::cell::{Cell, RefCell};
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::blame::Ending;
+use bellwether_core::breaker::Permit;
+use bellwether_core::group::fence;
+use bellwether_core::pages::Page;
+use bellwether_core::retry::Exposure;
+use bellwether_core::shed::Priority;
+use bellwether_core::turn::{RequestClock, TimeLimit, TurnLimits};
+use bellwether_core::{Moment, Phase, Reason};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
+
+use crate::edge::edge_request::EdgeRequest;
+use crate::leader::lease::LeaseGuard;
+use crate::request::permit::schedule::ReviewSchedule;
+use crate::request::trace::RequestTrace;
+use crate::worker::{ConnectionView, Worker};
+use bellwether_cluster::{Cluster, ClusterSeat};
+use bellwether_headers::{Headers, ValueRef};
+use bellwether_message::forwarded::{Scheme, Trust};
+use bellwether_message::operation::Operation;
+use bellwether_message::replay::Replay;
+use bellwether_message::reply::ErrorFormat;
+use bellwether_message::request_id::RequestId;
+use bellwether_message::template::TemplateValues;
+use bellwether_message::trace::TraceContext;
+use bellwether_net::PeerInfo;
+use bellwether_net::wheel::Timer;
+use bellwether_snapshot::rate::RateLimitStatus;
+use bellwether_snapshot::{ClusterId, Route, RouteSeat};
+use bellwether_wire::Inbound;
+
+/// One request.
+#[derive(Debug)]
+pub(crate) struct RequestCx {
+    pub(crate) worker: Rc<Worker>,
+    pub(crate) view: Rc<ConnectionView>,
+    pub(crate) peer: Rc<PeerInfo>,
+    pub(crate) started: Moment,
+    /// Start of the route's timeout: later than `started` after an injected delay, and for a fallback.
+    pub(crate) began: Moment,
+    /// The fallback of the route is running.
+    pub(crate) is_fallback: bool,
+    pub(crate) client_ip: IpAddr,
+    /// Scheme that the client used, as far as it matters to the route.
+    pub(crate) scheme: Scheme,
+    pub(crate) request_id: RequestId,
+    pub(crate) method: Method,
+    pub(crate) uri: Uri,
+    /// Normalised path, if it differs from the received one.
+    pub(crate) normal_path: Option<Rc<str>>,
+    pub(crate) version: Version,
+    /// A gRPC call: either side may send at any time.
+    pub(crate) is_grpc: bool,
+    /// Request body, as far as it is kept for a retry.
+    pub(crate) replay: Replay,
+    /// Index into the snapshot's routes.
+    pub(crate) route: Option<u32>,
+    /// Set if the route has edge settings.
+    pub(crate) edge: Option<Box<EdgeRequest>>,
+    pub(crate) priority: Priority,
+    /// State of the client's rate limits on the route.
+    pub(crate) rate_limit: Option<RateLimitStatus>,
+    pub(crate) seats: Seats,
+    pub(crate) time: TimeLimits,
+    pub(crate) breaker: BreakerCall,
+    pub(crate) cluster: Option<ClusterId>,
+    /// The cluster in a later snapshot, if the request has waited and an endpoint has joined meanwhile.
+    pub(crate) later_cluster: Option<Arc<Cluster>>,
+    /// Index of the last endpoint in its cluster.
+    pub(crate) endpoint: Option<u32>,
+    /// Last routing decision in a cluster with a leader.
+    pub(crate) routed_to: Option<RoutedTo>,
+    /// Ends an upgraded connection when its leader no longer leads.
+    pub(crate) lease: Option<Box<LeaseGuard>>,
+    /// Ends a tunnel or a stream when its permission is withdrawn.
+    pub(crate) permit: Option<Box<RequestPermit>>,
+    pub(crate) attempts: u32,
+    /// The most that an endpoint can have seen of the request.
+    exposure: Exposure,
+    /// Current step; running attempts set it too.
+    pub(crate) phase: Cell<Phase>,
+    pub(crate) refusal: RefusalDetails,
+    pub(crate) record: RequestRecord,
+}
+
+/// Parts of a tunnel or stream by which its permission is checked again; see [`crate::request::permit`].
+#[derive(Debug)]
+pub(crate) struct RequestPermit {
+    pub(crate) host: String,
+    pub(crate) path: String,
+    /// The client's headers, before the route's edits.
+    pub(crate) headers: Headers,
+    /// Index of the entry of `allow` that has admitted the request.
+    pub(crate) admitted_by: Option<usize>,
+    pub(crate) schedule: ReviewSchedule,
+    /// Time before which a withdrawal does not end the request.
+    pub(crate) spared_until: Moment,
+}
+
+/// Places that a request holds under limits.
+#[derive(Debug, Default)]
+pub(crate) struct Seats {
+    pub(crate) route: Option<RouteSeat>,
+    pub(crate) cluster: Option<ClusterSeat>,
+    /// The response may turn out to be a stream, which is then counted as one.
+    pub(crate) may_be_stream: bool,
+}
+
+/// Time limits until the response head. Afterwards the timer is that of the response body.
+#[derive(Debug)]
+pub(crate) struct TimeLimits {
+    /// Runs out at the first limit.
+    pub(crate) timer: Timer,
+    pub(crate) clock: RefCell<RequestClock>,
+    /// Limit that was reached last.
+    pub(crate) reached: Cell<Option<TimeLimit>>,
+    /// Deadline that the client has set.
+    pub(crate) client_deadline: Option<Duration>,
+    /// The client's deadline applies; not so if its clock seems to be wrong.
+    pub(crate) obeys_client: bool,
+}
+
+/// The call as its breaker counts it.
+#[derive(Debug)]
+pub(crate) struct BreakerCall {
+    /// Permission that the breaker waits for a result on.
+    pub(crate) permit: Option<Permit>,
+    pub(crate) verdict: VerdictAt,
+    /// End of the last attempt, from which the result is made.
+    pub(crate) ending: Ending,
+    /// Wait that the response asks for.
+    pub(crate) asked_to_wait: Option<Duration>,
+}
+
+impl BreakerCall {
+    /// A call that has reached no cluster yet.
+    pub(crate) const NOT_ASKED: Self = Self {
+        permit: None,
+        verdict: VerdictAt::Head,
+        ending: Ending::NotAsked,
+        asked_to_wait: None,
+    };
+}
+
+/// Point at which the breaker gets its result.
+#[derive(Debug, Default)]
+pub(crate) enum VerdictAt {
+    /// With the response head.
+    #[default]
+    Head,
+    /// With the first frame after the head.
+    Frame,
+    /// With the first frame, but at the latest when this runs out.
+    FrameOr(Timer),
+    /// At the end, because a configured failure rate counts how calls end.
+    End,
+}
+
+/// A routing decision in a cluster with a leader.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RoutedTo {
+    pub(crate) operation: Operation,
+    /// Index of the leader at that time.
+    pub(crate) leader: Option<u32>,
+    pub(crate) has_waited: bool,
+    pub(crate) is_degraded: bool,
+}
+
+/// Content of an error response besides its reason.
+#[derive(Debug, Default)]
+pub(crate) struct RefusalDetails {
+    /// Status, if it is not that of the reason.
+    pub(crate) status: Option<StatusCode>,
+    /// Further headers: a new session token.
+    pub(crate) headers: Option<Box<HeaderMap>>,
+    /// Value of `Retry-After`.
+    pub(crate) retry_after: Option<Duration>,
+    /// Format, if the `Accept` header may have been edited.
+    pub(crate) format: Option<ErrorFormat>,
+    /// Details, for listeners that show them.
+    pub(crate) detail: Option<Arc<str>>,
+    /// The details say only what is wrong with the request, so its client and the access log get them.
+    pub(crate) is_about_request: bool,
+    /// Outcome of a write, if more is known than `exposure` says.
+    pub(crate) outcome: Option<fence::WriteOutcome>,
+}
+
+/// Data for the access log and the metrics.
+#[derive(Debug, Default)]
+pub(crate) struct RequestRecord {
+    pub(crate) user_agent: Option<HeaderValue>,
+    /// Kept only if the access log has custom fields, or the route an error page or edits of responses.
+    pub(crate) host: Option<Box<str>>,
+    pub(crate) trace: Option<TraceContext>,
+    /// Set if the request is sampled.
+    pub(crate) spans: Option<Box<RequestTrace>>,
+    pub(crate) status: u16,
+    pub(crate) grpc_status: Option<u8>,
+    /// Reason for which the request failed.
+    pub(crate) reason: Option<Reason>,
+    /// Copies were sent (hedging).
+    pub(crate) hedged: bool,
+    pub(crate) bytes_out: u64,
+    pub(crate) connect: Option<Duration>,
+    pub(crate) ttfb: Option<Duration>,
+    /// Time spent waiting for endpoints.
+    pub(crate) upstream: Duration,
+    /// The response has been passed on completely.
+    pub(crate) is_complete: bool,
+    /// The response is the proxy's error for `reason`, and no fallback.
+    pub(crate) is_error: bool,
+    /// Start of the present wait for the rest of a response that has declared its length.
+    pub(crate) paused_since: Option<Moment>,
+}
+
+/// Durations of one attempt.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Timings {
+    /// Time to connect; none if a connection was reused.
+    pub(crate) connect: Option<Duration>,
+    /// Time spent waiting for the endpoint.
+    pub(crate) upstream: Duration,
+}
+
+impl RequestCx {
+    // Inlined, so that it is built in place.
+    #[inline(always)]
+    pub(crate) fn new(
+        worker: &Rc<Worker>,
+        view: &Rc<ConnectionView>,
+        peer: &Rc<PeerInfo>,
+        client: IpAddr,
+        inbound: &Inbound,
+    ) -> Self {
+        let started = worker.tools.wheel.now();
+        let head = &inbound.request;
+        let millis = u64::try_from(worker.since_epoch(started).as_millis()).unwrap_or(0);
+        let request_id = RequestId::keep_or_make(
+            &head.headers,
+            view.hop.trust(),
+            millis,
+            &mut worker.rng.borrow_mut(),
+        );
+        let client_ip = match view.hop.trust() {
+            Trust::Trusted => view.listener.trusted.client_ip(client, &head.headers),
+            Trust::Untrusted => client,
+        };
+        let is_logged = view.snapshot.access_log.is_some() && view.listener.access_log;
+        Self {
+            started,
+            began: started,
+            is_fallback: false,
+            client_ip,
+            scheme: view.hop.scheme(),
+            request_id,
+            method: head.method.clone(),
+            uri: head.uri.clone(),
+            normal_path: None,
+            version: head.version,
+            is_grpc: false,
+            replay: Replay::none(),
+            route: None,
+            edge: None,
+            priority: Priority::Normal,
+            rate_limit: None,
+            seats: Seats::default(),
+            time: TimeLimits {
+                timer: worker.tools.wheel.timer(),
+                clock: RefCell::new(RequestClock::new(TurnLimits::NONE, started, started)),
+                reached: Cell::new(None),
+                client_deadline: None,
+                obeys_client: false,
+            },
+            breaker: BreakerCall::NOT_ASKED,
+            cluster: None,
+            later_cluster: None,
+            endpoint: None,
+            routed_to: None,
+            lease: None,
+            permit: None,
+            attempts: 0,
+            exposure: Exposure::Nothing,
+            phase: Cell::new(Phase::Request),
+            refusal: RefusalDetails::default(),
+            record: RequestRecord {
+                user_agent: match is_logged {
+                    true => head.headers.get(header::USER_AGENT).map(ValueRef::to_value),
+                    false => None,
+                },
+                ..RequestRecord::default()
+            },
+            worker: Rc::clone(worker),
+            view: Rc::clone(view),
+            peer: Rc::clone(peer),
+        }
+    }
+
+    /// Route of this request in its snapshot.
+    pub(crate) fn route<'v>(&self, view: &'v ConnectionView) -> Option<&'v Arc<Route>> {
+        view.snapshot.routes.get(self.route? as usize)
+    }
+
+    /// Cluster whose endpoints this request is sent to.
+    pub(crate) fn cluster_in_use(&self) -> Option<&Arc<Cluster>> {
+        (self.later_cluster.as_ref()).or_else(|| self.view.snapshot.cluster(self.cluster?))
+    }
+
+    /// Index of the route, or `usize::MAX`.
+    pub(crate) fn route_index(&self) -> usize {
+        self.route.map_or(usize::MAX, |index| index as usize)
+    }
+
+    /// Sets the route, which counts the request from now on.
+    pub(crate) fn enter_route(&mut self, index: u32) {
+        self.route = Some(index);
+        if let Some(route) = self.view.snapshot.routes.get(index as usize) {
+            route.metrics.request_started(self.worker.id);
+        }
+    }
+
+    /// True if the client used `https`.
+    pub(crate) fn is_secure(&self) -> bool {
+        self.scheme == Scheme::Https
+    }
+
+    /// Identity in the client's certificate.
+    pub(crate) fn tls_peer(&self) -> Option<&str> {
+        self.peer.tls.as_ref()?.peer_names.first().map(|name| &**name)
+    }
+
+    /// Values for templates, without cluster and endpoint.
+    pub(crate) fn template_values(&self) -> TemplateValues<'_> {
+        TemplateValues {
+            client_ip: self.client_ip,
+            host: self.record.host.as_deref().unwrap_or(""),
+            path: self.normal_path.as_deref().unwrap_or_else(|| self.uri.path()),
+            request_id: self.request_id.as_str(),
+            route: self.route(&self.view).map_or("", |route| &route.name),
+            cluster: "",
+            endpoint: "",
+            tls_peer: self.tls_peer().unwrap_or(""),
+        }
+    }
+
+    /// True if an endpoint may have executed the request.
+    pub(crate) fn may_have_acted(&self) -> bool {
+        self.exposure == Exposure::Maybe
+    }
+
+    /// Page that the request asks for.
+    pub(crate) fn page(&self) -> Page {
+        Page::of(self.method.as_str(), self.uri.path(), self.uri.query())
+    }
+
+    /// Records how much an endpoint can have seen.
+    pub(crate) fn exposed(&mut self, exposure: Exposure) {
+        self.exposure = self.exposure.max(exposure);
+    }
+
+    /// The most that an endpoint can have seen of the request.
+    pub(crate) const fn exposure(&self) -> Exposure {
+        self.exposure
+    }
+
+    /// Time since the request arrived.
+    pub(crate) fn age(&self) -> Duration {
+        self.worker.tools.wheel.recent().since(self.started)
+    }
+
+    /// True if this exchange is to be aborted because the process is short of memory. Only large ones are, one at a time,
+    /// so that no more are aborted than necessary.
+    pub(crate) fn is_to_be_cut(&self) -> bool {
+        let worker = &self.worker;
+        if !worker.tools.level().resets_streams() || self.record.bytes_out + self.replay.received() < LARGE {
+            return false;
+        }
+        let now = worker.tools.wheel.now();
+        let due = now.since(worker.cut.get()) >= CUT_AFTER;
+        if due {
+            worker.cut.set(now);
+        }
+        due
+    }
+
+    /// Counts the request as a stream from now on.
+    pub(crate) fn reclassify_as_stream(&mut self) {
+        self.seats.may_be_stream = false;
+        if let Some(seat) = &mut self.seats.route {
+            seat.lasts();
+        }
+        if let Some(seat) = &mut self.seats.cluster {
+            seat.lasts();
+        }
+    }
+}
+
+/// Size from which an exchange counts as large.
+const LARGE: u64 = 1024 * 1024;
+
+/// Minimum time between two aborted exchanges of a worker: as often as memory is measured.
+const CUT_AFTER: Duration = Duration::from_millis(250);

@@ -1,0 +1,401 @@
+//! First step of a request: checks it and finds its route.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bellwether_core::shed::OverloadLevel;
+use bellwether_core::{Phase, Reason};
+use http::uri::Authority;
+use http::{HeaderValue, Method, Version, header};
+use http_body::Body as _;
+
+use crate::edge::edge_request::EdgeRequest;
+use crate::request::cx::RequestCx;
+use crate::request::spans;
+use crate::worker::ConnectionView;
+use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
+use bellwether_message::forwarded::Scheme;
+use bellwether_message::path::Spellings;
+use bellwether_message::redirect::RedirectedRequest;
+use bellwether_message::replay::Replay;
+use bellwether_message::template::{TemplateField, TemplateValues};
+use bellwether_message::{grpc, hygiene, path, readings, trace};
+use bellwether_route::{KeySource, RequestView};
+use bellwether_snapshot::Route;
+use bellwether_snapshot::edge::EdgeRules;
+use bellwether_wire::http1::target::WrittenTarget;
+use bellwether_wire::{ReceivedRequest, RequestBody};
+
+/// A checked request.
+#[derive(Debug)]
+pub(crate) struct Entered {
+    /// Authority as received; empty if there is none.
+    pub(crate) host: TextValue,
+    /// Normalised path, if it differs from the received one.
+    path: Option<Rc<str>>,
+    uri: http::Uri,
+    /// Path and query as received, if the URI spells them differently.
+    written: Option<WrittenTarget>,
+    /// The service gets the path as received.
+    is_as_sent: bool,
+    /// Protocol that the client asks to upgrade to.
+    pub(crate) upgrade: Option<HeaderValue>,
+    /// The client uses extended CONNECT (RFC 8441).
+    pub(crate) extended: bool,
+    /// Kinds of special headers that are present.
+    pub(crate) seen: HeaderFlags,
+}
+
+impl Entered {
+    pub(crate) fn host(&self) -> &str {
+        &self.host
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        self.path.as_deref().unwrap_or_else(|| target_path(&self.uri))
+    }
+
+    pub(crate) fn query(&self) -> Option<&str> {
+        self.uri.query()
+    }
+
+    /// Path and query that are forwarded unless a rewrite changes them.
+    pub(crate) fn target(&self) -> Cow<'_, str> {
+        let sent = self.sent();
+        if self.is_as_sent {
+            return Cow::Borrowed(sent);
+        }
+        match sent.split_once('?') {
+            None => Cow::Borrowed(self.path()),
+            Some((_, query)) => Cow::Owned(format!("{}?{query}", self.path())),
+        }
+    }
+
+    /// Path and query as received.
+    fn sent(&self) -> &str {
+        match (&self.written, self.uri.path_and_query()) {
+            (Some(written), _) => written.as_str(),
+            (None, Some(sent)) => sent.as_str(),
+            (None, None) => "/",
+        }
+    }
+
+    fn spellings(&self) -> Spellings<'_> {
+        let one = self.path();
+        let sent = match self.is_as_sent {
+            true => self.sent().split('?').next().unwrap_or(one),
+            false => one,
+        };
+        Spellings { one, sent }
+    }
+
+    /// Paths other than the normalised one as which a service may read the forwarded path.
+    pub(crate) fn other_readings(&self) -> Vec<String> {
+        let forwarded = self.spellings().with_slashes();
+        let mut all = readings::of(&forwarded);
+        all.push(forwarded.into_owned());
+        all.retain(|reading| reading != self.path());
+        all
+    }
+
+    /// Target after the rewrite of the route; none if it stays the same.
+    pub(crate) fn rewritten(&self, cx: &mut RequestCx, route: &Route) -> Result<Option<String>, Reason> {
+        let Some(rewrite) = &route.rewrite else {
+            return Ok(None);
+        };
+        let query = self.sent().split_once('?').map(|(_, query)| query);
+        let prefix = route.path.matched_prefix(self.path());
+        rewrite
+            .target(self.spellings(), query, prefix)
+            .map_err(|error| bad_request(cx, &error))
+    }
+
+    pub(crate) fn values<'a>(&'a self, cx: &'a RequestCx) -> TemplateValues<'a> {
+        TemplateValues {
+            host: self.host(),
+            ..cx.template_values()
+        }
+    }
+
+    pub(crate) fn asked<'a>(&'a self, scheme: Scheme, route: &'a Route) -> RedirectedRequest<'a> {
+        RedirectedRequest {
+            scheme,
+            host: self.host(),
+            path: self.spellings(),
+            query: self.query(),
+            matched_prefix: route.path.matched_prefix(self.path()),
+        }
+    }
+
+    pub(crate) fn key_source<'a>(
+        &'a self,
+        cx: &'a RequestCx,
+        route: &'a Arc<Route>,
+        headers: &'a Headers,
+    ) -> KeySource<'a> {
+        KeySource {
+            client_ip: cx.client_ip,
+            host: self.host(),
+            path: self.path(),
+            query: self.query(),
+            route: &route.name,
+            tls_peer: cx.tls_peer(),
+            headers,
+        }
+    }
+}
+
+fn target_path(uri: &http::Uri) -> &str {
+    let path = uri.path();
+    if path.is_empty() { "/" } else { path }
+}
+
+/// Checks a request and finds its route. Headers that end at this hop are removed.
+pub(crate) fn enter(
+    view: &ConnectionView,
+    cx: &mut RequestCx,
+    request: &mut ReceivedRequest<RequestBody>,
+) -> Result<Entered, Reason> {
+    if let Some(settings) = &view.snapshot.tracing {
+        spans::begin(cx, settings, request);
+    }
+    let body = std::mem::take(&mut request.body);
+    let (uri, version) = (std::mem::take(&mut request.uri), request.version);
+    let (extended, written) = (request.protocol.take(), request.written.take());
+    let headers = &mut request.headers;
+    if version == Version::HTTP_2 {
+        hygiene::join_cookies(headers);
+    }
+    let host = host_of(cx, &uri, headers, version)?;
+    if !view.snapshot.access_fields.is_empty() {
+        cx.record.host = Some((*host).into());
+    }
+    check_form(cx, &uri, extended.is_some())?;
+    let is_simple = path::is_simple(uri.path());
+    let path = if is_simple { None } else { normal_path(cx, &uri)? };
+    if let Some(protocol) = &extended {
+        offer_as_upgrade(protocol, headers);
+    }
+    let seen = headers.flags();
+    let request_view = RequestView {
+        host: &host,
+        path: path.as_deref().unwrap_or_else(|| target_path(&uri)),
+        query: uri.query(),
+        // RFC 8441 §5: the bootstrapped request is a GET.
+        method: if extended.is_some() {
+            &Method::GET
+        } else {
+            &request.method
+        },
+        headers,
+        client_ip: cx.client_ip,
+    };
+    cx.phase.set(Phase::Route);
+    let simple = is_simple.then(|| view.listener.resolve_simple(&request_view));
+    let (found, is_as_sent) = match simple.flatten() {
+        Some(resolved) => (resolved.index, true),
+        None => resolve(view, cx, &request_view, uri.path())?,
+    };
+    cx.enter_route(route_of(view, cx, found, headers).ok_or(Reason::NoRoute)?);
+    let upgrade = match extended.is_some() || seen.any(HeaderFlags::UPGRADE) {
+        true => upgrade_asked(cx, found, &request_view, extended.as_deref())?,
+        false => None,
+    };
+    if seen.any(HeaderFlags::TRACE) {
+        cx.record.trace = trace::take(headers);
+    }
+    hygiene::clean_request(headers, view.hop.trust());
+    cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
+    let route = cx.route(view).ok_or(Reason::NoRoute)?;
+    if let Some(rules) = &route.edge {
+        // Before the limit of the body, because a 413 needs the headers of CORS too.
+        begin_edge(cx, rules, &host, headers);
+    }
+    if !route.response_headers.is_empty() && route.response_headers.uses(TemplateField::Host) {
+        cx.record.host = Some((*host).into());
+    }
+    if !body.is_end_stream() {
+        cx.replay = content(cx, route, body)?;
+    }
+    if uri.authority().is_some() && !seen.any(HeaderFlags::HOST) {
+        headers.append(header::HOST, &host);
+    }
+    Ok(Entered {
+        host,
+        path,
+        uri,
+        written,
+        is_as_sent,
+        upgrade,
+        extended: extended.is_some(),
+        seen,
+    })
+}
+
+/// Refuses targets that name no path.
+#[inline]
+fn check_form(cx: &mut RequestCx, uri: &http::Uri, is_extended: bool) -> Result<(), Reason> {
+    if cx.method == Method::CONNECT && !is_extended {
+        // A gateway serves origins; it is no proxy to arbitrary hosts.
+        return Err(Reason::MethodUnsupported);
+    }
+    // `Uri` reads a `:path` of `?a` as `/?a`, but it would be forwarded as it is.
+    if cx.version == Version::HTTP_2
+        && uri
+            .path_and_query()
+            .is_some_and(|target| target.as_str().starts_with('?'))
+    {
+        return Err(bad_request(cx, &path::PathError::NoSlash));
+    }
+    Ok(())
+}
+
+/// Lets routes see the protocol of an extended CONNECT as that of an upgrade. The header is removed with those of one hop.
+#[cold]
+fn offer_as_upgrade(protocol: &str, headers: &mut Headers) {
+    if let Ok(protocol) = HeaderValue::from_str(protocol) {
+        headers.insert(http::header::UPGRADE, protocol);
+    }
+}
+
+/// Index of the request's route in its snapshot.
+#[inline]
+fn route_of(view: &ConnectionView, cx: &RequestCx, found: Option<usize>, headers: &Headers) -> Option<u32> {
+    match found {
+        Some(found) => view.listener.routes.get(found).copied(),
+        None => to_original_destination(view, cx, headers),
+    }
+}
+
+/// Index in the listener's table for a request that may have several readings, and whether its path is forwarded as it was sent.
+#[cold]
+fn resolve(
+    view: &ConnectionView,
+    cx: &mut RequestCx,
+    request: &RequestView<'_>,
+    sent: &str,
+) -> Result<(Option<usize>, bool), Reason> {
+    match view.listener.resolve(&view.snapshot, request, sent) {
+        Ok(resolved) if resolved.is_denied => Err(Reason::Denied),
+        Ok(resolved) => Ok((resolved.index, resolved.is_as_sent)),
+        Err(error) => Err(bad_request(cx, &error)),
+    }
+}
+
+/// Protocol to which the endpoint is asked to switch, for a request with `Upgrade` or an extended CONNECT. `index` is that of
+/// the route in the listener's table.
+///
+/// # Errors
+/// An extended CONNECT names a protocol that is not passed on. Unlike an offer of HTTP/1.1, it cannot be ignored.
+#[cold]
+fn upgrade_asked(
+    cx: &mut RequestCx,
+    index: Option<usize>,
+    request: &RequestView<'_>,
+    extended: Option<&str>,
+) -> Result<Option<HeaderValue>, Reason> {
+    let Some(protocol) = extended else {
+        let view = &cx.view;
+        let offer = hygiene::upgrade_asked(&cx.method, cx.version, request.headers);
+        return Ok(offer.filter(|offer| {
+            offer != "h2c" || view.listener.passes_h2c(&view.snapshot, index, request.path)
+        }));
+    };
+    match HeaderValue::from_str(protocol) {
+        Ok(protocol) if hygiene::is_for_service(protocol.as_bytes()) => Ok(Some(protocol)),
+        _ => {
+            cx.refusal.detail =
+                Some("the protocol of an extended CONNECT must be one name, and not HTTP or TLS".into());
+            cx.refusal.is_about_request = true;
+            Err(Reason::UpgradeRefused)
+        }
+    }
+}
+
+/// Route of a captured request that matches no configured one. The destination gets the protocol that the client spoke,
+/// except after TLS: there HTTP/2 was agreed with this proxy, and only gRPC shows that the destination speaks it.
+#[cold]
+fn to_original_destination(view: &ConnectionView, cx: &RequestCx, headers: &Headers) -> Option<u32> {
+    let appended = view.listener.capture.as_ref()?.unrouted.as_ref()?;
+    let http1 = view.snapshot.routes.len().checked_sub(appended.len())?;
+    let is_http2 = cx.version == Version::HTTP_2 && (cx.peer.tls.is_none() || grpc::is_grpc(headers));
+    u32::try_from(http1 + usize::from(is_http2)).ok()
+}
+
+/// Host of a request, from its target or its `Host` header; empty if there is none.
+fn host_of(
+    cx: &mut RequestCx,
+    uri: &http::Uri,
+    headers: &Headers,
+    version: Version,
+) -> Result<TextValue, Reason> {
+    let named = if version == Version::HTTP_2 {
+        Some(hygiene::authority(uri.authority(), headers, version).map_err(|error| bad_request(cx, &error))?)
+    } else {
+        // The parser has refused requests without a host, with two, or with an invalid one; only HTTP/1.0 may have none.
+        uri.authority().map(Authority::as_str)
+    };
+    let host = match named {
+        Some(named) => Some(ValueRef::new(named.as_bytes()).ok_or(Reason::ClientProtocol)?),
+        None => headers.of_kind(HeaderFlags::HOST).next(),
+    };
+    Ok(host.and_then(ValueRef::to_text).unwrap_or_default())
+}
+
+/// Normalised path, if it differs from the received one.
+#[cold]
+fn normal_path(cx: &mut RequestCx, uri: &http::Uri) -> Result<Option<Rc<str>>, Reason> {
+    if uri.path() == "*" && cx.method == Method::OPTIONS {
+        return Ok(None);
+    }
+    match path::normalise(uri.path()) {
+        Ok(Cow::Borrowed(_)) => Ok(None),
+        Ok(Cow::Owned(path)) => {
+            cx.normal_path = Some(path.into());
+            Ok(cx.normal_path.clone())
+        }
+        Err(error) => Err(bad_request(cx, &error)),
+    }
+}
+
+/// Body of a request. As much of it is kept as the route may send again.
+fn content(cx: &RequestCx, route: &Route, body: RequestBody) -> Result<Replay, Reason> {
+    let of_route = route.edge.as_ref().and_then(|rules| rules.max_body);
+    let max_body = of_route.unwrap_or(cx.view.listener.max_body);
+    if let (Some(limit), Some(length)) = (max_body, body.size_hint().exact())
+        && length > limit
+    {
+        return Err(Reason::BodyTooLarge);
+    }
+    let keep = match (&route.retry, &route.fallback) {
+        (Some(retry), _) => retry.max_body,
+        (None, Some(_)) => KEPT_FOR_FALLBACK,
+        (None, None) => 0,
+    };
+    let keep = match cx.worker.tools.level() {
+        OverloadLevel::Normal => keep,
+        level => usize::try_from(level.replay_size(keep as u64)).unwrap_or(keep),
+    };
+    Ok(Replay::new(body, keep, max_body))
+}
+
+#[cold]
+#[inline(never)]
+fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &str, headers: &Headers) {
+    let scheme = cx.view.hop.client_scheme(headers, cx.client_ip);
+    cx.edge = Some(Box::new(EdgeRequest::new(rules, headers, scheme)));
+    if rules.error_page.is_some() {
+        cx.record.host = Some(host.into());
+    }
+}
+
+/// Bodies up to this size are kept for a fallback on a route without retries; the same as the default of retries.
+const KEPT_FOR_FALLBACK: usize = 64 * 1024;
+
+/// Refuses a request for a fault that its client and the access log are told.
+pub(crate) fn bad_request(cx: &mut RequestCx, error: &dyn std::error::Error) -> Reason {
+    cx.refusal.detail = Some(error.to_string().into());
+    cx.refusal.is_about_request = true;
+    Reason::ClientProtocol
+}

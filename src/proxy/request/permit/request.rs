@@ -1,0 +1,189 @@
+//! Permission of a request that lasts: a tunnel, or a response without a length on a route with `allow`.
+//!
+//! The request is routed again, and judged by the `allow` that it finds. Nothing is hashed, fetched or asked: a password, a
+//! signature and the approval of a login service hold as long as the rule that has checked them is still there.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Duration;
+
+use http::{HeaderValue, Method, header};
+
+use super::schedule::ReviewSchedule;
+use crate::request::cx::{RequestCx, RequestPermit};
+use crate::request::enter::Entered;
+use bellwether_headers::Headers;
+use bellwether_message::jwt::BearerToken;
+use bellwether_message::list;
+use bellwether_message::users::BasicLogin;
+use bellwether_route::RequestView;
+use bellwether_snapshot::edge::AccessRule;
+use bellwether_snapshot::{Action, Listener, Route, Snapshot};
+
+/// Time for which a request outlives its token in any case, so that a short response is not cut.
+const GRACE: Duration = Duration::from_secs(10);
+
+impl RequestPermit {
+    #[inline(never)]
+    pub(crate) fn new(entered: &Entered, headers: &Headers, admitted_by: Option<usize>) -> Box<Self> {
+        let mut headers = headers.clone();
+        // Routes can match these, and they have been removed.
+        if let Some(protocol) = &entered.upgrade {
+            headers.append(header::UPGRADE, protocol);
+            headers.append(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        }
+        Box::new(Self {
+            host: entered.host().to_owned(),
+            path: entered.path().to_owned(),
+            headers,
+            admitted_by,
+            schedule: ReviewSchedule::default(),
+            spared_until: bellwether_core::Moment::ZERO,
+        })
+    }
+
+    /// True if the request has to end. Otherwise the task is woken when that may have changed.
+    #[inline(never)]
+    pub(crate) fn is_withdrawn(&mut self, cx: &RequestCx, task: &mut Context<'_>) -> bool {
+        while self.schedule.is_due(&cx.worker, task) {
+            self.schedule.restart(&cx.worker);
+            let age = cx.worker.tools.wheel.now().since(cx.started);
+            let now = cx.worker.since_epoch(cx.started.plus(age));
+            if !self.holds(cx, if age < GRACE { now.saturating_sub(age) } else { now }) {
+                let left = self.spared_until.since(cx.started.plus(age));
+                if left.is_zero() {
+                    return true;
+                }
+                self.schedule.again_after(left, &cx.worker);
+                continue;
+            }
+            let expiry = self
+                .token()
+                .filter(|_| self.admitted_by.is_some())
+                .and_then(|token| token.expiry());
+            if let Some(expiry) = expiry.filter(|expiry| *expiry > now || age < GRACE) {
+                let left = expiry.saturating_sub(now).max(GRACE.saturating_sub(age));
+                self.schedule.again_after(left, &cx.worker);
+            }
+        }
+        false
+    }
+
+    /// Lets a response that has just begun end by itself, as that of a unary call does: the call has been executed.
+    pub(crate) fn spare_short_response(&mut self, now: bellwether_core::Moment) {
+        self.spared_until = now.plus(Duration::from_millis(250));
+    }
+
+    fn token(&self) -> Option<BearerToken<'_>> {
+        BearerToken::parse(list::credentials(&self.headers, "bearer")?)
+    }
+
+    fn holds(&self, cx: &RequestCx, since_epoch: Duration) -> bool {
+        let Some(own) = cx.route(&cx.view) else {
+            return true;
+        };
+        let passed = self.admitted_by.and_then(|index| rules_of(own)?.get(index));
+        let admits = |route: &Route, client| {
+            rules_of(route).is_none_or(|rules| {
+                rules
+                    .iter()
+                    .any(|rule| self.meets(rule, passed, client, since_epoch))
+            })
+        };
+        let (before, world) = (&cx.view.listener, cx.worker.reader.current());
+        let Some(listener) = world
+            .successor(before)
+            .filter(|listener| !Arc::ptr_eq(listener, before))
+        else {
+            return admits(own, cx.client_ip);
+        };
+        let client = match listener.trusts(Some(cx.view.client)) {
+            true => listener.trusted.client_ip(cx.view.client, &self.headers),
+            false => cx.view.client,
+        };
+        let find = |listener: &Listener, snapshot: &Snapshot, client| {
+            let index = listener
+                .resolve(snapshot, &self.view(cx, client), cx.uri.path())
+                .ok()?
+                .index?;
+            Some((index, *listener.routes.get(index)?))
+        };
+        let index = find(before, &cx.view.snapshot, cx.client_ip);
+        let index = index.and_then(|(index, route)| (Some(route) == cx.route).then_some(index));
+        let route = match index {
+            Some(_) => find(listener, &world, client).and_then(|(_, route)| world.routes.get(route as usize)),
+            // The route was found by something that is not kept, such as a header of one hop.
+            // An automatic name may belong to another route by now.
+            None if *own.name == format!("route-{}", cx.route_index() + 1) && passed.is_some() => None,
+            None => world.routes.iter().find(|route| route.name == own.name),
+        };
+        // A reload that merely removes an open route withdraws nothing.
+        let conditions = index.and_then(|index| before.table.settings(index));
+        let was_open =
+            passed.is_none() && conditions.is_none_or(|conditions| conditions.client_ip.is_empty());
+        // An open route to another service, such as a catch-all, says nothing about this one.
+        let names = |route: &Route, snapshot: &Snapshot| -> Vec<Arc<str>> {
+            let clusters = route.action.clusters();
+            clusters
+                .iter()
+                .filter_map(|id| Some(Arc::clone(&snapshot.cluster(*id)?.name)))
+                .collect()
+        };
+        let takes_over = |route: &Route| {
+            let served = names(own, &cx.view.snapshot);
+            matches!(route.action, Action::Forward(_))
+                && (rules_of(route).is_some()
+                    || names(route, &world).iter().any(|name| served.contains(name)))
+        };
+        route.is_none_or(|route| admits(route, client))
+            && (was_open || route.is_some_and(|route| takes_over(route)))
+    }
+
+    fn view<'a>(&'a self, cx: &'a RequestCx, client_ip: IpAddr) -> RequestView<'a> {
+        RequestView {
+            host: &self.host,
+            path: &self.path,
+            query: cx.uri.query(),
+            // RFC 8441 §5: the bootstrapped request is a GET.
+            method: if cx.method == Method::CONNECT {
+                &Method::GET
+            } else {
+                &cx.method
+            },
+            headers: &self.headers,
+            client_ip,
+        }
+    }
+
+    /// True if the request meets a rule, given what the rule that it has `passed` has verified.
+    fn meets(
+        &self,
+        rule: &AccessRule,
+        passed: Option<&AccessRule>,
+        client: IpAddr,
+        since_epoch: Duration,
+    ) -> bool {
+        let has_password = rule.users.as_ref().is_none_or(|users| {
+            let both = passed
+                .and_then(|passed| passed.users.as_ref())
+                .zip(BasicLogin::of(&self.headers));
+            both.is_some_and(|(before, login)| users.file.agrees_on(&login.name, &before.file))
+        });
+        let has_token = rule.jwt.as_ref().is_none_or(|jwt| {
+            let both = passed.and_then(|passed| passed.jwt.as_ref()).zip(self.token());
+            both.is_some_and(|(before, token)| {
+                jwt.keys.server.url == before.keys.server.url && jwt.check(&token, since_epoch).is_ok()
+            })
+        });
+        let is_approved = rule.login.as_ref().is_none_or(|login| {
+            let before = passed.and_then(|passed| passed.login.as_ref());
+            before.is_some_and(|before| login.cluster == before.cluster && login.target == before.target)
+        });
+        rule.networks.admit(client) && has_password && has_token && is_approved
+    }
+}
+
+fn rules_of(route: &Route) -> Option<&[AccessRule]> {
+    route.edge.as_ref()?.allow.as_deref()
+}

@@ -1,0 +1,265 @@
+//! The end of a request: access log and metrics.
+//!
+//! Everything is recorded when the context is dropped, wherever that happens.
+
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bellwether_core::blame::Ending;
+use bellwether_core::{AttemptOutcome, Origin, Phase, Reason, TerminatedBy};
+use bytes::Bytes;
+use http::{HeaderValue, Response, Version};
+
+use crate::request::cx::{RequestCx, RoutedTo, Timings};
+use crate::request::spans;
+use crate::worker::{ConnectionView, Worker};
+use bellwether_message::operation::Operation;
+use bellwether_message::reply::ErrorFormat;
+use bellwether_message::template::TemplateValues;
+use bellwether_net::PeerInfo;
+use bellwether_telemetry::{
+    AccessRecord, AccessSettings, OutcomeLabel, ReadResult, RequestEnd, RouteMetrics, ServedBy,
+};
+use bellwether_wire::{Early, Inbound};
+
+impl RequestCx {
+    /// Ends the request for this reason.
+    pub(crate) fn end(&mut self, reason: Reason) {
+        self.record.reason = Some(reason);
+        self.metrics().request_rejected(self.worker.id, reason);
+    }
+
+    /// Adds the durations of an attempt.
+    pub(crate) fn took(&mut self, took: Timings) {
+        self.record.connect = took.connect.or(self.record.connect);
+        self.record.upstream += took.upstream;
+    }
+
+    /// Marks the response as completely passed on.
+    pub(crate) fn complete(&mut self) {
+        self.record.is_complete = true;
+        // A failed request keeps the phase in which it failed, even though the error response was delivered.
+        if self.record.reason.is_none() {
+            self.phase.set(Phase::Done);
+        }
+    }
+
+    /// Ends a request whose client has disconnected.
+    fn client_left(&mut self) {
+        self.end(Reason::ClientClosed);
+        self.breaker.ending = match self.record.ttfb {
+            Some(_) => Ending::ClientLeftAnswer,
+            None => Ending::ClientLeft,
+        };
+        if self.record.status == 0 {
+            self.record.status = Reason::ClientClosed.status();
+        }
+    }
+
+    /// Counts which member has responded, in a cluster with a leader.
+    pub(crate) fn count_routed(&self, routed_to: RoutedTo) {
+        let Some(route) = self.route(&self.view) else {
+            return;
+        };
+        let role = match self.endpoint {
+            None => ServedBy::None,
+            Some(endpoint) if routed_to.leader == Some(endpoint) => ServedBy::Leader,
+            Some(_) => ServedBy::Replica,
+        };
+        let worker = self.worker.id;
+        match routed_to.operation {
+            Operation::Write => route.metrics.wrote(worker, role),
+            Operation::Read => {
+                let level = route.consistency.level.into();
+                let result = match (self.record.reason, role) {
+                    (Some(Reason::StalenessUnknown | Reason::Behind | Reason::PositionLost), _) => {
+                        Some(ReadResult::StaleRejected)
+                    }
+                    (_, ServedBy::None) => None,
+                    (_, ServedBy::Leader | ServedBy::Replica) if routed_to.is_degraded => {
+                        Some(ReadResult::StaleServed)
+                    }
+                    (_, ServedBy::Leader | ServedBy::Replica) if routed_to.has_waited => {
+                        Some(ReadResult::Waited)
+                    }
+                    (_, ServedBy::Leader) => Some(ReadResult::Leader),
+                    (_, ServedBy::Replica) => Some(ReadResult::Replica),
+                };
+                route.metrics.read(worker, role, level, result);
+            }
+        }
+    }
+
+    pub(crate) fn metrics(&self) -> &RouteMetrics {
+        match self.route(&self.view) {
+            Some(route) => &route.metrics,
+            None => &self.view.snapshot.unrouted,
+        }
+    }
+
+    /// Outcome of the request for the metrics of its route.
+    pub(crate) fn outcome(&self) -> AttemptOutcome {
+        let fault = self.record.reason.map(Reason::fault);
+        match (fault, self.record.status, self.record.grpc_status) {
+            (Some(TerminatedBy::Client | TerminatedBy::Admin), ..) | (Some(_), 1..500, _) => {
+                AttemptOutcome::Ignored
+            }
+            (Some(TerminatedBy::Upstream | TerminatedBy::Timeout), ..) => {
+                AttemptOutcome::Failure(Origin::Local)
+            }
+            (Some(_), ..) | (_, 500.., _) | (.., Some(2 | 4 | 13..=15)) => {
+                AttemptOutcome::Failure(Origin::Remote)
+            }
+            (_, 429, _) | (.., Some(8)) => AttemptOutcome::Pushback(None),
+            _ => AttemptOutcome::Success,
+        }
+    }
+
+    fn write_line(&self, settings: &AccessSettings, total: Duration) {
+        let cluster = self.cluster_in_use();
+        let endpoint = cluster.and_then(|cluster| cluster.endpoints.get(self.endpoint? as usize));
+        let route = self.route(&self.view);
+        let time = u64::try_from(self.worker.since_epoch(self.started).as_micros()).unwrap_or(0);
+        let values = TemplateValues {
+            cluster: cluster.map_or("", |cluster| &cluster.name),
+            endpoint: endpoint.map_or("", |endpoint| &endpoint.label),
+            ..self.template_values()
+        };
+        let wanted = &self.view.snapshot.access_fields;
+        let rendered: Vec<String> = wanted
+            .iter()
+            .map(|(_, template)| template.render(&values))
+            .collect();
+        let fields: Vec<(&str, &[u8])> = wanted
+            .iter()
+            .zip(&rendered)
+            .map(|((name, _), value)| (&**name, value.as_bytes()))
+            .chain(self.edge.as_ref().and_then(|edge| edge.user_field()))
+            .collect();
+        let limit = self
+            .time
+            .reached
+            .get()
+            .filter(|limit| self.record.reason == Some(limit.reason()));
+        let limit = limit.map(|limit| limit.to_string());
+        let record = AccessRecord {
+            time,
+            request_id: self.request_id.as_str().as_bytes(),
+            trace_id: self
+                .record
+                .trace
+                .as_ref()
+                .map_or(b"", |trace| trace.trace_id().as_bytes()),
+            listener: &self.view.listener.name,
+            route: route.map_or("", |route| &route.name),
+            cluster: cluster.map_or("", |cluster| &cluster.name),
+            endpoint: endpoint.map_or("", |endpoint| &endpoint.label),
+            method: self.method.as_str().as_bytes(),
+            path: self.uri.path().as_bytes(),
+            protocol: match self.version {
+                Version::HTTP_2 => "HTTP/2",
+                Version::HTTP_10 => "HTTP/1.0",
+                _ => "HTTP/1.1",
+            },
+            status: self.record.status,
+            grpc_status: self.record.grpc_status.map(u32::from),
+            reason: self.record.reason,
+            limit: limit.as_deref().unwrap_or(""),
+            cause: self
+                .refusal
+                .detail
+                .as_deref()
+                .filter(|_| self.refusal.is_about_request)
+                .unwrap_or(""),
+            terminated_by: self.record.reason.map_or(TerminatedBy::None, Reason::fault),
+            phase: self.phase.get(),
+            attempts: self.attempts,
+            hedged: self.record.hedged,
+            client: Some(self.client_ip),
+            bytes_in: self.replay.received(),
+            bytes_out: self.record.bytes_out,
+            user_agent: self.record.user_agent.as_ref().map_or(b"", HeaderValue::as_bytes),
+            t_connect: self.record.connect,
+            t_ttfb: self.record.ttfb,
+            t_total: total,
+            fields: &fields,
+        };
+        self.worker.log.write(settings, &record);
+    }
+}
+
+impl Drop for RequestCx {
+    fn drop(&mut self) {
+        if !self.record.is_complete && self.record.reason.is_none() {
+            self.client_left();
+        }
+        let now = self.worker.tools.wheel.now();
+        let total = now.since(self.started);
+        self.report_to_breaker(now);
+        if let Some(routed_to) = self.routed_to.take() {
+            self.count_routed(routed_to);
+        }
+        if let Some(reason) = self.record.reason {
+            self.count_for_status(reason, now);
+        }
+        let metrics = self.metrics();
+        if self.route.is_none() {
+            metrics.request_started(self.worker.id);
+        }
+        metrics.request_ended(
+            self.worker.id,
+            &RequestEnd {
+                code: self.record.status,
+                outcome: OutcomeLabel::from(self.outcome()),
+                duration: total,
+                ttfb: self.record.ttfb,
+                overhead: (self.attempts > 0).then(|| {
+                    self.record
+                        .ttfb
+                        .unwrap_or(total)
+                        .saturating_sub(self.record.upstream)
+                }),
+                attempts: self.attempts,
+            },
+        );
+        if let Some(settings) = &self.view.snapshot.access_log
+            && self.view.listener.access_log
+        {
+            self.write_line(settings, total);
+        }
+        if self.record.spans.is_some() {
+            spans::end(self);
+        }
+    }
+}
+
+/// Counts a request that could not be parsed, and builds the response.
+pub(crate) fn record_refusal(
+    worker: &Rc<Worker>,
+    view: &Rc<ConnectionView>,
+    client: IpAddr,
+    reason: Reason,
+    detail: &'static str,
+) -> Response<Bytes> {
+    let inbound = Inbound {
+        request: Box::default(),
+        early: Early::None,
+    };
+    let peer = PeerInfo {
+        peer: SocketAddr::new(client, 0).into(),
+        local: SocketAddr::new(client, 0).into(),
+        tls: None,
+        proxied: None,
+    };
+    let mut cx = RequestCx::new(worker, view, &Rc::new(peer), client, &inbound);
+    cx.request_id = worker.fresh_id(cx.started);
+    cx.refusal.detail = Some(detail.into());
+    cx.refusal.is_about_request = reason == Reason::ClientProtocol;
+    cx.end(reason);
+    let response = cx.refusal(view, reason, ErrorFormat::Text);
+    cx.record.status = response.status().as_u16();
+    cx.record.bytes_out = response.body().len() as u64;
+    cx.record.is_complete = true;
+    response
+}

@@ -1,0 +1,88 @@
+//! Error responses: reason, outcome of a write, and when to retry.
+
+use bellwether_core::Reason;
+use bellwether_core::blame::{Ending, reported};
+use bellwether_core::group::fence::WriteOutcome;
+use bellwether_core::retry::Exposure;
+use bytes::Bytes;
+use http::{HeaderMap, Method, Response};
+
+use crate::forward::reporter;
+use crate::request::cx::RequestCx;
+use crate::worker::ConnectionView;
+use bellwether_headers::Headers;
+use bellwether_message::operation::Operation;
+use bellwether_message::reply::{ErrorFormat, ErrorReply};
+
+impl RequestCx {
+    /// Builds the error response.
+    pub(crate) fn refusal(
+        &self,
+        view: &ConnectionView,
+        reason: Reason,
+        format: ErrorFormat,
+    ) -> Response<Bytes> {
+        let route = self.route(view);
+        let cluster = self.cluster.and_then(|id| view.snapshot.cluster(id));
+        let mut response = ErrorReply {
+            status: self.refusal.status,
+            route: route.map(|route| &*route.name),
+            cluster: cluster.map(|cluster| &*cluster.name),
+            detail: self.refusal.detail.as_deref(),
+            is_about_request: self.refusal.is_about_request,
+            attempts: self.attempts,
+            outcome: self.write_outcome(),
+            retry_after: self.refusal.retry_after,
+            ..ErrorReply::new(reason, &self.request_id)
+        }
+        .response(format, view.listener.detail);
+        self.sign(reason, response.headers_mut());
+        if let Some(given) = &self.refusal.headers {
+            response.headers_mut().extend((**given).clone());
+        }
+        response
+    }
+
+    /// Adds the headers of an error response to another response.
+    pub(crate) fn explain(&self, reason: Reason, headers: &mut HeaderMap) {
+        ErrorReply {
+            outcome: self.write_outcome(),
+            retry_after: self.refusal.retry_after,
+            ..ErrorReply::new(reason, &self.request_id)
+        }
+        .explain(headers);
+        self.sign(reason, headers);
+    }
+
+    /// Lets a Bellwether in front of this one believe a failure, or at least the outcome of a write.
+    fn sign(&self, reason: Reason, headers: &mut HeaderMap) {
+        if reported(reason, false) != Ending::RefusedFurtherOn {
+            reporter::sign(&self.peer.local, headers);
+        } else if self.write_outcome().is_some() {
+            reporter::vouch(&self.peer.local, headers);
+        }
+    }
+
+    /// Outcome of a write, for clients that must decide whether to repeat it; none for reads.
+    fn write_outcome(&self) -> Option<WriteOutcome> {
+        if self.refusal.outcome.is_some() {
+            return self.refusal.outcome;
+        }
+        let reads = self.method.is_safe() && self.operation() == Operation::Read;
+        if reads || self.method == Method::CONNECT {
+            return None;
+        }
+        Some(match self.exposure() {
+            Exposure::Nothing | Exposure::Stale => WriteOutcome::NotExecuted,
+            Exposure::Refused => WriteOutcome::Refused,
+            Exposure::Maybe => WriteOutcome::Unknown,
+        })
+    }
+
+    /// Writes the headers about the client's rate limits.
+    pub(crate) fn write_rate_limit(&self, headers: &mut Headers) {
+        if let (Some(standing), Some(route)) = (&self.rate_limit, self.route(&self.view)) {
+            standing.write_to(&route.rate_limits, &route.shared_limits, headers);
+        }
+    }
+}

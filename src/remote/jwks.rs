@@ -1,0 +1,142 @@
+//! Public keys of a token issuer, fetched when requests need them.
+//!
+//! Invariants: one fetch runs at a time, and at most one begins per second, whatever tokens arrive. A failed fetch leaves
+//! the known keys in place.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use http::{Request, StatusCode, header};
+use http_body_util::Full;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::Server;
+use bellwether_message::jwt::{BearerToken, IssuerKeys};
+
+/// Age at which keys are fetched again in the background. At twice this age requests wait for the fetch.
+const REFRESH: Duration = Duration::from_secs(300);
+/// Shortest time between two fetches.
+const SPACING: Duration = Duration::from_secs(1);
+/// Time limit of a fetch.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Greatest size of a key set in bytes.
+const MAX_BYTES: usize = 1 << 20;
+
+/// Address of a key set.
+#[derive(Debug)]
+pub struct JwksSource {
+    /// URL and TLS from the configuration.
+    pub server: Server,
+    /// Keys, which outlive a reload.
+    pub cache: Arc<JwksCache>,
+}
+
+/// Keys that were fetched from one address.
+#[derive(Debug, Default)]
+pub struct JwksCache {
+    last: ArcSwapOption<JwksFetch>,
+    fetching: Arc<Mutex<()>>,
+}
+
+#[derive(Debug)]
+struct JwksFetch {
+    began: Instant,
+    keys: Arc<IssuerKeys>,
+    failure: Option<Arc<str>>,
+}
+
+impl JwksSource {
+    /// True if a key of the issuer has signed the token.
+    ///
+    /// # Errors
+    /// The key is unknown, and the current keys cannot be fetched.
+    pub async fn verify(self: &Arc<Self>, token: &BearerToken<'_>) -> Result<bool, Arc<str>> {
+        let (cache, arrived) = (&self.cache, Instant::now());
+        if let Some(last) = cache.last.load_full()
+            && arrived < last.began + 2 * REFRESH
+            && let Some(is_valid) = last.keys.verify(token)
+        {
+            if arrived >= last.began + REFRESH
+                && let Ok(turn) = Arc::clone(&cache.fetching).try_lock_owned()
+            {
+                tokio::spawn(Arc::clone(self).refresh(turn));
+            }
+            return Ok(is_valid);
+        }
+        loop {
+            let turn = Arc::clone(&cache.fetching).lock_owned().await;
+            let Some(last) = cache.last.load_full() else {
+                tokio::spawn(Arc::clone(self).refresh(turn));
+                continue;
+            };
+            // Only a fetch that began after the token arrived proves that its key does not exist.
+            let is_current = last.began >= arrived;
+            if !is_current && (arrived >= last.began + REFRESH || !last.keys.knows(token)) {
+                // A task, so that the fetch survives a client that disconnects.
+                tokio::spawn(Arc::clone(self).refresh(turn));
+                continue;
+            }
+            drop(turn);
+            return match (last.keys.verify(token), &last.failure) {
+                (None, Some(failure)) => Err(Arc::clone(failure)),
+                (is_valid, _) => Ok(is_valid == Some(true)),
+            };
+        }
+    }
+
+    async fn refresh(self: Arc<Self>, _turn: OwnedMutexGuard<()>) {
+        let last = self.cache.last.load_full();
+        if let Some(last) = &last {
+            sleep_until(last.began + SPACING).await;
+        }
+        let began = Instant::now();
+        let fetched = timeout(TIMEOUT, Box::pin(self.fetch())).await;
+        let (keys, failure) = match fetched.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")))
+        {
+            Ok(keys) => {
+                let failure = keys
+                    .is_empty()
+                    .then(|| "the set has no public key for signatures".into());
+                (Arc::new(keys), failure)
+            }
+            Err(why) => (
+                last.as_ref()
+                    .map(|last| Arc::clone(&last.keys))
+                    .unwrap_or_default(),
+                Some(Arc::<str>::from(why)),
+            ),
+        };
+        if failure != last.and_then(|last| last.failure.clone()) {
+            match &failure {
+                Some(why) => {
+                    tracing::warn!(jwks = %self.server.url, "the keys for tokens cannot be fetched: {why}")
+                }
+                None => tracing::info!(jwks = %self.server.url, "the keys for tokens can be fetched again"),
+            }
+        }
+        self.cache
+            .last
+            .store(Some(Arc::new(JwksFetch { began, keys, failure })));
+    }
+
+    async fn fetch(&self) -> Result<IssuerKeys, String> {
+        let request = Request::get(&self.server.url.target)
+            .header(header::ACCEPT, "application/json, application/jwk-set+json")
+            .body(Full::default())
+            .map_err(|error| error.to_string())?;
+        let response = self.server.fetch(request, MAX_BYTES).await?;
+        if response.status() != StatusCode::OK {
+            return Err(format!("the response is {}", response.status()));
+        }
+        IssuerKeys::parse(response.body()).ok_or_else(|| {
+            let body = bellwether_core::text::utf8(response.body());
+            let fault = match serde_json::from_slice::<serde::de::IgnoredAny>(&body) {
+                Ok(_) => "has no `keys`",
+                Err(_) => "is not JSON",
+            };
+            format!("the response {fault}; the right address is the issuer's `jwks_uri`")
+        })
+    }
+}

@@ -1,0 +1,222 @@
+//! The compiled configuration: immutable, and replaced atomically.
+//!
+//! A [`Snapshot`] holds all settings that a request can need, with names resolved to indices. Learned state (endpoints,
+//! counters) comes from the [`registry::StateStore`] when the next snapshot is built, so a reload loses nothing. Only the
+//! publisher stores into the [`cell::Cell`]; a request reads it once.
+
+pub mod blueprint;
+pub mod capture;
+pub mod cell;
+pub mod edge;
+pub mod failure;
+pub mod guard;
+pub mod memory;
+pub mod rate;
+pub mod registry;
+pub mod replication;
+pub mod resolve;
+pub mod route;
+mod shared_rate;
+pub mod step_route;
+pub mod tcp;
+mod traces;
+pub mod transaction;
+pub mod unchanged;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use route::{
+    Action, Copies, EXPIRED, Fallback, FallbackTo, Fault, HedgePlan, Mirror, Retry, RetryMethods, Route,
+    RouteSeat, RouteState, Target, WriteAck,
+};
+
+pub use capture::Capture;
+pub use failure::FailureWhen;
+pub use guard::{ActiveBreaker, Breakers, Guards};
+pub use rate::RateLimit;
+pub use registry::StateStore;
+pub use shared_rate::SharedLimits;
+pub use tcp::{LeaderTerms, OnLeaderChange, Tcp};
+pub use traces::TraceSettings;
+
+use bellwether_core::Mode;
+use bellwether_core::turn::BodyRate;
+
+use bellwether_cluster::Cluster;
+use bellwether_message::forwarded::TrustedProxies;
+use bellwether_message::reply::Detail;
+use bellwether_message::session::Keyring;
+use bellwether_message::template::Template;
+use bellwether_net::tls::ServerTls;
+use bellwether_net::{Address, proxy_protocol};
+use bellwether_remote::fleet::FleetStore;
+use bellwether_route::{RequestView, RouteTable};
+use bellwether_telemetry::{AccessSettings, ListenerMetrics, RouteMetrics};
+use bellwether_wire::{http1, http2};
+
+/// All settings of one configuration, with links to the learned state.
+#[derive(Debug, Clone)]
+pub struct Snapshot {
+    /// Number of the configuration, counted from 1. Changes of members do not increase it.
+    pub generation: u64,
+    /// Short hash of the configuration's text.
+    pub hash: Arc<str>,
+    /// Secrets of the configuration, which no output may show.
+    pub mask: Arc<bellwether_config::Mask>,
+    /// Listeners, in the order of the file.
+    pub listeners: Box<[Arc<Listener>]>,
+    /// Routes, in the order of the file.
+    pub routes: Arc<[Arc<Route>]>,
+    /// Position of each route in the file. Not part of the route, which stays the same when lines are added above it.
+    pub origins: Arc<[Box<str>]>,
+    /// Clusters, indexed by [`ClusterId`].
+    pub clusters: Box<[Arc<Cluster>]>,
+    /// Indices of the clusters, by name.
+    pub cluster_ids: Arc<BTreeMap<Arc<str>, ClusterId>>,
+    /// Settings of the overload guard; none if it is off.
+    pub overload: Option<OverloadSettings>,
+    /// Store that the proxies of the fleet share; none if they share nothing.
+    pub fleet: Option<Arc<FleetStore>>,
+    /// Store of transactions; none if there is none.
+    pub transactions: Option<Arc<transaction::ConfiguredStore>>,
+    /// Clusters that the proxy replicates; none if there are none.
+    pub replication: Option<Arc<replication::Replication>>,
+    /// Client of the voters of `fleet.raft`, if there are any.
+    pub raft: Option<Arc<bellwether_raft::RaftClient>>,
+    /// Keys for signing session tokens.
+    pub session_keys: Arc<Keyring>,
+    /// Metrics of requests that match no route.
+    pub unrouted: Arc<RouteMetrics>,
+    /// Settings of tracing; none if it is off.
+    pub tracing: Option<Arc<TraceSettings>>,
+    /// Settings of the access log; none if it is off.
+    pub access_log: Option<AccessSettings>,
+    /// Additional fields of the access log. Templates cannot show header fields of requests, so nothing has to be redacted.
+    pub access_fields: Arc<[(Arc<str>, Template)]>,
+}
+
+/// Settings of the overload guard.
+#[derive(Debug, Clone, Copy)]
+pub struct OverloadSettings {
+    /// Enforce, or only observe.
+    pub mode: Mode,
+    /// Memory limit in bytes; none for the limit of the system.
+    pub max_memory: Option<u64>,
+}
+
+/// Index of a cluster in its snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct ClusterId(pub u32);
+
+impl Snapshot {
+    /// Cluster to which a route of this snapshot refers.
+    pub fn cluster(&self, id: ClusterId) -> Option<&Arc<Cluster>> {
+        self.clusters.get(id.0 as usize)
+    }
+
+    /// Cluster with this name.
+    pub fn cluster_named(&self, name: &str) -> Option<&Arc<Cluster>> {
+        self.cluster(*self.cluster_ids.get(name)?)
+    }
+
+    /// Position of a route in the file, for messages. Searches all routes.
+    pub fn origin(&self, route: &Route) -> &str {
+        let mut all = self.routes.iter().zip(self.origins.iter());
+        all.find(|(known, _)| std::ptr::eq(&***known, route))
+            .map_or("", |(_, origin)| origin)
+    }
+
+    /// Listener with this name.
+    pub fn listener(&self, name: &str) -> Option<&Arc<Listener>> {
+        self.listeners.iter().find(|listener| &*listener.name == name)
+    }
+
+    /// The listener that now serves the sockets of `of`, even under another name: sockets belong to an address, and to a
+    /// name only where the kernel chooses the port.
+    pub fn successor(&self, of: &Listener) -> Option<&Arc<Listener>> {
+        let is_chosen = matches!(of.address, Address::Tcp { port: 0, .. });
+        self.listeners
+            .iter()
+            .find(|listener| listener.address == of.address && (!is_chosen || listener.name == of.name))
+    }
+}
+
+/// Indices of clusters with these names, in this order.
+pub fn ids_by_name(names: impl Iterator<Item = Arc<str>>) -> Arc<BTreeMap<Arc<str>, ClusterId>> {
+    Arc::new(names.zip((0..).map(ClusterId)).collect())
+}
+
+/// Direction of the traffic of a listener, seen from the application.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    /// Towards the application.
+    Inbound,
+    /// From the application.
+    Outbound,
+}
+
+/// Settings of an address on which the proxy accepts connections.
+#[derive(Debug)]
+pub struct Listener {
+    /// Name in the configuration.
+    pub name: Arc<str>,
+    /// Address as configured.
+    pub address: Address,
+    /// Inbound or outbound.
+    pub direction: Direction,
+    /// Settings of a TCP listener, which passes bytes through and has no routes; none for HTTP.
+    pub tcp: Option<Arc<Tcp>>,
+    /// Settings of `original_destination`; none if it is off.
+    pub capture: Option<Arc<Capture>>,
+    /// Settings of HTTP/1.1; none if it is off.
+    pub http1: Option<Arc<http1::server::Http1Settings>>,
+    /// Settings of HTTP/2; none if it is off.
+    pub http2: Option<Arc<http2::server::Http2Settings>>,
+    /// TLS certificates and settings; none for plain text.
+    pub tls: Option<Arc<ServerTls>>,
+    /// Time limit from accepting a connection to the end of the TLS handshake. Also limits the PROXY header and the
+    /// detection of the protocol.
+    pub handshake_timeout: Duration,
+    /// Expectation of a PROXY header from trusted peers; none if they send none.
+    pub proxy_protocol: Option<proxy_protocol::Presence>,
+    /// Peers whose PROXY header, forwarding headers and `x-bellwether-*` are trusted.
+    pub trusted: TrustedProxies,
+    /// Maximum number of connections, over all workers.
+    pub max_connections: Option<u32>,
+    /// Maximum number of connections per client address, over all workers.
+    pub max_connections_per_ip: Option<u32>,
+    /// Maximum size of a request body in bytes.
+    pub max_body: Option<u64>,
+    /// True if repeated slashes in paths are merged before a request is sent to a service.
+    pub merge_slashes: bool,
+    /// Time limit without a byte of a request body that the client has not finished.
+    pub body_idle: Option<Duration>,
+    /// Minimum speed of request bodies.
+    pub body_rate: BodyRate,
+    /// Amount of detail in error responses of the proxy.
+    pub detail: Detail,
+    /// True if requests are logged.
+    pub access_log: bool,
+    /// Matching rules of the routes.
+    pub table: RouteTable,
+    /// Index in [`Snapshot::routes`] for each index of the table.
+    pub routes: Box<[u32]>,
+    /// Metrics of the listener.
+    pub metrics: Arc<ListenerMetrics>,
+}
+
+impl Listener {
+    /// First route that matches the request.
+    pub fn find<'a>(&self, snapshot: &'a Snapshot, view: &RequestView<'_>) -> Option<&'a Arc<Route>> {
+        let index = self.table.find(view)?;
+        snapshot.routes.get(*self.routes.get(index)? as usize)
+    }
+
+    /// True if headers about other hosts are accepted from this peer.
+    pub fn trusts(&self, peer: Option<IpAddr>) -> bool {
+        peer.is_some_and(|peer| self.trusted.contains(peer))
+    }
+}
