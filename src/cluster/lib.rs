@@ -53,7 +53,7 @@ pub use self::settings::{AdaptiveLimit, ClusterSettings, Protocol};
 pub use self::state::{AwaitingReturn, ClusterState};
 use active_breaker::BreakerSpec;
 use bellwether_net::tls::ClientTls;
-use bellwether_telemetry::ClusterMetrics;
+use bellwether_telemetry::{ClusterMetrics, WorkerId};
 pub use endpoint::{Endpoint, EndpointState};
 
 /// A named set of equivalent endpoints, in one snapshot.
@@ -228,6 +228,15 @@ impl Cluster {
                 Err(no_pick)
             }
         }
+    }
+
+    /// Counts an attempt as in flight at an endpoint.
+    #[inline(always)]
+    pub fn attempt_began(&self, index: usize, worker: WorkerId, now: Moment) {
+        let endpoint = &self.endpoints[index];
+        endpoint.state.load.begin(now);
+        self.metrics.attempt_started(worker);
+        endpoint.metrics.attempt_started(worker);
     }
 
     /// Picks the same endpoint once more, if it is still in service and has a place.

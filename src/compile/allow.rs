@@ -18,8 +18,8 @@ use bellwether_message::users::{BadUserLine, UserFile};
 use bellwether_net::tls::Alpn;
 use bellwether_remote::jwks::JwksSource;
 use bellwether_remote::{Server, Url};
+use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::edge::{AccessRule, AllowedNetworks, LoginService, PasswordRule, TokenRule};
-use bellwether_snapshot::{Listener, Snapshot};
 
 /// Greatest size of a file of users in bytes.
 const MAX_FILE: u64 = 8 << 20;
@@ -232,13 +232,9 @@ fn login(written: &ForwardAuth, cx: &mut CompileContext<'_>) -> Option<LoginServ
         .iter()
         .position(|name| name.value == written.cluster.value)?;
     let route = u32::try_from(config.routes.len() + position).ok()?;
-    let metrics = cx
-        .registry
-        .recorder()
-        .listener(&config.listeners.entries.first()?.name.value);
     Some(LoginService {
         cluster: written.cluster.value.clone(),
-        listener: Arc::new(Listener::internal("(forward_auth)", route, metrics)?),
+        route,
         target,
         copy: written
             .copy

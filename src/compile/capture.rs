@@ -4,21 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::group::Operation;
-use bellwether_core::retry::{PerTry, RetryOn, RetryPolicy};
-use bellwether_core::shed::Priority;
+use bellwether_core::retry::RetryOn;
 
 use super::{CompileContext, address, policy};
 use bellwether_cluster::{ClusterSettings, Protocol};
 use bellwether_config::listener::{Listener, PassOrRefuse};
 use bellwether_config::{Config, effective};
-use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_net::Address;
-use bellwether_route::PathMatch;
 use bellwether_snapshot::capture::{Capture, PASSED};
 use bellwether_snapshot::edge::AllowedNetworks;
-use bellwether_snapshot::{
-    Action, Breakers, ClusterId, LeaderTerms, OnLeaderChange, Retry, RetryMethods, Route, Target, Tcp,
-};
+use bellwether_snapshot::{ClusterId, LeaderTerms, OnLeaderChange, Retry, RetryMethods, Route, Target, Tcp};
 
 /// Capture settings of a listener; none if it has none.
 pub(super) fn of_listener(
@@ -80,57 +75,17 @@ fn own_addresses(config: &Config) -> Box<[Address]> {
 }
 
 fn route(cluster: ClusterId, cx: &mut CompileContext<'_>) -> Route {
+    // Clients repeat an idempotent request whose connection was closed under it. They would not repeat it after a 502, so
+    // the proxy does it for them.
+    let closed = RetryOn {
+        reset: true,
+        ..RetryOn::default()
+    };
+    let failure_when = policy::failure_when(&effective::defaults(&cx.document.config, cx.out));
+    let metrics = cx.registry.recorder().route(PASSED);
     Route {
-        name: PASSED.into(),
-        path: PathMatch::Any,
-        action: Action::Forward(Target::Cluster(cluster)),
-        rewrite: None,
-        mirror: None,
-        edge: None,
-        request_headers: Default::default(),
-        response_headers: Default::default(),
-        timeout: None,
-        timeout_grpc: None,
-        idle_timeout: None,
-        idle_timeout_stream: None,
-        max_duration: None,
-        operation: Default::default(),
-        consistency: Default::default(),
-        session: None,
-        ack: None,
-        retry: Some(Arc::new(retry())),
-        hedge: None,
-        failure_when: policy::failure_when(&effective::defaults(&cx.document.config, cx.out)),
-        breakers: Breakers::Off,
-        fallback: None,
-        fault: None,
-        priority: Priority::Normal,
-        rate_limits: Box::default(),
-        shared_limits: None,
-        max_in_flight: None,
-        state: Arc::default(),
-        metrics: cx.registry.recorder().route(PASSED),
-    }
-}
-
-/// Clients repeat an idempotent request whose connection was closed under it. They would not repeat it after a 502, so
-/// the proxy does it for them.
-fn retry() -> Retry {
-    Retry {
-        policy: RetryPolicy {
-            num_retries: 1,
-            on: RetryOn {
-                reset: true,
-                ..RetryOn::default()
-            },
-            per_try: PerTry::Off,
-            backoff_base: Duration::ZERO,
-            backoff_max: Duration::ZERO,
-            retry_after_max: Duration::ZERO,
-        },
-        methods: RetryMethods::Idempotent,
-        idempotency_key: IDEMPOTENCY_KEY,
-        max_body: 64 * 1024,
+        retry: Some(Arc::new(Retry::once(closed, RetryMethods::Idempotent, 64 * 1024))),
+        ..Route::forwarding(PASSED, Target::Cluster(cluster), failure_when, metrics)
     }
 }
 

@@ -211,7 +211,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let clusters = cluster::all(&mut cx);
     let mut routes = route::all(&mut cx);
     let listeners = listener::all(&mut routes, &mut cx);
-    let transactions = transaction::store(&listeners, &mut cx);
+    let transactions = transaction::store(&mut cx);
     let telemetry = telemetry::all(&mut cx);
     let tracing = traces::settings(&mut cx);
     let admin = admin(&mut cx);
@@ -220,7 +220,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let compiled = Compiled {
         snapshot: Snapshot {
             generation,
-            replication: replication::all(&listeners, &mut cx),
+            replication: replication::all(&mut cx),
             hash: hash(document, &cx.user_files),
             mask: Arc::new(
                 document

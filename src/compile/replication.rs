@@ -18,7 +18,7 @@ use bellwether_snapshot::replication::{
     EtcdStores, RegisterSettings, ReplicatedCluster, ReplicatedRoute, Replication, ReplicationMode,
 };
 use bellwether_snapshot::step_route::StepRoutes;
-use bellwether_snapshot::{Action, ClusterId, Copies, Listener, Target, WriteAck};
+use bellwether_snapshot::{Action, ClusterId, Copies, Target, WriteAck};
 
 /// Requests to one store that may continue after a majority has responded.
 const STRAGGLERS: usize = 64;
@@ -161,16 +161,13 @@ pub(super) fn action(route: &Route, policy: &Policy, cx: &CompileContext<'_>) ->
     }))))
 }
 
-pub(super) fn all(listeners: &[Arc<Listener>], cx: &mut CompileContext<'_>) -> Option<Arc<Replication>> {
+pub(super) fn all(cx: &mut CompileContext<'_>) -> Option<Arc<Replication>> {
     if cx.replicated.is_empty() {
         return None;
     }
     let failure_when = policy::failure_when(&effective::defaults(&cx.document.config, cx.out));
-    let metrics = Arc::clone(&listeners.first()?.metrics);
-    let mut routes = StepRoutes::new(Arc::clone(cx.registry.recorder()), metrics, failure_when)?;
-    Arc::get_mut(&mut routes.listener)?.name = "(replication)".into();
     Some(Arc::new(Replication {
-        routes,
+        routes: StepRoutes::new(Arc::clone(cx.registry.recorder()), failure_when, &[])?,
         clusters: std::mem::take(&mut cx.replicated),
     }))
 }

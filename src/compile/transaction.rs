@@ -16,17 +16,14 @@ use bellwether_config::transaction::{StepContent, StepRequest, Transaction, Tran
 use bellwether_config::{Document, effective};
 use bellwether_message::path;
 use bellwether_message::repeatable::is_idempotent;
+use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::step_route::StepRoutes;
 use bellwether_snapshot::transaction::{ConfiguredStore, TransactionRoute};
-use bellwether_snapshot::{Listener, Snapshot};
 use bellwether_store::plan::{BodyPlan, PlanPiece, RequestPlan, StepPlan, TransactionPlan};
 use bellwether_store::{PostgresAccess, StoreLocation, StoreSettings, keys, place_of};
 
 /// The configured store, which is not opened here.
-pub(super) fn store(
-    listeners: &[Arc<Listener>],
-    cx: &mut CompileContext<'_>,
-) -> Option<Arc<ConfiguredStore>> {
+pub(super) fn store(cx: &mut CompileContext<'_>) -> Option<Arc<ConfiguredStore>> {
     let written = cx.document.config.transactions.as_ref()?;
     let location = match &written.postgres {
         None => StoreLocation::File(written.file.as_ref()?.path.clone()),
@@ -43,9 +40,10 @@ pub(super) fn store(
         }
     };
     let failure_when = policy::failure_when(&effective::defaults(&cx.document.config, cx.out));
-    let metrics = Arc::clone(&listeners.first()?.metrics);
+    // Both would describe the proxy's own request, and not the client's connection.
+    let removed = ["x-forwarded-proto", "x-forwarded-port"];
     Some(Arc::new(ConfiguredStore {
-        steps: StepRoutes::new(Arc::clone(cx.registry.recorder()), metrics, failure_when)?,
+        steps: StepRoutes::new(Arc::clone(cx.registry.recorder()), failure_when, &removed)?,
         store: cx.registry.transactions(),
         settings: StoreSettings {
             location,

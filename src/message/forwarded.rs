@@ -91,6 +91,11 @@ impl TrustedProxies {
         Self(networks.into_iter().collect())
     }
 
+    /// Trusts every address.
+    pub fn everyone() -> Self {
+        Self::new([IpNet::V4(Default::default()), IpNet::V6(Default::default())])
+    }
+
     /// True if an address is in one of the networks. IPv4 addresses from a dual-stack socket count as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();

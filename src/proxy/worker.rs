@@ -1,22 +1,18 @@
-//! Shared data of requests: their worker, and their listener in one snapshot.
+//! Data that all requests and connections of a worker share.
 
 use std::cell::{Cell, RefCell};
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_core::{Moment, Prng};
 
-use crate::forward::login::ConnectionLogins;
 use crate::leader::lease::LeaderLeases;
+use bellwether_cluster::outliers::EventContext;
 use bellwether_cluster::pool::Pools;
-use bellwether_message::forwarded::{Hop, Scheme, Trust};
 use bellwether_message::request_id::RequestId;
-use bellwether_net::PeerInfo;
 use bellwether_remote::fleet::link::FleetLink;
-use bellwether_snapshot::cell::{SnapshotReader, World};
-use bellwether_snapshot::{Listener, Snapshot};
+use bellwether_snapshot::cell::SnapshotReader;
 use bellwether_telemetry::{AccessWriter, Events, ProcessMetrics, Vitals, WorkerId};
 use bellwether_wire::{Drain, DrainMember, Toolbox};
 
@@ -68,6 +64,17 @@ impl Worker {
         wall
     }
 
+    /// Context for a decision about endpoints, under the configuration with this number.
+    pub(crate) fn event_cx(&self, generation: u64, now: Moment) -> EventContext<'_> {
+        EventContext {
+            worker: self.id,
+            events: &self.events,
+            generation,
+            now,
+            score: self.vitals.score(),
+        }
+    }
+
     /// Creates a request ID for input that could not be parsed.
     pub(super) fn fresh_id(&self, now: Moment) -> RequestId {
         let millis = u64::try_from(self.since_epoch(now).as_millis()).unwrap_or(0);
@@ -88,62 +95,5 @@ impl Reviews {
     /// Waits for the next signal, which comes as the start of a drain.
     pub(super) fn join(&self) -> DrainMember {
         self.0.borrow().join()
-    }
-}
-
-/// Counts of current connections.
-pub trait Crowd: std::fmt::Debug {
-    /// Connections of the listener.
-    fn connections(&self) -> u32;
-
-    /// Connections of this client, as far as they are counted.
-    fn of_client(&self, client: IpAddr) -> u32;
-}
-
-/// A listener of one snapshot, as one connection uses it.
-#[derive(Debug)]
-pub(crate) struct ConnectionView {
-    pub(super) source: World,
-    pub(super) snapshot: Arc<Snapshot>,
-    pub(super) listener: Arc<Listener>,
-    pub(super) hop: Hop,
-    pub(super) client: IpAddr,
-    pub(super) crowd: Arc<dyn Crowd>,
-    /// The same in all views of a connection.
-    pub(super) logins: Rc<ConnectionLogins>,
-}
-
-impl ConnectionView {
-    pub(super) fn new(
-        source: World,
-        listener: Arc<Listener>,
-        peer: &PeerInfo,
-        client: IpAddr,
-        crowd: Arc<dyn Crowd>,
-        logins: Rc<ConnectionLogins>,
-    ) -> Self {
-        let scheme = if peer.tls.is_some() {
-            Scheme::Https
-        } else {
-            Scheme::Http
-        };
-        let port = peer.destination().map_or(0, |address| address.port());
-        let trust = if listener.trusts(Some(client)) {
-            Trust::Trusted
-        } else {
-            Trust::Untrusted
-        };
-        Self {
-            snapshot: match (&listener.capture, peer.local.ip()) {
-                (Some(capture), Some(destination)) => capture.toward(destination, &source),
-                _ => Arc::clone(&source),
-            },
-            source,
-            hop: Hop::new(client, scheme, port, trust),
-            listener,
-            client,
-            crowd,
-            logins,
-        }
     }
 }

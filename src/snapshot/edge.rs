@@ -8,7 +8,6 @@ use std::time::Duration;
 use http::{HeaderName, HeaderValue, Uri};
 use ipnet::IpNet;
 
-use super::Listener;
 use bellwether_message::compression::CompressionRules;
 use bellwether_message::cors::CorsRules;
 use bellwether_message::jwt::BearerToken;
@@ -106,8 +105,8 @@ impl TokenRule {
 pub struct LoginService {
     /// Name of the cluster.
     pub cluster: String,
-    /// Listener without a socket, whose only route leads to that cluster.
-    pub listener: Arc<Listener>,
+    /// Index of the route to that cluster, which no listener has.
+    pub route: u32,
     /// Path and query of the request.
     pub target: Uri,
     /// Headers of the response that the route's service gets.

@@ -119,7 +119,12 @@ impl Snapshot {
 
     /// Cluster with this name.
     pub fn cluster_named(&self, name: &str) -> Option<&Arc<Cluster>> {
-        self.cluster(*self.cluster_ids.get(name)?)
+        self.cluster(self.cluster_id(name))
+    }
+
+    /// Index of the cluster with this name; one that leads to no cluster if there is none.
+    pub fn cluster_id(&self, name: &str) -> ClusterId {
+        self.cluster_ids.get(name).copied().unwrap_or(ClusterId(u32::MAX))
     }
 
     /// Position of a route in the file, for messages. Searches all routes.

@@ -10,7 +10,7 @@ use bellwether_core::buckets::Buckets;
 use bellwether_core::budget::{self, Budget};
 use bellwether_core::hedge::{self, Hedge};
 use bellwether_core::limit::{PlaceOwner, Places, RequestClass, Seat};
-use bellwether_core::retry::RetryPolicy;
+use bellwether_core::retry::{PerTry, RetryOn, RetryPolicy};
 use bellwether_core::shed::Priority;
 use bellwether_core::versioned::VersionedState;
 use http::{HeaderName, Method, StatusCode};
@@ -25,6 +25,7 @@ use bellwether_message::direct_response::DirectResponse;
 use bellwether_message::edits::HeaderEdits;
 use bellwether_message::operation;
 use bellwether_message::redirect::Redirect;
+use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_message::rewrite::Rewrite;
 use bellwether_route::{HashKey, PathMatch, WeightedSplit};
 use bellwether_telemetry::{FallbackCause, RouteMetrics};
@@ -237,6 +238,25 @@ pub struct Retry {
     pub max_body: usize,
 }
 
+impl Retry {
+    /// One retry, without a pause.
+    pub fn once(on: RetryOn, methods: RetryMethods, max_body: usize) -> Self {
+        Self {
+            policy: RetryPolicy {
+                num_retries: 1,
+                on,
+                per_try: PerTry::Off,
+                backoff_base: Duration::ZERO,
+                backoff_max: Duration::ZERO,
+                retry_after_max: Duration::ZERO,
+            },
+            methods,
+            idempotency_key: IDEMPOTENCY_KEY,
+            max_body,
+        }
+    }
+}
+
 /// Methods of requests that may be repeated.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RetryMethods {
@@ -338,16 +358,43 @@ impl PlaceOwner for RouteState {
 }
 
 impl Route {
-    /// Target of a route that only forwards: one without edge settings, shared limits, faults, a fallback or copies to all endpoints.
-    #[inline]
-    pub fn plain_target(&self) -> Option<&Target> {
-        let has_more = self.edge.is_some()
-            || self.shared_limits.is_some()
-            || self.fault.is_some()
-            || self.fallback.is_some();
-        match &self.action {
-            Action::Forward(target) if !has_more && !matches!(target, Target::Replicated(_)) => Some(target),
-            _ => None,
+    /// A route that only forwards, without limits of any kind. The proxy's own routes begin with it.
+    pub fn forwarding(
+        name: &str,
+        target: Target,
+        failure_when: FailureWhen,
+        metrics: Arc<RouteMetrics>,
+    ) -> Self {
+        Self {
+            name: name.into(),
+            path: PathMatch::Any,
+            action: Action::Forward(target),
+            edge: None,
+            rewrite: None,
+            mirror: None,
+            request_headers: HeaderEdits::default(),
+            response_headers: HeaderEdits::default(),
+            timeout: None,
+            timeout_grpc: None,
+            idle_timeout: None,
+            idle_timeout_stream: None,
+            max_duration: None,
+            operation: Arc::default(),
+            consistency: Default::default(),
+            session: None,
+            ack: None,
+            retry: None,
+            hedge: None,
+            failure_when,
+            breakers: Breakers::Off,
+            fallback: None,
+            fault: None,
+            priority: Priority::Normal,
+            rate_limits: Box::default(),
+            shared_limits: None,
+            max_in_flight: None,
+            state: Arc::default(),
+            metrics,
         }
     }
 

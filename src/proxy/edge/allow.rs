@@ -13,9 +13,8 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 use crate::edge::forward_auth;
 use crate::edge::hashing::HashingTurn;
+use crate::request::Request;
 use crate::request::cx::{RequestCx, RequestPermit};
-use crate::request::enter::Entered;
-use crate::transaction::RequestPath;
 use bellwether_headers::Headers;
 use bellwether_message::jwt::BearerToken;
 use bellwether_message::users::BasicLogin;
@@ -86,11 +85,10 @@ impl AccessRefusal {
 
 /// Checks a request, and sets the headers of the login service in it.
 pub(crate) async fn check(
+    request: &Request<'_>,
     cx: &mut RequestCx,
     rules: &[AccessRule],
-    entered: &Entered,
     headers: &mut Headers,
-    path: RequestPath,
 ) -> Result<(), AccessRefusal> {
     let copied = || {
         rules
@@ -105,9 +103,9 @@ pub(crate) async fn check(
     cx.replay.withhold_trailers(copied());
     let mut refusal = AccessRefusal::Address;
     for (index, rule) in rules.iter().enumerate() {
-        match (try_rule(cx, rule, entered, headers, path).await, &mut cx.edge) {
+        match (try_rule(request, cx, rule, headers).await, &mut cx.edge) {
             (Ok(user), Some(edge)) => {
-                cx.permit = Some(RequestPermit::new(entered, headers, Some(index)));
+                cx.permit = Some(RequestPermit::new(request.entered, headers, Some(index)));
                 copied().for_each(|name| headers.remove_every_spelling(name));
                 if rule.login.is_some() {
                     for name in &PATH_OVERRIDES {
@@ -120,7 +118,7 @@ pub(crate) async fn check(
                 edge.admitted_by = index;
                 edge.is_allowed = true;
                 // A slow login must not use up the service's time, and count against it.
-                cx.began = cx.worker.tools.wheel.now();
+                cx.upstream.began = cx.worker.tools.wheel.now();
                 return Ok(());
             }
             (Ok(_), None) => {}
@@ -132,11 +130,10 @@ pub(crate) async fn check(
 
 /// Checks the conditions of one entry, the cheapest first. Returns the name of the user, if one was verified.
 async fn try_rule(
+    request: &Request<'_>,
     cx: &mut RequestCx,
     rule: &AccessRule,
-    entered: &Entered,
     headers: &Headers,
-    path: RequestPath,
 ) -> Result<Option<String>, AccessRefusal> {
     if !rule.networks.admit(cx.client_ip) {
         return Err(AccessRefusal::Address);
@@ -149,7 +146,7 @@ async fn try_rule(
         user = token(jwt, headers, cx.worker.since_epoch(cx.started)).await?;
     }
     if let Some(login) = &rule.login {
-        let response = forward_auth::ask(cx, login, entered, headers, path)
+        let response = forward_auth::ask(request, cx, login, headers)
             .await
             .map_err(|cause| {
                 AccessRefusal::Unavailable(format!("login service `{}`: {cause}", login.cluster).into())

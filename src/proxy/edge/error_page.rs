@@ -8,7 +8,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 
 use crate::forward::response_head::ClientResponse;
 use crate::request::cx::RequestCx;
-use crate::worker::ConnectionView;
 use bellwether_headers::Headers;
 use bellwether_message::reply::ErrorFormat;
 use bellwether_snapshot::edge::ErrorPage;
@@ -17,7 +16,6 @@ use bellwether_telemetry::FallbackCause;
 
 /// Replaces the outcome for a client that accepts HTML. Returns true if the status has a page, whatever the client accepts.
 pub(crate) fn replace(
-    view: &ConnectionView,
     cx: &mut RequestCx,
     route: &Route,
     page: &ErrorPage,
@@ -31,7 +29,9 @@ pub(crate) fn replace(
     let own;
     let (status, original) = match &*outcome {
         // Responses of replicated clusters are assembled by the proxy.
-        Ok(ClientResponse::Local(response)) if cx.cluster.is_some() && cx.record.reason.is_none() => {
+        Ok(ClientResponse::Local(response))
+            if cx.upstream.cluster.is_some() && cx.record.reason.is_none() =>
+        {
             own = Headers::from(response.headers());
             (response.status(), &own)
         }
@@ -39,7 +39,7 @@ pub(crate) fn replace(
         Ok(ClientResponse::Local(_)) | Err(Reason::ClientTimeout | Reason::ClientClosed) => return false,
         Ok(ClientResponse::Forwarded(forwarded)) => (forwarded.head.status, &forwarded.head.headers),
         Err(reason) => {
-            let refusal = cx.refusal(view, *reason, ErrorFormat::Text);
+            let refusal = cx.refusal(*reason, ErrorFormat::Text);
             own = Headers::from(refusal.headers());
             (refusal.status(), &own)
         }

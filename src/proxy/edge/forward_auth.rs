@@ -1,29 +1,25 @@
 //! The request to a login service: a GET with the client's headers, which describes the original in `x-forwarded-*`.
 //!
-//! It takes the path of every other request, on a route of its own, so it has balancing, retries, a breaker and a log line.
+//! It is a subrequest on a route of its own, so it has balancing, retries, a breaker and a log line.
 //!
 //! Invariant: the login service has approved every reading of the path that the service gets.
 
-use std::future::poll_fn;
-use std::net::SocketAddr;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bellwether_core::Reason;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response};
-use http_body::Body as _;
 
+use crate::request::Request;
 use crate::request::admit::PRIORITY;
 use crate::request::cx::RequestCx;
-use crate::request::enter::Entered;
-use crate::transaction::{InternalRequest, RequestPath};
+use crate::request::subrequest::Subrequest;
 use bellwether_headers::spelling::letters;
 use bellwether_headers::{Headers, ValueRef};
 use bellwether_message::request_id::REQUEST_ID;
-use bellwether_net::PeerInfo;
 use bellwether_snapshot::edge::LoginService;
-use bellwether_wire::{Early, Inbound, ReceivedRequest, Reply, RequestBody};
+use bellwether_wire::{ReceivedRequest, RequestBody};
 
 /// Greatest size of a login service's response in bytes.
 const MAX_BODY: usize = 1 << 20;
@@ -45,13 +41,14 @@ const WITHHELD: [&str; 12] = [
     "x-auth-request-",
 ];
 
-fn request(
+fn question(
+    request: &Request<'_>,
     cx: &RequestCx,
     login: &LoginService,
-    entered: &Entered,
     reading: &str,
     sent: &Headers,
 ) -> Option<ReceivedRequest<RequestBody>> {
+    let entered = request.entered;
     let is_withheld = |name: &[u8]| {
         WITHHELD
             .iter()
@@ -84,10 +81,7 @@ fn request(
     ] {
         headers.insert(HeaderName::from_static(name), ValueRef::new(value.as_bytes())?);
     }
-    headers.insert(
-        PRIORITY,
-        HeaderValue::from_static(cx.route(&cx.view)?.priority.name()),
-    );
+    headers.insert(PRIORITY, HeaderValue::from_static(request.route.priority.name()));
     headers.insert(REQUEST_ID, cx.request_id.to_value());
     Some(ReceivedRequest {
         uri: login.target.clone(),
@@ -102,20 +96,19 @@ fn request(
 /// # Errors
 /// The cause for which there is no response below 500.
 pub(crate) async fn ask(
+    request: &Request<'_>,
     cx: &RequestCx,
     login: &LoginService,
-    entered: &Entered,
     headers: &Headers,
-    path: RequestPath,
 ) -> Result<Response<Bytes>, String> {
     let ask_about = async |reading: &str| {
-        let request =
-            request(cx, login, entered, reading, headers).ok_or("the request cannot be described")?;
-        send(cx, login, Box::new(request), path).await
+        let question =
+            question(request, cx, login, reading, headers).ok_or("the request cannot be described")?;
+        send(cx, login, Box::new(question)).await
     };
-    let response = ask_about(entered.path()).await?;
+    let response = ask_about(request.entered.path()).await?;
     if response.status().is_success() {
-        for reading in entered.other_readings() {
+        for reading in request.entered.other_readings() {
             let other = ask_about(&reading).await?;
             if !other.status().is_success() {
                 return Ok(other);
@@ -129,40 +122,22 @@ async fn send(
     cx: &RequestCx,
     login: &LoginService,
     request: Box<ReceivedRequest<RequestBody>>,
-    path: RequestPath,
 ) -> Result<Response<Bytes>, String> {
-    let client = SocketAddr::new(cx.client_ip, 0);
-    let reply = path(InternalRequest {
-        worker: Rc::clone(&cx.worker),
-        world: Rc::clone(&cx.view.source),
-        listener: Arc::clone(&login.listener),
-        peer: PeerInfo {
-            peer: client.into(),
-            local: client.into(),
-            tls: None,
-            proxied: None,
-        },
-        crowd: Arc::clone(&cx.view.crowd),
+    let subrequest = Subrequest {
+        sender: "(forward_auth)",
+        route: Arc::clone(cx.view.route(login.route).ok_or("it has no route")?),
+        client: cx.client_ip,
         logins: Rc::clone(&cx.view.logins),
-        inbound: Inbound {
-            request,
-            early: Early::None,
-        },
-    });
-    let Reply { head, mut body, .. } = reply.await;
-    if let Some(reason) = body.context().and_then(|asked| asked.record.reason) {
-        return Err(reason.name().to_owned());
-    }
-    let mut content = Vec::new();
-    while let Some(frame) = poll_fn(|task| Pin::new(&mut body).poll_frame(task)).await {
-        let frame = frame.or(Err("its response broke off"))?;
-        content.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
-        if content.len() > MAX_BODY {
-            return Err("its response is larger than 1MiB".to_owned());
-        }
-    }
-    match head.status.as_u16() {
-        200..500 => Ok(head.with_body(content.into())),
+        request,
+    };
+    let fetched = subrequest.fetch(&cx.worker, &cx.view.snapshot, MAX_BODY).await;
+    let response = fetched.map_err(|failure| match (failure.status, failure.reason) {
+        (None, reason) => reason.name(),
+        (Some(_), Reason::UpstreamClosed) => "its response broke off",
+        (Some(_), _) => "its response is larger than 1MiB",
+    })?;
+    match response.status().as_u16() {
+        200..500 => Ok(response),
         status => Err(format!("status {status}")),
     }
 }

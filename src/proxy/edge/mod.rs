@@ -21,10 +21,9 @@ use http_body::Body as _;
 use crate::edge::edge_request::ResponseEdits;
 use crate::forward::body::Body;
 use crate::forward::response_head::ClientResponse;
+use crate::request::Request;
 use crate::request::cx::RequestCx;
-use crate::request::enter::Entered;
-use crate::transaction::RequestPath;
-use crate::worker::ConnectionView;
+use crate::request::view::ConnectionView;
 use bellwether_headers::Headers;
 use bellwether_message::compression::{BodyEncoder, CompressionRules, weaken_etag};
 use bellwether_message::{cors, list};
@@ -38,11 +37,10 @@ type Guarding<'a> = Pin<Box<dyn Future<Output = Option<Result<ClientResponse, Re
 #[cold]
 #[inline(never)]
 pub(crate) fn guard<'a>(
+    request: &'a Request<'a>,
     cx: &'a mut RequestCx,
     rules: &'a EdgeRules,
-    entered: &'a Entered,
     headers: &'a mut Headers,
-    path: RequestPath,
 ) -> Guarding<'a> {
     Box::pin(async move {
         // Browsers send preflights without credentials.
@@ -54,7 +52,7 @@ pub(crate) fn guard<'a>(
                 Reason::CorsRefused
             }));
         }
-        let refusal = allow::check(cx, rules.allow.as_deref()?, entered, headers, path)
+        let refusal = allow::check(request, cx, rules.allow.as_deref()?, headers)
             .await
             .err()?;
         Some(refusal.respond(cx, headers).map(ClientResponse::Local))
@@ -76,14 +74,14 @@ pub(crate) fn conclude<'v>(
     cx: &mut RequestCx,
     outcome: &mut Result<ClientResponse, Reason>,
 ) -> Option<Box<PendingEdits<'v>>> {
-    let route = cx.route(view)?;
+    let route = cx.route_in(view)?;
     let rules = route.edge.as_deref()?;
     let mut edits = std::mem::take(&mut cx.edge.as_mut()?.edits);
     if let Ok(ClientResponse::Forwarded(_)) = outcome {
         edits.cookies.extend(sticky::new_cookie(cx));
     }
     if let Some(page) = &rules.error_page {
-        edits.depends_on_accept = error_page::replace(view, cx, route, page, outcome);
+        edits.depends_on_accept = error_page::replace(cx, route, page, outcome);
     }
     let is_head = cx.method == Method::HEAD;
     if is_head || cx.worker.tools.level() > OverloadLevel::Normal {

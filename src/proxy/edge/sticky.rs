@@ -26,7 +26,7 @@ pub(crate) fn key(cx: &RequestCx) -> u32 {
 pub(crate) fn new_cookie(cx: &RequestCx) -> Option<HeaderValue> {
     let cluster = cx.cluster_in_use()?;
     let (cookie, edge) = (cluster.settings.sticky.as_ref()?, cx.edge.as_ref()?);
-    let index = cx.endpoint? as usize;
+    let index = cx.upstream.endpoint? as usize;
     let endpoint = cluster.endpoints.get(index)?;
     let stays = edge.sticky.is_some_and(|old| match old.index == index {
         // Cookies of a drained endpoint are not renewed, so that the drain ends.

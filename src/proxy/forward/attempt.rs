@@ -209,7 +209,7 @@ pub(crate) async fn read_probe(
 /// True if the response time counts for the adaptive limit: not for upgrades, and not on routes without a `timeout`, whose
 /// clients wait for events.
 fn is_measured(cx: &RequestCx, request: &UpstreamRequest<'_>) -> bool {
-    request.upgrade.is_none() && cx.route(&cx.view).is_some_and(|route| route.timeout.is_some())
+    request.upgrade.is_none() && cx.route().is_some_and(|route| route.timeout.is_some())
 }
 
 /// An open connection, if the request may use any.
@@ -391,7 +391,7 @@ fn heard(
     translated: Option<&Translated>,
 ) {
     let now = cx.worker.tools.wheel.recent();
-    if let Some(route) = cx.route(&cx.view) {
+    if let Some(route) = cx.route() {
         guard.answered(head.status, &head.headers, &route.failure_when, now);
         guard.remember_page(cx, now);
     }

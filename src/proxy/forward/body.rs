@@ -259,12 +259,12 @@ impl Streaming {
                 request.record.grpc_status = Some(code.number());
                 // Recorded once: trailers that were read ahead are known already.
                 if self.attempt.grpc_status().is_none()
-                    && let Some(route) = request.route(&request.view)
+                    && let Some(route) = request.route()
                 {
                     self.attempt.grpc(code.number(), &route.failure_when);
                 }
             }
-            if let Some(route) = request.route(&request.view) {
+            if let Some(route) = request.route() {
                 hygiene::remove_trailers(trailers, route.response_headers.replaced());
             }
         }
@@ -360,7 +360,7 @@ impl Body {
 
     /// A body that is still coming from an endpoint.
     pub(crate) fn upstream(mut streaming: Box<Streaming>, mut cx: Box<RequestCx>) -> Self {
-        if let Some(route) = cx.view.snapshot.routes.get(cx.route_index()) {
+        if let Some(route) = cx.route_in(&cx.view) {
             let has_length = streaming.size_hint().exact().is_some() && !cx.is_grpc;
             match &mut cx.permit {
                 Some(_) if has_length => cx.permit = None,
@@ -426,14 +426,14 @@ impl Body {
         );
         if let Some(mut cx) = self.cx.take() {
             cx.end(reason);
-            if let Some(route) = cx.route(&cx.view)
+            if let Some(route) = cx.route()
                 && is_broken
                 && route.retry.is_some()
             {
                 route.metrics.retry_vetoed(cx.worker.id, RetryVeto::Committed);
             }
             if cx.is_grpc && cx.version == Version::HTTP_2 {
-                let trailers = ErrorReply::new(reason, &cx.request_id).trailers(cx.view.listener.detail);
+                let trailers = ErrorReply::new(reason, &cx.request_id).trailers(cx.view.detail());
                 told = Ok(Frame::trailers(trailers));
             }
         }
@@ -499,7 +499,7 @@ impl Body {
     /// Ends the response because a time limit is reached.
     fn time_out(&mut self, limit: TimeLimit) -> Result<Frame<Bytes>, BodyError> {
         if let Some(request) = &self.cx {
-            request.time.reached.set(Some(limit));
+            request.upstream.reached.set(Some(limit));
         }
         self.fail(limit.reason(), "the time for this answer is over")
     }
@@ -601,9 +601,9 @@ impl Content for Body {
             compressed.inner.unread();
         }
         if let Some(cx) = &self.cx
-            && let Some(route) = cx.route(&cx.view)
+            && let Some(route) = cx.route()
         {
-            cx.time.reached.set(route.idle_timeout.map(TimeLimit::Unread));
+            cx.upstream.reached.set(route.idle_timeout.map(TimeLimit::Unread));
         }
         if let BodyKind::Upstream(_) = self.kind {
             drop(self.fail(Reason::ClientTimeout, "nobody reads the answer"));

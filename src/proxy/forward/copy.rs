@@ -23,9 +23,9 @@ use http::{HeaderName, HeaderValue, Method};
 use crate::forward::login;
 use crate::forward::request_head::UpstreamRequest;
 use crate::request::cx::RequestCx;
-use crate::worker::{ConnectionView, Worker};
+use crate::worker::Worker;
 use bellwether_cluster::exchange::{Checkout, Exchange};
-use bellwether_cluster::outliers::{CopyResult, EventContext};
+use bellwether_cluster::outliers::CopyResult;
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, Cluster, Picked, Tried};
 use bellwether_headers::Headers;
@@ -149,13 +149,14 @@ impl Copied {
 }
 
 /// Sends a copy to the mirror of the route, if there is one, and ignores the result.
-pub(crate) fn mirror(view: &ConnectionView, cx: &RequestCx, route: &Route, request: &UpstreamRequest<'_>) {
+pub(crate) fn mirror(cx: &RequestCx, route: &Route, request: &UpstreamRequest<'_>) {
     let Some(mirror) = &route.mirror else { return };
     if request.upgrade.is_some() || !cx.worker.rng.borrow_mut().chance(mirror.share) {
         return;
     }
     // Copies are only made of bodies that have arrived and are kept.
-    let (Some(content), Some(cluster)) = (cx.replay.complete(), view.snapshot.cluster(mirror.cluster)) else {
+    let (Some(content), Some(cluster)) = (cx.replay.complete(), cx.view.snapshot.cluster(mirror.cluster))
+    else {
         return;
     };
     let (worker, cluster) = (Rc::clone(&cx.worker), Arc::clone(cluster));
@@ -202,13 +203,7 @@ pub(crate) fn shadow_probe(
         let result = copied
             .send(&worker, &cluster, index, Some(&route.failure_when), COUNTED)
             .await;
-        let event_cx = EventContext {
-            worker: worker.id,
-            events: &worker.events,
-            generation,
-            now: worker.tools.wheel.recent(),
-            score: worker.vitals.score(),
-        };
+        let event_cx = worker.event_cx(generation, worker.tools.wheel.recent());
         cluster.rehearsed(index, result, event_cx);
     });
 }

@@ -6,8 +6,6 @@
 //!
 //! Invariant: a request that may have been executed is sent to another cluster only if it may be sent twice.
 
-use std::sync::Arc;
-
 use bellwether_core::{Moment, Reason};
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -16,45 +14,43 @@ use crate::edge::error_page;
 use crate::forward::attempts;
 use crate::forward::repeat::may_be_sent_twice;
 use crate::forward::response_head::ClientResponse;
-use crate::request::cx::{BreakerCall, RefusalDetails, RequestCx};
-use crate::request::enter::Entered;
-use crate::worker::ConnectionView;
+use crate::request::Request;
+use crate::request::cx::{RefusalDetails, RequestCx, UpstreamState};
+use crate::request::steps::act;
 use bellwether_headers::Headers;
 use bellwether_message::direct_response::DirectResponse;
 use bellwether_message::grpc;
-use bellwether_snapshot::{FallbackTo, Route, Target};
+use bellwether_snapshot::{Fallback, FallbackTo, Target};
 use bellwether_telemetry::FallbackCause;
-use bellwether_wire::Early;
 
-/// Runs the fallback for a request that failed for `reason`. `headers` are those of the client.
-///
-/// # Errors
-/// Returns `reason` if the route has no fallback for it, otherwise the reason for which the fallback failed.
-pub(crate) async fn fall_back(
-    view: &ConnectionView,
+/// Runs the action of a route, and its fallback if that fails for a reason which the fallback covers.
+pub(crate) async fn act_or_fall_back(
+    request: &Request<'_>,
     cx: &mut RequestCx,
-    route: &Arc<Route>,
-    entered: &Entered,
+    fallback: &Fallback,
     headers: &mut Headers,
-    early: &Early,
-    reason: Reason,
 ) -> Result<ClientResponse, Reason> {
-    let covered = route.fallback.as_ref().and_then(|fallback| {
-        let cause = FallbackCause::of(reason)?;
-        fallback.when.contains(&cause).then_some((&fallback.to, cause))
-    });
-    let Some((to, cause)) = covered else {
-        return Err(reason);
+    let route = request.route;
+    // The headers are edited before they are sent; another cluster gets the original ones.
+    let kept = route.falls_back_to_cluster().then(|| headers.clone());
+    let reason = match act(request, cx, headers).await {
+        Err(reason) => reason,
+        done => return done,
     };
-    match to {
+    if let Some(kept) = kept {
+        *headers = kept;
+    }
+    let cause = FallbackCause::of(reason).filter(|cause| fallback.when.contains(cause));
+    let cause = cause.ok_or(reason)?;
+    match &fallback.to {
         FallbackTo::Direct(answer) => {
             route.metrics.fell_back(cx.worker.id, cause);
             Ok(ClientResponse::Local(direct(
-                cx, route, entered, headers, answer, reason,
+                request, cx, headers, answer, reason,
             )))
         }
         FallbackTo::Cluster(cluster) => {
-            if !may_follow(cx, route, entered, headers) {
+            if !may_follow(request, cx, headers) {
                 return Err(reason);
             }
             let now = cx.worker.tools.wheel.now();
@@ -66,7 +62,7 @@ pub(crate) async fn fall_back(
             route.metrics.fell_back(cx.worker.id, cause);
             start_over(cx, reason, began);
             let target = Target::Cluster(*cluster);
-            let forwarded = attempts::attempts(view, cx, route, &target, entered, headers, early).await;
+            let forwarded = attempts::attempts(request, cx, &target, headers).await;
             forwarded.map(ClientResponse::Forwarded).map_err(|second| {
                 // 503 means that no endpoint has acted.
                 if second.status() == 503 && cx.may_have_acted() {
@@ -83,44 +79,40 @@ pub(crate) async fn fall_back(
 fn start_over(cx: &mut RequestCx, reason: Reason, began: Moment) {
     cx.record.reason = Some(reason);
     cx.report_to_breaker(cx.worker.tools.wheel.recent());
-    if let Some(routed_to) = cx.routed_to.take() {
+    if let Some(routed_to) = cx.upstream.routed_to.take() {
         cx.count_routed(routed_to);
     }
     cx.record.reason = None;
-    cx.breaker = BreakerCall::NOT_ASKED;
     // Only what is known about the request itself outlasts the first cluster.
     cx.refusal = RefusalDetails {
         format: cx.refusal.format,
         outcome: cx.refusal.outcome,
         ..RefusalDetails::default()
     };
-    cx.seats.cluster = None;
-    cx.later_cluster = None;
-    cx.endpoint = None;
-    cx.is_fallback = true;
-    cx.began = began;
+    cx.upstream = UpstreamState::new(began, true);
     cx.time.timer.clear();
-    cx.time.reached.set(None);
 }
 
 /// True if the request can be sent to the fallback.
-fn may_follow(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers) -> bool {
+fn may_follow(request: &Request<'_>, cx: &RequestCx, headers: &Headers) -> bool {
     cx.attempts == 0
-        || (cx.replay.is_repeatable()
-            && (!cx.may_have_acted() || may_be_sent_twice(cx, route, entered, headers)))
+        || (cx.replay.is_repeatable() && (!cx.may_have_acted() || may_be_sent_twice(request, cx, headers)))
 }
 
 /// Builds the fixed response.
 fn direct(
+    request: &Request<'_>,
     cx: &mut RequestCx,
-    route: &Route,
-    entered: &Entered,
     headers: &Headers,
     answer: &DirectResponse,
     reason: Reason,
 ) -> Response<Bytes> {
-    let mut response = answer.response(headers, &entered.values(cx));
-    if let Some(page) = route.edge.as_ref().and_then(|edge| edge.error_page.as_ref())
+    let mut response = answer.response(headers, &request.template_values(cx));
+    if let Some(page) = request
+        .route
+        .edge
+        .as_ref()
+        .and_then(|edge| edge.error_page.as_ref())
         && let Ok(status) = StatusCode::from_u16(reason.status())
         && !grpc::is_grpc(headers)
     {

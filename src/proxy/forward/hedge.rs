@@ -175,7 +175,7 @@ pub(crate) fn is_covered(
 
 /// True if the request needs the one connection that carries its login.
 fn has_login(cx: &RequestCx, request: &UpstreamRequest<'_>) -> bool {
-    let cluster = cx.cluster.and_then(|id| cx.view.snapshot.cluster(id));
+    let cluster = cx.cluster_in_use();
     login::logs_in(request.headers)
         || cluster.is_some_and(|cluster| cx.view.logins.endpoint(cx.client_ip, cluster).is_some())
 }

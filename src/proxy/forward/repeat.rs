@@ -5,12 +5,13 @@
 
 use http::Method;
 
+use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::enter::Entered;
 use bellwether_headers::Headers;
 use bellwether_message::operation::Operation;
 use bellwether_message::repeatable::{Repeatable, forbids_repetition, repeatable};
-use bellwether_snapshot::{FallbackTo, Retry, RetryMethods, Route};
+use bellwether_snapshot::{FallbackTo, Retry, RetryMethods};
 use bellwether_telemetry::FallbackCause;
 
 /// True if the route's retry settings cover this request.
@@ -26,7 +27,8 @@ pub(crate) fn may_repeat(retry: &Retry, method: &Method, entered: &Entered, head
 }
 
 /// True if the request may be sent to the fallback too, also on a route without retries.
-pub(crate) fn may_be_sent_twice(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers) -> bool {
+pub(crate) fn may_be_sent_twice(request: &Request<'_>, cx: &RequestCx, headers: &Headers) -> bool {
+    let Request { route, entered, .. } = *request;
     // A GET that writes is not idempotent.
     let is_false = cx.method.is_safe() && cx.operation() == Operation::Write;
     match &route.retry {
@@ -42,8 +44,13 @@ pub(crate) fn may_be_sent_twice(cx: &RequestCx, route: &Route, entered: &Entered
 }
 
 /// True if the fallback replaces a response that was worth a retry, if there is none.
-pub(crate) fn is_replaced(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers) -> bool {
-    let Some(fallback) = route.fallback.as_ref().filter(|_| !cx.is_fallback) else {
+pub(crate) fn is_replaced(request: &Request<'_>, cx: &RequestCx, headers: &Headers) -> bool {
+    let Some(fallback) = request
+        .route
+        .fallback
+        .as_ref()
+        .filter(|_| !cx.upstream.is_fallback)
+    else {
         return false;
     };
     fallback.when.contains(&FallbackCause::RetryExhausted)
@@ -51,7 +58,7 @@ pub(crate) fn is_replaced(cx: &RequestCx, route: &Route, entered: &Entered, head
             FallbackTo::Direct(_) => true,
             FallbackTo::Cluster(_) => {
                 let can = cx.replay.is_repeatable() && !is_late(cx);
-                can && may_be_sent_twice(cx, route, entered, headers)
+                can && may_be_sent_twice(request, cx, headers)
             }
         }
 }

@@ -4,7 +4,6 @@
 //! of the route. Host, number of the attempt and remaining time are written before each one.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::shed::Priority;
@@ -12,9 +11,9 @@ use bellwether_core::{Deadline, Reason};
 use bellwether_wire::OutgoingRequest;
 use http::{HeaderValue, Method, header};
 
+use crate::request::Request;
 use crate::request::admit;
 use crate::request::cx::RequestCx;
-use crate::request::enter::Entered;
 use bellwether_cluster::Cluster;
 use bellwether_headers::Headers;
 use bellwether_message::{deadline, hygiene, reply};
@@ -27,7 +26,7 @@ const EXPIRING: Duration = Duration::from_millis(1);
 /// A request head that can be sent several times.
 #[derive(Debug)]
 pub(crate) struct RequestHead<'a> {
-    entered: &'a Entered,
+    request: &'a Request<'a>,
     method: Method,
     target: Cow<'a, str>,
     pub(crate) headers: &'a mut Headers,
@@ -66,13 +65,12 @@ impl<'a> UpstreamRequest<'a> {
 impl<'a> RequestHead<'a> {
     /// Writes the parts that are the same for all endpoints of a cluster.
     pub(crate) fn prepare(
+        request: &'a Request<'a>,
         cx: &mut RequestCx,
-        route: &Arc<Route>,
-        cluster: &Cluster,
-        entered: &'a Entered,
         headers: &'a mut Headers,
         asked: deadline::ClientDeadline,
     ) -> Result<Self, Reason> {
+        let Request { route, entered, .. } = *request;
         let target = entered
             .rewritten(cx, route)?
             .map_or_else(|| entered.target(), Cow::Owned);
@@ -100,12 +98,10 @@ impl<'a> RequestHead<'a> {
         if !route.request_headers.is_empty() {
             headers.append_all(&std::mem::take(&mut added));
             cx.refusal.format = Some(reply::format(headers));
-            let mut values = entered.values(cx);
-            values.cluster = &cluster.name;
-            route.request_headers.apply(headers, &values);
+            route.request_headers.apply(headers, &request.template_values(cx));
         }
         Ok(Self {
-            entered,
+            request,
             method: if entered.extended {
                 Method::GET
             } else {
@@ -130,42 +126,30 @@ impl<'a> RequestHead<'a> {
     }
 
     /// Writes the parts that depend on the endpoint and the attempt.
-    pub(crate) fn address(
-        &mut self,
-        cx: &RequestCx,
-        route: &Route,
-        cluster: &Cluster,
-        index: usize,
-    ) -> Result<(), Reason> {
+    pub(crate) fn address(&mut self, cx: &RequestCx, cluster: &Cluster, index: usize) -> Result<(), Reason> {
         if cx.attempts > 0 {
             self.headers
                 .insert(admit::ATTEMPT, HeaderValue::from(cx.attempts + 1));
         }
-        if route.rewrite.is_some() || self.entered.host.is_empty() {
-            self.write_host(cx, route, cluster, index)?;
+        if self.request.route.rewrite.is_some() || self.request.entered.host.is_empty() {
+            self.write_host(cx, cluster, index)?;
         }
         Ok(())
     }
 
     /// Writes a host other than the client's.
-    fn write_host(
-        &mut self,
-        cx: &RequestCx,
-        route: &Route,
-        cluster: &Cluster,
-        index: usize,
-    ) -> Result<(), Reason> {
+    fn write_host(&mut self, cx: &RequestCx, cluster: &Cluster, index: usize) -> Result<(), Reason> {
         let endpoint = &cluster.endpoints[index];
-        let rewritten = route.rewrite.as_ref().and_then(|rewrite| {
-            let mut values = self.entered.values(cx);
-            values.cluster = &cluster.name;
+        let rewritten = self.request.route.rewrite.as_ref().and_then(|rewrite| {
+            let mut values = self.request.template_values(cx);
+            // A host needs the name under which the endpoint was configured.
             values.endpoint = std::str::from_utf8(endpoint.authority.as_bytes()).unwrap_or("");
             rewrite.host(&values)
         });
         if let Some(host) = rewritten {
             let host = HeaderValue::try_from(host).or(Err(Reason::ClientProtocol))?;
             self.headers.insert(header::HOST, host);
-        } else if self.entered.host.is_empty() {
+        } else if self.request.entered.host.is_empty() {
             // HTTP/1.0 clients may send no `Host`, but requests to endpoints need one (RFC 9112 §3.2): their own.
             self.headers.insert(header::HOST, endpoint.authority.clone());
         }
@@ -193,8 +177,8 @@ impl<'a> RequestHead<'a> {
             target: &self.target,
             headers: self.headers,
             added: &self.added,
-            upgrade: self.entered.upgrade.as_ref(),
-            extended: self.entered.extended,
+            upgrade: self.request.entered.upgrade.as_ref(),
+            extended: self.request.entered.extended,
         }
     }
 }
@@ -231,7 +215,7 @@ fn apply_deadline(cx: &mut RequestCx, route: &Route, within: Duration) -> Result
         return Ok(cx.timeout_of(route));
     }
     // The deadline counts from the arrival of the request, also for a fallback.
-    let within = within.saturating_sub(cx.began.since(cx.started));
+    let within = within.saturating_sub(cx.upstream.began.since(cx.started));
     cx.time.obeys_client = true;
     Ok(Some(
         cx.timeout_of(route).map_or(within, |timeout| timeout.min(within)),

@@ -12,10 +12,9 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use crate::forward::attempt::UpstreamResponse;
 use crate::forward::body::{Body, Streaming};
 use crate::forward::{reporter, upgrade};
+use crate::request::Request;
 use crate::request::admit;
 use crate::request::cx::RequestCx;
-use crate::request::enter::Entered;
-use crate::worker::ConnectionView;
 use bellwether_cluster::Cluster;
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;
@@ -62,18 +61,15 @@ pub(crate) struct ResponseWriter<'a> {
 }
 
 impl<'a> ResponseWriter<'a> {
-    pub(crate) fn new(
-        view: &ConnectionView,
-        route: &'a Route,
-        cluster: &'a Cluster,
-        entered: &'a Entered,
-        headers: &Headers,
-    ) -> Self {
+    pub(crate) fn new(request: &'a Request<'a>, cluster: &'a Cluster, headers: &Headers) -> Self {
+        let Request {
+            view, route, entered, ..
+        } = *request;
         let is_asked = entered.seen.any(HeaderFlags::OURS) && headers.contains_key(DEBUG);
         Self {
             route,
             cluster,
-            debug: view.listener.detail == Detail::Full || (view.hop.trust() == Trust::Trusted && is_asked),
+            debug: view.detail() == Detail::Full || (view.hop.trust() == Trust::Trusted && is_asked),
             upgrade: entered.upgrade.as_ref(),
         }
     }
@@ -91,7 +87,7 @@ impl<'a> ResponseWriter<'a> {
         record(cx, &head, &mut rest);
         let switched = self.upgrade.filter(|_| upgrade::is_accepted(cx, &head));
         let protocol = switched.and_then(|_| head.headers.get(header::UPGRADE).map(ValueRef::to_value));
-        if cx.seats.route.is_some() || cx.seats.cluster.is_some() || self.cluster.is_limited() {
+        if cx.seats.route.is_some() || cx.upstream.seat.is_some() || self.cluster.is_limited() {
             admit::may_last(cx, &head.headers, &mut rest.attempt);
         }
         hygiene::clean_response(&mut head.headers);
@@ -117,14 +113,7 @@ impl<'a> ResponseWriter<'a> {
     }
 
     fn edit(&self, cx: &RequestCx, headers: &mut Headers) {
-        let endpoint = cx
-            .endpoint
-            .and_then(|index| self.cluster.endpoints.get(index as usize));
-        let values = TemplateValues {
-            cluster: &self.cluster.name,
-            endpoint: endpoint.map_or("", |endpoint| &endpoint.label),
-            ..cx.template_values()
-        };
+        let values = cx.template_values();
         self.route.response_headers.remove_other_spellings(headers);
         self.route.response_headers.apply(headers, &values);
         if self.debug {
@@ -137,14 +126,14 @@ impl<'a> ResponseWriter<'a> {
 fn record(cx: &mut RequestCx, head: &ResponseParts, rest: &mut Streaming) {
     cx.record.status = head.status.as_u16();
     cx.record.grpc_status = rest.attempt.grpc_status();
-    cx.breaker.ending = rest.attempt.ending();
+    cx.upstream.breaker.ending = rest.attempt.ending();
     if matches!(
         head.status,
         StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
     ) {
         let since_epoch = cx.worker.since_epoch(cx.worker.tools.wheel.recent());
         if let Some(Pushback::After(wait)) = pushback(&head.headers, since_epoch) {
-            cx.breaker.asked_to_wait = Some(wait);
+            cx.upstream.breaker.asked_to_wait = Some(wait);
         }
     }
     cx.judge_later(&head.headers, rest);
@@ -197,8 +186,8 @@ fn write_debug_fields(cx: &RequestCx, cluster: &Cluster, values: &TemplateValues
     write("x-bellwether-cluster", values.cluster);
     write("x-bellwether-endpoint", values.endpoint);
     write("x-bellwether-attempts", &cx.attempts.to_string());
-    if let (Some(leadership), Some(routed_to)) = (&cluster.leadership, cx.routed_to) {
-        let leads = routed_to.leader.is_some() && routed_to.leader == cx.endpoint;
+    if let (Some(leadership), Some(routed_to)) = (&cluster.leadership, cx.upstream.routed_to) {
+        let leads = routed_to.leader.is_some() && routed_to.leader == cx.upstream.endpoint;
         write("x-bellwether-role", if leads { "leader" } else { "replica" });
         if let Some(leader) = leadership.group.snapshot().view.incumbent {
             write("x-bellwether-epoch", &leader.epoch.to_string());

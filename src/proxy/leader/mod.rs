@@ -24,8 +24,8 @@ use http::{HeaderName, HeaderValue, header};
 
 use crate::leader::lease::{LeaderClaim, LeaseGuard};
 use crate::leader::session::RequestSession;
+use crate::request::Request;
 use crate::request::cx::{RequestCx, RoutedTo};
-use crate::request::enter::Entered;
 use crate::request::fleet::StoredSession;
 use crate::request::operation::operation;
 use crate::worker::Worker;
@@ -37,7 +37,7 @@ use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::operation::may_return_bare_value;
 use bellwether_net::wheel::Wheel;
 use bellwether_route::combined_hash;
-use bellwether_snapshot::{self as snapshot, Route};
+use bellwether_snapshot as snapshot;
 use bellwether_telemetry::{LeaderWait, SessionToken};
 
 /// Header by which a client classifies its request as a read or a write.
@@ -84,14 +84,14 @@ impl GroupRequest {
     /// # Errors
     /// A write came with a method that promises to be safe.
     pub(crate) async fn prepare(
+        request: &Request<'_>,
         cx: &mut RequestCx,
-        route: &Arc<Route>,
         cluster: &Cluster,
-        entered: &Entered,
         target: &str,
         headers: &mut Headers,
         time_limit: Option<Duration>,
     ) -> Result<Option<Self>, Reason> {
+        let Request { route, entered, .. } = *request;
         let Some(leadership) = &cluster.leadership else {
             return Ok(None);
         };
@@ -100,7 +100,7 @@ impl GroupRequest {
         if entered.upgrade.is_some() && route.operation.fixed.is_none() {
             operation = Operation::Write;
         }
-        cx.routed_to = Some(RoutedTo {
+        cx.upstream.routed_to = Some(RoutedTo {
             operation,
             leader: None,
             has_waited: false,
@@ -122,15 +122,14 @@ impl GroupRequest {
         }
         let stored = match route.session.as_ref().filter(|terms| terms.fleet.is_some()) {
             Some(terms) => {
-                let restored_counts =
-                    StoredSession::restore(cx, terms, route, &cluster.name, entered, headers);
+                let restored_counts = StoredSession::restore(request, cx, terms, &cluster.name, headers);
                 restored_counts.await?
             }
             None => None,
         };
         tokens.extend(stored.iter().flat_map(StoredSession::tokens));
         let session = route.session.as_ref().map(|terms| {
-            let client = client_hash(cx, route, terms, entered, headers);
+            let client = client_hash(request, cx, terms, headers);
             RequestSession::open(cx, terms, leadership, cluster, &tokens, client, stored)
         });
         if let Some(session) = &session {
@@ -142,7 +141,7 @@ impl GroupRequest {
         let may_return_value = leadership.refusals.reads_redis_errors
             && may_return_bare_value(&cx.method, target, cx.replay.complete().as_deref());
         let now = cx.worker.tools.wheel.now();
-        let deadline = time_limit.map_or(Moment::FAR_FUTURE, |limit| cx.began.plus(limit));
+        let deadline = time_limit.map_or(Moment::FAR_FUTURE, |limit| cx.upstream.began.plus(limit));
         Ok(Some(Self {
             routing: LeaderRouting::new(operation, policy, now, deadline, leadership.max_wait()),
             leadership: Arc::clone(leadership),
@@ -229,7 +228,7 @@ impl GroupRequest {
         has_waited: bool,
         now: Moment,
     ) {
-        if let Some(routed_to) = &mut cx.routed_to {
+        if let Some(routed_to) = &mut cx.upstream.routed_to {
             let leader = snapshot.view.leader_at(now);
             let leader = leader.and_then(|leader| snapshot.endpoint(&cluster.endpoints, leader.member));
             routed_to.leader = leader.and_then(|index| u32::try_from(index).ok());
@@ -405,15 +404,14 @@ fn refuse(cx: &mut RequestCx, snapshot: &GroupSnapshot, reason: Reason, now: Mom
 /// The number under which this proxy remembers a client that keeps no token. Clients without a key are remembered together:
 /// to forget what they wrote would be worse.
 fn client_hash(
+    request: &Request<'_>,
     cx: &RequestCx,
-    route: &Arc<Route>,
     terms: &SessionTerms,
-    entered: &Entered,
     headers: &Headers,
 ) -> Option<u64> {
     match &terms.store {
         Store::Memory(keys) => {
-            Some(combined_hash(keys, &entered.key_source(cx, route, headers)).unwrap_or_default())
+            Some(combined_hash(keys, &request.key_source(cx, headers)).unwrap_or_default())
         }
         Store::Client(_) => None,
     }

@@ -203,8 +203,8 @@ fn requests(
     let settings = (listener.http1.clone(), listener.http2.clone());
     let client = peer.client();
     let early_end = early_end(&peer);
-    let service = Rc::new(Frontend::new(worker, source, listener, peer, place.crowd()));
-    let permit = service.permit();
+    let (service, permit) = Frontend::new(worker, source, listener, peer, place.crowd());
+    let service = Rc::new(service);
     let serving = match (is_http2, settings) {
         (true, (_, Some(mut settings))) => {
             if let Some(end) = early_end.filter(|end| settings.max_age.is_none_or(|age| *end < age)) {

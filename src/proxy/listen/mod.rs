@@ -5,6 +5,7 @@
 
 mod capture;
 pub mod connection;
+pub(crate) mod frontend;
 pub mod listener;
 pub mod refusal;
 #[cfg(test)]
@@ -17,7 +18,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::Crowd;
 use bellwether_net::address::network_of;
 
 /// Counts of one listener over all workers.
@@ -27,16 +27,6 @@ pub struct ListenerCounts {
     clients: Mutex<HashMap<IpAddr, u32>>,
     /// Times and counts of log lines about refused connections.
     refusals: refusal::RefusalLog,
-}
-
-impl Crowd for ListenerCounts {
-    fn connections(&self) -> u32 {
-        self.connections()
-    }
-
-    fn of_client(&self, client: IpAddr) -> u32 {
-        self.clients.lock().get(&network_of(client)).copied().unwrap_or(0)
-    }
 }
 
 /// Place of a connection under its listener's limits; dropping it gives the place back.
@@ -50,6 +40,11 @@ impl ListenerCounts {
     /// Number of open connections.
     pub fn connections(&self) -> u32 {
         self.connections.load(Ordering::Relaxed)
+    }
+
+    /// Number of connections of this client, as far as they are counted.
+    pub fn of_client(&self, client: IpAddr) -> u32 {
+        self.clients.lock().get(&network_of(client)).copied().unwrap_or(0)
     }
 
     /// Counts a new connection; `None` if `limit` are open.

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use http::Response;
 use tokio::time::Instant;
 
-use super::member::{MemberFailure, MemberSender};
+use super::member::MemberSender;
 use super::prepared::PreparedRequest;
 use crate::forward::connecting::{RUNNING_SINCE, RunningSince};
+use crate::request::subrequest::SubrequestFailure;
 
 /// Maximum time for which a try outlasts the `timeout` of its route.
 const OVERTIME: Duration = Duration::from_secs(30);
@@ -65,12 +66,12 @@ pub(super) async fn send(
         None => (
             http::Method::POST,
             "an unreadable write".to_owned(),
-            Err(MemberFailure::unsent(Reason::CopiesUnavailable)),
+            Err(SubrequestFailure::unsent(Reason::CopiesUnavailable)),
         ),
     };
     let result = match response.as_ref().map(Response::status) {
         Ok(status)
-        | Err(&MemberFailure {
+        | Err(&SubrequestFailure {
             status: Some(status), ..
         }) => DeliveryResult::of_status(method.as_str(), status.as_u16()),
         Err(failure) if !failure.may_have_acted => DeliveryResult::Unavailable,

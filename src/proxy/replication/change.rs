@@ -16,7 +16,6 @@ use super::member::MemberSender;
 use super::quorum::Quorum;
 use super::store::{KeyRequests, StoreFailure, TIME_LIMIT};
 use super::{registers, roster, siblings};
-use crate::transaction::RequestPath;
 use crate::worker::Worker;
 use bellwether_snapshot::replication::RegisterSettings;
 
@@ -37,9 +36,9 @@ struct KeyCopy {
 }
 
 /// Runs until the settings have left the configuration.
-pub(crate) async fn change_stores(worker: Rc<Worker>, path: RequestPath, settings: Arc<RegisterSettings>) {
+pub(crate) async fn change_stores(worker: Rc<Worker>, settings: Arc<RegisterSettings>) {
     let mut copy = None;
-    while let Some(sender) = sender_of(&worker, path, &settings) {
+    while let Some(sender) = sender_of(&worker, &settings) {
         let root = KeyRequests::own(sender, Arc::clone(&settings), "/".to_owned());
         roster::review_now(&root).await;
         let Some(generation) = generation_to_copy(&settings) else {
@@ -76,18 +75,13 @@ pub(crate) async fn change_stores(worker: Rc<Worker>, path: RequestPath, setting
     }
 }
 
-fn sender_of(
-    worker: &Rc<Worker>,
-    path: RequestPath,
-    settings: &Arc<RegisterSettings>,
-) -> Option<MemberSender> {
+fn sender_of(worker: &Rc<Worker>, settings: &Arc<RegisterSettings>) -> Option<MemberSender> {
     let snapshot = worker.reader.current();
     let (cluster, _) = snapshot
         .registers()
         .find(|(_, known)| Arc::ptr_eq(known, settings))?;
     Some(MemberSender {
         worker: Rc::clone(worker),
-        path,
         cluster: Arc::clone(cluster),
         snapshot: Arc::clone(&snapshot),
     })

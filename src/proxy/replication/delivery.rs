@@ -19,7 +19,6 @@ use super::member::MemberSender;
 use super::prepared::PreparedRequest;
 use super::storage::CopyStorage;
 use crate::forward::connecting::RunningSince;
-use crate::transaction::RequestPath;
 use crate::worker::Worker;
 use bellwether_snapshot::replication::{
     CopyOrder, CopyQueue, MAX_WAITING, ReplicationMode, WaitingWriter, respellings,
@@ -40,17 +39,16 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 /// Runs until the queue is closed or its cluster has left the configuration.
 pub(crate) async fn deliver(
     worker: Rc<Worker>,
-    path: RequestPath,
     queue: Arc<CopyQueue>,
     file: Option<Arc<LateWrites>>,
     mut inbox: Receiver<CopyOrder>,
 ) {
-    let Some(mut sender) = sender_of(&worker, path, &queue) else {
+    let Some(mut sender) = sender_of(&worker, &queue) else {
         return;
     };
     let mut has_reported = false;
     loop {
-        sender = sender_of(&worker, path, &queue).unwrap_or(sender);
+        sender = sender_of(&worker, &queue).unwrap_or(sender);
         if queue.is_closing.load(Ordering::Relaxed) && inbox.is_empty() {
             break;
         }
@@ -83,7 +81,7 @@ pub(crate) async fn deliver(
 }
 
 /// Sender with the current snapshot. Closes a queue that is not in it.
-fn sender_of(worker: &Rc<Worker>, path: RequestPath, queue: &Arc<CopyQueue>) -> Option<MemberSender> {
+fn sender_of(worker: &Rc<Worker>, queue: &Arc<CopyQueue>) -> Option<MemberSender> {
     let snapshot = worker.reader.current();
     let Some((cluster, _)) = snapshot
         .copy_queues()
@@ -95,7 +93,6 @@ fn sender_of(worker: &Rc<Worker>, path: RequestPath, queue: &Arc<CopyQueue>) -> 
     };
     Some(MemberSender {
         worker: Rc::clone(worker),
-        path,
         cluster: Arc::clone(cluster),
         snapshot: Arc::clone(&snapshot),
     })
@@ -221,7 +218,7 @@ impl<'a> CopyDelivery<'a> {
     }
 
     async fn reconfigure(&mut self) {
-        if let Some(sender) = sender_of(&self.sender.worker, self.sender.path, self.queue) {
+        if let Some(sender) = sender_of(&self.sender.worker, self.queue) {
             let has_changed = sender.cluster.members != self.sender.cluster.members;
             self.sender = sender;
             if has_changed {

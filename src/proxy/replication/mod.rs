@@ -7,7 +7,7 @@
 //!            `change` follows a change of the stores
 //! ```
 //!
-//! Each request to a single member takes the usual request path (`member`), so it has TLS, limits, metrics and a log line.
+//! Each request to a single member is a subrequest (`member`), so it has TLS, limits, metrics and a log line.
 
 mod attempt;
 mod change;
@@ -38,30 +38,27 @@ use self::member::MemberSender;
 use self::prepared::PreparedRequest;
 use crate::forward::attempts::attempts;
 use crate::forward::response_head::ClientResponse;
+use crate::request::Request;
 use crate::request::cx::RequestCx;
-use crate::request::enter::Entered;
 use crate::request::operation::operation;
-use crate::transaction::RequestPath;
 use bellwether_headers::Headers;
-use bellwether_snapshot::Route;
 use bellwether_snapshot::replication::{ReplicatedRoute, ReplicationMode};
-use bellwether_wire::Early;
 
 /// Serves a request. Boxed and not inlined, so that other requests do not pay for it.
 #[cold]
 #[inline(never)]
 pub(crate) fn serve<'a>(
+    request: &'a Request<'a>,
     cx: &'a mut RequestCx,
-    route: &'a Arc<Route>,
     replicated: &'a Arc<ReplicatedRoute>,
-    entered: &'a Entered,
     headers: &'a mut Headers,
-    early: &'a Early,
-    path: RequestPath,
 ) -> Pin<Box<dyn Future<Output = Result<ClientResponse, Reason>> + 'a>> {
     Box::pin(async move {
-        let (view, cluster) = (Rc::clone(&cx.view), &replicated.cluster);
-        cx.cluster = Some(cluster.id);
+        let Request {
+            view, route, entered, ..
+        } = *request;
+        let cluster = &replicated.cluster;
+        cx.upstream.cluster = Some(cluster.id);
         cx.wait_for_service(route);
         let response = match &cluster.mode {
             ReplicationMode::Copies { queue, .. } => {
@@ -70,19 +67,17 @@ pub(crate) fn serve<'a>(
                     .map_or_else(|| entered.target(), Into::into);
                 if operation(cx, route, &target, headers).await? == Operation::Read {
                     let readers = copies::readers(&view.snapshot, cluster, queue).await?;
-                    let forwarded = attempts(&view, cx, route, &readers, entered, headers, early).await;
+                    let forwarded = attempts(request, cx, &readers, headers).await;
                     return forwarded.map(ClientResponse::Forwarded);
                 }
-                let (request, until) =
-                    PreparedRequest::read(cx, route, entered, headers, member::MAX_BODY).await?;
+                let (request, until) = PreparedRequest::read(request, cx, headers, member::MAX_BODY).await?;
                 copies::write(cx, replicated, queue, request, until).await
             }
             ReplicationMode::Registers(settings) => {
                 let (request, until) =
-                    PreparedRequest::read(cx, route, entered, headers, registers::MAX_VALUE).await?;
+                    PreparedRequest::read(request, cx, headers, registers::MAX_VALUE).await?;
                 let sender = MemberSender {
                     worker: Rc::clone(&cx.worker),
-                    path,
                     snapshot: Arc::clone(&view.snapshot),
                     cluster: Arc::clone(cluster),
                 };

@@ -1,6 +1,5 @@
 //! A complete request with the headers that endpoints get, and the bytes in which it waits for them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::{Phase, Reason};
@@ -9,11 +8,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use tokio::time::Instant;
 
 use crate::forward::request_head::time_limit;
+use crate::request::Request;
 use crate::request::cx::RequestCx;
-use crate::request::enter::Entered;
 use bellwether_headers::Headers;
 use bellwether_message::deadline;
-use bellwether_snapshot::Route;
 
 /// Time limit on a route with `timeout: off`. Without one, a lost response would block the queue of an endpoint for ever.
 const LONGEST: Duration = Duration::from_secs(3600);
@@ -33,12 +31,12 @@ pub(super) struct PreparedRequest {
 impl PreparedRequest {
     /// Reads the body and applies the route. Also returns the time at which the client must have its response.
     pub(super) async fn read(
+        request: &Request<'_>,
         cx: &mut RequestCx,
-        route: &Arc<Route>,
-        entered: &Entered,
         headers: &Headers,
         max_body: usize,
     ) -> Result<(Self, Instant), Reason> {
+        let Request { route, entered, .. } = *request;
         if cx.is_grpc || entered.upgrade.is_some() {
             cx.refusal.detail = Some("gRPC calls and upgrades cannot be replicated".into());
             return Err(Reason::MethodUnsupported);
@@ -64,11 +62,7 @@ impl PreparedRequest {
         cx.request_id.replace(&mut headers, &mut added);
         let mut headers = headers.to_map();
         headers.extend(added.to_map());
-        let mut values = entered.values(cx);
-        values.cluster = cx
-            .cluster
-            .and_then(|id| cx.view.snapshot.cluster(id))
-            .map_or("", |cluster| &cluster.name);
+        let values = request.template_values(cx);
         route.request_headers.apply(&mut headers, &values);
         match route.rewrite.as_ref().and_then(|rewrite| rewrite.host(&values)) {
             Some(host) if host.is_empty() => headers.remove(header::HOST),

@@ -8,62 +8,50 @@
 //! cluster limit   requests in flight there, with a queue     (enter)
 //! ```
 //!
-//! A request waits at one point only: for a place at the cluster and one at an endpoint together. Streams are counted apart
-//! from short requests: upgrades and tunnels from the start, event streams from their response head, gRPC calls after ten
-//! seconds.
+//! Streams are counted apart from short requests: upgrades and tunnels from the start, event streams from their response
+//! head, gRPC calls after ten seconds.
 //!
 //! Requests that are refused here have reached no endpoint, so they never count against one. The response is marked
 //! (`x-bellwether-rejected`), so that a Bellwether in front of this one knows that they were not executed.
 
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::limit::{RequestClass, wait_until};
-use bellwether_core::shed::{OverloadLevel, Priority};
-use bellwether_core::{Deadline, Mode, Moment, Phase, Reason};
+use bellwether_core::limit::RequestClass;
+use bellwether_core::shed::Priority;
+use bellwether_core::{Deadline, Phase, Reason};
 use http::{HeaderName, header};
 
+use crate::admission::{Admission, Entry, check_overload, shed};
 use crate::edge::sticky;
 use crate::forward::attempt_guard::AttemptGuard;
+use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::enter::Entered;
-use crate::worker::Worker;
-use bellwether_cluster::{Ask, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection};
+use bellwether_cluster::{Ask, Cluster, NoPick, Picked};
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;
 use bellwether_message::grpc;
+use bellwether_snapshot::Fault;
 use bellwether_snapshot::rate::{self, OverRateLimit};
-use bellwether_snapshot::{Fault, Route};
 use bellwether_telemetry::{ShedReason, ShedScope};
 
 /// Checks the limits of the route.
-pub(crate) fn admit(
-    cx: &mut RequestCx,
-    route: &Arc<Route>,
-    entered: &Entered,
-    headers: &Headers,
-) -> Result<(), Reason> {
-    cx.priority = priority(cx, route, entered, headers);
+pub(crate) fn admit(request: &Request<'_>, cx: &mut RequestCx, headers: &Headers) -> Result<(), Reason> {
+    let Request { route, entered, .. } = *request;
+    cx.priority = priority(request, headers);
     if !route.rate_limits.is_empty() {
-        rate_limits(cx, route, entered, headers)?;
+        rate_limits(request, cx, headers)?;
     }
-    let danger = cx.worker.tools.overload.danger();
-    if danger.level >= OverloadLevel::High && !danger.admits(cx.priority, &mut cx.worker.rng.borrow_mut()) {
-        return Err(overloaded(cx));
+    if let Err(reason) = check_overload(&cx.worker, cx.priority) {
+        // Jitter, so that clients do not all return at once.
+        let jitter = cx.worker.rng.borrow_mut().unit();
+        cx.refusal.retry_after = Some(Duration::from_secs_f64(1.0 + jitter));
+        return Err(reason);
     }
     cx.seats.route = route
         .seat(request_class(entered), cx.priority)
-        .ok_or_else(|| shed(cx, ShedScope::Route, ShedReason::Overflow))?;
+        .ok_or_else(|| shed(&cx.worker, ShedScope::Route, cx.priority, ShedReason::Overflow))?;
     Ok(())
-}
-
-/// Refuses a request because the process is overloaded.
-fn overloaded(cx: &mut RequestCx) -> Reason {
-    // Jitter, so that clients do not all return at once.
-    let jitter = cx.worker.rng.borrow_mut().unit();
-    cx.refusal.retry_after = Some(Duration::from_secs_f64(1.0 + jitter));
-    shed(cx, ShedScope::Process, ShedReason::Overload)
 }
 
 /// Injects the delay or the failure that the route is configured for. The delay does not count for the timeout.
@@ -81,7 +69,7 @@ pub(crate) async fn inject(cx: &mut RequestCx, fault: &Fault, headers: &Headers)
     {
         let wheel = cx.worker.tools.wheel.clone();
         wheel.sleep_until(wheel.now().plus(delay)).await;
-        cx.began = wheel.now();
+        cx.upstream.began = wheel.now();
     }
     match fault.abort {
         Some((status, share)) if chance(cx, share) => {
@@ -101,8 +89,11 @@ pub(crate) const ATTEMPT: HeaderName = HeaderName::from_static("x-bellwether-att
 
 /// Priority of a request: from a trusted peer, otherwise from the route. Retries of a proxy in front of this one count one
 /// class lower.
-fn priority(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers) -> Priority {
-    match cx.view.hop.trust() {
+fn priority(request: &Request<'_>, headers: &Headers) -> Priority {
+    let Request {
+        view, route, entered, ..
+    } = *request;
+    match view.hop.trust() {
         Trust::Trusted if entered.seen.any(HeaderFlags::OURS) => {
             let said = headers.get(PRIORITY).map(ValueRef::as_bytes);
             let attempt = 1 + u32::from(headers.contains_key(ATTEMPT));
@@ -114,25 +105,9 @@ fn priority(cx: &RequestCx, route: &Route, entered: &Entered, headers: &Headers)
     }
 }
 
-/// Counts a request that is shed, and returns the reason.
-fn shed(cx: &RequestCx, scope: ShedScope, reason: ShedReason) -> Reason {
-    cx.worker.metrics.shed(cx.worker.id, scope, cx.priority, reason);
-    match reason {
-        ShedReason::Overflow => Reason::Overflow,
-        ShedReason::QueueFull => Reason::QueueFull,
-        ShedReason::QueueTimeout => Reason::QueueTimeout,
-        ShedReason::Overload => Reason::Overload,
-    }
-}
-
-fn rate_limits(
-    cx: &mut RequestCx,
-    route: &Arc<Route>,
-    entered: &Entered,
-    headers: &Headers,
-) -> Result<(), Reason> {
-    let source = entered.key_source(cx, route, headers);
-    match rate::ask(&route.rate_limits, &source, cx.worker.id, cx.started) {
+fn rate_limits(request: &Request<'_>, cx: &mut RequestCx, headers: &Headers) -> Result<(), Reason> {
+    let source = request.key_source(cx, headers);
+    match rate::ask(&request.route.rate_limits, &source, cx.worker.id, cx.started) {
         Ok(standing) => {
             cx.rate_limit = standing;
             Ok(())
@@ -175,22 +150,21 @@ const EVENTS: &[u8] = b"text/event-stream";
 
 /// Takes a place at the cluster and picks the endpoint of the first attempt. None if the request has to [`queue`] for that.
 pub(crate) fn enter(cx: &mut RequestCx, cluster: &Cluster, ask: &Ask<'_>) -> Option<Result<Picked, Reason>> {
-    if cluster.is_above_adaptive(cx.priority) == Some(Mode::Observe) {
-        cluster.metrics.would_reject(cx.worker.id);
-    }
-    // Waiting requests are not overtaken.
-    if cluster.is_limited() && cluster.state.gate().waiting() > 0 {
-        return None;
-    }
-    let named = named_endpoint(cx, cluster);
-    match take_places(&cx.worker, cluster, named, ask) {
-        Ok((seat, picked)) => {
-            cx.seats.cluster = seat;
-            Some(Ok(picked))
-        }
-        Err(NoPick::AtLimit) if cluster.is_limited() => None,
-        Err(no_pick) => Some(Err(refused(cx, no_pick))),
-    }
+    let admission = Admission {
+        named: named_endpoint(cx, cluster),
+        worker: &cx.worker,
+        cluster,
+        ask,
+    };
+    let entry = admission.enter()?;
+    Some(take_seat(cx, entry))
+}
+
+#[inline]
+fn take_seat(cx: &mut RequestCx, entry: Entry) -> Result<Picked, Reason> {
+    let (seat, picked) = entry.map_err(|no_pick| refused(cx, no_pick))?;
+    cx.upstream.seat = seat;
+    Ok(picked)
 }
 
 /// Endpoint that has the login of the client's connection, or that its sticky cookie names.
@@ -198,19 +172,6 @@ pub(crate) fn enter(cx: &mut RequestCx, cluster: &Cluster, ask: &Ask<'_>) -> Opt
 fn named_endpoint(cx: &mut RequestCx, cluster: &Cluster) -> Option<usize> {
     let by_cookie = sticky::endpoint(cx, cluster);
     cx.view.logins.endpoint(cx.client_ip, cluster).or(by_cookie)
-}
-
-/// Takes a place at the cluster and one at an endpoint: that which is `named`, unless it is out.
-fn take_places(
-    worker: &Worker,
-    cluster: &Cluster,
-    named: Option<usize>,
-    ask: &Ask<'_>,
-) -> Result<(Option<ClusterSeat>, Picked), NoPick> {
-    let now = worker.tools.wheel.recent();
-    named
-        .and_then(|index| cluster.enter_at(index, ask, now))
-        .unwrap_or_else(|| cluster.enter(ask, now, &mut worker.rng.borrow_mut()))
 }
 
 /// Reason for a request that found no endpoint. If all breakers are open, the client is told for how long.
@@ -228,68 +189,18 @@ pub(crate) async fn queue(
     ask: Ask<'_>,
     timeout: Option<Duration>,
 ) -> Result<Picked, Reason> {
-    let deadline = timeout.map_or(Deadline::NEVER, |timeout| Deadline::after(cx.began, timeout));
-    let capacity = cluster.settings.max_queue;
-    // The adaptive limit is no setting: the cluster is overloaded.
-    let refuse = |cx: &RequestCx, reason| {
-        let reason = match cluster.is_above_adaptive(cx.priority) {
-            Some(Mode::Enforce) => ShedReason::Overload,
-            Some(Mode::Observe) | None => reason,
-        };
-        Err(shed(cx, ShedScope::Cluster, reason))
+    let deadline = timeout.map_or(Deadline::NEVER, |timeout| {
+        Deadline::after(cx.upstream.began, timeout)
+    });
+    let admission = Admission {
+        named: named_endpoint(cx, cluster),
+        worker: &cx.worker,
+        cluster,
+        ask: &ask,
     };
-    if capacity == 0 || !cx.worker.tools.level().allows_queueing() {
-        return refuse(cx, ShedReason::Overflow);
+    if admission.may_wait() {
+        cx.phase.set(Phase::Queue);
     }
-    cx.phase.set(Phase::Queue);
-    let worker = Rc::clone(&cx.worker);
-    let wheel = &worker.tools.wheel;
-    let now = wheel.now();
-    let wait_limit = QueueOptions {
-        priority: ask.priority,
-        until: wait_until(cluster.settings.queue_timeout, deadline, now),
-        capacity,
-    };
-    let named = named_endpoint(cx, cluster);
-    let enter = || match take_places(&worker, cluster, named, &ask) {
-        Err(NoPick::AtLimit) => None,
-        entered => Some(entered),
-    };
-    let queued = Queued::begin(cluster, &worker, now);
-    let waited = cluster.state.gate().wait(wait_limit, wheel, enter).await;
-    drop(queued);
-    match waited {
-        Ok(Ok((seat, picked))) => {
-            cx.seats.cluster = seat;
-            Ok(picked)
-        }
-        Ok(Err(no_pick)) => Err(refused(cx, no_pick)),
-        Err(QueueRejection::Full) => refuse(cx, ShedReason::QueueFull),
-        Err(QueueRejection::Late) => refuse(cx, ShedReason::QueueTimeout),
-    }
-}
-
-/// Counts a queued request until it leaves the queue, also if its client disconnects.
-pub(crate) struct Queued<'a> {
-    cluster: &'a Cluster,
-    worker: &'a Worker,
-    since: Moment,
-}
-
-impl<'a> Queued<'a> {
-    pub(crate) fn begin(cluster: &'a Cluster, worker: &'a Worker, since: Moment) -> Self {
-        cluster.metrics.queue_joined(worker.id);
-        Self {
-            cluster,
-            worker,
-            since,
-        }
-    }
-}
-
-impl Drop for Queued<'_> {
-    fn drop(&mut self) {
-        let waited = self.worker.tools.wheel.now().since(self.since);
-        self.cluster.metrics.queue_left(self.worker.id, waited);
-    }
+    let entry = admission.wait(deadline).await?;
+    take_seat(cx, entry)
 }

@@ -33,7 +33,7 @@ const BROKE_OFF: [Option<Reason>; 3] = [
 impl RequestCx {
     /// Operation on the data: where one endpoint leads the route determines it, elsewhere the method.
     pub(crate) fn operation(&self) -> Operation {
-        match &self.routed_to {
+        match &self.upstream.routed_to {
             Some(routed_to) => routed_to.operation,
             None if self.method.is_safe() => Operation::Read,
             None => Operation::Write,
@@ -55,18 +55,18 @@ impl RequestCx {
         let changed = |change: &Transition| self.report_change(active_breaker, change);
         let rng = &mut worker.rng.borrow_mut();
         let admitted = active_breaker.admit(&|| self.traits(), worker.id, now, rng, changed);
-        self.breaker.permit = Some(admitted.map_err(|left| {
+        self.upstream.breaker.permit = Some(admitted.map_err(|left| {
             // The header has whole seconds, and 0 would mean at once.
             self.refusal.retry_after = Some(left.max(Duration::from_secs(1)));
             Reason::BreakerOpen
         })?);
-        self.breaker.verdict = VerdictAt::Head;
+        self.upstream.breaker.verdict = VerdictAt::Head;
         Ok(())
     }
 
     /// Tells a breaker that is not closed when its cluster last showed that it works.
     fn pass_sign_of_life(&self, active_breaker: &ActiveBreaker, now: Moment) {
-        if let Some(cluster) = self.cluster.and_then(|id| self.view.snapshot.cluster(id))
+        if let Some(cluster) = self.cluster_in_use()
             && let Some(change) = active_breaker.breaker.heed(cluster.last_sign_of_life(), now)
         {
             self.report_change(active_breaker, &change);
@@ -81,7 +81,11 @@ impl RequestCx {
 
     /// True if the request is a probe of a half-open breaker: it is sent once, and never copied.
     pub(crate) fn is_probe(&self) -> bool {
-        self.breaker.permit.as_ref().is_some_and(Permit::is_probe)
+        self.upstream
+            .breaker
+            .permit
+            .as_ref()
+            .is_some_and(Permit::is_probe)
     }
 
     /// Determines whether the response head is enough for the breakers.
@@ -92,7 +96,7 @@ impl RequestCx {
             && !rest.has_begun()
             && grpc::is_grpc(headers)
         {
-            self.breaker.verdict = VerdictAt::Frame;
+            self.upstream.breaker.verdict = VerdictAt::Frame;
         } else {
             rest.attempt.begun();
         }
@@ -101,15 +105,15 @@ impl RequestCx {
     /// Reports the result with the response head, unless gRPC tells it later.
     pub(crate) fn answered(&mut self) {
         self.record.ttfb = Some(self.worker.tools.wheel.recent().since(self.started));
-        if let VerdictAt::Head = self.breaker.verdict {
+        if let VerdictAt::Head = self.upstream.breaker.verdict {
             self.judge_begun();
         }
     }
 
     /// Reports the result with the first frame of the response.
     pub(crate) fn judge_frame(&mut self, attempt: &mut AttemptGuard) {
-        if let VerdictAt::Frame | VerdictAt::FrameOr(_) = self.breaker.verdict {
-            self.breaker.verdict = VerdictAt::Head;
+        if let VerdictAt::Frame | VerdictAt::FrameOr(_) = self.upstream.breaker.verdict {
+            self.upstream.breaker.verdict = VerdictAt::Head;
             attempt.begun();
             self.judge_begun();
         }
@@ -117,13 +121,13 @@ impl RequestCx {
 
     /// Reports a success if the first frame takes long.
     pub(crate) fn judge_silence(&mut self, attempt: &mut AttemptGuard, task: &mut Context<'_>) {
-        if let VerdictAt::Frame = self.breaker.verdict {
+        if let VerdictAt::Frame = self.upstream.breaker.verdict {
             let wheel = &self.worker.tools.wheel;
             let timer = wheel.timer();
             timer.set(wheel.now().plus(FIRST_FRAME));
-            self.breaker.verdict = VerdictAt::FrameOr(timer);
+            self.upstream.breaker.verdict = VerdictAt::FrameOr(timer);
         }
-        if let VerdictAt::FrameOr(timer) = &self.breaker.verdict
+        if let VerdictAt::FrameOr(timer) = &self.upstream.breaker.verdict
             && timer.poll_expired(task).is_ready()
         {
             self.judge_frame(attempt);
@@ -132,7 +136,7 @@ impl RequestCx {
 
     /// Reports the result of a response that has begun, unless a configured failure rate counts how calls end.
     fn judge_begun(&mut self) {
-        let Some(permit) = self.breaker.permit.take() else {
+        let Some(permit) = self.upstream.breaker.permit.take() else {
             return;
         };
         let Some((when, active_breaker)) = self.active_breaker() else {
@@ -147,8 +151,8 @@ impl RequestCx {
                 .breaker
                 .waits_for_end(&active_breaker.settings, &permit)
         {
-            self.breaker.permit = Some(permit);
-            self.breaker.verdict = VerdictAt::End;
+            self.upstream.breaker.permit = Some(permit);
+            self.upstream.breaker.verdict = VerdictAt::End;
         } else {
             self.judge(permit, active_breaker, outcome, self.worker.tools.wheel.recent());
         }
@@ -156,7 +160,7 @@ impl RequestCx {
 
     /// Reports the result of the request, if that has not been done.
     pub(crate) fn report_to_breaker(&mut self, now: Moment) {
-        let Some(permit) = self.breaker.permit.take() else {
+        let Some(permit) = self.upstream.breaker.permit.take() else {
             return;
         };
         if let Some((when, active_breaker)) = self.active_breaker() {
@@ -166,8 +170,8 @@ impl RequestCx {
 
     /// Breaker of this request, and the failures that its route defines.
     fn active_breaker(&self) -> Option<(&FailureWhen, &ActiveBreaker)> {
-        let route = self.route(&self.view)?;
-        let guards = route.breakers.toward(self.cluster?)?;
+        let route = self.route()?;
+        let guards = route.breakers.toward(self.upstream.cluster?)?;
         Some((&route.failure_when, guards.of(self.operation())))
     }
 
@@ -207,8 +211,8 @@ impl RequestCx {
 
     /// Outcome of the request for its breaker.
     fn breaker_outcome(&self, when: &FailureWhen) -> AttemptOutcome {
-        match self.breaker.ending {
-            Ending::AskedForLess => AttemptOutcome::Pushback(self.breaker.asked_to_wait),
+        match self.upstream.breaker.ending {
+            Ending::AskedForLess => AttemptOutcome::Pushback(self.upstream.breaker.asked_to_wait),
             // The response had begun and broke off.
             Ending::Answered if BROKE_OFF.contains(&self.record.reason) => {
                 AttemptOutcome::Failure(Origin::Local)

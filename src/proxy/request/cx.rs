@@ -23,8 +23,9 @@ use crate::edge::edge_request::EdgeRequest;
 use crate::leader::lease::LeaseGuard;
 use crate::request::permit::schedule::ReviewSchedule;
 use crate::request::trace::RequestTrace;
-use crate::worker::{ConnectionView, Worker};
-use bellwether_cluster::{Cluster, ClusterSeat};
+use crate::request::view::ConnectionView;
+use crate::worker::Worker;
+use bellwether_cluster::{Cluster, ClusterSeat, Endpoint};
 use bellwether_headers::{Headers, ValueRef};
 use bellwether_message::forwarded::{Scheme, Trust};
 use bellwether_message::operation::Operation;
@@ -46,10 +47,6 @@ pub(crate) struct RequestCx {
     pub(crate) view: Rc<ConnectionView>,
     pub(crate) peer: Rc<PeerInfo>,
     pub(crate) started: Moment,
-    /// Start of the route's timeout: later than `started` after an injected delay, and for a fallback.
-    pub(crate) began: Moment,
-    /// The fallback of the route is running.
-    pub(crate) is_fallback: bool,
     pub(crate) client_ip: IpAddr,
     /// Scheme that the client used, as far as it matters to the route.
     pub(crate) scheme: Scheme,
@@ -63,7 +60,7 @@ pub(crate) struct RequestCx {
     pub(crate) is_grpc: bool,
     /// Request body, as far as it is kept for a retry.
     pub(crate) replay: Replay,
-    /// Index into the snapshot's routes.
+    /// Index for [`ConnectionView::route`].
     pub(crate) route: Option<u32>,
     /// Set if the route has edge settings.
     pub(crate) edge: Option<Box<EdgeRequest>>,
@@ -72,14 +69,7 @@ pub(crate) struct RequestCx {
     pub(crate) rate_limit: Option<RateLimitStatus>,
     pub(crate) seats: Seats,
     pub(crate) time: TimeLimits,
-    pub(crate) breaker: BreakerCall,
-    pub(crate) cluster: Option<ClusterId>,
-    /// The cluster in a later snapshot, if the request has waited and an endpoint has joined meanwhile.
-    pub(crate) later_cluster: Option<Arc<Cluster>>,
-    /// Index of the last endpoint in its cluster.
-    pub(crate) endpoint: Option<u32>,
-    /// Last routing decision in a cluster with a leader.
-    pub(crate) routed_to: Option<RoutedTo>,
+    pub(crate) upstream: UpstreamState,
     /// Ends an upgraded connection when its leader no longer leads.
     pub(crate) lease: Option<Box<LeaseGuard>>,
     /// Ends a tunnel or a stream when its permission is withdrawn.
@@ -91,6 +81,49 @@ pub(crate) struct RequestCx {
     pub(crate) phase: Cell<Phase>,
     pub(crate) refusal: RefusalDetails,
     pub(crate) record: RequestRecord,
+}
+
+/// The part of a request that belongs to one cluster. A fallback replaces it.
+#[derive(Debug)]
+pub(crate) struct UpstreamState {
+    /// Start of the route's timeout: later than the arrival after a login or an injected delay, and for a fallback.
+    pub(crate) began: Moment,
+    pub(crate) is_fallback: bool,
+    pub(crate) cluster: Option<ClusterId>,
+    /// The cluster in a later snapshot, if the request has waited and an endpoint has joined meanwhile.
+    pub(crate) later_cluster: Option<Arc<Cluster>>,
+    /// Place under the limit of the cluster.
+    pub(crate) seat: Option<ClusterSeat>,
+    /// Index of the last endpoint in its cluster.
+    pub(crate) endpoint: Option<u32>,
+    /// Last routing decision in a cluster with a leader.
+    pub(crate) routed_to: Option<RoutedTo>,
+    pub(crate) breaker: BreakerCall,
+    /// Time limit that was reached last.
+    pub(crate) reached: Cell<Option<TimeLimit>>,
+}
+
+impl UpstreamState {
+    /// State before a cluster is chosen.
+    #[inline(always)]
+    pub(crate) const fn new(began: Moment, is_fallback: bool) -> Self {
+        Self {
+            began,
+            is_fallback,
+            cluster: None,
+            later_cluster: None,
+            seat: None,
+            endpoint: None,
+            routed_to: None,
+            breaker: BreakerCall {
+                permit: None,
+                verdict: VerdictAt::Head,
+                ending: Ending::NotAsked,
+                asked_to_wait: None,
+            },
+            reached: Cell::new(None),
+        }
+    }
 }
 
 /// Parts of a tunnel or stream by which its permission is checked again; see [`crate::request::permit`].
@@ -111,7 +144,6 @@ pub(crate) struct RequestPermit {
 #[derive(Debug, Default)]
 pub(crate) struct Seats {
     pub(crate) route: Option<RouteSeat>,
-    pub(crate) cluster: Option<ClusterSeat>,
     /// The response may turn out to be a stream, which is then counted as one.
     pub(crate) may_be_stream: bool,
 }
@@ -122,8 +154,6 @@ pub(crate) struct TimeLimits {
     /// Runs out at the first limit.
     pub(crate) timer: Timer,
     pub(crate) clock: RefCell<RequestClock>,
-    /// Limit that was reached last.
-    pub(crate) reached: Cell<Option<TimeLimit>>,
     /// Deadline that the client has set.
     pub(crate) client_deadline: Option<Duration>,
     /// The client's deadline applies; not so if its clock seems to be wrong.
@@ -140,16 +170,6 @@ pub(crate) struct BreakerCall {
     pub(crate) ending: Ending,
     /// Wait that the response asks for.
     pub(crate) asked_to_wait: Option<Duration>,
-}
-
-impl BreakerCall {
-    /// A call that has reached no cluster yet.
-    pub(crate) const NOT_ASKED: Self = Self {
-        permit: None,
-        verdict: VerdictAt::Head,
-        ending: Ending::NotAsked,
-        asked_to_wait: None,
-    };
 }
 
 /// Point at which the breaker gets its result.
@@ -239,7 +259,6 @@ impl RequestCx {
         worker: &Rc<Worker>,
         view: &Rc<ConnectionView>,
         peer: &Rc<PeerInfo>,
-        client: IpAddr,
         inbound: &Inbound,
     ) -> Self {
         let started = worker.tools.wheel.now();
@@ -252,14 +271,12 @@ impl RequestCx {
             &mut worker.rng.borrow_mut(),
         );
         let client_ip = match view.hop.trust() {
-            Trust::Trusted => view.listener.trusted.client_ip(client, &head.headers),
-            Trust::Untrusted => client,
+            Trust::Trusted => view.trusted().client_ip(view.client, &head.headers),
+            Trust::Untrusted => view.client,
         };
-        let is_logged = view.snapshot.access_log.is_some() && view.listener.access_log;
+        let is_logged = view.snapshot.access_log.is_some() && view.is_logged();
         Self {
             started,
-            began: started,
-            is_fallback: false,
             client_ip,
             scheme: view.hop.scheme(),
             request_id,
@@ -277,15 +294,10 @@ impl RequestCx {
             time: TimeLimits {
                 timer: worker.tools.wheel.timer(),
                 clock: RefCell::new(RequestClock::new(TurnLimits::NONE, started, started)),
-                reached: Cell::new(None),
                 client_deadline: None,
                 obeys_client: false,
             },
-            breaker: BreakerCall::NOT_ASKED,
-            cluster: None,
-            later_cluster: None,
-            endpoint: None,
-            routed_to: None,
+            upstream: UpstreamState::new(started, false),
             lease: None,
             permit: None,
             attempts: 0,
@@ -305,25 +317,32 @@ impl RequestCx {
         }
     }
 
-    /// Route of this request in its snapshot.
-    pub(crate) fn route<'v>(&self, view: &'v ConnectionView) -> Option<&'v Arc<Route>> {
-        view.snapshot.routes.get(self.route? as usize)
+    /// Route of this request.
+    pub(crate) fn route(&self) -> Option<&Arc<Route>> {
+        self.route_in(&self.view)
+    }
+
+    /// The same, without borrowing the context.
+    pub(crate) fn route_in<'v>(&self, view: &'v ConnectionView) -> Option<&'v Arc<Route>> {
+        view.route(self.route?)
     }
 
     /// Cluster whose endpoints this request is sent to.
     pub(crate) fn cluster_in_use(&self) -> Option<&Arc<Cluster>> {
-        (self.later_cluster.as_ref()).or_else(|| self.view.snapshot.cluster(self.cluster?))
+        (self.upstream.later_cluster.as_ref()).or_else(|| self.view.snapshot.cluster(self.upstream.cluster?))
     }
 
-    /// Index of the route, or `usize::MAX`.
-    pub(crate) fn route_index(&self) -> usize {
-        self.route.map_or(usize::MAX, |index| index as usize)
+    /// Endpoint of the last attempt.
+    pub(crate) fn endpoint(&self) -> Option<&Endpoint> {
+        self.cluster_in_use()?
+            .endpoints
+            .get(self.upstream.endpoint? as usize)
     }
 
     /// Sets the route, which counts the request from now on.
     pub(crate) fn enter_route(&mut self, index: u32) {
         self.route = Some(index);
-        if let Some(route) = self.view.snapshot.routes.get(index as usize) {
+        if let Some(route) = self.view.route(index) {
             route.metrics.request_started(self.worker.id);
         }
     }
@@ -338,16 +357,16 @@ impl RequestCx {
         self.peer.tls.as_ref()?.peer_names.first().map(|name| &**name)
     }
 
-    /// Values for templates, without cluster and endpoint.
+    /// Values for templates. Cluster and endpoint are empty until they are chosen.
     pub(crate) fn template_values(&self) -> TemplateValues<'_> {
         TemplateValues {
             client_ip: self.client_ip,
             host: self.record.host.as_deref().unwrap_or(""),
             path: self.normal_path.as_deref().unwrap_or_else(|| self.uri.path()),
             request_id: self.request_id.as_str(),
-            route: self.route(&self.view).map_or("", |route| &route.name),
-            cluster: "",
-            endpoint: "",
+            route: self.route().map_or("", |route| &route.name),
+            cluster: self.cluster_in_use().map_or("", |cluster| &cluster.name),
+            endpoint: self.endpoint().map_or("", |endpoint| &endpoint.label),
             tls_peer: self.tls_peer().unwrap_or(""),
         }
     }
@@ -398,7 +417,7 @@ impl RequestCx {
         if let Some(seat) = &mut self.seats.route {
             seat.lasts();
         }
-        if let Some(seat) = &mut self.seats.cluster {
+        if let Some(seat) = &mut self.upstream.seat {
             seat.lasts();
         }
     }

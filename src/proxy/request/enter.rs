@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Phase, Reason};
@@ -13,15 +12,15 @@ use http_body::Body as _;
 use crate::edge::edge_request::EdgeRequest;
 use crate::request::cx::RequestCx;
 use crate::request::spans;
-use crate::worker::ConnectionView;
+use crate::request::view::{ConnectionView, OWN_ROUTE};
 use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
 use bellwether_message::forwarded::Scheme;
-use bellwether_message::path::Spellings;
+use bellwether_message::path::{PathDifference, Spellings};
 use bellwether_message::redirect::RedirectedRequest;
 use bellwether_message::replay::Replay;
-use bellwether_message::template::{TemplateField, TemplateValues};
+use bellwether_message::template::TemplateField;
 use bellwether_message::{grpc, hygiene, path, readings, trace};
-use bellwether_route::{KeySource, RequestView};
+use bellwether_route::RequestView;
 use bellwether_snapshot::Route;
 use bellwether_snapshot::edge::EdgeRules;
 use bellwether_wire::http1::target::WrittenTarget;
@@ -111,13 +110,6 @@ impl Entered {
             .map_err(|error| bad_request(cx, &error))
     }
 
-    pub(crate) fn values<'a>(&'a self, cx: &'a RequestCx) -> TemplateValues<'a> {
-        TemplateValues {
-            host: self.host(),
-            ..cx.template_values()
-        }
-    }
-
     pub(crate) fn asked<'a>(&'a self, scheme: Scheme, route: &'a Route) -> RedirectedRequest<'a> {
         RedirectedRequest {
             scheme,
@@ -125,23 +117,6 @@ impl Entered {
             path: self.spellings(),
             query: self.query(),
             matched_prefix: route.path.matched_prefix(self.path()),
-        }
-    }
-
-    pub(crate) fn key_source<'a>(
-        &'a self,
-        cx: &'a RequestCx,
-        route: &'a Arc<Route>,
-        headers: &'a Headers,
-    ) -> KeySource<'a> {
-        KeySource {
-            client_ip: cx.client_ip,
-            host: self.host(),
-            path: self.path(),
-            query: self.query(),
-            route: &route.name,
-            tls_peer: cx.tls_peer(),
-            headers,
         }
     }
 }
@@ -192,8 +167,8 @@ pub(crate) fn enter(
         client_ip: cx.client_ip,
     };
     cx.phase.set(Phase::Route);
-    let simple = is_simple.then(|| view.listener.resolve_simple(&request_view));
-    let (found, is_as_sent) = match simple.flatten() {
+    let simple = view.listener().filter(|_| is_simple);
+    let (found, is_as_sent) = match simple.and_then(|listener| listener.resolve_simple(&request_view)) {
         Some(resolved) => (resolved.index, true),
         None => resolve(view, cx, &request_view, uri.path())?,
     };
@@ -207,7 +182,7 @@ pub(crate) fn enter(
     }
     hygiene::clean_request(headers, view.hop.trust());
     cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
-    let route = cx.route(view).ok_or(Reason::NoRoute)?;
+    let route = cx.route_in(view).ok_or(Reason::NoRoute)?;
     if let Some(rules) = &route.edge {
         // Before the limit of the body, because a 413 needs the headers of CORS too.
         begin_edge(cx, rules, &host, headers);
@@ -262,9 +237,10 @@ fn offer_as_upgrade(protocol: &str, headers: &mut Headers) {
 /// Index of the request's route in its snapshot.
 #[inline]
 fn route_of(view: &ConnectionView, cx: &RequestCx, found: Option<usize>, headers: &Headers) -> Option<u32> {
-    match found {
-        Some(found) => view.listener.routes.get(found).copied(),
-        None => to_original_destination(view, cx, headers),
+    match (view.listener(), found) {
+        (Some(listener), Some(found)) => listener.routes.get(found).copied(),
+        (Some(_), None) => to_original_destination(view, cx, headers),
+        (None, _) => Some(OWN_ROUTE),
     }
 }
 
@@ -276,7 +252,10 @@ fn resolve(
     request: &RequestView<'_>,
     sent: &str,
 ) -> Result<(Option<usize>, bool), Reason> {
-    match view.listener.resolve(&view.snapshot, request, sent) {
+    let Some(listener) = view.listener() else {
+        return Ok((None, !matches!(path::difference(sent), PathDifference::Dots)));
+    };
+    match listener.resolve(&view.snapshot, request, sent) {
         Ok(resolved) if resolved.is_denied => Err(Reason::Denied),
         Ok(resolved) => Ok((resolved.index, resolved.is_as_sent)),
         Err(error) => Err(bad_request(cx, &error)),
@@ -299,7 +278,9 @@ fn upgrade_asked(
         let view = &cx.view;
         let offer = hygiene::upgrade_asked(&cx.method, cx.version, request.headers);
         return Ok(offer.filter(|offer| {
-            offer != "h2c" || view.listener.passes_h2c(&view.snapshot, index, request.path)
+            offer != "h2c"
+                || (view.listener())
+                    .is_some_and(|listener| listener.passes_h2c(&view.snapshot, index, request.path))
         }));
     };
     match HeaderValue::from_str(protocol) {
@@ -317,7 +298,7 @@ fn upgrade_asked(
 /// except after TLS: there HTTP/2 was agreed with this proxy, and only gRPC shows that the destination speaks it.
 #[cold]
 fn to_original_destination(view: &ConnectionView, cx: &RequestCx, headers: &Headers) -> Option<u32> {
-    let appended = view.listener.capture.as_ref()?.unrouted.as_ref()?;
+    let appended = view.listener()?.capture.as_ref()?.unrouted.as_ref()?;
     let http1 = view.snapshot.routes.len().checked_sub(appended.len())?;
     let is_http2 = cx.version == Version::HTTP_2 && (cx.peer.tls.is_none() || grpc::is_grpc(headers));
     u32::try_from(http1 + usize::from(is_http2)).ok()
@@ -362,7 +343,7 @@ fn normal_path(cx: &mut RequestCx, uri: &http::Uri) -> Result<Option<Rc<str>>, R
 /// Body of a request. As much of it is kept as the route may send again.
 fn content(cx: &RequestCx, route: &Route, body: RequestBody) -> Result<Replay, Reason> {
     let of_route = route.edge.as_ref().and_then(|rules| rules.max_body);
-    let max_body = of_route.unwrap_or(cx.view.listener.max_body);
+    let max_body = of_route.unwrap_or_else(|| cx.view.listener()?.max_body);
     if let (Some(limit), Some(length)) = (max_body, body.size_hint().exact())
         && length > limit
     {

@@ -4,31 +4,29 @@
 //! and a read goes to the leader, because nobody can say what its client has seen; or, with `on_loss: reject`, the request is refused.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bellwether_core::Reason;
 use http::HeaderValue;
 
+use crate::request::Request;
 use crate::request::admit::over_limit;
 use crate::request::cx::RequestCx;
-use crate::request::enter::Entered;
 use bellwether_cluster::group::sessions::{SessionTerms, Store};
 use bellwether_headers::Headers;
 use bellwether_remote::fleet::client_key;
 use bellwether_remote::fleet::link::StoreLost;
+use bellwether_snapshot::SharedLimits;
 use bellwether_snapshot::rate::put_back;
-use bellwether_snapshot::{Route, SharedLimits};
 
 /// Checks the rate limits that all proxies share.
 pub(crate) async fn ask_limits(
+    request: &Request<'_>,
     cx: &mut RequestCx,
-    route: &Arc<Route>,
     shared: &SharedLimits,
-    entered: &Entered,
     headers: &Headers,
 ) -> Result<(), Reason> {
     let (worker, now) = (Rc::clone(&cx.worker), cx.started);
-    let mut draw = shared.draw(&entered.key_source(cx, route, headers), worker.id, now);
+    let mut draw = shared.draw(&request.key_source(cx, headers), worker.id, now);
     let question = shared.question(&draw);
     let answer = match question.is_empty() {
         true => None,
@@ -56,7 +54,7 @@ pub(crate) async fn ask_limits(
             Ok(())
         }
         Err(reason) => {
-            put_back(&route.rate_limits, &entered.key_source(cx, route, headers), now);
+            put_back(&request.route.rate_limits, &request.key_source(cx, headers), now);
             Err(reason)
         }
     }
@@ -75,18 +73,17 @@ pub(crate) struct StoredSession {
 impl StoredSession {
     /// Asks for the tokens of a client; none if the route keeps them elsewhere.
     pub(crate) async fn restore(
+        request: &Request<'_>,
         cx: &RequestCx,
         terms: &SessionTerms,
-        route: &Arc<Route>,
         cluster: &str,
-        entered: &Entered,
         headers: &Headers,
     ) -> Result<Option<Self>, Reason> {
         let (Some(store), Store::Memory(keys)) = (&terms.fleet, &terms.store) else {
             return Ok(None);
         };
         let start = store.keys("session", &[cluster]);
-        let key = client_key(&start, keys, &entered.key_source(cx, route, headers));
+        let key = client_key(&start, keys, &request.key_source(cx, headers));
         let (found, is_unknown) = match cx.worker.fleet.tokens(&key).await {
             Ok(found) => (found, false),
             Err(StoreLost) if store.settings.refuses => return Err(Reason::FleetUnavailable),

@@ -44,10 +44,7 @@ impl RequestCx {
         };
         let mut hangs = self.metrics().unanswered.give_up();
         hangs |= cluster.metrics.unanswered.give_up();
-        if let Some(endpoint) = self
-            .endpoint
-            .and_then(|index| cluster.endpoints.get(index as usize))
-        {
+        if let Some(endpoint) = self.endpoint() {
             hangs |= endpoint.metrics.unanswered.give_up();
             // An endpoint that is taken out gets no more requests from which its hang could be seen.
             let is_out =

@@ -2,7 +2,6 @@
 //!
 //! Everything is recorded when the context is dropped, wherever that happens.
 
-use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,11 +12,11 @@ use http::{HeaderValue, Response, Version};
 
 use crate::request::cx::{RequestCx, RoutedTo, Timings};
 use crate::request::spans;
-use crate::worker::{ConnectionView, Worker};
+use crate::request::subrequest::peer_at;
+use crate::request::view::ConnectionView;
+use crate::worker::Worker;
 use bellwether_message::operation::Operation;
 use bellwether_message::reply::ErrorFormat;
-use bellwether_message::template::TemplateValues;
-use bellwether_net::PeerInfo;
 use bellwether_telemetry::{
     AccessRecord, AccessSettings, OutcomeLabel, ReadResult, RequestEnd, RouteMetrics, ServedBy,
 };
@@ -48,7 +47,7 @@ impl RequestCx {
     /// Ends a request whose client has disconnected.
     fn client_left(&mut self) {
         self.end(Reason::ClientClosed);
-        self.breaker.ending = match self.record.ttfb {
+        self.upstream.breaker.ending = match self.record.ttfb {
             Some(_) => Ending::ClientLeftAnswer,
             None => Ending::ClientLeft,
         };
@@ -59,10 +58,10 @@ impl RequestCx {
 
     /// Counts which member has responded, in a cluster with a leader.
     pub(crate) fn count_routed(&self, routed_to: RoutedTo) {
-        let Some(route) = self.route(&self.view) else {
+        let Some(route) = self.route() else {
             return;
         };
-        let role = match self.endpoint {
+        let role = match self.upstream.endpoint {
             None => ServedBy::None,
             Some(endpoint) if routed_to.leader == Some(endpoint) => ServedBy::Leader,
             Some(_) => ServedBy::Replica,
@@ -92,7 +91,7 @@ impl RequestCx {
     }
 
     pub(crate) fn metrics(&self) -> &RouteMetrics {
-        match self.route(&self.view) {
+        match self.route() {
             Some(route) => &route.metrics,
             None => &self.view.snapshot.unrouted,
         }
@@ -117,15 +116,8 @@ impl RequestCx {
     }
 
     fn write_line(&self, settings: &AccessSettings, total: Duration) {
-        let cluster = self.cluster_in_use();
-        let endpoint = cluster.and_then(|cluster| cluster.endpoints.get(self.endpoint? as usize));
-        let route = self.route(&self.view);
         let time = u64::try_from(self.worker.since_epoch(self.started).as_micros()).unwrap_or(0);
-        let values = TemplateValues {
-            cluster: cluster.map_or("", |cluster| &cluster.name),
-            endpoint: endpoint.map_or("", |endpoint| &endpoint.label),
-            ..self.template_values()
-        };
+        let values = self.template_values();
         let wanted = &self.view.snapshot.access_fields;
         let rendered: Vec<String> = wanted
             .iter()
@@ -138,7 +130,7 @@ impl RequestCx {
             .chain(self.edge.as_ref().and_then(|edge| edge.user_field()))
             .collect();
         let limit = self
-            .time
+            .upstream
             .reached
             .get()
             .filter(|limit| self.record.reason == Some(limit.reason()));
@@ -151,10 +143,10 @@ impl RequestCx {
                 .trace
                 .as_ref()
                 .map_or(b"", |trace| trace.trace_id().as_bytes()),
-            listener: &self.view.listener.name,
-            route: route.map_or("", |route| &route.name),
-            cluster: cluster.map_or("", |cluster| &cluster.name),
-            endpoint: endpoint.map_or("", |endpoint| &endpoint.label),
+            listener: self.view.source_name(),
+            route: values.route,
+            cluster: values.cluster,
+            endpoint: values.endpoint,
             method: self.method.as_str().as_bytes(),
             path: self.uri.path().as_bytes(),
             protocol: match self.version {
@@ -197,7 +189,7 @@ impl Drop for RequestCx {
         let now = self.worker.tools.wheel.now();
         let total = now.since(self.started);
         self.report_to_breaker(now);
-        if let Some(routed_to) = self.routed_to.take() {
+        if let Some(routed_to) = self.upstream.routed_to.take() {
             self.count_routed(routed_to);
         }
         if let Some(reason) = self.record.reason {
@@ -224,7 +216,7 @@ impl Drop for RequestCx {
             },
         );
         if let Some(settings) = &self.view.snapshot.access_log
-            && self.view.listener.access_log
+            && self.view.is_logged()
         {
             self.write_line(settings, total);
         }
@@ -238,7 +230,6 @@ impl Drop for RequestCx {
 pub(crate) fn record_refusal(
     worker: &Rc<Worker>,
     view: &Rc<ConnectionView>,
-    client: IpAddr,
     reason: Reason,
     detail: &'static str,
 ) -> Response<Bytes> {
@@ -246,18 +237,12 @@ pub(crate) fn record_refusal(
         request: Box::default(),
         early: Early::None,
     };
-    let peer = PeerInfo {
-        peer: SocketAddr::new(client, 0).into(),
-        local: SocketAddr::new(client, 0).into(),
-        tls: None,
-        proxied: None,
-    };
-    let mut cx = RequestCx::new(worker, view, &Rc::new(peer), client, &inbound);
+    let mut cx = RequestCx::new(worker, view, &peer_at(view.client), &inbound);
     cx.request_id = worker.fresh_id(cx.started);
     cx.refusal.detail = Some(detail.into());
     cx.refusal.is_about_request = reason == Reason::ClientProtocol;
     cx.end(reason);
-    let response = cx.refusal(view, reason, ErrorFormat::Text);
+    let response = cx.refusal(reason, ErrorFormat::Text);
     cx.record.status = response.status().as_u16();
     cx.record.bytes_out = response.body().len() as u64;
     cx.record.is_complete = true;

@@ -9,21 +9,15 @@ use http::{HeaderMap, Method, Response};
 
 use crate::forward::reporter;
 use crate::request::cx::RequestCx;
-use crate::worker::ConnectionView;
 use bellwether_headers::Headers;
 use bellwether_message::operation::Operation;
 use bellwether_message::reply::{ErrorFormat, ErrorReply};
 
 impl RequestCx {
     /// Builds the error response.
-    pub(crate) fn refusal(
-        &self,
-        view: &ConnectionView,
-        reason: Reason,
-        format: ErrorFormat,
-    ) -> Response<Bytes> {
-        let route = self.route(view);
-        let cluster = self.cluster.and_then(|id| view.snapshot.cluster(id));
+    pub(crate) fn refusal(&self, reason: Reason, format: ErrorFormat) -> Response<Bytes> {
+        let route = self.route();
+        let cluster = self.cluster_in_use();
         let mut response = ErrorReply {
             status: self.refusal.status,
             route: route.map(|route| &*route.name),
@@ -35,7 +29,7 @@ impl RequestCx {
             retry_after: self.refusal.retry_after,
             ..ErrorReply::new(reason, &self.request_id)
         }
-        .response(format, view.listener.detail);
+        .response(format, self.view.detail());
         self.sign(reason, response.headers_mut());
         if let Some(given) = &self.refusal.headers {
             response.headers_mut().extend((**given).clone());
@@ -81,7 +75,7 @@ impl RequestCx {
 
     /// Writes the headers about the client's rate limits.
     pub(crate) fn write_rate_limit(&self, headers: &mut Headers) {
-        if let (Some(standing), Some(route)) = (&self.rate_limit, self.route(&self.view)) {
+        if let (Some(standing), Some(route)) = (&self.rate_limit, self.route()) {
             standing.write_to(&route.rate_limits, &route.shared_limits, headers);
         }
     }

@@ -89,7 +89,7 @@ fn describe_request(span: &mut OtlpSpan, cx: &RequestCx, headers: &Headers) {
     if let Some(agent) = headers.get(header::USER_AGENT) {
         span.text("user_agent.original", &String::from_utf8_lossy(agent.as_bytes()));
     }
-    span.text("bellwether.listener", &cx.view.listener.name);
+    span.text("bellwether.listener", cx.view.source_name());
     span.text("bellwether.request_id", cx.request_id.as_str());
     span.text("bellwether.tls_peer", cx.tls_peer().unwrap_or(""));
 }
@@ -101,7 +101,7 @@ pub(crate) fn end(cx: &mut RequestCx) {
         return;
     };
     let (mut span, record) = (trace.span, &cx.record);
-    let route = cx.route(&cx.view).map_or("", |route| &route.name);
+    let route = cx.route().map_or("", |route| &route.name);
     name(&mut span, &cx.method, route);
     span.text("http.route", route);
     span.number("bellwether.attempts", trace.attempts.get());
@@ -150,7 +150,7 @@ impl AttemptSpan {
         if before > 0 {
             span.number("http.request.resend_count", before);
         }
-        if let (Some(_), Some(routed_to)) = (&cluster.leadership, cx.routed_to) {
+        if let (Some(_), Some(routed_to)) = (&cluster.leadership, cx.upstream.routed_to) {
             let leads = routed_to.leader == u32::try_from(index).ok();
             span.text("bellwether.role", if leads { "leader" } else { "replica" });
         }
@@ -189,9 +189,9 @@ impl AttemptSpan {
 
 /// Word for the event that has led to the attempt that begins now.
 fn cause(cx: &RequestCx, trace: &RequestTrace) -> &'static str {
-    let (counted, was_fallback) = trace.last.replace((cx.attempts, cx.is_fallback));
+    let (counted, was_fallback) = trace.last.replace((cx.attempts, cx.upstream.is_fallback));
     match trace.retry.take() {
-        _ if cx.is_fallback && !was_fallback => "fallback",
+        _ if cx.upstream.is_fallback && !was_fallback => "fallback",
         _ if trace.attempts.get() == 0 => "first",
         Some(trigger) => trigger.as_str(),
         // The request counts copies only when they have ended.

@@ -15,25 +15,23 @@ use bellwether_core::{Moment, Reason};
 use bytes::Bytes;
 
 use crate::request::cx::RequestCx;
+use crate::request::view::RequestSource;
 use bellwether_cluster::ClusterSeat;
 use bellwether_snapshot::{Route, RouteSeat};
 
 impl RequestCx {
     /// Starts the time limits of the route.
     pub(crate) fn wait_for_service(&mut self, route: &Route) {
-        let listener = &self.view.listener;
+        // Either side of a gRPC call may be silent at any time.
+        let listener = self.view.listener().filter(|_| !self.is_grpc);
         let limits = TurnLimits {
             timeout: self.timeout_of(route),
             deadline: self.time.client_deadline.filter(|_| self.time.obeys_client),
             max_duration: route.max_duration,
-            body_idle: listener.body_idle.filter(|_| !self.is_grpc),
-            body_rate: if self.is_grpc {
-                BodyRate::Off
-            } else {
-                listener.body_rate
-            },
+            body_idle: listener.and_then(|listener| listener.body_idle),
+            body_rate: listener.map_or(BodyRate::Off, |listener| listener.body_rate),
         };
-        let clock = RequestClock::new(limits, self.started, self.began);
+        let clock = RequestClock::new(limits, self.started, self.upstream.began);
         self.arm(&clock);
         self.time.clock.replace(clock);
     }
@@ -49,7 +47,7 @@ impl RequestCx {
 
     /// True if the time limit of an attempt is a share of the client's deadline, and not of the route's timeout.
     pub(crate) fn shares_deadline(&self) -> bool {
-        let Some(route) = self.route(&self.view) else {
+        let Some(route) = self.route() else {
             return false;
         };
         let is_auto = (route.retry.as_ref()).is_some_and(|retry| retry.policy.per_try == PerTry::Auto);
@@ -103,7 +101,7 @@ impl RequestCx {
             let mut clock = self.time.clock.borrow_mut();
             let now = self.worker.tools.wheel.now();
             if let Some(limit) = clock.reached(now, || self.places()) {
-                self.time.reached.set(Some(limit));
+                self.upstream.reached.set(Some(limit));
                 return Poll::Ready(limit);
             }
             self.arm(&clock);
@@ -124,14 +122,23 @@ impl RequestCx {
 
     /// Load of the limits that this request counts for.
     fn places(&self) -> PlacesInUse {
-        let (listener, crowd) = (&self.view.listener, &self.view.crowd);
-        let cluster = self.cluster.and_then(|id| self.view.snapshot.cluster(id));
+        let (of_listener, of_client) = match &self.view.source {
+            RequestSource::Listener(listener, counts) => (
+                (counts.connections(), listener.max_connections),
+                (
+                    counts.of_client(self.view.client),
+                    listener.max_connections_per_ip,
+                ),
+            ),
+            RequestSource::Proxy(..) => ((0, None), (0, None)),
+        };
+        let cluster = self.cluster_in_use();
         PlacesInUse {
             level: self.worker.tools.connection_level(),
-            of_listener: (crowd.connections(), listener.max_connections),
-            of_client: (crowd.of_client(self.view.client), listener.max_connections_per_ip),
+            of_listener,
+            of_client,
             is_full: self.seats.route.as_ref().is_some_and(RouteSeat::is_last)
-                || self.seats.cluster.as_ref().is_some_and(ClusterSeat::is_last)
+                || self.upstream.seat.as_ref().is_some_and(ClusterSeat::is_last)
                 || cluster.is_some_and(|cluster| cluster.state.gate().waiting() > 0),
         }
     }

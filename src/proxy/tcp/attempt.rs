@@ -12,7 +12,7 @@ use bellwether_core::{AttemptOutcome, Moment, Origin, outlier};
 
 use crate::worker::Worker;
 use bellwether_cluster::connect::ConnectError;
-use bellwether_cluster::outliers::{Attempted, EventContext, kind_of};
+use bellwether_cluster::outliers::{Attempted, kind_of};
 use bellwether_cluster::{Cluster, ClusterSeat, Picked};
 use bellwether_telemetry::{AttemptEnd, OutcomeLabel};
 
@@ -40,10 +40,7 @@ impl Attempt {
         now: Moment,
     ) -> Self {
         let Picked { index, probe, seat } = picked;
-        let endpoint = &cluster.endpoints[index];
-        endpoint.state.load.begin(now);
-        cluster.metrics.attempt_started(worker.id);
-        endpoint.metrics.attempt_started(worker.id);
+        cluster.attempt_began(index, worker.id, now);
         Self {
             worker: Rc::clone(worker),
             cluster: Arc::clone(cluster),
@@ -90,13 +87,7 @@ impl Attempt {
             choice: outlier::Choice::Balanced,
             has_failed_before: false,
         };
-        let event_cx = EventContext {
-            worker: self.worker.id,
-            events: &self.worker.events,
-            generation: self.generation,
-            now,
-            score: self.worker.vitals.score(),
-        };
+        let event_cx = self.worker.event_cx(self.generation, now);
         let mut rng = self.worker.rng.borrow_mut();
         self.cluster
             .attempted(self.index, self.probe.take(), attempted, event_cx, &mut rng);

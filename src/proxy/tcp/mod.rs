@@ -25,28 +25,27 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bellwether_core::budget::Spent;
-use bellwether_core::limit::{RequestClass, wait_until};
+use bellwether_core::limit::RequestClass;
 use bellwether_core::retry::RetryState;
-use bellwether_core::shed::{OverloadLevel, Priority};
+use bellwether_core::shed::Priority;
 use bellwether_core::{Deadline, Moment, Phase, Reason, TerminatedBy};
 use bytes::Bytes;
 
+use crate::admission::{Admission, check_overload};
 use crate::leader::lease::{LeaseGuard, while_leading};
 use crate::request::permit::ConnectionPermit;
 use crate::worker::Worker;
 use attempt::Attempt;
 
 use bellwether_cluster::pool::Held;
-use bellwether_cluster::{
-    Ask, AwaitingReturn, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection, Tried,
-};
+use bellwether_cluster::{Ask, AwaitingReturn, Cluster, ClusterSeat, NoPick, Picked, Tried};
 use bellwether_headers::Headers;
 use bellwether_message::template::TemplateValues;
 use bellwether_net::{Io, PeerInfo};
 use bellwether_route::{HashKey, KeySource, combined_hash};
 use bellwether_snapshot::cell::World;
 use bellwether_snapshot::{Listener, Snapshot, Tcp};
-use bellwether_telemetry::{AccessRecord, Direction, ShedReason, ShedScope};
+use bellwether_telemetry::{AccessRecord, Direction};
 use bellwether_wire::tunnel::{self, Carried, Side, Tunnel, TunnelDecision, TunnelEnd, TunnelObserver};
 
 /// Hash key of connections, unless the cluster is configured with one that connections have.
@@ -172,7 +171,7 @@ impl ConnectionCx {
     async fn connect(&mut self, world: &Snapshot, client: &Leg) -> Result<Connected, Reason> {
         let cluster = world.cluster(self.tcp.cluster).ok_or(Reason::NoUpstream)?;
         let cluster = Arc::clone(cluster);
-        self.admit()?;
+        check_overload(&self.worker, Priority::Normal)?;
         let worker = Rc::clone(&self.worker);
         let wheel = &worker.tools.wheel;
         let is_hashing = cluster.balancer.policy().is_hashing();
@@ -309,28 +308,6 @@ impl ConnectionCx {
         }
     }
 
-    /// Checks that the process can afford one more connection.
-    fn admit(&self) -> Result<(), Reason> {
-        let worker = &self.worker;
-        let danger = worker.tools.overload.danger();
-        if danger.level < OverloadLevel::High || danger.admits(Priority::Normal, &mut worker.rng.borrow_mut())
-        {
-            return Ok(());
-        }
-        Err(self.shed(ShedScope::Process, ShedReason::Overload))
-    }
-
-    fn shed(&self, scope: ShedScope, reason: ShedReason) -> Reason {
-        let worker = &self.worker;
-        worker.metrics.shed(worker.id, scope, Priority::Normal, reason);
-        match reason {
-            ShedReason::Overflow => Reason::Overflow,
-            ShedReason::QueueFull => Reason::QueueFull,
-            ShedReason::QueueTimeout => Reason::QueueTimeout,
-            ShedReason::Overload => Reason::Overload,
-        }
-    }
-
     /// Hash of the connection, for policies that hash. Of the possible keys a connection has only those of the client.
     fn hash(&self, cluster: &Cluster) -> Option<u64> {
         let of_client = |key: &&HashKey| matches!(key, HashKey::ClientIp | HashKey::TlsPeer);
@@ -356,39 +333,17 @@ impl ConnectionCx {
 
     /// A place in the cluster and an endpoint, after waiting for both if there is a queue.
     async fn enter(&self, cluster: &Cluster, ask: &Ask<'_>) -> Result<(Option<ClusterSeat>, Picked), Reason> {
-        let worker = &self.worker;
-        let wheel = &worker.tools.wheel;
-        let enter = || cluster.enter(ask, wheel.recent(), &mut worker.rng.borrow_mut());
-        // New connections do not overtake waiting ones.
-        let crowded = cluster.is_limited() && cluster.state.gate().waiting() > 0;
-        if !crowded {
-            match enter() {
-                Err(NoPick::AtLimit) if cluster.is_limited() => {}
-                entered => return entered.map_err(NoPick::reason),
-            }
-        }
-        let capacity = cluster.settings.max_queue;
-        if capacity == 0 || !worker.tools.level().allows_queueing() {
-            return Err(self.shed(ShedScope::Cluster, ShedReason::Overflow));
-        }
-        let now = wheel.now();
-        let wait_limit = QueueOptions {
-            priority: ask.priority,
-            until: wait_until(cluster.settings.queue_timeout, Deadline::NEVER, now),
-            capacity,
+        let admission = Admission {
+            worker: &self.worker,
+            cluster,
+            ask,
+            named: None,
         };
-        let try_again = || match enter() {
-            Err(NoPick::AtLimit) => None,
-            entered => Some(entered.map_err(NoPick::reason)),
+        let entry = match admission.enter() {
+            Some(entry) => entry,
+            None => admission.wait(Deadline::NEVER).await?,
         };
-        let queued = crate::request::admit::Queued::begin(cluster, worker, now);
-        let waited = cluster.state.gate().wait(wait_limit, wheel, try_again).await;
-        drop(queued);
-        match waited {
-            Ok(entered) => entered,
-            Err(QueueRejection::Full) => Err(self.shed(ShedScope::Cluster, ShedReason::QueueFull)),
-            Err(QueueRejection::Late) => Err(self.shed(ShedScope::Cluster, ShedReason::QueueTimeout)),
-        }
+        entry.map_err(NoPick::reason)
     }
 
     /// Lets bytes go both ways.

@@ -235,7 +235,10 @@ impl<'a> RequestIdentity<'a> {
 
     /// True if the request meets the conditions of another route of its listener too.
     fn matches(&self, other: &Arc<TransactionRoute>, cx: &RequestCx, entered: &Entered) -> bool {
-        let (listener, snapshot) = (&cx.view.listener, &cx.view.snapshot);
+        let Some(listener) = cx.view.listener() else {
+            return false;
+        };
+        let snapshot = &cx.view.snapshot;
         let view = RequestView {
             host: entered.host(),
             path: entered.path(),

@@ -30,14 +30,13 @@ use self::driver::TransactionDriver;
 use self::identity::{CallerMatch, RequestIdentity};
 use self::result::PROBLEM;
 use self::step::StepSender;
-pub(crate) use self::step::{InternalRequest, NoConnections, RequestPath};
+use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::enter::Entered;
 use crate::worker::Worker;
 use bellwether_headers::Headers;
 use bellwether_message::deadline;
 use bellwether_message::repeatable::IDEMPOTENCY_KEY;
-use bellwether_snapshot::Route;
 use bellwether_snapshot::transaction::{ConfiguredStore, TransactionRoute};
 use bellwether_store::claims::KeyClaim;
 use bellwether_store::plan::BodyPlan;
@@ -57,14 +56,13 @@ const POLL: Duration = Duration::from_millis(500);
 #[cold]
 #[inline(never)]
 pub(crate) fn serve<'a>(
+    request: &'a Request<'a>,
     cx: &'a mut RequestCx,
-    route: &'a Arc<Route>,
     transaction: &'a Arc<TransactionRoute>,
-    entered: &'a Entered,
     headers: &'a Headers,
-    path: RequestPath,
 ) -> Pin<Box<impl Future<Output = Result<Response<Bytes>, Reason>>>> {
     Box::pin(async move {
+        let Request { route, entered, .. } = *request;
         let store = cx
             .view
             .snapshot
@@ -79,7 +77,7 @@ pub(crate) fn serve<'a>(
                 .failure()
                 .map_or(Reason::BodyTooLarge, |failure| failure.reason())
         })?;
-        let source = entered.key_source(cx, route, headers);
+        let source = request.key_source(cx, headers);
         let identity = RequestIdentity::of(
             cx,
             route,
@@ -106,12 +104,12 @@ pub(crate) fn serve<'a>(
             until: Instant::now() + left.map_or(transaction.wait, |left| left.min(transaction.wait)),
         };
         cx.phase.set(Phase::Headers);
-        request.run(cx, entered, path).await
+        request.run(cx, entered).await
     })
 }
 
 /// Continues a recovered transaction on this worker.
-pub(crate) fn resume(worker: &Rc<Worker>, owned: OwnedTransaction, path: RequestPath) {
+pub fn resume(worker: &Rc<Worker>, owned: OwnedTransaction) {
     let Some(configured) = worker.reader.current().transactions.clone() else {
         return;
     };
@@ -123,7 +121,6 @@ pub(crate) fn resume(worker: &Rc<Worker>, owned: OwnedTransaction, path: Request
         owned,
         sender: StepSender {
             worker: Rc::clone(worker),
-            path,
             route: None,
             passed: HeaderMap::new(),
         },
@@ -147,16 +144,11 @@ struct TransactionRequest<'a> {
 }
 
 impl TransactionRequest<'_> {
-    async fn run(
-        mut self,
-        cx: &mut RequestCx,
-        entered: &Entered,
-        path: RequestPath,
-    ) -> Result<Response<Bytes>, Reason> {
+    async fn run(mut self, cx: &mut RequestCx, entered: &Entered) -> Result<Response<Bytes>, Reason> {
         let mut claim = self.first_claim().await;
         // The transaction that has the key can release it before it is read.
         for _ in 0..4 {
-            let attempt = claim.and_then(|claim| Ok((self.prepare(cx, path)?, claim)));
+            let attempt = claim.and_then(|claim| Ok((self.prepare(cx)?, claim)));
             let refusal = match attempt {
                 Ok((driver, claim)) => match self.begin(cx, driver, claim).await {
                     Ok(Some(record)) => return result::respond(cx, &record, self.added),
@@ -226,7 +218,7 @@ impl TransactionRequest<'_> {
     }
 
     /// Creates a transaction that is not stored yet.
-    fn prepare(&self, cx: &mut RequestCx, path: RequestPath) -> Result<TransactionDriver, Reason> {
+    fn prepare(&self, cx: &mut RequestCx) -> Result<TransactionDriver, Reason> {
         let (store, plan) = (&self.store.store, &self.transaction.plan);
         let mut values = BTreeMap::new();
         compose::extract(plan, REQUEST, &self.body, &mut values).map_err(|why| bad_input(cx, &why))?;
@@ -275,7 +267,6 @@ impl TransactionRequest<'_> {
             coordinator,
             sender: StepSender {
                 worker: Rc::clone(&cx.worker),
-                path,
                 route: Some(Arc::clone(self.transaction)),
                 passed,
             },

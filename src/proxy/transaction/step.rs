@@ -1,7 +1,7 @@
 //! One request of a step, from its headers to its complete response.
 
 use std::future::poll_fn;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,17 +15,16 @@ use http_body::Body as _;
 
 use super::compose::{self, MAX_BODY};
 use crate::forward::body::Body;
-use crate::worker::{Crowd, Worker};
+use crate::request::subrequest::{Subrequest, SubrequestFailure};
+use crate::worker::Worker;
 use bellwether_message::deadline::DEADLINE;
 use bellwether_message::repeatable::{IDEMPOTENCY_KEY, REPEAT};
 use bellwether_message::request_id::REQUEST_ID;
-use bellwether_net::PeerInfo;
-use bellwether_snapshot::cell::World;
 use bellwether_snapshot::transaction::TransactionRoute;
-use bellwether_snapshot::{Listener, Snapshot};
+use bellwether_snapshot::{Snapshot, Target};
 use bellwether_store::plan::{PlanPiece, RequestPlan, StepPlan, TransactionPlan};
 use bellwether_store::record::{StepReply, TransactionRecord};
-use bellwether_wire::{Early, Inbound, LocalFuture, Reply, RequestBody};
+use bellwether_wire::{Reply, RequestBody};
 
 /// Header with the ID of the transaction.
 pub(super) const TRANSACTION: HeaderName = HeaderName::from_static("x-bellwether-transaction");
@@ -35,25 +34,9 @@ const STEP: HeaderName = HeaderName::from_static("x-bellwether-step");
 /// Header or trailer with the result of a gRPC call.
 const GRPC_STATUS: &str = "grpc-status";
 
-/// Entry into the request path. It is passed as a function because that path also leads here.
-pub(crate) type RequestPath = fn(InternalRequest) -> LocalFuture<Reply<Body>>;
-
-/// A request of the proxy itself, with everything that a connection would provide.
-pub(crate) struct InternalRequest {
-    pub(crate) worker: Rc<Worker>,
-    pub(crate) world: World,
-    pub(crate) listener: Arc<Listener>,
-    pub(crate) peer: PeerInfo,
-    pub(crate) crowd: Arc<dyn Crowd>,
-    /// Logins of the client's connection, if the request may log that in.
-    pub(crate) logins: Rc<crate::forward::login::ConnectionLogins>,
-    pub(crate) inbound: Inbound,
-}
-
 /// Sends the requests of one transaction.
 pub(super) struct StepSender {
     pub(super) worker: Rc<Worker>,
-    pub(super) path: RequestPath,
     /// Route at the start of the transaction; none after a recovery.
     pub(super) route: Option<Arc<TransactionRoute>>,
     /// Headers of the client for every `do`.
@@ -80,10 +63,12 @@ impl StepSender {
         step: usize,
         verb: Verb,
     ) -> impl Future<Output = StepEnd> + use<> {
-        let reply = self.request(record, step, verb).map(self.path);
+        let current = self.worker.reader.current();
+        let request = self.request(&current, record, step, verb);
+        let reply = request.map(|request| request.send(&self.worker, &current));
         let plan = record.plan.steps[step].request(verb);
         let settled_by = plan.map(|plan| plan.settled_by.clone()).unwrap_or_default();
-        let shown = plan.and_then(|plan| shown_path(plan, &record.id, &self.worker.reader.current()));
+        let shown = plan.and_then(|plan| shown_path(plan, &record.id, &current));
         async move {
             match reply {
                 Ok(reply) => {
@@ -103,12 +88,12 @@ impl StepSender {
 
     fn request(
         &self,
+        current: &Snapshot,
         record: &TransactionRecord,
         index: usize,
         verb: Verb,
-    ) -> Result<InternalRequest, String> {
+    ) -> Result<Subrequest, String> {
         let step = &record.plan.steps[index];
-        let current = self.worker.reader.current();
         let (Some(store), Some(plan)) = (&current.transactions, step.request(verb)) else {
             return Err("the request does not exist".to_owned());
         };
@@ -120,7 +105,7 @@ impl StepSender {
         }
         headers.extend(configured);
         if plan.has_secrets {
-            let secrets = self.secrets(&current, &record.plan, step, verb);
+            let secrets = self.secrets(current, &record.plan, step, verb);
             headers.extend(secrets.ok_or("its `headers` are no longer in the configuration")?);
         }
         label(headers, record, index, verb, plan)?;
@@ -130,28 +115,15 @@ impl StepSender {
         } else {
             Priority::Critical
         };
-        let route = store.steps.route(
-            &format!("{}/{}", record.plan.route, step.name),
-            plan.timeout(),
-            priority,
-        );
-        let client = SocketAddr::new(record.inputs.client.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), 0);
-        Ok(InternalRequest {
-            worker: Rc::clone(&self.worker),
-            world: Rc::new(Arc::new(current.for_step(route, &step.cluster))),
-            listener: Arc::clone(&store.steps.listener),
-            peer: PeerInfo {
-                peer: client.into(),
-                local: client.into(),
-                tls: None,
-                proxied: None,
-            },
-            crowd: Arc::new(NoConnections),
+        let name = format!("{}/{}", record.plan.route, step.name);
+        // If the cluster is gone, the request ends with `no_upstream`.
+        let target = Target::Cluster(current.cluster_id(&step.cluster));
+        Ok(Subrequest {
+            sender: "(transactions)",
+            route: store.steps.route(&name, target, plan.timeout(), priority),
+            client: record.inputs.client.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
             logins: Rc::default(),
-            inbound: Inbound {
-                request: Box::new(request.map(RequestBody::Full).into()),
-                early: Early::None,
-            },
+            request: Box::new(request.map(RequestBody::Full).into()),
         })
     }
 
@@ -261,14 +233,12 @@ async fn read_body(body: &mut Body) -> (Vec<u8>, bool, Option<HeaderValue>) {
 
 async fn read(reply: Reply<Body>, verb: Verb, settled_by: &[u16]) -> StepEnd {
     let Reply { head, mut body, .. } = reply;
-    if let Some(cx) = body.context()
-        && let Some(reason) = cx.record.reason
-    {
-        let result = match cx.may_have_acted() {
+    if let Some(failure) = SubrequestFailure::of(&body) {
+        let result = match failure.may_have_acted {
             true => StepResult::InDoubt,
             false => StepResult::NotExecuted,
         };
-        return StepEnd::failure(result, reason);
+        return StepEnd::failure(result, failure.reason);
     }
     let (content, is_truncated, mut grpc_status) = read_body(&mut body).await;
     let status = head.status.as_u16();
@@ -314,17 +284,4 @@ fn is_kept(name: &str) -> bool {
         name,
         "set-cookie" | "date" | "content-length" | "trailer" | "idempotent-replayed"
     ) && !name.starts_with("x-bellwether-")
-}
-
-#[derive(Debug)]
-pub(crate) struct NoConnections;
-
-impl Crowd for NoConnections {
-    fn connections(&self) -> u32 {
-        0
-    }
-
-    fn of_client(&self, _client: IpAddr) -> u32 {
-        0
-    }
 }

@@ -82,14 +82,8 @@ pub(crate) fn request_permit(
 
 /// Context for decisions about endpoints: this worker at this moment.
 pub(crate) fn event_cx(cx: &RequestCx) -> EventContext<'_> {
-    let worker = &cx.worker;
-    EventContext {
-        worker: worker.id,
-        events: &worker.events,
-        generation: cx.view.snapshot.generation,
-        now: worker.tools.wheel.recent(),
-        score: worker.vitals.score(),
-    }
+    cx.worker
+        .event_cx(cx.view.snapshot.generation, cx.worker.tools.wheel.recent())
 }
 
 /// One attempt, counted at its cluster and endpoint until the verdict.
@@ -151,10 +145,7 @@ impl AttemptGuard {
     pub(crate) fn begin(cx: &RequestCx, cluster: &Arc<Cluster>, target: AttemptTarget, now: Moment) -> Self {
         let worker = &cx.worker;
         let Picked { index, probe, seat } = target.picked;
-        let endpoint = &cluster.endpoints[index];
-        endpoint.state.load.begin(now);
-        cluster.metrics.attempt_started(worker.id);
-        endpoint.metrics.attempt_started(worker.id);
+        cluster.attempt_began(index, worker.id, now);
         Self {
             cluster: Arc::clone(cluster),
             index,
@@ -336,13 +327,7 @@ impl AttemptGuard {
     }
 
     fn event_cx(&self, now: Moment) -> EventContext<'_> {
-        EventContext {
-            worker: self.worker.id,
-            events: &self.worker.events,
-            generation: self.generation.into(),
-            now,
-            score: self.worker.vitals.score(),
-        }
+        self.worker.event_cx(self.generation.into(), now)
     }
 
     /// Records the gRPC status, from the head or the trailers, as the final result.

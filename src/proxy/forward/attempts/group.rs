@@ -17,9 +17,8 @@ impl<'a> Forwarding<'a> {
     /// Prepares the routing in a cluster with a leader.
     pub(super) async fn prepare_group(&mut self, cx: &mut RequestCx) -> Result<(), Reason> {
         let (target, headers) = self.head.parts();
-        let (route, cluster, entered, limit) = (self.route, self.cluster, self.entered, self.time_limit);
         let group_request =
-            GroupRequest::prepare(cx, route, cluster, entered, target, headers, limit).await?;
+            GroupRequest::prepare(self.request, cx, self.cluster, target, headers, self.time_limit).await?;
         self.group_request = group_request.map(Box::new);
         Ok(())
     }
@@ -68,7 +67,10 @@ impl<'a> Forwarding<'a> {
             return Ok(response);
         };
         let refusal = match group_request.may_be_refused(&response) {
-            true => Box::pin(group_request.refusal(cx, self.route, self.cluster, index, &mut response)).await,
+            true => {
+                Box::pin(group_request.refusal(cx, self.request.route, self.cluster, index, &mut response))
+                    .await
+            }
             false => None,
         };
         if let Some(refusal) = refusal {

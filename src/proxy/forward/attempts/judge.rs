@@ -51,7 +51,7 @@ impl Forwarding<'_> {
             };
         }
         if self.awaits_grpc_status(&response) {
-            response.rest.peek(cx, &self.route.failure_when).await;
+            response.rest.peek(cx, &self.request.route.failure_when).await;
         }
         self.count(cx, index, &response);
         match self.judge_by_group(cx, index, response).await {
@@ -115,8 +115,7 @@ impl Forwarding<'_> {
                 return NextStep::Retry(pause);
             }
         }
-        if response.rest.attempt.has_failed() && is_replaced(cx, self.route, self.entered, self.head.headers)
-        {
+        if response.rest.attempt.has_failed() && is_replaced(self.request, cx, self.head.headers) {
             set_aside(
                 cx,
                 response,
@@ -138,11 +137,11 @@ impl Forwarding<'_> {
         self.compare(cx, index, false);
         cx.exposed(failed.exposure);
         cx.refusal.detail = failed.detail;
-        cx.breaker.ending = failed.ending;
-        let is_clients = matches!(cx.time.reached.get(), Some(TimeLimit::Deadline(_)));
+        cx.upstream.breaker.ending = failed.ending;
+        let is_clients = matches!(cx.upstream.reached.get(), Some(TimeLimit::Deadline(_)));
         if is_clients && failed.reason == Reason::UpstreamTimeout {
             let stage = DeadlineStage::Attempt;
-            self.route.metrics.deadline_expired(cx.worker.id, stage);
+            self.request.route.metrics.deadline_expired(cx.worker.id, stage);
         }
         if failed.exposure == Exposure::Maybe {
             self.retries.maybe_executed(failed.reason);
@@ -213,7 +212,7 @@ impl Forwarding<'_> {
                 Some(after)
             }
             RetryDecision::Stop(veto) => {
-                let metrics = &self.route.metrics;
+                let metrics = &self.request.route.metrics;
                 if let Some(veto) = veto {
                     metrics.retry_vetoed(cx.worker.id, veto);
                 }

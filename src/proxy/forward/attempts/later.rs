@@ -23,11 +23,11 @@ impl<'a> Forwarding<'a> {
         };
         self.cluster = later.keep(present);
         self.writer.cluster = self.cluster;
-        cx.later_cluster = Some(Arc::clone(self.cluster));
+        cx.upstream.later_cluster = Some(Arc::clone(self.cluster));
         // These are places in the old list.
         self.tried.clear();
         self.retries.take_failed_elsewhere(usize::MAX);
-        (self.next, cx.endpoint) = (None, None);
+        (self.next, cx.upstream.endpoint) = (None, None);
         true
     }
 

@@ -38,95 +38,90 @@ use crate::forward::response_head::{Forwarded, ResponseWriter};
 use crate::forward::retry_advice::retryable;
 use crate::leader::GroupRequest;
 use crate::leader::lease::{LeaseGuard, while_leading};
+use crate::request::Request;
 use crate::request::admit;
 use crate::request::cx::RequestCx;
-use crate::request::enter::Entered;
-use crate::worker::ConnectionView;
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, AwaitingReturn, Cluster, Picked, Tried};
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::deadline;
 use bellwether_message::repeatable::forbids_repetition;
 use bellwether_route::{combined_hash, first_hash};
-use bellwether_snapshot::{ClusterId, RetryMethods, Route, Target};
+use bellwether_snapshot::{ClusterId, RetryMethods, Target};
 use bellwether_telemetry::{CloseReason, RetryResult};
-use bellwether_wire::Early;
 
 /// Sends a request until there is a response for the client.
 pub(crate) async fn attempts(
-    view: &ConnectionView,
+    request: &Request<'_>,
     cx: &mut RequestCx,
-    route: &Arc<Route>,
     target: &Target,
-    entered: &Entered,
     headers: &mut Headers,
-    early: &Early,
 ) -> Result<Forwarded, Reason> {
     let later = LaterClusters::default();
-    let mut request = Forwarding::new(view, cx, route, target, entered, headers)?;
-    cx.wait_for_service(route);
-    if request.cluster.leadership.is_some() {
-        Box::pin(request.prepare_group(cx)).await?;
+    let mut forwarding = Forwarding::new(request, cx, target, headers)?;
+    cx.wait_for_service(request.route);
+    if forwarding.cluster.leadership.is_some() {
+        Box::pin(forwarding.prepare_group(cx)).await?;
     }
-    request.admit(cx)?;
+    forwarding.admit(cx)?;
     loop {
-        if request.group_request.is_some()
-            && let Err(reason) = Box::pin(request.place(cx, &later)).await
+        if forwarding.group_request.is_some()
+            && let Err(reason) = Box::pin(forwarding.place(cx, &later)).await
         {
-            return request.end_without_endpoint(cx, reason);
+            return forwarding.end_without_endpoint(cx, reason);
         }
-        let picked = match request.pick(cx) {
+        let picked = match forwarding.pick(cx) {
             Some(picked) => picked,
-            None => Box::pin(request.queue(cx)).await,
+            None => Box::pin(forwarding.queue(cx)).await,
         };
         let picked = match picked {
             Ok(picked) => picked,
-            Err(reason) => match Box::pin(request.wait_for_return(cx, reason, &later)).await {
+            Err(reason) => match Box::pin(forwarding.wait_for_return(cx, reason, &later)).await {
                 Ok(()) => continue,
-                Err(reason) => return request.end_without_endpoint(cx, reason),
+                Err(reason) => return forwarding.end_without_endpoint(cx, reason),
             },
         };
-        if request.has_waited(cx)
+        if forwarding.has_waited(cx)
             && let Err(reason) = Box::pin(look_for_client(cx)).await
         {
-            return Err(request.fail(cx, reason));
+            return Err(forwarding.fail(cx, reason));
         }
-        let Some(target) = request.target(cx, picked) else {
+        let Some(target) = forwarding.target(cx, picked) else {
             continue;
         };
         let mut index = target.picked.index;
-        request.begin(cx, index)?;
-        let result = if request.lease.is_none() && route.hedge.is_none() {
+        forwarding.begin(cx, index)?;
+        let result = if forwarding.lease.is_none() && request.route.hedge.is_none() {
             let call = AttemptContext {
-                cluster: request.cluster,
-                request: &request.head.upstream(),
-                early,
+                cluster: forwarding.cluster,
+                request: &forwarding.head.upstream(),
+                early: request.early,
             };
             attempt::attempt(cx, &call, target).await
         } else {
-            let (answered, result) = Box::pin(request.send(cx, target, early)).await;
+            let (answered, result) = Box::pin(forwarding.send(cx, target)).await;
             index = answered;
             result
         };
         cx.end_attempt();
         let next = match result {
-            Ok(response) if request.needs_more(&response) => {
-                Box::pin(request.judge_with_more(cx, index, response)).await
+            Ok(response) if forwarding.needs_more(&response) => {
+                Box::pin(forwarding.judge_with_more(cx, index, response)).await
             }
             Ok(response) => {
-                request.count(cx, index, &response);
-                request.judge_answer(cx, index, response)
+                forwarding.count(cx, index, &response);
+                forwarding.judge_answer(cx, index, response)
             }
-            Err(failed) => request.judge_failure(cx, index, failed),
+            Err(failed) => forwarding.judge_failure(cx, index, failed),
         };
         match next {
             NextStep::Retry(pause) => {
                 if let Err(limit) = Box::pin(wait(cx, pause)).await {
-                    return request.end_without_endpoint(cx, limit.reason());
+                    return forwarding.end_without_endpoint(cx, limit.reason());
                 }
             }
-            NextStep::Respond(response) => return Ok(request.respond(cx, response)),
-            NextStep::Fail(reason) => return Err(request.fail(cx, reason)),
+            NextStep::Respond(response) => return Ok(forwarding.respond(cx, response)),
+            NextStep::Fail(reason) => return Err(forwarding.fail(cx, reason)),
         }
     }
 }
@@ -158,10 +153,8 @@ struct LaterClusters(OnceCell<Box<(Arc<Cluster>, Self)>>);
 
 /// A request on its way to the endpoints of a cluster.
 struct Forwarding<'a> {
-    view: &'a ConnectionView,
-    route: &'a Arc<Route>,
+    request: &'a Request<'a>,
     cluster: &'a Arc<Cluster>,
-    entered: &'a Entered,
     head: RequestHead<'a>,
     writer: ResponseWriter<'a>,
     /// Time until the response head has to be there.
@@ -196,16 +189,17 @@ impl<'a> Forwarding<'a> {
     /// Chooses the cluster, and writes the request head for it. Inlined, so that the value is built in place.
     #[inline(always)]
     fn new(
-        view: &'a ConnectionView,
+        request: &'a Request<'a>,
         cx: &mut RequestCx,
-        route: &'a Arc<Route>,
         target: &Target,
-        entered: &'a Entered,
         headers: &'a mut Headers,
     ) -> Result<Self, Reason> {
-        let id = choose_cluster(cx, route, target, entered, headers)?;
+        let Request {
+            view, route, entered, ..
+        } = *request;
+        let id = choose_cluster(request, cx, target, headers)?;
         let cluster = view.snapshot.cluster(id).ok_or(Reason::NoUpstream)?;
-        cx.cluster = Some(id);
+        cx.upstream.cluster = Some(id);
         let asked = if entered
             .seen
             .any(HeaderFlags::GRPC.or(HeaderFlags::OURS).or(HeaderFlags::ENVOY))
@@ -221,15 +215,13 @@ impl<'a> Forwarding<'a> {
             .balancer
             .policy()
             .is_hashing()
-            .then(|| combined_hash(&cluster.settings.hash_on, &entered.key_source(cx, route, headers)))
+            .then(|| combined_hash(&cluster.settings.hash_on, &request.key_source(cx, headers)))
             .flatten();
         Ok(Self {
-            view,
-            route,
+            request,
             cluster,
-            entered,
-            writer: ResponseWriter::new(view, route, cluster, entered, headers),
-            head: RequestHead::prepare(cx, route, cluster, entered, headers, asked)?,
+            writer: ResponseWriter::new(request, cluster, headers),
+            head: RequestHead::prepare(request, cx, headers, asked)?,
             time_limit,
             hash,
             endpoint_breaker: route.breakers.at_endpoints(id),
@@ -253,9 +245,9 @@ impl<'a> Forwarding<'a> {
 
     /// Asks the breaker, and decides whether the request may be repeated. Both depend on whether it is a write.
     fn admit(&mut self, cx: &mut RequestCx) -> Result<(), Reason> {
-        let breakers = cx.cluster.and_then(|id| match cx.is_fallback {
-            false => self.route.breakers.toward(id),
-            true => self.route.breakers.toward_fallback(id),
+        let breakers = cx.upstream.cluster.and_then(|id| match cx.upstream.is_fallback {
+            false => self.request.route.breakers.toward(id),
+            true => self.request.route.breakers.toward_fallback(id),
         });
         if let Some(breakers) = breakers {
             cx.ask_breaker(breakers)?;
@@ -263,11 +255,11 @@ impl<'a> Forwarding<'a> {
         if let (Some(budget), false) = (&self.cluster.budget, self.is_retry) {
             budget.offer(cx.worker.tools.wheel.recent());
         }
-        let is_repeatable = match &self.route.retry {
+        let is_repeatable = match &self.request.route.retry {
             _ if self.is_retry => false,
             // A PUT that is repeated after another client's PUT would undo that.
             Some(retry) if self.is_write() && matches!(retry.methods, RetryMethods::Idempotent) => false,
-            Some(retry) => may_repeat(retry, &cx.method, self.entered, self.head.headers),
+            Some(retry) => may_repeat(retry, &cx.method, self.request.entered, self.head.headers),
             None => false,
         };
         self.retries.set_repeatable(is_repeatable);
@@ -326,7 +318,7 @@ impl<'a> Forwarding<'a> {
             among: self.among.as_ref(),
             needs: self.needs(cx),
             priority,
-            request_class: admit::request_class(self.entered),
+            request_class: admit::request_class(self.request.entered),
             guard: self.endpoint_breaker,
         }
     }
@@ -418,16 +410,17 @@ impl<'a> Forwarding<'a> {
             self.leave_last(cx);
         }
         self.retries.begin_attempt();
-        self.head.address(cx, self.route, self.cluster, index)?;
+        self.head.address(cx, self.cluster, index)?;
         if let Some(group_request) = &self.group_request {
             group_request.stamp(self.head.headers)?;
-            self.lease = group_request.lease(&cx.worker, self.cluster, self.entered.upgrade.is_some());
+            self.lease =
+                group_request.lease(&cx.worker, self.cluster, self.request.entered.upgrade.is_some());
         }
         let left = || cx.time.clock.borrow().left(cx.worker.tools.wheel.recent());
         cx.begin_attempt(self.retries.per_try_timeout(left));
         self.head.write_deadline(cx);
         cx.attempts += 1;
-        cx.endpoint = u32::try_from(index).ok();
+        cx.upstream.endpoint = u32::try_from(index).ok();
         self.sent_at = cx.worker.tools.wheel.recent();
         Ok(())
     }
@@ -449,17 +442,17 @@ impl<'a> Forwarding<'a> {
         &mut self,
         cx: &mut RequestCx,
         target: AttemptTarget,
-        early: &Early,
     ) -> (usize, Result<UpstreamResponse, FailedAttempt>) {
         let index = target.picked.index;
         let request = self.head.upstream();
         let call = AttemptContext {
             cluster: self.cluster,
             request: &request,
-            early,
+            early: self.request.early,
         };
         let may_hedge = !self.is_retry && !self.is_write();
         let plan = self
+            .request
             .route
             .hedge
             .as_deref()
@@ -470,7 +463,7 @@ impl<'a> Forwarding<'a> {
                 ..self.ask(cx, cx.priority.of_attempt(cx.attempts + 1))
             };
             let is_final = |response: &UpstreamResponse| retryable(cx, &self.retries, response).is_none();
-            let hedged = hedge::attempt(cx, self.route, plan, &call, target, ask, is_final).await;
+            let hedged = hedge::attempt(cx, self.request.route, plan, &call, target, ask, is_final).await;
             self.count_copies(cx, &hedged);
             return (hedged.index, hedged.result);
         }
@@ -485,7 +478,7 @@ impl<'a> Forwarding<'a> {
     /// Counts copies as attempts that may have been executed.
     fn count_copies(&mut self, cx: &mut RequestCx, hedged: &Hedged) {
         cx.attempts += u32::try_from(hedged.others.len()).unwrap_or(u32::MAX);
-        cx.endpoint = u32::try_from(hedged.index).ok();
+        cx.upstream.endpoint = u32::try_from(hedged.index).ok();
         cx.record.hedged |= !hedged.others.is_empty();
         for other in &hedged.others {
             cx.exposed(Exposure::Maybe);
@@ -500,7 +493,7 @@ impl<'a> Forwarding<'a> {
         else {
             return Err(self.fail(cx, reason));
         };
-        if is_replaced(cx, self.route, self.entered, self.head.headers) {
+        if is_replaced(self.request, cx, self.head.headers) {
             set_aside(cx, response, exposure);
             return Err(self.fail(cx, Reason::RetryExhausted));
         }
@@ -522,7 +515,7 @@ impl<'a> Forwarding<'a> {
         };
         self.count_retry(cx, result);
         cx.lease = self.lease.take().map(Box::new);
-        if self.route.mirror.is_some() || self.cluster.wants_rehearsals() {
+        if self.request.route.mirror.is_some() || self.cluster.wants_rehearsals() {
             self.send_copies(cx);
         }
         self.forward(cx, response)
@@ -534,13 +527,13 @@ impl<'a> Forwarding<'a> {
             return;
         }
         let request = self.head.upstream();
-        copy::mirror(self.view, cx, self.route, &request);
+        copy::mirror(cx, self.request.route, &request);
         if *request.method == Method::GET
             && !self.is_write()
             && request.upgrade.is_none()
             && cx.replay.is_empty()
         {
-            copy::shadow_probe(cx, self.route, self.cluster, &request);
+            copy::shadow_probe(cx, self.request.route, self.cluster, &request);
         }
     }
 
@@ -551,17 +544,16 @@ impl<'a> Forwarding<'a> {
 
     fn count_retry(&self, cx: &RequestCx, result: RetryResult) {
         if let Some(trigger) = self.retries.retried_for() {
-            self.route.metrics.retried(cx.worker.id, trigger, result);
+            self.request.route.metrics.retried(cx.worker.id, trigger, result);
         }
     }
 }
 
 /// Chooses the cluster of a route: its only one, or one of several by hash or at random.
 fn choose_cluster(
+    request: &Request<'_>,
     cx: &RequestCx,
-    route: &Arc<Route>,
     target: &Target,
-    entered: &Entered,
     headers: &Headers,
 ) -> Result<ClusterId, Reason> {
     match target {
@@ -572,7 +564,7 @@ fn choose_cluster(
             clusters,
             keys,
         } => {
-            let key = first_hash(keys, &entered.key_source(cx, route, headers));
+            let key = first_hash(keys, &request.key_source(cx, headers));
             let choice = match key {
                 Some(key) => split.by_key(key),
                 None => split.by_draw(cx.worker.rng.borrow_mut().next_u64()),
@@ -635,7 +627,7 @@ fn set_aside(cx: &mut RequestCx, response: UpstreamResponse, exposure: Exposure)
         attempt,
         ..
     } = *response.rest;
-    cx.breaker.ending = match exposure {
+    cx.upstream.breaker.ending = match exposure {
         // A replica that refuses a write works as it should.
         Exposure::Refused => Ending::EndedByProxy,
         _ => attempt.ending(),

@@ -28,12 +28,12 @@ impl<'a> Forwarding<'a> {
                 } else {
                     RetryVeto::NoOtherEndpoint
                 };
-                self.route.metrics.retry_vetoed(cx.worker.id, veto);
+                self.request.route.metrics.retry_vetoed(cx.worker.id, veto);
             }
             let has_none = || !self.cluster.endpoints.iter().any(Endpoint::is_usable);
             if self.was_refused && self.among.is_none() && has_none() {
                 // Only endpoints that are out were asked, so there is nothing for a breaker to protect.
-                cx.breaker.ending = Ending::NotAsked;
+                cx.upstream.breaker.ending = Ending::NotAsked;
                 return Err(Reason::NoEndpoint);
             }
             return Err(reason);
@@ -54,10 +54,10 @@ impl<'a> Forwarding<'a> {
 
     fn pause_for_return(&mut self, cx: &RequestCx) -> Option<Duration> {
         // A fallback or a calling proxy has other endpoints, and a group waits by its own rules.
-        let own_via = usize::from(!self.route.request_headers.is_empty());
+        let own_via = usize::from(!self.request.route.request_headers.is_empty());
         if !self.was_refused
             || self.among.is_some()
-            || (self.route.fallback.is_some() && !cx.is_fallback)
+            || (self.request.route.fallback.is_some() && !cx.upstream.is_fallback)
             || !cx.worker.tools.level().allows_queueing()
             || sidecar::is_called_by_proxy(self.head.headers, own_via)
         {

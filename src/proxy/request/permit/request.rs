@@ -80,7 +80,7 @@ impl RequestPermit {
     }
 
     fn holds(&self, cx: &RequestCx, since_epoch: Duration) -> bool {
-        let Some(own) = cx.route(&cx.view) else {
+        let Some(own) = cx.route() else {
             return true;
         };
         let passed = self.admitted_by.and_then(|index| rules_of(own)?.get(index));
@@ -91,7 +91,10 @@ impl RequestPermit {
                     .any(|rule| self.meets(rule, passed, client, since_epoch))
             })
         };
-        let (before, world) = (&cx.view.listener, cx.worker.reader.current());
+        let Some(before) = cx.view.listener() else {
+            return true;
+        };
+        let world = cx.worker.reader.current();
         let Some(listener) = world
             .successor(before)
             .filter(|listener| !Arc::ptr_eq(listener, before))
@@ -115,7 +118,11 @@ impl RequestPermit {
             Some(_) => find(listener, &world, client).and_then(|(_, route)| world.routes.get(route as usize)),
             // The route was found by something that is not kept, such as a header of one hop.
             // An automatic name may belong to another route by now.
-            None if *own.name == format!("route-{}", cx.route_index() + 1) && passed.is_some() => None,
+            None if *own.name == format!("route-{}", cx.route.map_or(0, |index| index + 1))
+                && passed.is_some() =>
+            {
+                None
+            }
             None => world.routes.iter().find(|route| route.name == own.name),
         };
         // A reload that merely removes an open route withdraws nothing.

@@ -1,0 +1,144 @@
+//! Admission of requests and of TCP connections: to the process, and to a cluster.
+//!
+//! Both wait at one point only: for a place at the cluster and one at an endpoint together.
+
+use bellwether_core::limit::{RequestClass, wait_until};
+use bellwether_core::shed::{OverloadLevel, Priority};
+use bellwether_core::{Deadline, Mode, Moment, Reason};
+
+use crate::worker::Worker;
+use bellwether_cluster::{Ask, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection};
+use bellwether_telemetry::{ShedReason, ShedScope};
+
+/// A place under the limit of the cluster, if it has one, and the first endpoint; or why there is no endpoint.
+pub(crate) type Entry = Result<(Option<ClusterSeat>, Picked), NoPick>;
+
+/// Checks that the process can afford more work of this priority.
+#[inline]
+pub(crate) fn check_overload(worker: &Worker, priority: Priority) -> Result<(), Reason> {
+    let danger = worker.tools.overload.danger();
+    if danger.level < OverloadLevel::High || danger.admits(priority, &mut worker.rng.borrow_mut()) {
+        return Ok(());
+    }
+    Err(shed(worker, ShedScope::Process, priority, ShedReason::Overload))
+}
+
+/// Counts work that is shed, and returns the reason.
+pub(crate) fn shed(worker: &Worker, scope: ShedScope, priority: Priority, reason: ShedReason) -> Reason {
+    worker.metrics.shed(worker.id, scope, priority, reason);
+    match reason {
+        ShedReason::Overflow => Reason::Overflow,
+        ShedReason::QueueFull => Reason::QueueFull,
+        ShedReason::QueueTimeout => Reason::QueueTimeout,
+        ShedReason::Overload => Reason::Overload,
+    }
+}
+
+/// A request or a connection before a cluster.
+pub(crate) struct Admission<'a> {
+    pub(crate) worker: &'a Worker,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) ask: &'a Ask<'a>,
+    /// Endpoint to which the client is bound, and which it gets unless that is out.
+    pub(crate) named: Option<usize>,
+}
+
+impl Admission<'_> {
+    /// Takes the places. None if that needs a [`wait`](Self::wait).
+    #[inline]
+    pub(crate) fn enter(&self) -> Option<Entry> {
+        let cluster = self.cluster;
+        if !cluster.is_limited() {
+            return Some(self.take_places());
+        }
+        if self.above_adaptive() == Some(Mode::Observe) {
+            cluster.metrics.would_reject(self.worker.id);
+        }
+        // Those that wait are not overtaken.
+        (cluster.state.gate().waiting() == 0).then(|| self.try_places())?
+    }
+
+    /// True if the cluster has a queue, and the process can afford to use it.
+    pub(crate) fn may_wait(&self) -> bool {
+        self.cluster.settings.max_queue > 0 && self.worker.tools.level().allows_queueing()
+    }
+
+    /// Waits in the queue of the cluster.
+    pub(crate) async fn wait(&self, deadline: Deadline) -> Result<Entry, Reason> {
+        let Self {
+            worker, cluster, ask, ..
+        } = *self;
+        if !self.may_wait() {
+            return Err(self.refuse(ShedReason::Overflow));
+        }
+        let wheel = &worker.tools.wheel;
+        let since = wheel.now();
+        let options = QueueOptions {
+            priority: ask.priority,
+            until: wait_until(cluster.settings.queue_timeout, deadline, since),
+            capacity: cluster.settings.max_queue,
+        };
+        cluster.metrics.queue_joined(worker.id);
+        let _queued = Queued {
+            cluster,
+            worker,
+            since,
+        };
+        let waited = cluster
+            .state
+            .gate()
+            .wait(options, wheel, || self.try_places())
+            .await;
+        waited.map_err(|rejection| match rejection {
+            QueueRejection::Full => self.refuse(ShedReason::QueueFull),
+            QueueRejection::Late => self.refuse(ShedReason::QueueTimeout),
+        })
+    }
+
+    fn try_places(&self) -> Option<Entry> {
+        Some(self.take_places()).filter(|entry| !matches!(entry, Err(NoPick::AtLimit)))
+    }
+
+    #[inline]
+    fn take_places(&self) -> Entry {
+        let Self {
+            worker,
+            cluster,
+            ask,
+            named,
+        } = *self;
+        let now = worker.tools.wheel.recent();
+        named
+            .and_then(|index| cluster.enter_at(index, ask, now))
+            .unwrap_or_else(|| cluster.enter(ask, now, &mut worker.rng.borrow_mut()))
+    }
+
+    /// Mode of the adaptive limit, if that is in the way. It does not apply to streams and connections.
+    fn above_adaptive(&self) -> Option<Mode> {
+        let mode = self.cluster.is_above_adaptive(self.ask.priority);
+        mode.filter(|_| self.ask.request_class == RequestClass::Brief)
+    }
+
+    fn refuse(&self, reason: ShedReason) -> Reason {
+        // The adaptive limit is no setting: the cluster is overloaded.
+        let reason = match self.above_adaptive() {
+            Some(Mode::Enforce) => ShedReason::Overload,
+            Some(Mode::Observe) | None => reason,
+        };
+        shed(self.worker, ShedScope::Cluster, self.ask.priority, reason)
+    }
+}
+
+/// Counts a waiter until it leaves the queue, also if its client disconnects.
+struct Queued<'a> {
+    cluster: &'a Cluster,
+    worker: &'a Worker,
+    since: Moment,
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        let waited = self.worker.tools.wheel.now().since(self.since);
+        self.cluster.metrics.queue_left(self.worker.id, waited);
+    }
+}

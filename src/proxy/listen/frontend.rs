@@ -1,0 +1,117 @@
+//! The HTTP service of one connection, which gives each request the current snapshot.
+
+use std::cell::RefCell;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bellwether_core::Reason;
+use bytes::Bytes;
+use http::Response;
+
+use super::ListenerCounts;
+use crate::forward::body::Body;
+use crate::request::permit::ConnectionPermit;
+use crate::request::view::ConnectionView;
+use crate::request::{record, steps};
+use crate::worker::Worker;
+use bellwether_message::forwarded::Trust;
+use bellwether_net::PeerInfo;
+use bellwether_snapshot::Listener;
+use bellwether_snapshot::cell::World;
+use bellwether_wire::{Inbound, LocalFuture, Refusal, Reply, Service};
+
+/// Service of one downstream connection.
+#[derive(Debug)]
+pub struct Frontend {
+    worker: Rc<Worker>,
+    peer: Rc<PeerInfo>,
+    counts: Arc<ListenerCounts>,
+    /// The last snapshot that had the listener, and the connection's view of it.
+    seen: RefCell<(World, Rc<ConnectionView>)>,
+}
+
+impl Frontend {
+    /// Creates the service of a connection that was accepted by `listener` of `world`, and its permission, which has to be
+    /// polled for as long as it is served.
+    pub fn new(
+        worker: Rc<Worker>,
+        world: World,
+        listener: Arc<Listener>,
+        peer: PeerInfo,
+        counts: Arc<ListenerCounts>,
+    ) -> (Self, Box<ConnectionPermit>) {
+        let client = peer
+            .client()
+            .map_or(IpAddr::from([127, 0, 0, 1]), |address| address.ip());
+        let peer = Rc::new(peer);
+        let permit = ConnectionPermit::new(&worker, Arc::clone(&listener), Rc::clone(&peer));
+        let view = ConnectionView::new(
+            &world,
+            listener,
+            &peer,
+            client,
+            Arc::clone(&counts),
+            Rc::default(),
+        );
+        let seen = RefCell::new((world, Rc::new(view)));
+        (
+            Self {
+                worker,
+                peer,
+                counts,
+                seen,
+            },
+            permit,
+        )
+    }
+
+    /// Returns the current snapshot. A connection whose listener has left the configuration keeps the last one that had it.
+    fn view(&self) -> Rc<ConnectionView> {
+        let current = self.worker.reader.current();
+        let (world, view) = &mut *self.seen.borrow_mut();
+        if !Rc::ptr_eq(world, &current)
+            && let Some(listener) = view.listener().and_then(|before| current.successor(before))
+        {
+            *view = Rc::new(ConnectionView::new(
+                &current,
+                Arc::clone(listener),
+                &self.peer,
+                view.client,
+                Arc::clone(&self.counts),
+                Rc::clone(&view.logins),
+            ));
+            *world = current;
+        }
+        Rc::clone(view)
+    }
+}
+
+impl Service for Frontend {
+    type Body = Body;
+
+    fn call(&self, inbound: Inbound) -> LocalFuture<Reply<Body>> {
+        steps::serve(&self.worker, self.view(), &self.peer, inbound)
+    }
+
+    fn refuse(&self, refusal: Refusal) -> Response<Bytes> {
+        let view = self.view();
+        let reason = match refusal {
+            Refusal::HeadTimeout => Reason::ClientTimeout,
+            Refusal::Head(error) => match error.status().as_u16() {
+                414 => Reason::UriTooLong,
+                431 => Reason::HeadersTooLarge,
+                _ => Reason::ClientProtocol,
+            },
+        };
+        let detail = match refusal {
+            Refusal::Head(error) => error.name(),
+            Refusal::HeadTimeout => "head_timeout",
+        };
+        record::record_refusal(&self.worker, &view, reason, detail)
+    }
+
+    fn is_shared(&self) -> bool {
+        self.seen.borrow().1.hop.trust() == Trust::Trusted
+    }
+}

@@ -1,0 +1,196 @@
+//! The steps of a request, in their order.
+//!
+//! Each step returns the [`Reason`] for which the request ends there, and [`serve`] turns it into a response. Steps that a
+//! route may add are boxed, so that other requests carry no room for them.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bellwether_core::Reason;
+use bellwether_core::shed::OverloadLevel;
+use bytes::Bytes;
+use http::{HeaderValue, Method, Response, StatusCode, header};
+
+use super::cx::{RequestCx, RequestPermit};
+use super::view::ConnectionView;
+use super::{Request, admit, enter, fleet};
+use crate::edge::{self, challenge};
+use crate::forward::body::Body;
+use crate::forward::response_head::ClientResponse;
+use crate::forward::{attempts, fallback};
+use crate::worker::Worker;
+use crate::{replication, transaction};
+use bellwether_headers::Headers;
+use bellwether_message::hygiene::{self, BadAuthority};
+use bellwether_message::reply;
+use bellwether_net::PeerInfo;
+use bellwether_snapshot::{Action, Target};
+use bellwether_wire::{
+    Early, Inbound, LocalFuture, ReceivedRequest, Reply, RequestBody, ResponseParts, boxed,
+};
+
+/// Handles a request up to its response head. The context then travels with the body.
+#[inline(always)]
+pub(crate) fn serve(
+    worker: &Rc<Worker>,
+    view: Rc<ConnectionView>,
+    peer: &Rc<PeerInfo>,
+    inbound: Inbound,
+) -> LocalFuture<Reply<Body>> {
+    let mut cx = boxed(|| RequestCx::new(worker, &view, peer, &inbound));
+    let Inbound { mut request, early } = inbound;
+    Box::into_pin(boxed(|| async move {
+        let mut outcome = answer(&view, &mut cx, &mut request, &early).await;
+        let edits = match cx.edge {
+            Some(_) => edge::conclude(&view, &mut cx, &mut outcome),
+            None => None,
+        };
+        let worker = Rc::clone(&cx.worker);
+        let mut reply = match outcome {
+            Ok(ClientResponse::Forwarded(mut forwarded)) => {
+                cx.write_rate_limit(&mut forwarded.head.headers);
+                forwarded.into_reply(cx)
+            }
+            Ok(ClientResponse::Local(response)) => local(cx, response),
+            Err(reason) => refused(cx, reason, &request.headers),
+        };
+        if let Some(mut edits) = edits {
+            edits.apply(&mut reply);
+        }
+        let level = worker.tools.connection_level();
+        if level >= OverloadLevel::High && !level.keeps_alive(&mut worker.rng.borrow_mut()) {
+            // HTTP/1.1 then closes the connection; HTTP/2 has no such header and drops it.
+            let close = HeaderValue::from_static("close");
+            reply.head.headers.insert(header::CONNECTION, close);
+        }
+        reply
+    }))
+}
+
+async fn answer(
+    view: &ConnectionView,
+    cx: &mut RequestCx,
+    received: &mut ReceivedRequest<RequestBody>,
+    early: &Early,
+) -> Result<ClientResponse, Reason> {
+    let entered = enter::enter(view, cx, received)?;
+    let headers = &mut received.headers;
+    let route = cx.route_in(view).ok_or(Reason::NoRoute)?;
+    let request = Request {
+        view,
+        route,
+        entered: &entered,
+        early,
+    };
+    if entered.upgrade.is_some() {
+        cx.permit = Some(RequestPermit::new(&entered, headers, None));
+    }
+    // Before the fallback, so that a refused request gets none.
+    if let Some(rules) = &route.edge
+        && let Some(ended) = edge::guard(&request, cx, rules, headers).await
+    {
+        return ended;
+    }
+    if !hygiene::may_go_on(&cx.method, headers) {
+        return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
+    }
+    match &route.fallback {
+        None => act(&request, cx, headers).await,
+        Some(rules) => Box::pin(fallback::act_or_fall_back(&request, cx, rules, headers)).await,
+    }
+}
+
+/// Checks the limits of the route, and runs its action.
+pub(crate) async fn act(
+    request: &Request<'_>,
+    cx: &mut RequestCx,
+    headers: &mut Headers,
+) -> Result<ClientResponse, Reason> {
+    let route = request.route;
+    admit::admit(request, cx, headers)?;
+    if let Some(shared) = &route.shared_limits {
+        Box::pin(fleet::ask_limits(request, cx, shared, headers)).await?;
+    }
+    if let Some(fault) = &route.fault {
+        Box::pin(admit::inject(cx, fault, headers)).await?;
+    }
+    let local = match &route.action {
+        Action::Forward(Target::Replicated(replicated)) => {
+            return replication::serve(request, cx, replicated, headers).await;
+        }
+        Action::Forward(target) => {
+            return attempts::attempts(request, cx, target, headers)
+                .await
+                .map(ClientResponse::Forwarded);
+        }
+        Action::Transaction(settings) => transaction::serve(request, cx, settings, headers).await?,
+        Action::AcmeChallenge(open) => Box::pin(challenge::respond(open, request.entered)).await,
+        Action::Direct(direct) => direct.response(headers, &request.template_values(cx)),
+        Action::Redirect(redirect) => {
+            let scheme = request.view.hop.client_scheme(headers, cx.client_ip);
+            let response = redirect.response(
+                &request.entered.asked(scheme, route),
+                &request.template_values(cx),
+            );
+            response.ok_or_else(|| enter::bad_request(cx, &BadAuthority::Missing))?
+        }
+    };
+    Ok(ClientResponse::Local(local))
+}
+
+/// Response to `OPTIONS` and `TRACE` that may not be forwarded (`Max-Forwards: 0`).
+fn max_forwards_response(method: &Method) -> Response<Bytes> {
+    // Methods that a gateway forwards, without extension methods. Services decide about TRACE themselves.
+    const ALLOWED: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
+    let mut response = Response::new(Bytes::new());
+    if *method == Method::TRACE {
+        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    }
+    response.headers_mut().insert(header::ALLOW, ALLOWED);
+    response
+}
+
+/// Ends a request with the error response for its reason.
+fn refused(mut cx: Box<RequestCx>, reason: Reason, headers: &Headers) -> Reply<Body> {
+    cx.end(reason);
+    cx.record.is_error = true;
+    let format = cx.refusal.format.unwrap_or_else(|| reply::format(headers));
+    let mut response = cx.refusal(reason, format);
+    if reason == Reason::ClientTimeout {
+        // Otherwise the rest of the body would have to be waited for (RFC 9110 §15.5.9).
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    }
+    local(cx, response)
+}
+
+/// Sends a response that the proxy itself has made.
+fn local(mut cx: Box<RequestCx>, response: Response<Bytes>) -> Reply<Body> {
+    let (head, content) = response.into_parts();
+    let mut head = ResponseParts::from(head);
+    cx.record.status = head.status.as_u16();
+    cx.answered();
+    if let Some(route) = cx.route() {
+        route
+            .response_headers
+            .apply(&mut head.headers, &cx.template_values());
+        cx.write_rate_limit(&mut head.headers);
+    }
+    if cx.method == Method::HEAD
+        && content.is_empty()
+        && !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+    {
+        // The response to a GET would be empty too, which HEAD alone does not say.
+        head.headers
+            .insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+    }
+    Reply {
+        head,
+        body: Body::local(content, cx),
+        tunnel: None,
+        idle: Some(LOCAL_IDLE),
+    }
+}
+
+/// Idle timeout for responses of the proxy itself.
+const LOCAL_IDLE: Duration = Duration::from_secs(30);

@@ -1,0 +1,111 @@
+//! Where requests come from, and the snapshot that they see.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+
+use crate::forward::login::ConnectionLogins;
+use crate::listen::ListenerCounts;
+use bellwether_message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
+use bellwether_message::reply::Detail;
+use bellwether_net::PeerInfo;
+use bellwether_snapshot::{Listener, Route, Snapshot};
+
+/// Index that stands for the route of a subrequest.
+pub(crate) const OWN_ROUTE: u32 = u32::MAX;
+
+/// A snapshot, as the requests of one connection or one subrequest use it.
+#[derive(Debug)]
+pub(crate) struct ConnectionView {
+    pub(crate) snapshot: Arc<Snapshot>,
+    pub(crate) source: RequestSource,
+    pub(crate) hop: Hop,
+    pub(crate) client: IpAddr,
+    /// The same in all views of a connection.
+    pub(crate) logins: Rc<ConnectionLogins>,
+}
+
+/// Sender of a request.
+#[derive(Debug)]
+pub(crate) enum RequestSource {
+    /// A client of this listener.
+    Listener(Arc<Listener>, Arc<ListenerCounts>),
+    /// The part of the proxy with this name, which brings the route.
+    Proxy(&'static str, Arc<Route>),
+}
+
+impl ConnectionView {
+    /// View of a connection to a listener of this snapshot.
+    pub(crate) fn new(
+        snapshot: &Arc<Snapshot>,
+        listener: Arc<Listener>,
+        peer: &PeerInfo,
+        client: IpAddr,
+        counts: Arc<ListenerCounts>,
+        logins: Rc<ConnectionLogins>,
+    ) -> Self {
+        let scheme = if peer.tls.is_some() {
+            Scheme::Https
+        } else {
+            Scheme::Http
+        };
+        let port = peer.destination().map_or(0, |address| address.port());
+        let trust = if listener.trusts(Some(client)) {
+            Trust::Trusted
+        } else {
+            Trust::Untrusted
+        };
+        Self {
+            snapshot: match (&listener.capture, peer.local.ip()) {
+                (Some(capture), Some(destination)) => capture.toward(destination, snapshot),
+                _ => Arc::clone(snapshot),
+            },
+            hop: Hop::new(client, scheme, port, trust),
+            source: RequestSource::Listener(listener, counts),
+            client,
+            logins,
+        }
+    }
+
+    /// Listener of the connection; none for a subrequest.
+    pub(crate) const fn listener(&self) -> Option<&Arc<Listener>> {
+        match &self.source {
+            RequestSource::Listener(listener, _) => Some(listener),
+            RequestSource::Proxy(..) => None,
+        }
+    }
+
+    /// Name of the listener or of the sending part, for logs and traces.
+    pub(crate) fn source_name(&self) -> &str {
+        match &self.source {
+            RequestSource::Listener(listener, _) => &listener.name,
+            RequestSource::Proxy(name, _) => name,
+        }
+    }
+
+    /// Route with this index in the snapshot, or [`OWN_ROUTE`].
+    pub(crate) fn route(&self, index: u32) -> Option<&Arc<Route>> {
+        match (self.snapshot.routes.get(index as usize), &self.source) {
+            (None, RequestSource::Proxy(_, route)) => Some(route),
+            (found, _) => found,
+        }
+    }
+
+    /// Peers whose forwarding headers count. The proxy writes those of a subrequest itself.
+    pub(crate) fn trusted(&self) -> &TrustedProxies {
+        static EVERYONE: LazyLock<TrustedProxies> = LazyLock::new(TrustedProxies::everyone);
+        self.listener()
+            .map_or_else(|| &*EVERYONE, |listener| &listener.trusted)
+    }
+
+    /// Amount of detail in error responses.
+    pub(crate) fn detail(&self) -> Detail {
+        self.listener()
+            .map_or(Detail::Minimal, |listener| listener.detail)
+    }
+
+    /// True if requests go to the access log, provided that there is one.
+    pub(crate) fn is_logged(&self) -> bool {
+        self.listener().is_none_or(|listener| listener.access_log)
+    }
+}
