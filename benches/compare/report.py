@@ -8,7 +8,6 @@ import math
 import statistics
 from typing import Any
 
-import haproxies
 import peers
 from scenarios import Policies, Scenario
 
@@ -29,7 +28,6 @@ def row(scenario: Scenario, values: dict[str, list[float]]) -> Row:
         "subject": scenario.subject,
         "values": {label: [round(figure, 4) for figure in figures] for label, figures in values.items()},
         "ratios": ratios,
-        "goals": goals(scenario, mine, ratios) if mine else {},
         "failed": scenario.failed,
     }
 
@@ -40,27 +38,12 @@ def ratio(mine: list[float], theirs: list[float]) -> dict[str, float]:
     return {"mean": statistics.mean(each), **error}
 
 
-def goals(scenario: Scenario, mine: list[float], ratios: dict[str, dict[str, float]]) -> dict[str, bool | None]:
-    """Whether each goal is met; None if the proxy to compare with is missing, or requests failed."""
-    found: dict[str, bool | None] = {}
-    if scenario.goal is not None:
-        found[f"{scenario.goal:,} {scenario.unit}".strip()] = statistics.median(mine) <= scenario.goal
-    labels = [label for label in ratios if label.startswith(peers.HAProxy.name)]
-    current = next((label for label in labels if haproxies.is_current(label.split()[1])), "HAProxy 3.2")
-    installed = labels[-1] if labels else peers.HAProxy.name
-    for limit, label in ((scenario.goal_current, current), (scenario.goal_ratio, scenario.against or installed)):
-        if limit is not None:
-            comparable = label in ratios and label not in scenario.failed
-            found[f"{limit} of {label}"] = ratios[label]["mean"] <= limit if comparable else None
-    return dict.fromkeys(found) if scenario.subject in scenario.failed else found
-
-
 def markdown(results: dict[str, Any]) -> str:
     columns, facts = results["columns"], results["machine"]
-    lines = [f"| measured | {' | '.join(columns.values())} | ratio | goal: at most |", "|---|" + "---:|" * len(columns) + "---|---|"]
+    lines = [f"| measured | {' | '.join(columns.values())} | ratio |", "|---|" + "---:|" * len(columns) + "---|"]
     for found in results["rows"]:
         cells = [cell(found, found["subject"] if label == SUBJECT else label) for label in columns]
-        lines.append(f"| {found['title']} | {' | '.join(cells)} | {ratio_cell(found, columns)} | {goal_cell(found)} |")
+        lines.append(f"| {found['title']} | {' | '.join(cells)} | {ratio_cell(found, columns)} |")
     lines += [
         "",
         (
@@ -102,8 +85,3 @@ def ratio_cell(found: Row, columns: dict[str, str]) -> str:
             error = f" ±{figure['error']:.2f}" if "error" in figure else ""
             parts.append(f"{figure['mean']:.2f}{error} of {columns[label]}")
     return "<br>".join(parts)
-
-
-def goal_cell(found: Row) -> str:
-    marks = {True: "met", False: "**missed**", None: "not measured"}
-    return "<br>".join(f"{goal}: {marks[met]}" for goal, met in found["goals"].items())

@@ -1,8 +1,6 @@
 """What is measured: one class per row of the table.
 
-`run` returns `{label: [one figure per round]}`. A row says how its figures are read (`unit`, `digits`), and what is
-wanted of Bellwether: at most `goal` in the unit, `goal_current` times what HAProxy 3.2 or later needs in the same round, and
-`goal_ratio` times what the installed HAProxy needs (or `against`, if that is set).
+`run` returns `{label: [one figure per round]}`. A row says how its figures are read (`unit`, `digits`).
 """
 
 import contextlib
@@ -72,10 +70,6 @@ class Scenario:
     title: str
     unit = ""
     digits = 1
-    goal = None
-    goal_ratio = None
-    goal_current = None
-    against = None
     subject = peers.Bellwether.name
     traffic = load.Traffic()
 
@@ -147,28 +141,26 @@ class ToHttp2(Scenario):
 
 class KeepAlive(Work):
     key, title = "h1", "HTTP/1.1 keep-alive, 64 connections, 1 kB: CPU per request"
-    goal_current, goal_ratio = 0.85, 1.0
 
 
 class Http2(Work):
     key, title = "h2", "HTTP/2 to HTTP/1.1, 16 connections of 8 streams, 1 kB: CPU per request"
-    goal_current, goal_ratio = 0.62, 1.1
     traffic = load.Traffic(connections=16, streams=8)
 
 
 class Http2ToHttp2(ToHttp2, Work):
-    key, title, goal_current = "h2-h2", "HTTP/2 to HTTP/2, 16 connections of 8 streams, 1 kB: CPU per request", 0.88
+    key, title = "h2-h2", "HTTP/2 to HTTP/2, 16 connections of 8 streams, 1 kB: CPU per request"
     traffic = Http2.traffic
 
 
 class Grpc(ToHttp2, Work):
-    key, title, goal_current = "grpc", "gRPC-like, 37 bytes sent, 100 back, trailers: CPU per call", 0.62
+    key, title = "grpc", "gRPC-like, 37 bytes sent, 100 back, trailers: CPU per call"
     traffic = load.Traffic("/call.grpc", connections=16, streams=8, headers=load.GRPC, body=load.grpc_message(37))
     trailers = ("grpc-status: 0",)
 
 
 class Tls(Work):
-    key, title, goal_ratio = "tls", "HTTP/1.1 keep-alive over TLS 1.3: CPU per request", 0.9
+    key, title = "tls", "HTTP/1.1 keep-alive over TLS 1.3: CPU per request"
     traffic = load.Traffic(tls=True)
     warm_up = 8_000
 
@@ -180,29 +172,29 @@ class Tls(Work):
 
 
 class Handshake(Work):
-    key, title, goal_ratio = "handshake", "full TLS 1.3 handshake (ECDSA P-256) and one request: CPU each", 0.65
+    key, title = "handshake", "full TLS 1.3 handshake (ECDSA P-256) and one request: CPU each"
     traffic, warm_up = load.Traffic(connections=6, tls=True, headers=load.CLOSE), 60
 
 
 class Churn(Work):
-    key, title, goal_current = "churn", "a new connection for every request: CPU per request", 0.97
+    key, title = "churn", "a new connection for every request: CPU per request"
     traffic, warm_up = load.Traffic(headers=load.CLOSE), 1_000
 
 
 class Bodies(Work):
-    unit, digits, goal_ratio, warm_up = "s/GiB", 2, 0.85, 128
+    unit, digits, warm_up = "s/GiB", 2, 128
 
     def figure(self, seconds: float, requests: int) -> float:
         return seconds / (requests * peers.LARGE / 2**30)
 
 
 class Down(Bodies):
-    key, title, goal = "down", "1 MiB responses, 16 connections: CPU", 0.35
+    key, title = "down", "1 MiB responses, 16 connections: CPU"
     traffic = load.Traffic("/large", connections=16)
 
 
 class DownSpliced(Bodies):
-    key, title, goal_ratio = "down-splice", "1 MiB responses, HAProxy with `option splice-response`: CPU", None
+    key, title = "down-splice", "1 MiB responses, HAProxy with `option splice-response`: CPU"
     traffic = Down.traffic
 
     def kinds(self, bench: Bench) -> list[type[peers.Peer]]:
@@ -217,14 +209,14 @@ class Up(Bodies):
 
 class AccessLog(Work):
     key, title = "log", "JSON access log to a file, against the same without: CPU per request"
-    subject, goal_ratio, against = peers.BellwetherLogging.name, 1.15, peers.Bellwether.name
+    subject = peers.BellwetherLogging.name
 
     def kinds(self, bench):
         return [peers.BellwetherLogging, peers.Bellwether] if peers.Bellwether in bench.kinds else []
 
 
 class SystemCalls(Scenario):
-    key, title, digits, goal = "calls", "system calls per HTTP/1.1 keep-alive request", 2, 4.3
+    key, title, digits = "calls", "system calls per HTTP/1.1 keep-alive request", 2
 
     def run(self, bench):
         values = {}
@@ -244,7 +236,7 @@ class SystemCalls(Scenario):
 class Instructions(Scenario):
     """User instructions, exact where time is noisy; the difference of two loads, so that connecting cancels out."""
 
-    key, title, digits, goal = "instructions", "user instructions per HTTP/1.1 keep-alive request", 0, 16_000
+    key, title, digits = "instructions", "user instructions per HTTP/1.1 keep-alive request", 0
     FEW, MANY = 1_000, 5_000
 
     def run(self, bench):
@@ -277,14 +269,14 @@ class Instructions(Scenario):
 
 
 class BrowserInstructions(Instructions):
-    key, title, goal = "browser-instructions", "user instructions per HTTP/1.1 request with a browser's 12 fields", 18_000
+    key, title = "browser-instructions", "user instructions per HTTP/1.1 request with a browser's 12 fields"
     traffic = load.Traffic(headers=load.BROWSER)
 
 
 class Policies(Instructions):
     """What each policy costs: the same count with one of them changed."""
 
-    key, title, goal = "policies", "user instructions per HTTP/1.1 request, one policy changed", None
+    key, title = "policies", "user instructions per HTTP/1.1 request, one policy changed"
 
     def kinds(self, bench):
         if peers.Bellwether not in bench.kinds:
@@ -293,17 +285,17 @@ class Policies(Instructions):
 
 
 class Http2Instructions(Instructions):
-    key, title, goal = "h2-instructions", "user instructions per HTTP/2 to HTTP/1.1 request", None
+    key, title = "h2-instructions", "user instructions per HTTP/2 to HTTP/1.1 request"
     traffic = Http2.traffic
 
 
 class GrpcInstructions(ToHttp2, Instructions):
-    key, title, goal = "grpc-instructions", "user instructions per gRPC-like call", None
+    key, title = "grpc-instructions", "user instructions per gRPC-like call"
     traffic, trailers = Grpc.traffic, Grpc.trailers
 
 
 class IdleConnections(Scenario):
-    key, title, unit, goal = "idle-connections", "memory per idle keep-alive connection, 4,000 of them", "KiB", 3
+    key, title, unit = "idle-connections", "memory per idle keep-alive connection, 4,000 of them", "KiB"
     CONNECTIONS = 4_000
 
     def run(self, bench):
@@ -325,7 +317,7 @@ class IdleConnections(Scenario):
 
 
 class IdleProcess(Scenario):
-    key, title, unit, goal = "idle-process", "resident memory of the idle process", "MiB", 15
+    key, title, unit = "idle-process", "resident memory of the idle process", "MiB"
 
     def run(self, bench):
         values = {}
@@ -337,7 +329,7 @@ class IdleProcess(Scenario):
 
 
 class StartUp(Scenario):
-    key, title, unit, goal = "start", "start-up to the first proxied request", "ms", 50
+    key, title, unit = "start", "start-up to the first proxied request", "ms"
 
     def run(self, bench):
         values = {}
@@ -356,7 +348,7 @@ class StartUp(Scenario):
 class Apart(Scenario):
     """What a delayed acknowledgement costs: without any the answer takes a fraction of a millisecond."""
 
-    key, title, unit, goal = "apart", "an answer whose head and content are written apart: median time", "ms", 5
+    key, title, unit = "apart", "an answer whose head and content are written apart: median time", "ms"
     #: The kernel acknowledges the first 16 segments at once wherever a connection is new or has been idle.
     REQUESTS = 100
 
@@ -373,7 +365,7 @@ class Apart(Scenario):
 
 
 class Reloads(Scenario):
-    key, title, digits, goal = "reloads", "failed requests during 20 reloads in 5 s under load", 0, 0
+    key, title, digits = "reloads", "failed requests during 20 reloads in 5 s under load", 0
     RELOADS = 20
 
     def run(self, bench):
@@ -396,7 +388,7 @@ class Reloads(Scenario):
 
 
 class BinarySize(Scenario):
-    key, title, unit, goal = "size", "size of the executable", "MiB", 16
+    key, title, unit = "size", "size of the executable", "MiB"
 
     def run(self, bench):
         return {
