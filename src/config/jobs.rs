@@ -115,6 +115,7 @@ pub const JOBS: &[KnownJob] = &[
     job("route", "root alias index try_files file_server autoindex", "cluster: app", NotBuilt("serving folders is not built; run a web server for them as a cluster")),
     job("route", "proxy_cache proxy_cache_path proxy_cache_valid cache", "cluster: app", NotBuilt("caching is not built; run a cache such as Varnish as a cluster")),
     job("route", "fastcgi_pass php_fastcgi uwsgi_pass", "cluster: app", NotBuilt("FastCGI and uwsgi are not built; run an HTTP server for the application as a cluster")),
+    job("route", "proxy_redirect proxy_cookie_path", "cluster: app", NotBuilt("rewriting `Location` and cookies is not built; tell the application its prefix")),
     job("cluster", "server", "endpoints: [127.0.0.1:9001]", Into("endpoints: @")),
     job("cluster", "least_conn", "load_balancing: least_request", Switch),
     job("cluster", "ip_hash", "load_balancing: { policy: ring_hash, hash_on: client_ip }", Switch),
@@ -153,6 +154,7 @@ pub const NEEDLESS: &[(&str, &str)] = &[
     ("sendfile tcp_nopush tcp_nodelay", "socket options need no tuning"),
     ("nodelay", "requests within the burst are never delayed"),
     ("daemon pid", "the proxy runs in the foreground"),
+    ("ntlm", "connections with an NTLM or Negotiate login are never shared"),
 ];
 
 /// Variables of nginx and Caddy, and our template fields.
