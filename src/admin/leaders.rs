@@ -11,10 +11,10 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use bellwether_core::Moment;
 use bellwether_core::group::hold::HoldRefusal;
-use bellwether_core::group::observation::{Member, Observation};
+use bellwether_core::group::observation::{Authority, Member, Observation};
 use bellwether_core::group::view::{MemberView, Staleness};
 use bellwether_core::group::{
-    Doubt, GroupEvent, GroupPhase, GroupState, Leader, LeaderKnowledge, WaitingLeader,
+    Doubt, Epoch, GroupEvent, GroupPhase, GroupState, Leader, LeaderKnowledge, WaitingLeader,
 };
 use serde::{Deserialize, Serialize};
 
@@ -141,6 +141,12 @@ pub struct ChangeView {
     pub epoch: String,
     pub reason: String,
     pub gap_seconds: f64,
+}
+
+/// An epoch of these views (`raft_term;7`) as people read it (`7`).
+#[must_use]
+pub fn epoch_number(epoch: &str) -> String {
+    epoch.parse().map_or_else(|_| epoch.to_owned(), Epoch::number)
 }
 
 /// Names of members: the addresses of their endpoints.
@@ -294,13 +300,19 @@ fn why(state: &GroupState, view: &LeaderKnowledge, names: &MemberAddresses<'_>, 
             let Some(best) = claims.max_by_key(|said| (said.authority, said.sent_at)) else {
                 return format!("{} was confirmed, and its claim holds still", name(leader.member));
             };
+            let who = name(leader.member);
+            let source = best.source.name().replace('_', " ");
+            let ago = now.since(best.sent_at).as_secs_f64();
+            let claim = match (best.is_own(), best.authority) {
+                (true, Authority::QuorumClaim) => {
+                    format!("{who} said {ago:.1}s ago ({source}), after asking its quorum, that it leads")
+                }
+                (true, _) => format!("{who} said {ago:.1}s ago ({source}) that it leads"),
+                (false, _) => format!("a source ({source}) said {ago:.1}s ago that {who} leads"),
+            };
             format!(
-                "{} says ({}, {:.1}s ago) that {} leads in epoch {}, and no higher epoch is claimed",
-                best.source.name(),
-                best.authority.name(),
-                now.since(best.sent_at).as_secs_f64(),
-                name(leader.member),
-                leader.epoch
+                "{claim} in epoch {}, and no higher epoch is claimed",
+                leader.epoch.number()
             )
         }
         GroupPhase::NoLeader => match state.waiting() {
@@ -315,7 +327,7 @@ fn why(state: &GroupState, view: &LeaderKnowledge, names: &MemberAddresses<'_>, 
         GroupPhase::LeaderUnreachable => {
             let leads = view.incumbent.map(|leader| name(leader.member));
             format!(
-                "{} leads and cannot be reached from here",
+                "the last leader, {}, cannot be reached from here, and no other member has taken over",
                 leads.unwrap_or_default()
             )
         }
@@ -332,7 +344,7 @@ fn why(state: &GroupState, view: &LeaderKnowledge, names: &MemberAddresses<'_>, 
 fn why_not_yet(waiting: WaitingLeader, who: &str, left: f64) -> String {
     let epoch = waiting
         .epoch
-        .map_or_else(String::new, |epoch| format!(" {epoch}"));
+        .map_or_else(String::new, |epoch| format!(" {}", epoch.number()));
     match waiting.why {
         Doubt::Unheard => format!(
             "{who} has just been named and is being asked for its role; without an answer it is believed in {left:.1}s"

@@ -63,7 +63,7 @@ pub use explain::{
 pub use fleet::{FleetRedisView, FleetView};
 pub use forecast::TransactionCase;
 pub use inspect::{ActionView, ClusterShare};
-pub use leaders::{GroupMemberView, GroupView, Leaders};
+pub use leaders::{GroupMemberView, GroupView, Leaders, epoch_number};
 pub use placement::{MemberState, Placement};
 pub use readiness::{Awaited, Readiness};
 pub use security::{AdminToken, Security};

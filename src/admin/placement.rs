@@ -15,6 +15,7 @@ use bellwether_core::group::{
 use bellwether_core::{Moment, Reason};
 use serde::{Deserialize, Serialize};
 
+use super::leaders::epoch_number;
 use bellwether_cluster::group::Leadership;
 use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_config::units::Scalar as _;
@@ -241,7 +242,10 @@ impl<'a> GroupReading<'a> {
         match routing.basis() {
             Basis::Leader(leader) => {
                 let left = leader.usable_until.since(self.now).as_secs_f64();
-                let mut why = format!("leads in epoch {}, believed for {left:.1}s more", leader.epoch);
+                let mut why = format!(
+                    "leads in epoch {}, believed for {left:.1}s more",
+                    leader.epoch.number()
+                );
                 if (routing.operation, level) == (Operation::Read, ConsistencyLevel::Strong)
                     && !self.leadership.strong_read.is_empty()
                 {
@@ -318,7 +322,8 @@ impl Placement {
             let title = if index == 0 { "members" } else { "" };
             let mistaken = if member.mistaken { " (not believed)" } else { "" };
             _ = write!(text, "  {title:<8}{}  {}{mistaken}", member.address, member.role);
-            for (what, value) in [("epoch", &member.epoch), ("position", &member.position)] {
+            let epoch = member.epoch.as_deref().map(epoch_number);
+            for (what, value) in [("epoch", &epoch), ("position", &member.position)] {
                 if let Some(value) = value {
                     _ = write!(text, "  {what} {value}");
                 }

@@ -112,7 +112,7 @@ impl ElectionTask {
                 Ok(()) => state.report(election.outdated().map(|lease| {
                     format!(
                         "the registry has gone back to epoch {}, which is raised within a lease",
-                        lease.epoch
+                        lease.epoch.number()
                     )
                     .into()
                 })),
@@ -140,7 +140,7 @@ impl ElectionTask {
             self.event(
                 &lease.holder,
                 "epoch raised",
-                format!("the registry had gone back to epoch {}", lease.epoch),
+                format!("the registry had gone back to epoch {}", lease.epoch.number()),
             );
             asked_at = self.read(store, election).await?;
         }
@@ -171,7 +171,7 @@ impl ElectionTask {
             Some(_) => self.count(ElectionResult::Renewed),
             None => {
                 self.count(ElectionResult::Won);
-                self.event(name, "elected", format!("epoch {}", granted.epoch));
+                self.event(name, "elected", format!("epoch {}", granted.epoch.number()));
             }
         }
         election.granted(granted, sent_at, self.control_cx.now());

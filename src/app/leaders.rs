@@ -362,7 +362,7 @@ impl LeaderKeeper {
                     .from
                     .map_or_else(String::new, |member| self.label(leadership, member));
                 let gap = change.gap.as_secs_f64();
-                let evidence = format!("epoch {}, no leader for {gap:.3}s", change.epoch);
+                let evidence = format!("epoch {}, no leader for {gap:.3}s", change.epoch.number());
                 self.event(&before, &self.label(leadership, change.to), why.word(), evidence);
                 self.control_cx.with(&self.cluster, |cluster, _| {
                     cluster.metrics.leader_changed(WorkerId::CONTROL, why, change.gap);
@@ -378,9 +378,12 @@ impl LeaderKeeper {
                 claimed,
                 highest,
             } => {
-                let shown =
-                    |epoch: Option<Epoch>| epoch.map_or_else(|| "none".to_owned(), |epoch| epoch.to_string());
-                let evidence = format!("it claims {}, the highest is {}", shown(claimed), shown(highest));
+                let shown = |epoch: Option<Epoch>| epoch.map_or_else(|| "none".to_owned(), Epoch::number);
+                let evidence = format!(
+                    "its epoch is {}, the highest is {}",
+                    shown(claimed),
+                    shown(highest)
+                );
                 self.event(
                     "",
                     &self.label(leadership, member),
@@ -416,7 +419,7 @@ impl LeaderKeeper {
             Effect::Doubted(waiting) => {
                 let epoch = waiting
                     .epoch
-                    .map_or_else(String::new, |epoch| format!("epoch {epoch}, "));
+                    .map_or_else(String::new, |epoch| format!("epoch {}, ", epoch.number()));
                 let until = match waiting.until {
                     Some(until) => format!("written to in {:.1}s", until.since(now).as_secs_f64()),
                     None => "not written to yet".to_owned(),

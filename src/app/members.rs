@@ -111,10 +111,10 @@ impl Supervisor {
             let (cluster, source) = (&*event.cluster, event.source.as_str());
             match event.asked {
                 QueryResult::Failed | QueryResult::Empty if event.stale => {
-                    tracing::warn!(cluster, source, %detail, "discovery found nobody; the last endpoints stay");
+                    tracing::warn!(cluster, source, %detail, "discovery found no endpoints; the previous ones stay in use");
                 }
                 QueryResult::Failed | QueryResult::Empty => {
-                    tracing::warn!(cluster, source, %detail, "discovery found nobody");
+                    tracing::warn!(cluster, source, %detail, "discovery found no endpoints");
                 }
                 QueryResult::Changed | QueryResult::Unchanged => {
                     tracing::warn!(cluster, source, %detail, "discovery left out invalid entries");

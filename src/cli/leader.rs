@@ -8,11 +8,13 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use bellwether_core::group::hold::HoldRefusal;
+use bellwether_core::status::words::counted;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
 use super::client::{self, AdminArgs, AdminClient, CommandFailure, understood};
-use bellwether_admin::{GroupMemberView, GroupView, Leaders};
+use bellwether_admin::{GroupMemberView, GroupView, Leaders, epoch_number};
 use bellwether_config::units::Scalar as _;
 
 /// Shows the leader of a cluster and the evidence for it.
@@ -134,11 +136,11 @@ fn standing(group: &GroupView) -> String {
             "{} leads for {} in epoch {}",
             leader.endpoint.as_deref().unwrap_or("one that has left"),
             span(leader.leads_seconds),
-            leader.epoch
+            epoch_number(&leader.epoch)
         ),
         None => {
             let why = group.waits.as_ref().map_or(&group.phase, |waits| &waits.reason);
-            format!("no leader for {} ({why})", span(group.phase_seconds))
+            format!("no leader for {} ({})", span(group.phase_seconds), words(why))
         }
     };
     if group.hold.paused {
@@ -146,7 +148,11 @@ fn standing(group: &GroupView) -> String {
     }
     if group.hold.waiting > 0 {
         // Writing into a String cannot fail, here and below.
-        _ = write!(line, "; {} wait", group.hold.waiting);
+        _ = write!(
+            line,
+            "; {} waiting",
+            counted(group.hold.waiting.into(), "request")
+        );
     }
     line
 }
@@ -173,16 +179,16 @@ fn text(group: &GroupView) -> String {
             member(endpoint)
         );
     }
-    let refused = group.hold.refused.iter().filter(|(_, count)| **count > 0);
-    let refused: Vec<String> = refused.map(|(why, count)| format!("{why} {count}")).collect();
     _ = writeln!(
         text,
-        "hold      {} wait, {} have waited{}{}",
-        group.hold.waiting,
-        group.hold.held,
-        if refused.is_empty() { "" } else { ", in vain: " },
-        refused.join(", ")
+        "hold      requests waiting for a leader: {} now, {} in total",
+        group.hold.waiting, group.hold.held
     );
+    for (reason, count) in group.hold.refused.iter().filter(|(_, count)| **count > 0) {
+        let known = HoldRefusal::ALL.into_iter().find(|known| known.name() == reason);
+        let why = known.map_or_else(|| words(reason), |known| known.words().to_owned());
+        _ = writeln!(text, "{:<10}{count} failed because {why}", "");
+    }
     for (index, fork) in group.forks.iter().enumerate() {
         let title = if index == 0 { "forks" } else { "" };
         _ = writeln!(
@@ -199,8 +205,8 @@ fn text(group: &GroupView) -> String {
             span(change.seconds_ago),
             change.from.as_deref().unwrap_or("none"),
             change.to.as_deref().unwrap_or("one that has left"),
-            change.reason,
-            change.epoch,
+            words(&change.reason),
+            epoch_number(&change.epoch),
             span(change.gap_seconds)
         );
     }
@@ -231,18 +237,23 @@ fn member(endpoint: &GroupMemberView) -> String {
         _ = write!(
             line,
             "; {} {} ago: {}",
-            said.source,
+            words(&said.source),
             span(said.age_seconds),
             said.role
         );
         if let Some(epoch) = &said.epoch {
-            _ = write!(line, " in {epoch}");
+            _ = write!(line, " in epoch {}", epoch_number(epoch));
         }
     }
     if endpoint.said.is_empty() {
         line.push_str("; not heard");
     }
     line
+}
+
+/// A word of the API as ordinary words.
+fn words(word: &str) -> String {
+    word.replace('_', " ")
 }
 
 /// Duration with a readable precision.
@@ -252,4 +263,39 @@ fn span(seconds: f64) -> String {
     }
     // Times in the output are finite and not negative.
     Duration::from_secs(Duration::try_from_secs_f64(seconds).map_or(0, |span| span.as_secs())).written()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_has_plain_words_for_those_of_the_api() {
+        let said = json!({
+            "source": "http_probe", "authority": "self_claim", "role": "leader", "epoch": "application;2",
+            "age_seconds": 0.1, "believed_seconds": 1.0,
+        });
+        let group = json!({
+            "cluster": "db", "phase": "steady", "phase_seconds": 3.0, "why": "it says so",
+            "leader": { "endpoint": "b", "epoch": "application;2", "leads_seconds": 3.0, "usable_seconds": 1.0 },
+            "sources": [], "highest": [], "forks": [],
+            "endpoints": [{ "address": "b", "role": "leader", "stale_claimant": false, "foreign": false, "said": [said] }],
+            "hold": { "waiting": 0, "bytes": 0, "held": 16, "paused": false, "refused": { "window_exceeded": 3, "shutdown": 0 } },
+            "history": [{
+                "seconds_ago": 3.0, "from": "a", "to": "b", "epoch": "application;2", "reason": "higher_epoch",
+                "gap_seconds": 0.5,
+            }],
+        });
+        assert_eq!(
+            text(&serde_json::from_value(group).unwrap()),
+            "\
+db: b leads for 3.0s in epoch 2
+why       it says so
+members   b  leader; http probe 0.1s ago: leader in epoch 2
+hold      requests waiting for a leader: 0 now, 16 in total
+          3 failed because no leader came in time
+history   3.0s ago  a -> b  higher epoch, epoch 2, without a leader for 0.5s
+"
+        );
+    }
 }

@@ -609,7 +609,10 @@ fn until(ejected: &Ejected, now: Moment) -> String {
         EjectionCause::Connections => "out until it accepts connections".to_owned(),
         EjectionCause::Answers | EjectionCause::Silence => {
             let seconds = ejected.until.since(now).as_secs_f64();
-            format!("out for {seconds:.1} s, time {} in a row", ejected.nth)
+            match ejected.nth {
+                0 | 1 => format!("out for {seconds:.1} s"),
+                times => format!("out for {seconds:.1} s, as it has been ejected {times} times in a row"),
+            }
         }
     }
 }

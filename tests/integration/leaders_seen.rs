@@ -179,8 +179,9 @@ async fn the_command_line_says_who_leads_and_holds_writes() {
     assert_eq!(code, Some(0), "{said}");
     for part in [
         &*format!("app: {leader} leads"),
-        "application;4",
-        "http_probe says",
+        " in epoch 4\n",
+        "(http probe) that it leads in epoch 4, ",
+        "requests waiting for a leader: 0 now, 0 in total",
         "follower",
     ] {
         assert!(said.contains(part), "no {part:?} in\n{said}");
@@ -213,7 +214,7 @@ async fn explain_says_who_would_be_asked_and_why() {
     assert_eq!(code, Some(0), "{said}");
     for part in [
         "write   the method says so",
-        &*format!("goes to {leader}; steady: leads in epoch application;4"),
+        &*format!("goes to {leader}; steady: leads in epoch 4, "),
         "without a leader: waits for a leader, 20s at most, then 503 no_leader",
         &*format!("would be sent to {leader}"),
     ] {

@@ -38,7 +38,7 @@ telemetry: { access_log: off, log: { level: debug, format: FORMAT } }
     assert_eq!(ask(proxy.web(), "GET", "/token", TOKEN, b"").await.status, 503);
     eventually("the failures are logged", || {
         let log = proxy.stderr();
-        log.contains("the response is not JSON") && log.contains("discovery found nobody")
+        log.contains("the response is not JSON") && log.contains("discovery found no endpoints")
     })
     .await;
     eventually_async("the problem is shown", || async {

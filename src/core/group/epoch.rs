@@ -168,6 +168,15 @@ impl Epoch {
         Self { kind, term, tie }
     }
 
+    /// The epoch without its kind, for sentences: `7`, or `7.2` with a second part.
+    #[must_use]
+    pub fn number(self) -> String {
+        match self.tie {
+            0 => self.term.to_string(),
+            tie => format!("{}.{tie}", self.term),
+        }
+    }
+
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         out.push(self.kind as u8);
         put_varint(out, self.term);
@@ -249,6 +258,13 @@ pub(super) fn decimal(digits: &str) -> Option<u64> {
 pub(super) mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn people_read_the_number_and_programs_the_kind_too() {
+        let epoch = Epoch::new(EpochKind::Application, 2);
+        assert_eq!((&*epoch.number(), &*epoch.to_string()), ("2", "application;2"));
+        assert_eq!(Epoch::with_tie(EpochKind::RaftTerm, 7, 2).number(), "7.2");
+    }
 
     #[test]
     fn different_kinds_never_compare() {

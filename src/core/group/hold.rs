@@ -450,6 +450,21 @@ impl HoldRefusal {
             Self::Shutdown => "shutdown",
         }
     }
+
+    /// Description for people.
+    #[must_use]
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::BufferFull => "too many requests were waiting",
+            Self::BytesFull => "the waiting bodies were too large together",
+            Self::BodyTooLarge => "the body was too large",
+            Self::WindowExceeded => "no leader came in time",
+            Self::FailoverTooLong => "the failover had lasted too long",
+            Self::TooRecent => "the previous failover was too recent",
+            Self::ClientGone => "the client had left",
+            Self::Shutdown => "the proxy was stopping",
+        }
+    }
 }
 
 #[cfg(test)]

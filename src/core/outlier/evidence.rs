@@ -300,7 +300,7 @@ impl fmt::Display for OutlierEvidence {
                 total,
                 others,
             } => {
-                f.write_str("a surge: ")?;
+                f.write_str("failures have risen suddenly: ")?;
                 of_all(f, failed, total, others)
             }
             Self::Latency {

@@ -291,6 +291,7 @@ fn judge(answer: Result<Lookup, NetError>, kind: RecordType) -> Records {
         }
         Err(NetError::Dns(DnsError::NoRecordsFound(none))) => none.response_code,
         Err(NetError::Dns(DnsError::ResponseCode(code))) => code,
+        Err(NetError::NoConnections) => return Err(Miss::Silence("no name server could be reached".into())),
         Err(error) => return Err(Miss::Silence(error.to_string().into())),
     };
     Err(match code {
@@ -319,3 +320,14 @@ fn heard<T>(records: Records, pick: impl Fn(&RData) -> Option<T>) -> LookupResul
 const GRACE: Duration = Duration::from_secs(2);
 /// Counter for `rotate`, with which every query begins with the next server.
 static TURN: AtomicUsize = AtomicUsize::new(0);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_server_that_cannot_be_reached_is_named_as_the_cause() {
+        let result = judge(Err(NetError::NoConnections), RecordType::A);
+        assert!(matches!(result, Err(Miss::Silence(why)) if &*why == "no name server could be reached"));
+    }
+}

@@ -300,7 +300,9 @@ pub enum Regression {
 impl std::fmt::Display for Regression {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Epoch { highest, confirmed } => write!(f, "epoch {confirmed} after {highest}"),
+            Self::Epoch { highest, confirmed } => {
+                write!(f, "epoch {} after {}", confirmed.number(), highest.number())
+            }
             Self::Cluster { was, is } => write!(f, "cluster {is} in the place of {was}"),
         }
     }
