@@ -66,7 +66,9 @@ async fn story(proxy: &Proxy, id: &str) -> Vec<String> {
             .collect()
     };
     eventually(id, || {
-        lines().last().is_some_and(|line| line.contains("Resolved after"))
+        lines()
+            .last()
+            .is_some_and(|line| line.contains("\" is over after "))
     })
     .await;
     lines()
@@ -147,7 +149,8 @@ async fn an_outage_has_the_same_words_everywhere_and_the_log_tells_all_of_it() {
     );
     assert!(lines[0].contains(text(&found["you"])), "{lines:#?}");
     assert!(
-        lines[lines.len() - 1].ends_with(": app is down. 7 requests failed."),
+        lines[lines.len() - 1].contains(" The problem \"app is down\" is over after ")
+            && lines[lines.len() - 1].ends_with("s. 7 requests failed."),
         "{lines:#?}"
     );
     says(&proxy, &["events", "--kind", "problem"], 0, "7 requests failed");
@@ -172,7 +175,8 @@ async fn a_failover_and_two_leaders_are_told() {
         "{lines:#?}"
     );
     assert!(
-        lines[lines.len() - 1].ends_with(": app has no leader."),
+        lines[lines.len() - 1].contains(" The problem \"app has no leader\" is over after ")
+            && lines[lines.len() - 1].ends_with("s."),
         "{lines:#?}"
     );
     let change = format!(

@@ -132,6 +132,8 @@ def look(stage: Stage, browser: Browser, scene: str, may_fail_to_connect: bool =
             browser.resize(width, scheme)
             overflow = browser.run("document.documentElement.scrollWidth - document.documentElement.clientWidth")
             assert overflow == 0, f"{scene}: {overflow} px too wide at {width} px"
+            is_cut = "[...document.querySelectorAll('.long')].some(reason => reason.scrollWidth > reason.clientWidth)"
+            assert not browser.run(is_cut), f"{scene}: a reason is cut off at {width} px"
             if width in (390, 900, 1400):
                 browser.screenshot(stage.out / f"{scene}-{scheme}-{width}.png")
     assert not re.search(r"undefined|NaN|\[object|\{until", browser.text("body")), browser.text("body")
@@ -149,7 +151,7 @@ def failover(stage: Stage, browser: Browser) -> None:
     look(stage, browser, "failover")
     new.term = 2
     browser.shows("#events", f"{new.address} leads orders")
-    stage.logs("Resolved after .*: orders has no leader")
+    stage.logs('The problem "orders has no leader" is over after')
     old.reads, old.status = 0, 200
     until("reads at the former leader", lambda: old.reads > 5)
 
@@ -169,10 +171,10 @@ def outage(stage: Stage, browser: Browser) -> None:
     look(stage, browser, "breaker")
     for service in stage.payments:
         service.status = 200
-    stage.logs(r"Resolved after .*: payments is down\. \d+ requests failed")
+    stage.logs(r'The problem "payments is down" is over after .*\. \d+ requests failed')
     stage.command("breaker", "search", "open", "--for", "4s", "--reason", "new index")
     browser.shows("#events", "search is in maintenance")
-    stage.logs("Resolved after .*: search is in maintenance")
+    stage.logs('The problem "search is in maintenance" is over after')
     look(stage, browser, "recovered")
 
 

@@ -235,7 +235,7 @@ impl JournalEntry {
         let lasted = span(end.since(*since));
         let (title, impact) = (&finding.title, finding.impact.words());
         let mut summary = match state {
-            None => format!("Resolved after {lasted}: {}.", self.worst.1),
+            None => format!("The problem \"{}\" is over after {lasted}.", self.worst.1),
             Some(_) if state == before => format!("Still, after {lasted}: {title} ({impact})."),
             Some(_) => format!("{title} ({impact})."),
         };

@@ -243,16 +243,25 @@ fn advice_against(kind: FailureKind<'_>, name: &str) -> String {
         FailureKind::Lost(Loss::BrokenOff) => return format!("Look for crashes and restarts of {name}."),
         FailureKind::Lost(Loss::Ended(reason)) => reason,
     };
+    let slow = |limit: &str| format!("Find out why {name} is slow, or raise {limit}.");
     match (reason, reason.fault()) {
         (Reason::Overflow | Reason::QueueFull | Reason::QueueTimeout, _) => {
             format!("Add endpoints, or raise the concurrency limit if {name} can take more.")
         }
         (Reason::FaultInjected, _) => "Remove `fault` from the route when the test is over.".to_owned(),
         (Reason::AuthUnavailable, _) => "Check the login service, or the issuer of the tokens.".to_owned(),
-        (Reason::ConnectTimeout, _) | (_, TerminatedBy::Upstream) => {
+        (Reason::ConnectTimeout, _) => format!(
+            "Check that {name} runs and can be reached from this machine. If it is only slow to accept \
+             connections, raise `connect_timeout`."
+        ),
+        (_, TerminatedBy::Upstream) => {
             format!("Check that {name} runs and can be reached from this machine.")
         }
-        (_, TerminatedBy::Timeout) => format!("Find out why {name} is slow, or raise the timeout."),
+        (Reason::UpstreamTimeout, _) => slow("`timeout` of the route"),
+        (Reason::PerTryTimeout, _) => slow("`retry.per_try_timeout` of the route"),
+        (Reason::StreamIdle, _) => slow("`idle_timeout` of the route"),
+        (Reason::MaxDuration, _) => slow("`max_duration` of the route"),
+        (Reason::DeadlineExpired, _) => slow("the deadline that the clients send"),
         _ => "The proxy refuses these requests itself. The access log has the details.".to_owned(),
     }
 }
@@ -368,7 +377,14 @@ pub(super) fn troubles(cluster: &ClusterFacts) -> String {
             if troubled.len() == cluster.endpoints
                 && troubled.clone().all(|other| other.trouble == first.trouble) =>
         {
-            format!("Each of the {} endpoints {}.", cluster.endpoints, first.trouble)
+            let others = match cluster.endpoints - 1 {
+                1 => "endpoint".to_owned(),
+                others => format!("{others} endpoints"),
+            };
+            format!(
+                "{} {}. The same is true of the other {others}.",
+                first.address, first.trouble
+            )
         }
         _ => {
             listed(

@@ -89,8 +89,8 @@ fn a_lasting_outage_is_one_problem_with_ever_fewer_reminders() {
             "65 Still, after 1 min: app is down (users get errors). 610 requests failed.",
             "185 Still, after 3 min: app is down (users get errors). 1810 requests failed.",
             "425 Still, after 7 min: app is down (users get errors). 4210 requests failed.",
-            "507 Resolved after 8 min 25 s: app: 2 of 2 endpoints are out.",
-            "507 Resolved after 8 min 20 s: app is down. 5000 requests failed.",
+            "507 The problem \"app: 2 of 2 endpoints are out\" is over after 8 min 25 s.",
+            "507 The problem \"app is down\" is over after 8 min 20 s. 5000 requests failed.",
         ]
     );
 }
@@ -107,10 +107,10 @@ fn a_problem_that_keeps_returning_is_folded_and_no_failure_is_lost() {
         }
         let lines = run.lasts(70, &app(0, 0)).lines();
         assert!(
-            lines.len() <= 20 && lines.last().unwrap().contains("Resolved"),
+            lines.len() <= 20 && lines.last().unwrap().contains("is over after"),
             "{lines:#?}"
         );
-        let ends = lines.iter().filter(|line| line.contains("Resolved"));
+        let ends = lines.iter().filter(|line| line.contains("is over after"));
         let told: u64 = ends
             .map(|line| line.rsplit(' ').nth(2).unwrap().parse::<u64>().unwrap())
             .sum();
@@ -129,8 +129,40 @@ fn failures_that_leave_the_window_neither_return_nor_lengthen_the_outage() {
     }
     assert_eq!(
         run.lasts(3, &app(0, 0)).lines()[2],
-        "30 Resolved after 20 s: app is down. 200 requests failed."
+        "30 The problem \"app is down\" is over after 20 s. 200 requests failed."
     );
+}
+
+#[test]
+fn the_advice_against_a_timeout_names_its_key() {
+    for (reason, key) in [
+        (Reason::ConnectTimeout, "raise `connect_timeout`"),
+        (Reason::UpstreamTimeout, "raise `timeout`"),
+        (Reason::PerTryTimeout, "raise `retry.per_try_timeout`"),
+        (Reason::StreamIdle, "raise `idle_timeout`"),
+        (Reason::MaxDuration, "raise `max_duration`"),
+        (
+            Reason::DeadlineExpired,
+            "raise the deadline that the clients send",
+        ),
+    ] {
+        let mut facts = app(0, 10);
+        facts.routes[0].failures = [(reason.name().to_owned(), 10)].into();
+        let advice = &judge(&facts)[0].you;
+        assert!(advice.contains(key), "{advice}");
+    }
+}
+
+#[test]
+fn a_trouble_of_all_endpoints_is_told_once() {
+    for (count, others) in [(2, "endpoint"), (5, "4 endpoints")] {
+        let mut facts = app(count, 10);
+        facts.clusters[0].endpoints = count;
+        assert_eq!(
+            judge(&facts)[0].why,
+            format!("a0 responds with 503. The same is true of the other {others}.")
+        );
+    }
 }
 
 #[test]

@@ -59,7 +59,8 @@ pub(super) fn listed(items: impl ExactSizeIterator<Item = String>, separator: &s
 }
 
 /// Text as a single argument of a shell command.
-pub(super) fn shell_word(text: &str) -> String {
+#[must_use]
+pub fn shell_word(text: &str) -> String {
     match text
         .chars()
         .all(|letter| letter.is_ascii_alphanumeric() || "-_./:".contains(letter))
