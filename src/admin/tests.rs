@@ -686,6 +686,64 @@ fn push(context: &AdminContext, kind: EventKind, subject: &str) {
     });
 }
 
+/// Texts of the events in the overview.
+async fn listed_events(served: &Served, query: &str) -> Vec<String> {
+    let overview = served.get(&format!("/api/v1/overview{query}")).await.json();
+    let events = overview["events"].as_object().unwrap().values();
+    events
+        .map(|event| event["text"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+fn push_problem(context: &AdminContext, id: &str, cause: &str, summary: &str) {
+    context.events.push(EventDetails {
+        kind: EventKind::Problem,
+        subject: id.to_owned(),
+        from: String::new(),
+        to: "refusing".to_owned(),
+        reason: cause.to_owned(),
+        evidence: summary.to_owned(),
+        generation: 1,
+    });
+}
+
+#[tokio::test]
+async fn the_overview_of_a_name_has_only_the_events_that_concern_it() {
+    let served = served().await;
+    push(&served.context, EventKind::Health, "app/a");
+    push(&served.context, EventKind::Health, "apple/a");
+    push_problem(&served.context, "service/app", "down", "app is down.");
+    push_problem(&served.context, "route/old", "requests_fail", "old fails.");
+    push(&served.context, EventKind::Drain, "process");
+    assert_eq!(
+        listed_events(&served, "?name=app").await,
+        [
+            "a of app is down: check failed.",
+            "app is down.",
+            "The proxy is down."
+        ]
+    );
+    assert_eq!(
+        listed_events(&served, "?name=old").await,
+        ["old fails.", "The proxy is down."]
+    );
+    assert_eq!(listed_events(&served, "").await.len(), 5);
+}
+
+#[tokio::test]
+async fn the_overview_lists_a_problem_again_only_if_it_has_returned() {
+    let served = served().await;
+    push_problem(&served.context, "service/app", "down", "app is down.");
+    push_problem(&served.context, "route/old", "requests_fail", "old fails.");
+    push_problem(&served.context, "service/app", "breaker_open", "app is down.");
+    push_problem(&served.context, "service/app", "breaker_open", "It is over.");
+    push_problem(&served.context, "service/app", "down", "app is down.");
+    assert_eq!(
+        listed_events(&served, "").await,
+        ["app is down.", "old fails.", "It is over.", "app is down."]
+    );
+}
+
 #[tokio::test]
 async fn events_are_listed_by_number_and_kind() {
     let served = served().await;

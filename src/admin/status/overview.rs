@@ -4,7 +4,7 @@
 //! small. Of large collections, the members that matter most are listed; a name selects any other.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bellwether_core::Moment;
@@ -17,8 +17,8 @@ use crate::context::AdminContext;
 use crate::leaders::{self, GroupView};
 use crate::problem::Problem;
 use bellwether_cluster::{Cluster, Endpoint};
-use bellwether_snapshot::{ActiveBreaker, Route, Snapshot};
-use bellwether_telemetry::{EventKind, TrafficSum};
+use bellwether_snapshot::{Action, ActiveBreaker, Route, Snapshot};
+use bellwether_telemetry::{Event, EventKind, TrafficSum};
 
 /// Greatest number of listed problems, routes and clusters.
 const LISTED: usize = 50;
@@ -88,6 +88,7 @@ impl OverviewBuilder<'_> {
     fn document(&self) -> Result<Value, Problem> {
         let (mut routes, mut clusters) = self.selected()?;
         let (problems, total) = self.summary(&routes, &clusters);
+        let events = self.events(&routes, &clusters);
         let counts =
             json!({ "problems": problems.len(), "routes": routes.len(), "clusters": clusters.len() });
         keep_greatest(&mut routes, LISTED, |route| {
@@ -128,7 +129,7 @@ impl OverviewBuilder<'_> {
             "routes": map(routes.iter().map(|route| (&route.name, self.route(route)))),
             "clusters": map(clusters.iter().map(|cluster| (&cluster.name, self.cluster(cluster)))),
             "listeners": self.listeners(),
-            "events": self.events(),
+            "events": events,
             "episodes": self.episodes(),
             "history": map(self.state.history.iter().map(|(at, values)| {
                 (self.state.date(*at), json!(values.map(|value| rounded(value.into()))))
@@ -222,6 +223,7 @@ impl OverviewBuilder<'_> {
         json!({
             "match": self.snapshot.mask.quotation(&route.path.to_string()),
             "clusters": self.clusters_of(route),
+            "transaction": matches!(route.action, Action::Transaction(_)).then_some(true),
             "traffic": self.traffic(&route.metrics.recent.sum()),
             "failures": route.metrics.recent.failures(),
             "breakers": map(route.breakers.iter().map(|active| (&active.name, self.breaker(active)))),
@@ -305,7 +307,7 @@ impl OverviewBuilder<'_> {
     }
 
     /// The latest events, without the steps of repeated tests, which would displace all others.
-    fn events(&self) -> Value {
+    fn events(&self, routes: &[&Route], clusters: &[&Cluster]) -> Value {
         let events = &self.context.events;
         let mut latest = events.since(events.last().saturating_sub(EVENTS_SEARCHED), None);
         latest.retain(|event| match event.kind {
@@ -315,7 +317,19 @@ impl OverviewBuilder<'_> {
             EventKind::SelfHealth => false,
             _ => true,
         });
-        latest.dedup_by(|a, b| a.text == b.text);
+        if self.name.is_some() {
+            let routes = routes.iter().map(|route| &*route.name);
+            let names: Vec<&str> = routes
+                .chain(clusters.iter().map(|cluster| &*cluster.name))
+                .collect();
+            latest.retain(|event| concerns(event, &names));
+        }
+        // A problem whose cause changes can keep its sentence, and other events can lie between the two.
+        let mut previous = BTreeMap::new();
+        latest.retain(|event| {
+            let before = previous.insert(event.subject.clone(), Arc::clone(event));
+            before.is_none_or(|before| before.text != event.text)
+        });
         map(latest
             .iter()
             .skip(latest.len().saturating_sub(EVENTS))
@@ -336,6 +350,22 @@ impl OverviewBuilder<'_> {
             (format!("{}@{from}", episode.id), shown)
         }))
     }
+}
+
+/// True if the event is about a route or cluster with one of these names, or changes the proxy for all of them.
+fn concerns(event: &Event, names: &[&str]) -> bool {
+    let subject = match event.kind {
+        EventKind::Config | EventKind::Drain | EventKind::Replacement | EventKind::Overload => return true,
+        // The identity of a problem begins with its group or cause.
+        EventKind::Problem => event.subject.split_once('/').map_or("", |(_, subject)| subject),
+        _ => &event.subject,
+    };
+    // Breakers that routes share are called `cluster/NAME`.
+    let subjects = [Some(subject), subject.strip_prefix("cluster/")];
+    subjects.into_iter().flatten().any(|subject| {
+        let mut rests = names.iter().filter_map(|name| subject.strip_prefix(name));
+        rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
 }
 
 fn keep_greatest<T, K: Ord>(items: &mut Vec<T>, most: usize, rank: impl Fn(&T) -> K) {
