@@ -46,9 +46,9 @@ pub fn run(args: &RunArgs) -> ExitCode {
         Err(failure) => return refuse(given.inherited, &failure),
     };
     let source = source(args.config.as_deref(), &name, &document);
-    let greet = |_: &RunningProxy, _: &mpsc::Sender<Signal>| {
+    let greet = |running: &RunningProxy, _: &mpsc::Sender<Signal>| {
         drop(heap);
-        String::new()
+        running.banner.clone()
     };
     serve(document, name, source, args.seed, began, greet, given)
 }
@@ -153,7 +153,6 @@ pub(super) fn serve(
             &std::mem::take(&mut running.diagnostics),
             check::look(false),
         ));
-        check::complain(&running.banner);
         check::complain(&greet(&running, &send));
         running.report_ready();
         Ok(Box::pin(running.supervisor.run()).await)

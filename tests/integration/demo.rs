@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bellwether_core::Prng;
 use parking_lot::Mutex;
 
+use crate::support::client::ask;
 use crate::support::eventually;
 
 const ANYWHERE: [&str; 5] = ["demo", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"];
@@ -30,12 +31,15 @@ async fn no_client_notices_that_leaders_are_killed_frozen_and_cut_off() {
     let said = String::from_utf8_lossy(&run.stderr);
     assert_eq!(run.status.code(), Some(0), "{said}");
     for part in [
-        "you killed",
-        "you froze",
-        "you cut off",
+        "the script killed",
+        "the script froze",
+        "the script cut off",
         "\nok: no client saw an error",
     ] {
         assert!(said.contains(part), "no {part:?} in\n{said}");
+    }
+    for part in ["you ", "curl", "WARN", "INFO"] {
+        assert!(!said.contains(part), "{part:?} in\n{said}");
     }
 }
 
@@ -106,6 +110,28 @@ async fn keys_strike_the_leader_and_the_terminal_is_left_as_it_was() {
     assert!(!said.contains("-icanon") && !said.contains("-echo "), "{said}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_screen_is_narrow_and_its_read_shows_its_write() {
+    let (_terminal, _keys, said) = Terminal::demo("");
+    eventually("it takes keys", || said.lock().contains("q quit")).await;
+    let screen = said.lock().clone();
+    assert!(screen.lines().all(|line| line.chars().count() <= 100), "{screen}");
+    let url = screen
+        .split(' ')
+        .find_map(|word| word.strip_suffix("/ledger"))
+        .unwrap();
+    let proxy = url.trim_start_matches("http://").parse().unwrap();
+    for count in 1..=3 {
+        assert_eq!(ask(proxy, "POST", "/ledger", "", b"hello").await.status, 201);
+        assert_eq!(
+            ask(proxy, "GET", "/ledger", "", b"").await.json()["entries"],
+            count
+        );
+    }
+    let help = ask(proxy, "GET", "/help", "", b"").await.text();
+    assert!(help.contains("/fail/on") && help.contains("/metrics"), "{help}");
+}
+
 /// Control: the script without a hold, above, shows what clients see when a leader is missed.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_in_any_order_cost_no_client_an_answer() {
@@ -139,6 +165,8 @@ async fn keys_in_any_order_cost_no_client_an_answer() {
 async fn the_screen_shows_what_an_order_does_and_undoes() {
     let (mut terminal, mut keys, said) = Terminal::demo("");
     eventually("it takes keys", || said.lock().contains("q quit")).await;
+    keys.write_all(b"h").unwrap();
+    eventually("the help", || said.lock().contains("/orders -d die")).await;
     let url = said
         .lock()
         .split(' ')
@@ -153,9 +181,7 @@ async fn the_screen_shows_what_an_order_does_and_undoes() {
         ("die", 502, "shipping  undo: cancelled"),
     ] {
         assert_eq!(
-            crate::support::client::ask(proxy, "POST", "/orders", "", body.as_bytes())
-                .await
-                .status,
+            ask(proxy, "POST", "/orders", "", body.as_bytes()).await.status,
             status
         );
         eventually(shown, || said.lock().contains(shown)).await;

@@ -32,6 +32,8 @@ const MOST: usize = 200;
 const MAX_BODY: usize = 1 << 20;
 /// Time limit of a client, longer than that of the proxy.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
+/// Target of reads that replicas may serve.
+pub(super) const REPLICA_READ: &str = "/ledger?from=replica";
 /// Time after which a confirmed write must be visible to reads, according to the route.
 pub(super) const MAX_STALENESS: Duration = Duration::from_secs(5);
 
@@ -254,10 +256,10 @@ impl DemoClients {
     ) -> Result<Result<(u64, String), String>, Box<dyn Error + Send + Sync>> {
         let io = tcp::connect(&SocketAddress::Ip(self.proxy), &ConnectOptions::default()).await?;
         let mut client = Client::new(io, &self.proxy.to_string()).await?;
-        let mut request = Request::builder().method(&method).uri("/ledger");
-        if method == Method::POST {
-            request = request.header("idempotency-key", entry);
-        }
+        let request = match method == Method::POST {
+            true => Request::post("/ledger").header("idempotency-key", entry),
+            false => Request::get(REPLICA_READ),
+        };
         let content = Full::new(Bytes::copy_from_slice(entry.as_bytes()));
         let answer = client.fetch(request.body(content)?, MAX_BODY).await?;
         let (head, _) = answer.into_parts();

@@ -5,6 +5,7 @@
 //! services only from its configuration.
 
 mod apps;
+mod guide;
 mod keys;
 mod ledger;
 mod load;
@@ -24,6 +25,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use self::guide::Guide;
 use self::keys::Keys;
 use self::ledger::{Ledger, NodeCondition};
 use self::load::{DemoClients, MAX_STALENESS};
@@ -107,7 +109,8 @@ pub fn run(args: &DemoArgs) -> ExitCode {
     let has_keys = matches!(player, Player::Keys(_));
     let (ready, is_ready) = oneshot::channel();
     let verdict = Arc::new(OnceLock::new());
-    let services = match start(player, is_ready, Arc::clone(&verdict)) {
+    let help = Arc::new(OnceLock::new());
+    let services = match start(player, is_ready, Arc::clone(&verdict), Arc::clone(&help)) {
         Ok(services) => services,
         Err(error) => {
             check::complain(&format!(
@@ -116,7 +119,7 @@ pub fn run(args: &DemoArgs) -> ExitCode {
             return ExitCode::from(4);
         }
     };
-    let text = configuration(args, &services, has_keys);
+    let text = configuration(args, &services);
     let document = match ConfigReader::new().read_bytes("the demo's configuration", text.as_bytes()) {
         Ok(document) => document,
         Err(diagnostics) => {
@@ -140,10 +143,25 @@ pub fn run(args: &DemoArgs) -> ExitCode {
             .admin
             .as_ref()
             .map_or_else(String::new, ToString::to_string);
+        let guide = Guide {
+            proxy,
+            admin: &admin,
+            services: &services,
+            has_keys,
+        };
+        help.get_or_init(|| guide.help(&program()));
         let signals = signals.clone();
         // The receiver is gone if there are no actions on the ledger.
         drop(ready.send(ProxyReady { proxy, signals }));
-        introduction(proxy, &admin, &services, has_keys)
+        let screen = match args.script {
+            Some(Script::Chaos) => guide.before_script(),
+            None => guide.first_screen(),
+        };
+        let version = env!("CARGO_PKG_VERSION");
+        format!(
+            "bellwether {version} demo, ready in {} ms\n\n{screen}\n",
+            began.elapsed().as_millis()
+        )
     };
     let code = run::serve(document, "demo".to_owned(), source, None, began, greet, given);
     match (args.script, verdict.get()) {
@@ -159,7 +177,10 @@ pub fn run(args: &DemoArgs) -> ExitCode {
 /// methods, with a budget for as many requests as a frozen leader leaves without response. Changes of leader may follow each
 /// other at any interval, because each key press can cause one. Clients, services and proxy share a machine, so the overload
 /// guard is off: otherwise a busy machine would disable retries.
-fn configuration(args: &DemoArgs, services: &Services, has_keys: bool) -> String {
+///
+/// A plain read goes to the leader, so that it shows the write before it. The screen belongs to the demo's own lines, so
+/// only errors are logged; the status page has the events.
+fn configuration(args: &DemoArgs, services: &Services) -> String {
     let list = |addresses: &[SocketAddr]| {
         let each: Vec<String> = addresses.iter().map(|address| format!("\"{address}\"")).collect();
         each.join(", ")
@@ -168,12 +189,11 @@ fn configuration(args: &DemoArgs, services: &Services, has_keys: bool) -> String
         true => "off",
         false => "{ max_wait: 10s, min_between: 0s }",
     };
-    let (access_log, log) = match (args.script, has_keys) {
-        (Some(_), _) => ("off", "warn"),
-        // With one line per request, the effect of a key would be hard to find.
-        (None, true) => ("{ format: text, only: errors }", "warn"),
-        (None, false) => ("{ format: text }", "info"),
-    };
+    let retry = "retry:
+      num_retries: 10
+      retry_on: [connect_failure, refused_stream, reset, gateway_error, per_try_timeout]
+      methods: [GET, HEAD, POST]
+      per_try_timeout: 500ms";
     let [store, orders, shop] = services
         .shop
         .as_ref()
@@ -183,16 +203,18 @@ fn configuration(args: &DemoArgs, services: &Services, has_keys: bool) -> String
         "{store}listeners:
   web: \"{listen}\"
 routes:
+  - name: ledger-replicas
+    match: {{ path: /ledger, query: {{ from: replica }} }}
+    cluster: ledger
+    timeout: 15s
+    consistency: {{ policy: bounded_staleness, max_staleness: {staleness}s }}
+    {retry}
   - name: ledger
     match: {{ path: /ledger }}
     cluster: ledger
     timeout: 15s
-    consistency: {{ policy: bounded_staleness, max_staleness: {staleness}s }}
-    retry:
-      num_retries: 10
-      retry_on: [connect_failure, refused_stream, reset, gateway_error, per_try_timeout]
-      methods: [GET, HEAD, POST]
-      per_try_timeout: 500ms
+    consistency: leader
+    {retry}
 {orders}  - name: hello
     cluster: app
 clusters:
@@ -215,8 +237,8 @@ clusters:
 {shop}admin:
   address: \"{admin}\"
 telemetry:
-  access_log: {access_log}
-  log: {{ level: {log} }}
+  access_log: off
+  log: {{ level: error, format: text }}
 runtime:
   drain: {{ min: 0s, max: 5s }}
   overload: off
@@ -229,57 +251,9 @@ runtime:
     )
 }
 
-fn introduction(proxy: SocketAddr, admin: &str, services: &Services, has_keys: bool) -> String {
-    let mut text =
-        String::from("\nthree services are behind it, and a ledger of three nodes that elect a leader:\n");
-    for (name, addresses) in [("app", &services.apps), ("node", &services.ledger)] {
-        for (index, address) in addresses.iter().enumerate() {
-            let name = format!("{name}-{}", index + 1);
-            text.push_str(&format!("  {name:<8} http://{address}/\n"));
-        }
-    }
-    let first = services.apps[0];
-    let tries = [
-        (
-            format!("http://{proxy}/"),
-            "each answer names the service that gave it",
-        ),
-        (
-            format!("http://{first}/fail/on"),
-            "app-1 now answers 503: it is taken out, and clients of the proxy see no error",
-        ),
-        (format!("http://{first}/fail/off"), "and come back"),
-        (
-            format!("http://{proxy}/ledger -d hello"),
-            "a write: goes to the current leader",
-        ),
-        (
-            format!("http://{proxy}/ledger"),
-            "a read: from a replica that is not too far behind",
-        ),
-        (
-            format!("http://{admin}/api/v1/leaders/ledger"),
-            "the leader, and the sources that name it",
-        ),
-        (format!("http://{admin}/metrics"), "what Prometheus sees"),
-        (format!("http://{admin}/readyz"), "what a probe sees"),
-    ];
-    let width = tries.iter().map(|(address, _)| address.len()).max().unwrap_or(0);
-    text.push_str("\ntry, in another terminal:\n");
-    for (address, what) in tries {
-        text.push_str(&format!("  curl {address:<width$}  {what}\n"));
-    }
-    if services.shop.is_some() {
-        text.push_str(&shop::introduction(proxy));
-    }
-    if has_keys {
-        text.push_str(&format!(
-            "\nkeys, to the leader of the ledger, while clients write and read:\n  {}\n",
-            stage::KEYS
-        ));
-    }
-    text.push('\n');
-    text
+/// Path of this program, which need not be in `PATH`.
+fn program() -> String {
+    std::env::current_exe().map_or_else(|_| "bellwether".to_owned(), |path| path.display().to_string())
 }
 
 /// Starts all services on ports that the kernel chooses, and the actions on the ledger, all on a separate thread.
@@ -287,6 +261,7 @@ fn start(
     player: Player,
     ready: oneshot::Receiver<ProxyReady>,
     verdict: Arc<OnceLock<bool>>,
+    help: Arc<OnceLock<String>>,
 ) -> io::Result<Services> {
     let apps = (0..3)
         .map(|_| {
@@ -314,7 +289,9 @@ fn start(
             runtime.block_on(async move {
                 for (index, listener) in apps.into_iter().enumerate() {
                     match TcpListener::from_std(listener) {
-                        Ok(listener) => drop(tokio::spawn(apps::serve(listener, index + 1))),
+                        Ok(listener) => {
+                            drop(tokio::spawn(apps::serve(listener, index + 1, Arc::clone(&help))));
+                        }
                         Err(error) => tracing::error!(%error, "a demo service could not be started"),
                     }
                 }
@@ -325,7 +302,14 @@ fn start(
                     }
                 }
                 if let Ok(ready) = ready.await {
-                    play(player, ledger, ready, &verdict).await;
+                    play(
+                        player,
+                        ledger,
+                        ready,
+                        &verdict,
+                        help.get().map_or("", String::as_str),
+                    )
+                    .await;
                 }
                 std::future::pending::<()>().await;
             });
@@ -334,12 +318,12 @@ fn start(
 }
 
 /// Performs the actions on the ledger, and then ends the process.
-async fn play(player: Player, ledger: Arc<Ledger>, ready: ProxyReady, verdict: &OnceLock<bool>) {
+async fn play(player: Player, ledger: Arc<Ledger>, ready: ProxyReady, verdict: &OnceLock<bool>, help: &str) {
     let stage = || DemoStage::new(ledger, DemoClients::new(ready.proxy));
     let playing = async {
         match player {
             Player::Nobody => std::future::pending().await,
-            Player::Keys(keys) => stage().play(keys).await,
+            Player::Keys(keys) => stage().play(keys, help).await,
             Player::Script(calm) => {
                 let is_well = stage().chaos(calm).await;
                 verdict.get_or_init(|| is_well);
@@ -359,11 +343,9 @@ async fn play(player: Player, ledger: Arc<Ledger>, ready: ProxyReady, verdict: &
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
-    fn services() -> Services {
+    pub(super) fn services() -> Services {
         let three = |first: u16| (first..first + 3).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         Services {
             shop: None,
@@ -382,7 +364,7 @@ mod tests {
                 no_hold,
                 calm: Duration::ZERO,
             };
-            let text = configuration(&arguments, &services(), script.is_none());
+            let text = configuration(&arguments, &services());
             let document = ConfigReader::new().read_bytes("demo", text.as_bytes()).unwrap();
             let said = bellwether_config::render::text(
                 &document.diagnostics,
@@ -390,17 +372,5 @@ mod tests {
             );
             assert_eq!(said, "");
         }
-    }
-
-    #[test]
-    fn what_to_try_stands_in_columns() {
-        let proxy = SocketAddr::from(([127, 0, 0, 1], 8080));
-        let said = introduction(proxy, "127.0.0.1:9900", &services(), true);
-        let columns: BTreeSet<usize> = said
-            .lines()
-            .filter(|line| line.starts_with("  curl "))
-            .map(|line| line.rfind("  ").unwrap())
-            .collect();
-        assert_eq!(columns.len(), 1, "{said}");
     }
 }

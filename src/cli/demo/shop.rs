@@ -82,20 +82,13 @@ impl DemoShop {
     }
 }
 
-/// Requests to try.
-pub(super) fn introduction(proxy: SocketAddr) -> String {
-    let tries = [
-        ("ok", "order, stock, payment and shipping succeed"),
-        ("refuse", "shipping refuses: the other steps are undone"),
-        ("hang", "shipping does not respond: all steps are undone"),
-        (
-            "die",
-            "shipping dies after its work, and is undone when it is back",
-        ),
-    ];
-    let lines = tries.map(|(body, what)| format!("  curl http://{proxy}/orders -d {body:<6}  {what}\n"));
-    format!("\na transaction of four steps:\n{}", lines.concat())
-}
+/// Bodies of orders to try, and their effects.
+pub(super) const ORDERS: [(&str, &str); 4] = [
+    ("ok", "order, stock, payment and shipping succeed"),
+    ("refuse", "shipping refuses: the other steps are undone"),
+    ("hang", "shipping does not respond: all steps are undone"),
+    ("die", "shipping dies, and is undone when it is back"),
+];
 
 /// Starts a service on the current runtime.
 pub(super) fn spawn(listener: std::net::TcpListener) {

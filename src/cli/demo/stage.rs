@@ -40,15 +40,16 @@ impl DemoStage {
     }
 
     /// Performs the actions of the pressed keys, until one of them ends the demo.
-    pub(super) async fn play(&self, mut keys: mpsc::Receiver<u8>) {
+    pub(super) async fn play(&self, mut keys: mpsc::Receiver<u8>, help: &str) {
         let (order, orders) = mpsc::channel(MOST_ORDERS);
         let enough = async {
             while let Some(key) = keys.recv().await {
-                if matches!(key.to_ascii_lowercase(), b'q' | END_OF_INPUT) {
-                    return;
+                match key.to_ascii_lowercase() {
+                    b'q' | END_OF_INPUT => return,
+                    b'h' | b'?' => check::complain(&format!("{help}\n")),
+                    // Repeated presses of a key that is held down are ignored when the queue is full.
+                    _ => order.try_send(key).unwrap_or(()),
                 }
-                // Repeated presses of a key that is held down are ignored when the queue is full.
-                order.try_send(key).unwrap_or(());
             }
         };
         tokio::select! {
@@ -89,7 +90,7 @@ impl DemoStage {
             }
             let leader = self.ready().await;
             self.load.open(true);
-            let at = self.strike(leader, condition).await;
+            let at = self.strike("you", leader, condition).await;
             self.follow(leader, at).await;
         }
     }
@@ -135,7 +136,7 @@ impl DemoStage {
             sleep(calm).await;
             // On a busy machine, another election may have happened.
             let leader = self.ledger.elected(0).await;
-            let at = self.strike(leader, condition).await;
+            let at = self.strike("the script", leader, condition).await;
             let followed = timeout(TIME_LIMIT, self.follow(leader, at)).await;
             followed.map_err(|_elapsed| late("no leader was elected"))?;
             sleep(calm).await;
@@ -149,7 +150,7 @@ impl DemoStage {
     }
 
     /// Changes the condition of the leader, and returns the time of the change.
-    async fn strike(&self, leader: LedgerLeader, condition: NodeCondition) -> Instant {
+    async fn strike(&self, who: &str, leader: LedgerLeader, condition: NodeCondition) -> Instant {
         let node = ledger::name(leader.node);
         if let Err(error) = self.ledger.make(leader.node, condition).await {
             say(&format!("{node} has lost its address: {error}"));
@@ -162,7 +163,7 @@ impl DemoStage {
             NodeCondition::Well => "revived",
         };
         say(&format!(
-            "you {done} {node} (leader, epoch {}): no leader, reads go on",
+            "{who} {done} {node} (leader, epoch {}): no leader, reads go on",
             leader.epoch
         ));
         now
@@ -210,7 +211,8 @@ impl DemoStage {
 }
 
 /// Keys and their actions.
-pub(super) const KEYS: &str = "k kill   f freeze   p cut off from the others   r revive all   q quit";
+pub(super) const KEYS: &str =
+    "k kill   f freeze   p cut off from the others   r revive all   h help   q quit";
 /// Code of Ctrl-D.
 const END_OF_INPUT: u8 = 4;
 
