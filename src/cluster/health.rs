@@ -244,8 +244,7 @@ pub fn objections(grounds: &[(OpinionSource, Ground)]) -> Option<String> {
         .iter()
         .filter(|(_, ground)| matches!(ground.opinion, Opinion::Down | Opinion::Draining))
         .map(|(source, ground)| {
-            let (source, opinion) = (source.name(), ground.opinion.name());
-            let reason = ground.reason.replace('_', " ");
+            let (source, opinion, reason) = (source.name(), ground.opinion.name(), ground.reason);
             let evidence = match &*ground.evidence {
                 "" => String::new(),
                 evidence => format!(" ({evidence})"),

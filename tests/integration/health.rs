@@ -113,7 +113,7 @@ async fn who_took_an_endpoint_out_is_shown_and_each_must_agree_before_it_returns
     let candidate = candidates.find(|candidate| candidate["address"] == *address);
     let why = candidate.expect("it")["excluded"].as_str().expect("a reason");
     assert!(
-        why.starts_with("check_failed: check says down, check refused"),
+        why.starts_with("check_failed: check says down, check_refused"),
         "{why}"
     );
 }

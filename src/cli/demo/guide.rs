@@ -200,9 +200,9 @@ mod tests {
 
     #[test]
     fn commands_of_the_program_do_not_need_it_in_the_path() {
-        let help = guide(&services(), true).help("/work/target/debug/bellwether");
+        let help = guide(&services(), true).help("/srv/target/debug/bellwether");
         assert!(
-            help.contains("  alias bellwether=/work/target/debug/bellwether\n"),
+            help.contains("  alias bellwether=/srv/target/debug/bellwether\n"),
             "{help}"
         );
     }
