@@ -10,7 +10,6 @@ use std::time::Duration;
 use bellwether_core::breaker::{self, BreakerPair};
 use bellwether_core::group::Operation;
 
-use super::policy::mode;
 use super::{CompileContext, route};
 use bellwether_cluster::active_breaker::BreakerSpec;
 use bellwether_config::policy as written;
@@ -185,7 +184,7 @@ fn slow(policy: &written::Policy, written: &written::CircuitBreaker) -> Option<D
 
 fn settings(written: &written::CircuitBreaker) -> breaker::BreakerSettings {
     breaker::BreakerSettings {
-        mode: mode(written.mode.value),
+        mode: written.mode.value,
         outage: written.outage.value,
         failure_rate: written.failure_rate.value.map(|rate| rate.fraction()),
         slow_rate: written.slow_call_rate.value.map(|rate| rate.fraction()),

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use bellwether_core::balance::BalancePolicy;
 use bellwether_core::{Moment, adaptive, budget, ejection, health, outlier, panic, phi};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
-use super::policy::mode;
 use super::{CompileContext, DiscoveryTask, ProbePlan, address, kubernetes, leader, tls};
 use bellwether_cluster::heartbeat::{self, SignsOfLife};
 use bellwether_cluster::probe::{self, CheckKind, HttpCheck};
@@ -59,7 +57,7 @@ fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_
     let blueprint = Blueprint {
         name: Arc::clone(&label),
         transport: transport(&settings, tls.as_deref().map(ClientTls::settings)),
-        policy: policy(cluster.load_balancing.policy.value),
+        policy: cluster.load_balancing.policy.value,
         guards: cx
             .clusters
             .get(name.value.as_str())
@@ -159,7 +157,7 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
 
 fn adaptive_limit(written: &written::AdaptiveConcurrency) -> AdaptiveLimit {
     AdaptiveLimit {
-        mode: mode(written.mode.value),
+        mode: written.mode.value,
         range: adaptive::Range {
             min: written.min.value,
             max: written.max.value,
@@ -170,10 +168,7 @@ fn adaptive_limit(written: &written::AdaptiveConcurrency) -> AdaptiveLimit {
 fn panic_settings(written: &written::Panic) -> panic::PanicSettings {
     panic::PanicSettings {
         threshold: written.threshold.fraction(),
-        to: match written.to.value {
-            written::PanicTo::All => panic::To::All,
-            written::PanicTo::Reject => panic::To::Reject,
-        },
+        to: written.to.value,
     }
 }
 
@@ -251,8 +246,8 @@ fn outlier_settings(
     let has_own_times = written.base_ejection_time.is_written() || written.max_ejection_time.is_written();
     let count = |count: Option<u32>| count.and_then(NonZeroU32::new);
     outlier::OutlierSettings {
-        mode: mode(written.mode.value),
-        standard: match is_sticky || policy(cluster.load_balancing.policy.value).is_hashing() {
+        mode: written.mode.value,
+        standard: match is_sticky || cluster.load_balancing.policy.value.is_hashing() {
             true => outlier::Standard::Retries,
             false => outlier::Standard::Siblings,
         },
@@ -280,17 +275,6 @@ fn outlier_settings(
             ..ejection::EjectionSettings::default()
         },
         ..outlier::OutlierSettings::default()
-    }
-}
-
-const fn policy(written: written::LbPolicy) -> BalancePolicy {
-    match written {
-        written::LbPolicy::PeakEwma => BalancePolicy::PeakEwma,
-        written::LbPolicy::LeastRequest => BalancePolicy::LeastRequest,
-        written::LbPolicy::RoundRobin => BalancePolicy::RoundRobin,
-        written::LbPolicy::Random => BalancePolicy::Random,
-        written::LbPolicy::RingHash => BalancePolicy::RingHash,
-        written::LbPolicy::Maglev => BalancePolicy::Maglev,
     }
 }
 

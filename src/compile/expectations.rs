@@ -6,8 +6,8 @@ use http::{HeaderName, HeaderValue, Method, Uri};
 use std::net::{IpAddr, Ipv4Addr};
 
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
-use bellwether_config::listener::ReadOrWrite;
 use bellwether_config::process::{Expect, Test};
+use bellwether_config::table::Word as _;
 use bellwether_config::{Document, Sp, advice};
 use bellwether_headers::Headers;
 use bellwether_message::forwarded::Scheme;
@@ -297,7 +297,7 @@ fn compare(
             "operation",
             operation.span,
             operation.value.word(),
-            got.map(ReadOrWrite::word),
+            got.map(Operation::word),
         );
     }
 }
@@ -330,7 +330,7 @@ fn operation_of(
     asks: &Asks<'_>,
     path: Spellings<'_>,
     prefix: Option<&str>,
-) -> Option<ReadOrWrite> {
+) -> Option<Operation> {
     // Based on the normalised path, as for real requests.
     let target = target(route, path.one.into(), asks.query, prefix)?;
     let (path, query) = match target.split_once('?') {
@@ -348,10 +348,7 @@ fn operation_of(
         body => AvailableContent::Whole(body),
     };
     match route.operation.classify(&head, content) {
-        Classification::Is(verdict) => Some(match verdict.operation {
-            Operation::Read => ReadOrWrite::Read,
-            Operation::Write => ReadOrWrite::Write,
-        }),
+        Classification::Is(verdict) => Some(verdict.operation),
         Classification::Refused | Classification::Look => None,
     }
 }

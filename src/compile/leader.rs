@@ -9,7 +9,7 @@ use bellwether_core::group::consistency::Strong;
 use bellwether_core::group::hold::HoldLimits;
 use bellwether_core::group::observation::Authority;
 use bellwether_core::group::position::PositionType;
-use bellwether_core::group::{Durability, EpochKind, GroupSettings, OnConflict};
+use bellwether_core::group::{EpochKind, GroupSettings};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
@@ -113,10 +113,9 @@ fn group_settings(leader: &Leader, preset: Option<Preset>, sources: &LeaderSourc
     let asks_epoch = question.is_some_and(|question| question.reading.epoch.is_some());
     let decides = |registry: &Registry| registry.source().usual_authority() == Authority::Registry;
     GroupSettings {
-        durability: match leader.durability.as_ref().map(|durability| durability.value) {
+        durability: match &leader.durability {
+            Some(written) => written.value,
             None => preset.map(Preset::durability).unwrap_or_default(),
-            Some(written::Durability::Async) => Durability::Async,
-            Some(written::Durability::Quorum) => Durability::Quorum,
         },
         registry: sources.fixed.is_some() || sources.registries.iter().any(decides),
         registry_grace: max_age,
@@ -133,11 +132,7 @@ fn group_settings(leader: &Leader, preset: Option<Preset>, sources: &LeaderSourc
             .map_or(max_age, |elect| elect.value + longest_wait(leader)),
         // An epoch shows which claim is newer, so there is no need to wait until the old claim expires.
         takeover_delay: (sources.hears_beats || asks_epoch).then_some(Duration::ZERO),
-        on_conflict: match leader.on_conflict.value {
-            written::OnConflict::HighestEpoch => OnConflict::HighestEpoch,
-            written::OnConflict::KeepCurrent => OnConflict::KeepCurrent,
-            written::OnConflict::RejectWrites => OnConflict::RejectWrites,
-        },
+        on_conflict: leader.on_conflict.value,
         ..GroupSettings::default()
     }
 }

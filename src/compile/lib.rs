@@ -407,7 +407,7 @@ fn worker_threads(document: &Document) -> usize {
 fn overload(document: &Document) -> Option<OverloadSettings> {
     let written = document.effective.runtime.overload.value.as_ref()?;
     Some(OverloadSettings {
-        mode: policy::mode(written.mode.value),
+        mode: written.mode.value,
         max_memory: written.max_memory.as_ref().map(|max| max.0),
     })
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bellwether_core::group::Operation;
 use bellwether_core::turn::BodyRate;
 
 use super::route::{CompiledRoute, is_attached};
@@ -15,7 +14,7 @@ use bellwether_message::reply::Detail;
 use bellwether_net::proxy_protocol::Presence;
 use bellwether_net::tls::{AcmeSettings, Alpn};
 use bellwether_route::RouteTable;
-use bellwether_snapshot::{Action, Direction, LeaderTerms, Listener, OnLeaderChange, Tcp};
+use bellwether_snapshot::{Action, LeaderTerms, Listener, Tcp};
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::http2;
 
@@ -66,10 +65,7 @@ fn one(
     Some(Listener {
         name: name.value.as_str().into(),
         address: address(&listener.address.value),
-        direction: match listener.direction.value {
-            written::Direction::Inbound => Direction::Inbound,
-            written::Direction::Outbound => Direction::Outbound,
-        },
+        direction: listener.direction.value,
         tcp,
         capture: capture::of_listener(&name.value, listener, cx),
         http1: http1.then(|| Arc::new(http1_settings(listener))),
@@ -148,15 +144,9 @@ fn tcp(name: &Sp<String>, written: &written::ListenerTcp, cx: &mut CompileContex
         cluster: cx.cluster(&written.cluster)?,
         idle_timeout: written.idle_timeout.value,
         terms: LeaderTerms {
-            operation: match written.operation.value {
-                written::ReadOrWrite::Read => Operation::Read,
-                written::ReadOrWrite::Write => Operation::Write,
-            },
+            operation: written.operation.value,
             policy: policy::consistency(&written.consistency),
-            on_leader_change: match written.on_leader_change.value {
-                written::OnLeaderChange::Close => OnLeaderChange::Close,
-                written::OnLeaderChange::Keep => OnLeaderChange::Keep,
-            },
+            on_leader_change: written.on_leader_change.value,
         },
         allow: super::allow::networks(Some(&written.allow.0).filter(|networks| !networks.is_empty())),
         metrics: cx.registry.recorder().tcp(&name.value),

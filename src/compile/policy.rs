@@ -4,12 +4,11 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::group::consistency::{OnStale, ReadFrom, StalenessBound};
-use bellwether_core::group::{self, CapPreference, ConsistencyLevel};
+use bellwether_core::group::consistency::{ReadFrom, StalenessBound};
+use bellwether_core::group::{self, ConsistencyLevel};
+use bellwether_core::hedge;
 use bellwether_core::rate::Rate;
 use bellwether_core::retry::{PerTry, RetryOn, RetryPolicy};
-use bellwether_core::shed::Priority;
-use bellwether_core::{Mode, hedge};
 use http::{HeaderName, Method, StatusCode};
 
 use super::{CompileContext, cluster};
@@ -133,15 +132,8 @@ pub(super) fn consistency(written: &written::Consistency) -> group::ReadPolicy {
             written::ConsistencyPolicy::Leader => ConsistencyLevel::Leader,
             written::ConsistencyPolicy::Strong => ConsistencyLevel::Strong,
         },
-        choice: match written.mode.value {
-            written::CpOrAp::Cp => CapPreference::Cp,
-            written::CpOrAp::Ap => CapPreference::Ap,
-        },
-        on_stale: match written.on_stale.value {
-            written::OnStale::Leader => OnStale::Leader,
-            written::OnStale::Reject => OnStale::Reject,
-            written::OnStale::Serve => OnStale::Serve,
-        },
+        choice: written.mode.value,
+        on_stale: written.on_stale.value,
         read_from: match written.read_from.value {
             written::ReadFrom::ReplicaPreferred if !written.read_from.is_written() => ReadFrom::Unset,
             written::ReadFrom::ReplicaPreferred => ReadFrom::ReplicaPreferred,
@@ -232,16 +224,6 @@ pub(super) fn fault(policy: &written::Policy, cx: &mut CompileContext<'_>) -> Op
     })
 }
 
-/// Priority of a route's requests in an overload.
-pub(super) const fn priority(policy: &written::Policy) -> Priority {
-    match policy.priority.value {
-        written::Priority::Critical => Priority::Critical,
-        written::Priority::High => Priority::High,
-        written::Priority::Normal => Priority::Normal,
-        written::Priority::Low => Priority::Low,
-    }
-}
-
 /// Rate limits of a route, in the order in which they are checked: its own, and those that all proxies share.
 pub(super) fn rate_limits(
     policy: &written::Policy,
@@ -271,7 +253,7 @@ pub(super) fn rate_limits(
             told: RateLimitHeaders::new(&name, &rate),
             rate,
             keys,
-            mode: mode(written.mode.value),
+            mode: written.mode.value,
             status: u16::try_from(written.status.value)
                 .ok()
                 .and_then(|status| StatusCode::from_u16(status).ok())
@@ -325,13 +307,6 @@ fn rate_limit_name(written: &Sp<written::RateLimit>, before: &[RateLimit]) -> Ar
     match before.iter().filter(same).count() {
         0 => name.into(),
         count => format!("{name}#{}", count + 1).into(),
-    }
-}
-
-pub(super) const fn mode(written: written::Mode) -> Mode {
-    match written {
-        written::Mode::Enforce => Mode::Enforce,
-        written::Mode::Observe => Mode::Observe,
     }
 }
 

@@ -163,7 +163,7 @@ fn one(
             retry,
             fallback: fallback.map(Box::new),
             fault: fault.map(Box::new),
-            priority: policy::priority(policy),
+            priority: policy.priority.value,
             rate_limits,
             shared_limits,
             max_in_flight: policy.max_in_flight.value,

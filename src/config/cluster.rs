@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_core::balance::BalancePolicy;
+use bellwether_core::{Mode, panic};
+
 use super::edge::Sticky;
 use super::leader::Leader;
-use super::policy::Mode;
 use super::replicate::Replicate;
 use super::table::{List, Many, Map, Sp, object, words};
 use super::tls::ClusterTls;
@@ -15,8 +17,7 @@ use super::units::{
 };
 
 words! {
-    /// Policy of the load balancer.
-    LbPolicy: "load-balancing policy", "policies" {
+    for BalancePolicy: "load-balancing policy", "policies" {
         PeakEwma = "peak_ewma", LeastRequest = "least_request", RoundRobin = "round_robin", Random = "random",
         RingHash = "ring_hash", Maglev = "maglev",
     }
@@ -50,8 +51,7 @@ words! {
     HeartbeatSource: "source", "sources" { Any = "any", Probe = "probe", Push = "push", Traffic = "traffic" }
 }
 words! {
-    /// Endpoints that get requests in a panic.
-    PanicTo: "choice", "choices" { All = "all", Reject = "reject" }
+    for panic::To: "choice", "choices" { All = "all", Reject = "reject" }
 }
 
 object! {
@@ -188,7 +188,7 @@ object! {
     /// Choice of the endpoint for a request. A bare word is the policy.
     LoadBalancing = "load_balancing", short policy {
         /// load-balancing algorithm
-        policy: Sp<LbPolicy> = "peak_ewma";
+        policy: Sp<BalancePolicy> = "peak_ewma";
         /// required by `ring_hash` and `maglev`; requests without any of these keys are distributed evenly
         hash_on: Option<Sp<Many<RequestKey>>> = none;
         /// for `ring_hash` and `maglev`: a key goes on to the next endpoint while its own has more than this percentage of the mean load
@@ -282,7 +282,7 @@ object! {
         /// panic begins when this share of endpoints or less is available; for writes to a leader only if none is
         threshold: Sp<Percent> = "0%";
         /// all = use endpoints that are out too; reject = refuse requests, and never use an ejected endpoint as a last resort
-        to: Sp<PanicTo> = "all";
+        to: Sp<panic::To> = "all";
     }
 }
 

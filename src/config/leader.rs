@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_core::group::{Durability, OnConflict};
+
 use super::table::{List, Many, Map, Sp, object, words};
 use super::tls::ClusterTls;
 use super::units::{
@@ -61,12 +63,10 @@ impl Preset {
 }
 
 words! {
-    /// Replication that a successful response to a write guarantees.
-    Durability: "durability", "durabilities" { Async = "async", Quorum = "quorum" }
+    for Durability: "durability", "durabilities" { Async = "async", Quorum = "quorum" }
 }
 words! {
-    /// Reaction to two claims to lead at the same time.
-    OnConflict: "reaction", "reactions" { HighestEpoch = "highest_epoch", KeepCurrent = "keep_current", RejectWrites = "reject_writes" }
+    for OnConflict: "reaction", "reactions" { HighestEpoch = "highest_epoch", KeepCurrent = "keep_current", RejectWrites = "reject_writes" }
 }
 words! {
     /// Treatment of running requests on the former leader.

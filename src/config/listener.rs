@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bellwether_core::group::Operation;
+
 use super::edge::AllowList;
 use super::policy::Consistency;
 use super::table::{Many, Sp, object, words};
@@ -29,8 +31,7 @@ words! {
     PassOrRefuse: "treatment", "treatments" { Pass = "pass", Refuse = "refuse" }
 }
 words! {
-    /// Purpose of a request or a connection.
-    ReadOrWrite: "operation", "operations" { Read = "read", Write = "write" }
+    for Operation: "operation", "operations" { Read = "read", Write = "write" }
 }
 words! {
     /// Treatment of connections when the leader changes.
@@ -89,7 +90,7 @@ object! {
         /// addresses that may connect; other connections are closed
         allow: Sp<AllowList<Cidr>> = "off";
         /// for clusters with a `leader`: write = leader, read = per `consistency`
-        operation: Sp<ReadOrWrite> = "write";
+        operation: Sp<Operation> = "write";
         /// guarantee for `operation: read`; `read_your_writes` and `monotonic` are not possible
         consistency: Sp<Consistency> = "eventual";
         /// time without a byte in either direction

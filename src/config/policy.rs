@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::turn;
+use bellwether_core::group::CapPreference;
+use bellwether_core::group::consistency::OnStale;
+use bellwether_core::shed::Priority;
+use bellwether_core::{Mode, turn};
 
 use super::edge::{AllowEntry, AllowList, Compression, Cors, StatusOr};
 use super::route::DirectResponse;
@@ -22,12 +25,10 @@ words! {
     SqlHttp: "interface", "interfaces" { Rqlite = "rqlite" }
 }
 words! {
-    /// Priority of requests in an overload.
-    Priority: "priority", "priorities" { Critical = "critical", High = "high", Normal = "normal", Low = "low" }
+    for Priority: "priority", "priorities" { Critical = "critical", High = "high", Normal = "normal", Low = "low" }
 }
 words! {
-    /// Enforce a policy, or only observe.
-    Mode: "mode", "modes" { Enforce = "enforce", Observe = "observe" }
+    for Mode: "mode", "modes" { Enforce = "enforce", Observe = "observe" }
 }
 words! {
     /// Scope of one circuit breaker.
@@ -56,8 +57,7 @@ words! {
     }
 }
 words! {
-    /// Preference for consistency or availability if both are not possible.
-    CpOrAp: "mode", "modes" { Cp = "cp", Ap = "ap" }
+    for CapPreference: "mode", "modes" { Cp = "cp", Ap = "ap" }
 }
 words! {
     /// Endpoints that serve reads.
@@ -66,8 +66,7 @@ words! {
     }
 }
 words! {
-    /// Reaction if no replica is fresh enough.
-    OnStale: "reaction", "reactions" { Leader = "leader", Reject = "reject", Serve = "serve" }
+    for OnStale: "reaction", "reactions" { Leader = "leader", Reject = "reject", Serve = "serve" }
 }
 words! {
     /// Reaction if the writes that a client has seen are lost.
@@ -361,7 +360,7 @@ object! {
         /// `leader` = data of the current leader; `strong` = linearizable, refused by `check` where that is not possible
         policy: Sp<ConsistencyPolicy> = "eventual";
         /// ap = respond even if the guarantee cannot be kept, with `x-bellwether-consistency: degraded`
-        mode: Sp<CpOrAp> = "cp";
+        mode: Sp<CapPreference> = "cp";
         /// among endpoints that satisfy the policy
         read_from: Sp<ReadFrom> = "replica_preferred";
         /// required by `bounded_staleness`: a time, a size, or a number of positions

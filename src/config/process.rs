@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::listener::ReadOrWrite;
-use super::policy::Mode;
+use bellwether_core::Mode;
+use bellwether_core::group::Operation;
+
 use super::table::{Many, Map, Sp, object, words};
 use super::tls::{ClusterTls, ListenerTls};
 use super::units::{Auto, ConfigAddress, FilePath, OutputPath, RedisUrl, Secret, Size, WordOr};
@@ -191,7 +192,7 @@ object! {
         /// after rewrite
         path: Option<Sp<String>> = none;
         /// classification as a read or a write
-        operation: Option<Sp<ReadOrWrite>> = none;
+        operation: Option<Sp<Operation>> = none;
     }
 }
 

@@ -1211,10 +1211,49 @@ macro_rules! object {
     };
 }
 
-/// Declares a closed list of words.
+/// A value from a closed list of words.
+pub trait Word: Copy {
+    /// All words.
+    const WORDS: &'static [&'static str];
+    /// Word as written in the configuration.
+    fn word(self) -> &'static str;
+}
+
+/// Declares a closed list of words, with a new enum or for one that is used at run time.
 ///
-/// `words! { /// Doc. LbPolicy: "load-balancing policy", "policies" { PeakEwma = "peak_ewma", … } }`
+/// `words! { /// Doc. Role: "role", "roles" { Leader = "leader", … } }`
+///
+/// `words! { for Mode: "mode", "modes" { Enforce = "enforce", … } }`
 macro_rules! words {
+    (for $name:ty : $noun:literal, $plural:literal { $( $variant:ident = $word:literal ),* $(,)? }) => {
+        impl $crate::table::Word for $name {
+            const WORDS: &'static [&'static str] = &[$($word),*];
+
+            fn word(self) -> &'static str {
+                match self { $( Self::$variant => $word, )* }
+            }
+        }
+
+        impl $crate::table::Lower for $name {
+            fn ty() -> $crate::table::FieldType {
+                $crate::table::FieldType::Words(&[$($word),*])
+            }
+            fn lower(node: &$crate::yaml::Node, cx: &mut $crate::table::Cx<'_>) -> Option<Self> {
+                let text = $crate::units::text(node, &Self::ty(), cx)?;
+                match &*text {
+                    $( $word => Some(cx.public(node, Self::$variant)), )*
+                    other => {
+                        let diagnostic = $crate::suggest::unknown_word(other, node.span, $noun, $plural, &[$($word),*]);
+                        cx.out.push(diagnostic);
+                        None
+                    }
+                }
+            }
+            fn show(&self) -> $crate::table::ShownValue {
+                $crate::table::ShownValue::Text($crate::table::Word::word(*self).to_owned())
+            }
+        }
+    };
     (
         $(#[doc = $doc:literal])*
         $name:ident : $noun:literal, $plural:literal { $( $(#[doc = $word_doc:literal])* $variant:ident = $word:literal ),* $(,)? }
@@ -1225,36 +1264,7 @@ macro_rules! words {
             $( $(#[doc = $word_doc])* #[doc = concat!("`", $word, "`")] $variant, )*
         }
 
-        impl $name {
-            /// All words.
-            pub const WORDS: &'static [&'static str] = &[$($word),*];
-
-            /// Word as written in the configuration.
-            #[must_use]
-            pub const fn word(self) -> &'static str {
-                match self { $( Self::$variant => $word, )* }
-            }
-        }
-
-        impl $crate::table::Lower for $name {
-            fn ty() -> $crate::table::FieldType {
-                $crate::table::FieldType::Words(Self::WORDS)
-            }
-            fn lower(node: &$crate::yaml::Node, cx: &mut $crate::table::Cx<'_>) -> Option<Self> {
-                let text = $crate::units::text(node, &Self::ty(), cx)?;
-                match &*text {
-                    $( $word => Some(cx.public(node, Self::$variant)), )*
-                    other => {
-                        let diagnostic = $crate::suggest::unknown_word(other, node.span, $noun, $plural, Self::WORDS);
-                        cx.out.push(diagnostic);
-                        None
-                    }
-                }
-            }
-            fn show(&self) -> $crate::table::ShownValue {
-                $crate::table::ShownValue::Text(self.word().to_owned())
-            }
-        }
+        $crate::table::words! { for $name: $noun, $plural { $( $variant = $word ),* } }
     };
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::diagnostic::{Diagnostic, Span};
 use super::suggest;
-use super::table::{Cx, FieldType, Lower, ShownValue, words};
+use super::table::{Cx, FieldType, Lower, ShownValue, Word as _, words};
 use super::yaml::{Node, NodeKind};
 use super::{Advice, advice, interpolate};
 

@@ -5,7 +5,7 @@
 //! acted.
 
 /// Mode of a policy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Mode {
     /// Counts and reports what the policy would have done.
     Observe,

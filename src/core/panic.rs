@@ -25,7 +25,7 @@ pub struct PanicSettings {
 }
 
 /// Endpoints that get requests in panic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum To {
     /// All except those that were taken out on purpose.
     #[default]

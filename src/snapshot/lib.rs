@@ -33,13 +33,14 @@ pub use route::{
     RouteSeat, RouteState, Target, WriteAck,
 };
 
+pub use bellwether_config::listener::{Direction, OnLeaderChange};
 pub use capture::Capture;
 pub use failure::FailureWhen;
 pub use guard::{ActiveBreaker, Breakers, Guards};
 pub use rate::RateLimit;
 pub use registry::StateStore;
 pub use shared_rate::SharedLimits;
-pub use tcp::{LeaderTerms, OnLeaderChange, Tcp};
+pub use tcp::{LeaderTerms, Tcp};
 pub use traces::TraceSettings;
 
 use bellwether_core::Mode;
@@ -152,15 +153,6 @@ impl Snapshot {
 /// Indices of clusters with these names, in this order.
 pub fn ids_by_name(names: impl Iterator<Item = Arc<str>>) -> Arc<BTreeMap<Arc<str>, ClusterId>> {
     Arc::new(names.zip((0..).map(ClusterId)).collect())
-}
-
-/// Direction of the traffic of a listener, seen from the application.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
-    /// Towards the application.
-    Inbound,
-    /// From the application.
-    Outbound,
 }
 
 /// Settings of an address on which the proxy accepts connections.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_core::group::{Operation, ReadPolicy};
 
-use super::ClusterId;
+use super::{ClusterId, OnLeaderChange};
 use bellwether_telemetry::TcpMetrics;
 
 /// Destination and time limits of the connections of a TCP listener.
@@ -32,13 +32,4 @@ pub struct LeaderTerms {
     pub policy: ReadPolicy,
     /// Treatment of connections to a leader that has been replaced.
     pub on_leader_change: OnLeaderChange,
-}
-
-/// Treatment of a connection to a leader that has been replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OnLeaderChange {
-    /// The connection is closed.
-    Close,
-    /// The connection stays open.
-    Keep,
 }

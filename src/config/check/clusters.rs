@@ -1,9 +1,12 @@
 //! Checks of clusters: sources of endpoints, load balancing, health checks, leaders.
 
-use super::super::cluster::{Cluster, Endpoint, HeartbeatSource, LbPolicy, Prefer, Role};
+use bellwether_core::balance::BalancePolicy;
+
+use super::super::cluster::{Cluster, Endpoint, HeartbeatSource, Prefer, Role};
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::effective::Effective;
 use super::super::leader::{Leader, LeaderGrpc, Preset};
+use super::super::table::Word as _;
 use super::super::tls::ClusterTls;
 use super::super::{Config, List, Sp, advice};
 use super::{Alternatives, elections, kubernetes};
@@ -55,7 +58,8 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             );
         }
         let lb = &cluster.load_balancing;
-        if matches!(lb.policy.value, LbPolicy::RingHash | LbPolicy::Maglev) && lb.hash_on.is_none() {
+        if matches!(lb.policy.value, BalancePolicy::RingHash | BalancePolicy::Maglev) && lb.hash_on.is_none()
+        {
             let word = lb.policy.value.word();
             out.push(
                 Diagnostic::error(

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::listener::{Direction, Listener, ListenerTcp, PassOrRefuse, Protocol};
 use super::super::suggest;
-use super::super::table::{Lower, ShownValue, Sp};
+use super::super::table::{Lower, ShownValue, Sp, Word as _};
 use super::super::units::{ConfigAddress, ConfigHost, Scalar as _};
 use super::super::{Config, advice};
 use super::{cluster_exists, fleet, promises};

@@ -9,6 +9,7 @@ use super::super::diagnostic::{Diagnostic, Diagnostics};
 use super::super::effective::Effective;
 use super::super::leader::{Leader, Preset};
 use super::super::policy::{Consistency, ConsistencyPolicy};
+use super::super::table::Word as _;
 use super::super::units::{MaxStaleness, Scalar as _};
 use super::super::{Config, Sp, advice};
 

@@ -6,7 +6,7 @@ use crate::effective::Effective;
 use crate::policy::{ConsistencyPolicy, Policy};
 use crate::replicate::{KeptVersions, Replicate};
 use crate::route::Route;
-use crate::table::{Lower as _, ShownValue, clip};
+use crate::table::{Lower as _, ShownValue, Word as _, clip};
 use crate::units::WordOr;
 use crate::{Config, Sp, advice};
 

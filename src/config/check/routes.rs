@@ -7,7 +7,7 @@ use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::effective::Effective;
 use super::super::policy::{Operation, OperationKind, Policy, TokenStore};
 use super::super::route::{DirectResponse, Redirect, Route, RouteMatch, ValueMatch};
-use super::super::table::Map;
+use super::super::table::{Map, Word as _};
 use super::super::units::{MethodSet, Scalar as _, WordOr};
 use super::super::{Config, Sp, advice};
 use super::{Alternatives, cluster_exists, names, promises, undefined};

@@ -28,7 +28,7 @@ use super::view::{Leader, LeaderKnowledge};
 const MAX_REFUSALS: u32 = 3;
 
 /// Effect of a request on data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
     /// None: any member that is fresh enough may answer.
     Read,
