@@ -236,10 +236,6 @@ fn login(written: &ForwardAuth, cx: &mut CompileContext<'_>) -> Option<LoginServ
         cluster: written.cluster.value.clone(),
         route,
         target,
-        copy: written
-            .copy
-            .iter()
-            .filter_map(|name| name.0.parse().ok())
-            .collect(),
+        copy: written.copy.iter().map(|name| name.value.clone()).collect(),
     })
 }

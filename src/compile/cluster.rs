@@ -5,15 +5,15 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bellwether_core::{Moment, adaptive, budget, ejection, health, outlier, panic, phi};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use http::Uri;
 
-use super::{CompileContext, DiscoveryTask, ProbePlan, address, kubernetes, leader, tls};
+use super::{CompileContext, DiscoveryTask, ProbePlan, address, kubernetes, leader, policy, tls};
 use bellwether_cluster::heartbeat::{self, SignsOfLife};
 use bellwether_cluster::probe::{self, CheckKind, HttpCheck};
 use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, Protocol};
 use bellwether_config::cluster as written;
-use bellwether_config::units::{self, Scalar as _, WordOr};
-use bellwether_config::{Sp, advice};
+use bellwether_config::units::{self, WordOr};
+use bellwether_config::{Many, Sp, advice};
 use bellwether_discovery::fixed::{ConfiguredEndpoint, EndpointLocation};
 use bellwether_discovery::{
     DiscoveredEndpoint, DiscoverySource, dns, file, fixed, http as http_source, keep,
@@ -151,7 +151,7 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
             .then(|| own_zone(cx))
             .flatten(),
         sticky: super::edge::sticky(name, cluster),
-        hash_on: hash_keys(cluster.load_balancing.hash_on.as_ref(), cx),
+        hash_on: hash_keys(cluster.load_balancing.hash_on.as_ref()),
     }
 }
 
@@ -278,23 +278,9 @@ fn outlier_settings(
     }
 }
 
-pub(super) fn hash_keys(
-    keys: Option<&Sp<bellwether_config::Many<units::RequestKey>>>,
-    cx: &mut CompileContext<'_>,
-) -> Vec<HashKey> {
-    let mut read = Vec::new();
-    for key in keys.iter().flat_map(|keys| keys.iter()) {
-        match HashKey::parse(&key.written()) {
-            Ok(key) => read.push(key),
-            Err(error) => cx.error(
-                "E0311",
-                format!("`{}` is not a key", key.written()),
-                key.span,
-                error.to_string(),
-            ),
-        }
-    }
-    read
+pub(super) fn hash_keys(keys: Option<&Sp<Many<HashKey>>>) -> Vec<HashKey> {
+    let keys = keys.into_iter().flat_map(|keys| keys.iter());
+    keys.map(|key| key.value.clone()).collect()
 }
 
 const fn alpn(protocol: Protocol) -> &'static [Alpn] {
@@ -516,27 +502,6 @@ fn probe(
     })
 }
 
-/// Header fields that a health check sends.
-fn check_headers(written: &written::HealthCheck, cx: &mut CompileContext<'_>) -> HeaderMap {
-    let mut headers = HeaderMap::new();
-    for (name, value) in written.headers.iter().flat_map(|headers| headers.iter()) {
-        let field = HeaderName::from_bytes(name.value.as_bytes());
-        match (field, HeaderValue::from_str(&value.value)) {
-            (Ok(field), Ok(value)) => {
-                headers.append(field, value);
-            }
-            (Err(_), _) => cx.error(
-                "E0314",
-                format!("`{}` is not a header name", name.value),
-                name.span,
-                "",
-            ),
-            (Ok(_), Err(_)) => cx.error("E0314", "a header cannot have this value", value.span, ""),
-        }
-    }
-    headers
-}
-
 fn http_check(
     written: &written::HealthCheck,
     path: &Sp<units::UrlPath>,
@@ -554,7 +519,7 @@ fn http_check(
             return None;
         }
     };
-    let headers = check_headers(written, cx);
+    let headers = policy::header_map(written.headers.as_ref(), cx);
     let expect_body = match &written.expect_body {
         None => None,
         Some(pattern) => Some(super::route::pattern_of(
@@ -564,7 +529,7 @@ fn http_check(
         )?),
     };
     Some(CheckKind::Http(Box::new(HttpCheck {
-        method: Method::from_bytes(written.method.0.as_bytes()).unwrap_or(Method::GET),
+        method: written.method.value.clone(),
         path: uri,
         headers,
         expect_status: written

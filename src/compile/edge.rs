@@ -66,14 +66,20 @@ fn cors(written: &Cors, cx: &mut CompileContext<'_>) -> CorsRules {
             cx,
             |shared| &mut shared.names,
             (written.methods.span, "methods"),
-            |_| written.methods.iter().map(|method| method.0.clone()).collect(),
+            |_| {
+                written
+                    .methods
+                    .iter()
+                    .map(|method| method.as_str().to_owned())
+                    .collect()
+            },
         ),
         headers: match &written.headers {
             Some(names) => once(
                 cx,
                 |shared| &mut shared.names,
                 (names.span, "headers"),
-                |_| names.iter().map(|name| name.0.clone()).collect(),
+                |_| names.iter().map(|name| name.as_str().to_owned()).collect(),
             ),
             None => ["*".to_owned()].into(),
         },
@@ -82,7 +88,7 @@ fn cors(written: &Cors, cx: &mut CompileContext<'_>) -> CorsRules {
             |shared| &mut shared.exposed,
             written.expose.span,
             |_| {
-                let exposed: Vec<&str> = written.expose.iter().map(|name| name.0.as_str()).collect();
+                let exposed: Vec<&str> = written.expose.iter().map(|name| name.as_str()).collect();
                 exposed.join(", ").parse().ok().filter(|_| !exposed.is_empty())
             },
         ),

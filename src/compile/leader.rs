@@ -11,9 +11,9 @@ use bellwether_core::group::observation::Authority;
 use bellwether_core::group::position::PositionType;
 use bellwether_core::group::{EpochKind, GroupSettings};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use http::Uri;
 
-use super::{CompileContext, ProbePlan, registries, tls};
+use super::{CompileContext, ProbePlan, policy, registries, tls};
 use bellwether_cluster::group::elected::ElectionSettings;
 use bellwether_cluster::group::login::Login;
 use bellwether_cluster::group::presets::{self, Preset};
@@ -26,7 +26,7 @@ use bellwether_cluster::group::{FALLBACK_WINDOW, Leadership};
 use bellwether_config::cluster::{Cluster, Role};
 use bellwether_config::leader::{self as written, Leader, LeaderHttp};
 use bellwether_config::units::{self, Pointer, StatusRange};
-use bellwether_config::{Many, Map, Sp, Span, advice};
+use bellwether_config::{Many, Sp, Span, advice};
 use bellwether_message::grpc;
 use bellwether_net::tls::Alpn;
 use bellwether_route::PatternInput;
@@ -46,15 +46,11 @@ pub(super) fn leadership(
         group: cx.registry.cluster(name).group(now),
         settings: group_settings(leader, preset, &sources),
         strong: strong(leader, preset),
-        prefer: super::policy::preference(cluster.load_balancing.prefer.value),
+        prefer: policy::preference(cluster.load_balancing.prefer.value),
         strong_read: strong_read(leader, preset, cx),
         local_read: preset.and_then(Preset::local_read),
         hold: leader.hold.value.as_ref().map(hold),
-        epoch_header: leader
-            .epoch_header
-            .value
-            .as_ref()
-            .and_then(|field| header_name(&field.0, leader.epoch_header.span, cx)),
+        epoch_header: leader.epoch_header.value.clone(),
         refusals: refusals(leader, preset, cx),
         aborts: leader.old_leader_requests.value == written::OldLeaderRequests::Abort,
         fallback: leader
@@ -160,9 +156,9 @@ fn strong_read(leader: &Leader, preset: Option<Preset>, cx: &mut CompileContext<
     };
     let query = written.query.iter().flat_map(|query| query.iter());
     let query = query.map(|(name, value)| (name.value.as_str(), value.value.as_str()));
-    let headers = written.headers.as_ref().map(|headers| fields(headers, cx));
+    let headers = policy::header_map(written.headers.as_ref(), cx);
     let contradict = preset.map(Preset::freshness).unwrap_or_default();
-    StrongRead::new(query, headers.unwrap_or_default()).instead_of(contradict)
+    StrongRead::new(query, headers).instead_of(contradict)
 }
 
 /// Number of reads per second that may always fall back to the leader.
@@ -226,8 +222,7 @@ fn refusals(leader: &Leader, preset: Option<Preset>, cx: &mut CompileContext<'_>
         refusals.statuses = ranges(&written.not_leader_status);
     }
     refusals.replays = written.fly_replay.value;
-    let header = written.header.as_ref();
-    refusals.header = header.and_then(|field| header_name(&field.0, field.span, cx));
+    refusals.header = written.header.as_deref().cloned();
     if let Some(statuses) = &written.grpc_status {
         for status in statuses.iter().filter(|status| status.0 == 0) {
             cx.error("E0309", "a successful call cannot be a refusal", status.span, "");
@@ -265,18 +260,6 @@ fn texts(written: &Many<String>, cx: &mut CompileContext<'_>) -> Vec<Box<str>> {
 fn ranges(statuses: &Many<StatusRange>) -> Vec<RangeInclusive<u16>> {
     let each = statuses.iter();
     each.map(|statuses| statuses.from..=statuses.to).collect()
-}
-
-pub(super) fn header_name(
-    written: &str,
-    at: bellwether_config::diagnostic::Span,
-    cx: &mut CompileContext<'_>,
-) -> Option<HeaderName> {
-    let name = HeaderName::from_bytes(written.as_bytes());
-    if name.is_err() {
-        cx.error("E0314", format!("`{written}` is not a header name"), at, "");
-    }
-    name.ok()
 }
 
 // ---- the request for the role ----
@@ -384,28 +367,14 @@ fn ask_as(question: &mut Question, http: &LeaderHttp, cx: &mut CompileContext<'_
         question.port = u16::try_from(port.value).ok();
     }
     if http.method.is_written() {
-        question.method = Method::from_bytes(http.method.0.as_bytes()).unwrap_or(Method::GET);
+        question.method = http.method.value.clone();
     }
     if let Some(body) = &http.body {
         question.body = Bytes::copy_from_slice(body.value.as_bytes());
     }
     if let Some(headers) = &http.headers {
-        question.headers = fields(headers, cx);
+        question.headers = policy::header_map(Some(headers), cx);
     }
-}
-
-fn fields(written: &Map<String>, cx: &mut CompileContext<'_>) -> HeaderMap {
-    let mut fields = HeaderMap::new();
-    for (name, value) in written.iter() {
-        let Some(field) = header_name(&name.value, name.span, cx) else {
-            continue;
-        };
-        match HeaderValue::from_str(&value.value) {
-            Ok(value) => drop(fields.append(field, value)),
-            Err(_) => cx.error("E0314", "a header cannot have this value", value.span, ""),
-        }
-    }
-    fields
 }
 
 /// Places of facts in a response, as written. HTTP and gRPC share the keys.
@@ -492,41 +461,40 @@ fn read_as(reading: &mut AnswerRules, facts: &LeaderFacts<'_>, cx: &mut CompileC
             .epoch
             .as_ref()
             .map_or(EpochKind::Application, |(kind, _)| *kind);
-        reading.epoch = Some((kind, places(written, cx)));
+        reading.epoch = Some((kind, places(written)));
     }
     if let Some(written) = facts.position {
         let kind = reading
             .position
             .as_ref()
             .map_or(PositionType::U64, |(kind, _)| *kind);
-        reading.position = Some((kind, places(written, cx)));
+        reading.position = Some((kind, places(written)));
     }
     if let Some(written) = facts.cluster_id {
-        reading.cluster_id = places(written, cx);
+        reading.cluster_id = places(written);
     }
     if let Some(written) = facts.timeline {
-        reading.timeline = places(written, cx);
+        reading.timeline = places(written);
     }
     if let Some(written) = facts.lag_ms {
-        reading.lag = places(written, cx);
+        reading.lag = places(written);
     }
     if let Some(written) = facts.last_contact {
-        reading.seen = places(written, cx);
+        reading.seen = places(written);
     }
     if let Some(written) = facts.alone_when {
         reading.alone_when = conditions(written, cx);
     }
 }
 
-fn places(written: &Many<Pointer>, cx: &mut CompileContext<'_>) -> Vec<FactLocation> {
-    let each = written.iter();
-    each.filter_map(|pointer| place(pointer, cx)).collect()
+fn places(written: &Many<Pointer>) -> Vec<FactLocation> {
+    written.iter().map(|pointer| place(pointer)).collect()
 }
 
-pub(super) fn place(written: &Sp<Pointer>, cx: &mut CompileContext<'_>) -> Option<FactLocation> {
-    match &written.value {
-        Pointer::Json(pointer) => Some(FactLocation::json(pointer)),
-        Pointer::Header(name) => header_name(name, written.span, cx).map(FactLocation::Header),
+pub(super) fn place(written: &Pointer) -> FactLocation {
+    match written {
+        Pointer::Json(pointer) => FactLocation::json(pointer),
+        Pointer::Header(name) => FactLocation::Header(name.clone()),
     }
 }
 
@@ -544,8 +512,8 @@ fn condition(written: &Sp<written::Condition>, cx: &mut CompileContext<'_>) -> O
         false => ranges(status),
     });
     let place = match (&written.json, &written.header) {
-        (Some(json), None) => Some(place(json, cx)?),
-        (None, Some(name)) => Some(FactLocation::Header(header_name(&name.0, name.span, cx)?)),
+        (Some(json), None) => Some(place(json)),
+        (None, Some(name)) => Some(FactLocation::Header(name.value.clone())),
         (None, None) => None,
         (Some(_), Some(header)) => {
             let message = "a condition looks at one value";
@@ -604,7 +572,7 @@ fn comparison(written: &written::Condition, cx: &mut CompileContext<'_>) -> Opti
         }
     }
     if let Some(other) = &written.equals_json {
-        tests.push((other.key, Test::Equals(self::place(other, cx)?)));
+        tests.push((other.key, Test::Equals(self::place(other))));
     }
     if let Some(own) = written.equals_self.as_ref().filter(|own| own.value) {
         tests.push((own.key, Test::Own));

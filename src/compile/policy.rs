@@ -9,7 +9,7 @@ use bellwether_core::group::{self, ConsistencyLevel};
 use bellwether_core::hedge;
 use bellwether_core::rate::Rate;
 use bellwether_core::retry::{PerTry, RetryOn, RetryPolicy};
-use http::{HeaderName, Method, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
 use super::{CompileContext, cluster};
 use bellwether_config::cluster::Prefer;
@@ -37,21 +37,11 @@ const IDEMPOTENT: [Method; 6] = [
 ];
 
 /// Settings of retries; none if they are off.
-pub(super) fn retry(policy: &written::Policy, cx: &mut CompileContext<'_>) -> Option<Retry> {
+pub(super) fn retry(policy: &written::Policy) -> Option<Retry> {
     let retry = policy.retry.value.as_ref()?;
     if retry.num_retries.value == 0 {
         return None;
     }
-    let name = &retry.idempotency_key_header;
-    let Ok(idempotency_key) = HeaderName::from_bytes(name.0.as_bytes()) else {
-        cx.error(
-            "E0314",
-            format!("`{}` is not a header name", name.0),
-            name.span,
-            "",
-        );
-        return None;
-    };
     Some(Retry {
         policy: RetryPolicy {
             num_retries: retry.num_retries.value,
@@ -66,7 +56,7 @@ pub(super) fn retry(policy: &written::Policy, cx: &mut CompileContext<'_>) -> Op
             retry_after_max: retry.retry_after_max.value,
         },
         methods: methods(&retry.methods),
-        idempotency_key,
+        idempotency_key: retry.idempotency_key_header.value.clone(),
         max_body: usize::try_from(retry.max_body_size.0).unwrap_or(usize::MAX),
     })
 }
@@ -107,7 +97,7 @@ fn methods(written: &Many<MethodSet>) -> RetryMethods {
     for set in sets() {
         match set {
             MethodSet::Idempotent => methods.extend(IDEMPOTENT),
-            MethodSet::One(name) => methods.extend(Method::from_bytes(name.as_bytes())),
+            MethodSet::One(method) => methods.push(method.clone()),
             MethodSet::All => {}
         }
     }
@@ -197,30 +187,15 @@ pub(super) const fn cause(written: written::FallbackWhen) -> FallbackCause {
 }
 
 /// Injected faults.
-pub(super) fn fault(policy: &written::Policy, cx: &mut CompileContext<'_>) -> Option<Fault> {
+pub(super) fn fault(policy: &written::Policy) -> Option<Fault> {
     let fault = policy.fault.value.as_ref()?;
-    let only_with = match &fault.require_header {
-        None => None,
-        Some(name) => match HeaderName::from_bytes(name.0.as_bytes()) {
-            Ok(name) => Some(name),
-            Err(_) => {
-                cx.error(
-                    "E0314",
-                    format!("`{}` is not a header name", name.0),
-                    name.span,
-                    "",
-                );
-                return None;
-            }
-        },
-    };
     Some(Fault {
         delay: (fault.delay.as_ref()).map(|delay| (delay.duration.value, delay.percent.fraction())),
         abort: fault.abort.as_ref().and_then(|abort| {
             let status = u16::try_from(abort.status.value).ok()?;
             Some((StatusCode::from_u16(status).ok()?, abort.percent.fraction()))
         }),
-        only_with,
+        only_with: fault.require_header.as_deref().cloned(),
     })
 }
 
@@ -234,7 +209,7 @@ pub(super) fn rate_limits(
     let mut limits: Vec<RateLimit> = Vec::new();
     let mut scopes = Vec::new();
     for written in policy.rate_limit.value.iter().flat_map(|limits| limits.iter()) {
-        let keys = cluster::hash_keys(Some(&written.value.key), cx).into();
+        let keys = cluster::hash_keys(Some(&written.value.key)).into();
         let name = rate_limit_name(written, &limits);
         let count = NonZeroU32::new(written.rate.count).unwrap_or(NonZeroU32::MIN);
         let burst = match &written.burst {
@@ -325,11 +300,11 @@ pub(super) fn edits(written: Option<&Sp<Arc<WrittenEdits>>>, cx: &mut CompileCon
         }
     }
     for name in written.remove.iter().flat_map(|names| names.iter()) {
-        if let Err(error) = HeaderEdits::compile(none(), none(), [name.0.as_str()]) {
+        if let Err(error) = HeaderEdits::compile(none(), none(), [name.as_str()]) {
             fine = false;
             cx.error(
                 "E0314",
-                format!("header `{}` cannot be removed", name.0),
+                format!("header `{}` cannot be removed", name.value),
                 name.span,
                 error.to_string(),
             );
@@ -340,7 +315,7 @@ pub(super) fn edits(written: Option<&Sp<Arc<WrittenEdits>>>, cx: &mut CompileCon
     }
     let texts = |map| pairs(map).map(|(name, value)| (name.value.as_str(), value.value.as_str()));
     let removed = written.remove.iter().flat_map(|names| names.iter());
-    let removed = removed.map(|name| name.0.as_str());
+    let removed = removed.map(|name| name.as_str());
     HeaderEdits::compile(texts(written.set.as_ref()), texts(written.add.as_ref()), removed)
         .unwrap_or_default()
 }
@@ -348,6 +323,31 @@ pub(super) fn edits(written: Option<&Sp<Arc<WrittenEdits>>>, cx: &mut CompileCon
 /// Names and values of an optional map.
 pub(super) fn pairs(map: Option<&Sp<Map<String>>>) -> impl Iterator<Item = (&Sp<String>, &Sp<String>)> {
     map.into_iter().flat_map(|map| map.iter())
+}
+
+/// Header name that is the key of a map. Keys stay texts, so that they are shown as they were written.
+pub(super) fn header_name(written: &Sp<String>, cx: &mut CompileContext<'_>) -> Option<HeaderName> {
+    let name = HeaderName::from_bytes(written.as_bytes());
+    if name.is_err() {
+        let message = format!("`{}` is not a header name", written.value);
+        cx.error("E0314", message, written.span, "");
+    }
+    name.ok()
+}
+
+/// Headers that the proxy sends in requests of its own.
+pub(super) fn header_map(written: Option<&Sp<Map<String>>>, cx: &mut CompileContext<'_>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for (name, value) in pairs(written) {
+        let Some(name) = header_name(name, cx) else {
+            continue;
+        };
+        match HeaderValue::from_str(value) {
+            Ok(value) => drop(headers.append(name, value)),
+            Err(_) => cx.error("E0314", "a header cannot have this value", value.span, ""),
+        }
+    }
+    headers
 }
 
 fn refuse(error: &EditError, name: &Sp<String>, value: &Sp<String>, cx: &mut CompileContext<'_>) {

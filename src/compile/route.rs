@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::turn;
-use http::{HeaderName, Method};
 
 use super::sharing::once;
 use super::{CompileContext, breaker, cluster, edge, operation, policy, session, transaction};
@@ -125,7 +124,7 @@ fn one(
     let rewrite = route.rewrite.as_ref().map(|written| rewrite(written, cx));
     let mirror = route.mirror.as_ref().and_then(|written| mirror(written, cx));
     let request_headers = policy::edits(route.request_headers.as_ref(), cx);
-    let retry = policy::retry(policy, cx).map(|retry| cx.shared.retries.share(retry));
+    let retry = policy::retry(policy).map(|retry| cx.shared.retries.share(retry));
     let (mut matches, action) = (matches?, action?);
     let state = cx.registry.route(&name);
     let failure_when = policy::failure_when(policy);
@@ -134,7 +133,7 @@ fn one(
         .value
         .as_ref()
         .and_then(|written| fallback(written, &response_headers, cx));
-    let fault = policy::fault(policy, cx);
+    let fault = policy::fault(policy);
     let breakers = breaker::of_route(policy, &name, &state, &action, fallback.as_ref(), cx);
     let operation = operation::rules(&policy.operation, operation::by_system(route, cx), cx);
     let session = cx.sessions.of(index, action.clusters().first().copied());
@@ -254,25 +253,12 @@ fn matches(written: &Sp<written::RouteMatch>, cx: &mut CompileContext<'_>) -> Op
         fine = false;
         PathMatch::Any
     });
-    for method in written.method.iter().flat_map(|methods| methods.iter()) {
-        matches.methods.extend(Method::from_bytes(method.0.as_bytes()));
-    }
+    let methods = written.method.iter().flat_map(|methods| methods.iter());
+    matches.methods = methods.map(|method| method.value.clone()).collect();
     for (name, value) in written.headers.iter().flat_map(|map| map.iter()) {
-        match (
-            HeaderName::from_bytes(name.value.as_bytes()),
-            value_match(value, cx),
-        ) {
-            (Ok(name), Some(value)) => matches.headers.push((name, value)),
-            (Err(_), _) => {
-                fine = false;
-                cx.error(
-                    "E0314",
-                    format!("`{}` is not a header name", name.value),
-                    name.span,
-                    "",
-                );
-            }
-            (Ok(_), None) => fine = false,
+        match policy::header_name(name, cx).zip(value_match(value, cx)) {
+            Some(condition) => matches.headers.push(condition),
+            None => fine = false,
         }
     }
     for (name, value) in written.query.iter().flat_map(|map| map.iter()) {
@@ -357,7 +343,8 @@ fn value_match(written: &Sp<written::ValueMatch>, cx: &mut CompileContext<'_>) -
     if let Some(pattern) = &written.regex {
         return pattern_of(pattern, PatternInput::Text, cx).map(ValueMatch::Regex);
     }
-    let found = (written.exact.as_ref().map(text).map(ValueMatch::Exact))
+    // A condition without any of these is reported by the check of the configuration.
+    (written.exact.as_ref().map(text).map(ValueMatch::Exact))
         .or_else(|| written.prefix.as_ref().map(text).map(ValueMatch::Prefix))
         .or_else(|| written.suffix.as_ref().map(text).map(ValueMatch::Suffix))
         .or_else(|| written.contains.as_ref().map(text).map(ValueMatch::Contains))
@@ -366,12 +353,7 @@ fn value_match(written: &Sp<written::ValueMatch>, cx: &mut CompileContext<'_>) -
                 .present
                 .as_ref()
                 .map(|present| ValueMatch::Present(present.value))
-        });
-    if found.is_none() {
-        let label = "one of exact, prefix, suffix, contains, regex, present";
-        cx.error("E0206", "this condition says nothing", written.span, label);
-    }
-    found
+        })
 }
 
 fn action(
@@ -394,14 +376,11 @@ fn action(
     if let Some(name) = &route.cluster {
         return cx.cluster(name).map(|id| Action::Forward(Target::Cluster(id)));
     }
-    let Some(weighted) = &route.weighted_clusters else {
-        let label = "exactly one of cluster, weighted_clusters, redirect, direct_response, transaction";
-        cx.error("E0206", "the route has no action", route.span, label);
-        return None;
-    };
+    // A route without an action is reported by the check of the configuration.
+    let weighted = route.weighted_clusters.as_ref()?;
     let clusters: Vec<_> = weighted.iter().map(|(name, _)| cx.cluster(name)).collect();
     let clusters: Option<Box<[_]>> = clusters.into_iter().collect();
-    let keys = cluster::hash_keys(route.split_key.as_ref(), cx).into();
+    let keys = cluster::hash_keys(route.split_key.as_ref()).into();
     match WeightedSplit::new(weighted.iter().map(|(name, weight)| (&name.value, weight.value))) {
         Ok(split) => Some(Action::Forward(Target::Split {
             split,

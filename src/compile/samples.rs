@@ -36,7 +36,7 @@ fn sample(name: &str, matched: &RouteMatch, snapshot: &Snapshot) -> Option<Strin
     let host = matched.host.as_ref().and_then(|hosts| hosts.first());
     let host = host.map_or_else(String::new, |host| host.0.replace('*', "www"));
     let method = matched.method.as_ref().and_then(|methods| methods.first());
-    let method = method.map_or("GET", |method| &method.0);
+    let method = method.map_or("GET", |method| method.as_str());
     let exact = matched.path.as_ref().and_then(|paths| paths.first());
     let written = exact.or(matched.path_prefix.as_ref().and_then(|paths| paths.first()));
     let stem = written.map_or("", |path| path.0.trim_end_matches('/'));

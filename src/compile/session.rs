@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::{CompileContext, cluster, leader};
+use bellwether_cluster::group::question::FactLocation;
 use bellwether_cluster::group::sessions::{SessionTerms, Store};
 use bellwether_config::advice;
 use bellwether_config::policy::{
@@ -61,13 +62,9 @@ pub(super) fn plans(cx: &mut CompileContext<'_>) -> SessionPlans {
 
 fn terms(consistency: &written::Consistency, cx: &mut CompileContext<'_>) -> Option<SessionTerms> {
     let token = &consistency.token;
-    let header = |name: &bellwether_config::Sp<bellwether_config::units::HeaderName>,
-                  cx: &mut CompileContext<'_>| {
-        leader::header_name(&name.0, name.span, cx)
-    };
     let position = match (&token.response_header, &token.response_json) {
-        (Some(name), None) => header(name, cx).map(bellwether_cluster::group::question::FactLocation::Header),
-        (None, Some(pointer)) => leader::place(pointer, cx),
+        (Some(name), None) => Some(FactLocation::Header(name.value.clone())),
+        (None, Some(pointer)) => Some(leader::place(pointer)),
         (None, None) => None,
         (Some(_), Some(pointer)) => {
             let message = "a position can have only one source";
@@ -75,7 +72,7 @@ fn terms(consistency: &written::Consistency, cx: &mut CompileContext<'_>) -> Opt
             return None;
         }
     };
-    let keys = cluster::hash_keys(consistency.session.as_ref(), cx);
+    let keys = cluster::hash_keys(consistency.session.as_ref());
     let store = match token.store.value {
         TokenStore::Cookie => Store::Client(Carrier::Cookie),
         TokenStore::Header => Store::Client(Carrier::Header),
@@ -94,7 +91,7 @@ fn terms(consistency: &written::Consistency, cx: &mut CompileContext<'_>) -> Opt
     };
     Some(SessionTerms {
         position,
-        told: token.request_header.as_ref().and_then(|name| header(name, cx)),
+        told: token.request_header.as_deref().cloned(),
         store,
         fleet: cx
             .fleet

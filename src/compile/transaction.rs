@@ -120,8 +120,8 @@ pub(super) fn route(
         is_named: route.name.is_some(),
         has_caller: written.caller.is_written(),
         wait: written.wait.value,
-        caller: cluster::hash_keys(Some(&written.caller), cx).into(),
-        pass: pass.filter_map(|name| name.0.parse().ok()).collect(),
+        caller: cluster::hash_keys(Some(&written.caller)).into(),
+        pass: pass.map(|name| name.value.clone()).collect(),
     }
 }
 

@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use bellwether_core::balance::BalancePolicy;
 use bellwether_core::{Mode, panic};
+use bellwether_route::HashKey;
+use http::Method;
 
 use super::edge::Sticky;
 use super::leader::Leader;
 use super::replicate::Replicate;
 use super::table::{List, Many, Map, Sp, object, words};
 use super::tls::ClusterTls;
-use super::units::{
-    Auto, ConfigAddress, FilePath, MethodName, Percent, RegexText, RequestKey, StatusRange, Url, UrlPath,
-    WordOr,
-};
+use super::units::{Auto, ConfigAddress, FilePath, Percent, RegexText, StatusRange, Url, UrlPath, WordOr};
 
 words! {
     for BalancePolicy: "load-balancing policy", "policies" {
@@ -190,7 +189,7 @@ object! {
         /// load-balancing algorithm
         policy: Sp<BalancePolicy> = "peak_ewma";
         /// required by `ring_hash` and `maglev`; requests without any of these keys are distributed evenly
-        hash_on: Option<Sp<Many<RequestKey>>> = none;
+        hash_on: Option<Sp<Many<HashKey>>> = none;
         /// for `ring_hash` and `maglev`: a key goes on to the next endpoint while its own has more than this percentage of the mean load
         hash_balance_factor: Sp<Option<u32>> = "off" in (101, 10_000);
         /// prefers endpoints in the zone of the proxy while they have capacity
@@ -212,7 +211,7 @@ object! {
         /// port for the check
         port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
         /// request method
-        method: Sp<MethodName> = "GET";
+        method: Sp<Method> = "GET";
         /// request headers
         headers: Option<Sp<Map<String>>> = none;
         /// statuses that pass

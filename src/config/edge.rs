@@ -3,10 +3,12 @@
 use std::hash::Hash;
 use std::time::Duration;
 
+use http::{HeaderName, Method};
+
 use super::diagnostic::Diagnostic;
 use super::table::{Cx, FieldType, Lower, Many, ShownValue, Sp, object};
 use super::tls::ClusterTls;
-use super::units::{Cidr, FilePath, HeaderName, MethodName, Size, StatusRange, Url};
+use super::units::{Cidr, FilePath, Size, StatusRange, Url};
 use super::yaml::{Node, NodeKind};
 use crate::advice;
 
@@ -132,7 +134,7 @@ object! {
         /// `https://app.example`, `https://*.example.com`, or `"*"` for all
         origins: Sp<Many<String>> = req;
         /// methods that a preflight may ask for
-        methods: Sp<Many<MethodName>> = "[GET, HEAD, POST, PUT, PATCH, DELETE]";
+        methods: Sp<Many<Method>> = "[GET, HEAD, POST, PUT, PATCH, DELETE]";
         /// request headers that a preflight may ask for
         headers: Option<Sp<Many<HeaderName>>> = none as "any";
         /// response headers that pages may read

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::group::{Durability, OnConflict};
+use http::{HeaderName, Method};
 
 use super::table::{List, Many, Map, Sp, object, words};
 use super::tls::ClusterTls;
 use super::units::{
-    AnyValue, ConfigAddress, FilePath, GrpcMethod, GrpcStatus, HeaderName, MethodName, Percent, Pointer,
-    RegexText, Secret, Size, StatusRange, Url,
+    AnyValue, ConfigAddress, FilePath, GrpcMethod, GrpcStatus, Percent, Pointer, RegexText, Secret, Size,
+    StatusRange, Url,
 };
 
 words! {
@@ -169,7 +170,7 @@ object! {
         /// path to request
         path: Option<Sp<String>> = none as "req unless preset";
         /// request method
-        method: Sp<MethodName> = "GET";
+        method: Sp<Method> = "GET";
         /// request body
         body: Option<Sp<String>> = none;
         /// request headers

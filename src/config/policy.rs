@@ -7,13 +7,15 @@ use bellwether_core::group::CapPreference;
 use bellwether_core::group::consistency::OnStale;
 use bellwether_core::shed::Priority;
 use bellwether_core::{Mode, turn};
+use bellwether_route::HashKey;
+use http::HeaderName;
 
 use super::edge::{AllowEntry, AllowList, Compression, Cors, StatusOr};
 use super::route::DirectResponse;
 use super::table::{Many, Sp, object, words};
 use super::units::{
-    AnyValue, Auto, FilePath, GrpcMethod, GrpcStatus, HeaderName, JsonPointer, MaxStaleness, MethodSet,
-    Percent, Pointer, RateText, RequestKey, RetryCause, Size, StatusRange, WordOr,
+    AnyValue, Auto, FilePath, GrpcMethod, GrpcStatus, JsonPointer, MaxStaleness, MethodSet, Percent, Pointer,
+    RateText, RetryCause, Size, StatusRange, WordOr,
 };
 
 words! {
@@ -226,7 +228,7 @@ object! {
         /// requests that are allowed at once
         burst: Option<Sp<u32>> = none as "one second's worth" in (1, u32::MAX);
         /// requests with the same key share the limit
-        key: Sp<Many<RequestKey>> = "[route]" as "route";
+        key: Sp<Many<HashKey>> = "[route]" as "route";
         /// fleet needs `fleet:`
         scope: Sp<RateScope> = "local";
         /// observe = metrics only
@@ -366,7 +368,7 @@ object! {
         /// required by `bounded_staleness`: a time, a size, or a number of positions
         max_staleness: Option<Sp<MaxStaleness>> = none;
         /// identifies clients that send no token; required by `store: memory` and `fleet`
-        session: Option<Sp<Many<RequestKey>>> = none;
+        session: Option<Sp<Many<HashKey>>> = none;
         /// signed, carried by the client, valid at every proxy
         token: Sp<Token> = "{}" as "cookie";
         /// if the service reports no positions: how long a session reads from the leader after a write; labelled best-effort

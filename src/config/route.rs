@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use bellwether_route::HashKey;
+use http::{HeaderName, Method};
+
 use super::policy::Policy;
 use super::replicate::KeptVersions;
 use super::table::{Many, Map, Sp, object, words};
 use super::transaction::Transaction;
-use super::units::{
-    Cidr, FilePath, GrpcStatus, HeaderName, HostPatternText, MethodName, Percent, RegexText, RequestKey,
-    UrlPath,
-};
+use super::units::{Cidr, FilePath, GrpcStatus, HostPatternText, Percent, RegexText, UrlPath};
 
 words! {
     /// Scheme of a redirect.
@@ -30,7 +30,7 @@ object! {
         /// name → weight
         weighted_clusters: Option<Sp<Map<u32>>> = none;
         /// requests with the same key go to the same cluster
-        split_key: Option<Sp<Many<RequestKey>>> = none as "random";
+        split_key: Option<Sp<Many<HashKey>>> = none as "random";
         /// redirects to another URL
         redirect: Option<Sp<Arc<Redirect>>> = none;
         /// responds without a service
@@ -65,7 +65,7 @@ object! {
         /// whole path
         path_regex: Option<Sp<RegexText>> = none;
         /// request methods
-        method: Option<Sp<Many<MethodName>>> = none as "any";
+        method: Option<Sp<Many<Method>>> = none as "any";
         /// names case-insensitive
         headers: Option<Sp<Map<ValueMatch>>> = none;
         /// query parameters

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use http::HeaderName;
+
 use super::table::{List, Many, Map, Sp, object, words};
 use super::tls::ClusterTls;
-use super::units::{ConfigAddress, HeaderName, Percent, Secret, Url, UrlPath};
+use super::units::{ConfigAddress, Percent, Secret, Url, UrlPath};
 
 words! {
     /// Selection of the series that are exported while they are 0.

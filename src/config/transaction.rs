@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use bellwether_route::HashKey;
+use http::HeaderName;
+
 use super::json::JsonTemplate;
 use super::table::{List, Many, Map, Sp, object, words};
 use super::tls::ClusterTls;
-use super::units::{HeaderName, OutputPath, RequestKey, Secret, Size};
+use super::units::{OutputPath, Secret, Size};
 
 /// Keys of a route that only apply to forwarded requests.
 pub const FORWARDING_KEYS: [&str; 14] = [
@@ -72,7 +75,7 @@ object! {
         /// time for which the client waits; then it gets 202, and the transaction continues
         wait: Sp<Duration> = "10s";
         /// separates the idempotency keys of clients, besides the user that `allow` has verified; must not be a token that is renewed
-        caller: Sp<Many<RequestKey>> = "tls_peer";
+        caller: Sp<Many<HashKey>> = "tls_peer";
         /// headers of the client that are sent with every `do` and never stored
         pass: Option<Sp<Many<HeaderName>>> = none;
     }

@@ -8,6 +8,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bellwether_route::{HashKey, HashKeyError};
+use http::{HeaderName, Method};
+
 use super::diagnostic::{Diagnostic, Span};
 use super::suggest;
 use super::table::{Cx, FieldType, Lower, ShownValue, Word as _, words};
@@ -985,28 +988,7 @@ impl Lower for Cidr {
 
 // ---- words of HTTP --------------------------------------------------------------------------------------------------
 
-/// Property by which requests are grouped.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum RequestKey {
-    /// Address of the client, determined with `trusted_proxies`.
-    ClientIp,
-    /// Host of the request.
-    Host,
-    /// Path of the request.
-    Path,
-    /// All requests of the route.
-    Route,
-    /// Name in the certificate of the client.
-    TlsPeer,
-    /// Value of a header; its name in lower case.
-    Header(String),
-    /// Value of a cookie.
-    Cookie(String),
-    /// Value of a query parameter.
-    Query(String),
-}
-
-impl Scalar for RequestKey {
+impl Scalar for HashKey {
     const IS_PUBLIC: bool = true;
 
     fn text_type() -> FieldType {
@@ -1019,51 +1001,36 @@ impl Scalar for RequestKey {
     fn parse(text: &str) -> Result<Self, InvalidText> {
         const LIST: &str =
             "keys: client_ip, host, path, route, tls_peer, header:NAME, cookie:NAME, query:NAME";
-        Ok(match text {
-            "client_ip" => Self::ClientIp,
-            "host" => Self::Host,
-            "path" => Self::Path,
-            "route" => Self::Route,
-            "tls_peer" => Self::TlsPeer,
-            _ => {
-                let (kind, name) = text.split_once(':').unwrap_or((text, ""));
-                let known = matches!(kind, "header" | "cookie" | "query");
-                if known && name.is_empty() {
+        // The inherent `parse`, not this function.
+        Self::parse(text).map_err(|error| {
+            let (kind, name) = text.split_once(':').unwrap_or((text, ""));
+            match error {
+                HashKeyError::NoName => {
                     let label = advice!("name it: " Sample("{kind}:NAME"));
-                    return Err(InvalidText::new("E0311", format!("`{text}` has no name"), label).note(LIST));
+                    InvalidText::new("E0311", format!("`{text}` has no name"), label).note(LIST)
                 }
-                match kind {
-                    "header" if is_token(name) => Self::Header(name.to_ascii_lowercase()),
-                    "header" => {
-                        return Err(InvalidText::new(
-                            "E0311",
-                            format!("`{name}` is not a header name"),
-                            "letters, digits and `-`",
-                        ));
-                    }
-                    "cookie" => Self::Cookie(name.to_owned()),
-                    "query" => Self::Query(name.to_owned()),
-                    _ => {
-                        let known = [
-                            "client_ip",
-                            "host",
-                            "path",
-                            "route",
-                            "tls_peer",
-                            "header:",
-                            "cookie:",
-                            "query:",
-                        ];
-                        let label = match text {
-                            "ip" | "remote_addr" | "source_ip" | "src" => {
-                                Advice::did_you_mean(Some("client_ip"))
-                            }
-                            _ => Advice::did_you_mean(suggest::nearest(text, known)),
-                        };
-                        return Err(
-                            InvalidText::new("E0311", format!("`{text}` is not a key"), label).note(LIST)
-                        );
-                    }
+                HashKeyError::HeaderName => InvalidText::new(
+                    "E0311",
+                    format!("`{name}` is not a header name"),
+                    "letters, digits and `-`",
+                ),
+                HashKeyError::Unknown => {
+                    let known = [
+                        "client_ip",
+                        "host",
+                        "path",
+                        "route",
+                        "tls_peer",
+                        "header:",
+                        "cookie:",
+                        "query:",
+                    ];
+                    let meant = match text {
+                        "ip" | "remote_addr" | "source_ip" | "src" => Some("client_ip"),
+                        _ => suggest::nearest(text, known),
+                    };
+                    let label = Advice::did_you_mean(meant);
+                    InvalidText::new("E0311", format!("`{text}` is not a key"), label).note(LIST)
                 }
             }
         })
@@ -1089,10 +1056,6 @@ pub fn is_token(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || special(b))
 }
 
-/// Name of a header, in lower case.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct HeaderName(pub String);
-
 impl Scalar for HeaderName {
     fn text_type() -> FieldType {
         text_type("header name", "", "x-tenant")
@@ -1112,46 +1075,33 @@ impl Scalar for HeaderName {
                 advice!("write " Replace("{}", text.trim_end_matches(':')) " without the colon"),
             ));
         }
-        if !is_token(text) {
-            return Err(refuse(
-                "a header name has letters, digits and `-`, no spaces".into(),
-            ));
-        }
-        Ok(Self(text.to_ascii_lowercase()))
+        Self::from_bytes(text.as_bytes())
+            .map_err(|_invalid| refuse("a header name has letters, digits and `-`, no spaces".into()))
     }
     fn written(&self) -> String {
-        self.0.clone()
+        self.to_string()
     }
 }
 
-/// Name of an HTTP method.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct MethodName(pub String);
-
-impl Scalar for MethodName {
+impl Scalar for Method {
     fn text_type() -> FieldType {
         text_type("method", "^[A-Z-]+$", "GET")
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
-        if !is_token(text) {
-            return Err(InvalidText::new(
-                "E0305",
-                format!("`{text}` is not a method"),
-                advice!("write for example " Sample("GET")),
-            ));
-        }
+        let refuse = |label: Advice| InvalidText::new("E0305", format!("`{text}` is not a method"), label);
+        let Ok(method) = Self::from_bytes(text.as_bytes()) else {
+            return Err(refuse(advice!("write for example " Sample("GET"))));
+        };
         if text.bytes().any(|b| b.is_ascii_lowercase()) {
             let upper = text.to_ascii_uppercase();
-            return Err(InvalidText::new(
-                "E0305",
-                format!("`{text}` is not a method"),
+            return Err(refuse(
                 advice!("write " Replace("{upper}") " (methods are upper case)").or_say(""),
             ));
         }
-        Ok(Self(text.to_owned()))
+        Ok(method)
     }
     fn written(&self) -> String {
-        self.0.clone()
+        self.to_string()
     }
 }
 
@@ -1163,7 +1113,7 @@ pub enum MethodSet {
     /// All methods.
     All,
     /// A single method.
-    One(String),
+    One(Method),
 }
 
 impl Scalar for MethodSet {
@@ -1183,14 +1133,14 @@ impl Scalar for MethodSet {
                 advice!("write " Replace("all") " for every method"),
             )),
             "all" => Ok(Self::All),
-            _ => MethodName::parse(text).map(|method| Self::One(method.0)),
+            _ => Method::parse(text).map(Self::One),
         }
     }
     fn written(&self) -> String {
         match self {
             Self::Idempotent => "idempotent".to_owned(),
             Self::All => "all".to_owned(),
-            Self::One(method) => method.clone(),
+            Self::One(method) => method.to_string(),
         }
     }
 }
@@ -1615,8 +1565,8 @@ fn explain_regex(what: &str) -> (&'static str, Option<&'static str>) {
 pub enum Pointer {
     /// JSON pointer according to RFC 6901.
     Json(String),
-    /// Name of a header, in lower case.
-    Header(String),
+    /// Name of a header.
+    Header(HeaderName),
 }
 
 impl Scalar for Pointer {
@@ -1625,7 +1575,7 @@ impl Scalar for Pointer {
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
         if let Some(name) = text.strip_prefix("header:") {
-            return HeaderName::parse(name).map(|name| Self::Header(name.0));
+            return HeaderName::parse(name).map(Self::Header);
         }
         if text.starts_with('/') {
             let unescaped = text.match_indices('~').find(|(at, _)| {

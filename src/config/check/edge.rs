@@ -22,7 +22,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             error_page(fallback, out);
         }
         if let (Some(_), Some(methods)) = (&policy.cors.value, &route.matches.method)
-            && methods.iter().all(|method| method.0 != "OPTIONS")
+            && methods.iter().all(|method| method.value != "OPTIONS")
         {
             let message = format!(
                 "CORS preflights do not match route `{}`",

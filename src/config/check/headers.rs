@@ -1,5 +1,7 @@
 //! Checks of header names and values.
 
+use http::HeaderName;
+
 use super::super::diagnostic::{Diagnostic, Diagnostics};
 use super::super::route::HeaderEdits;
 use super::super::table::{Map, Sp};
@@ -81,19 +83,16 @@ pub(super) fn of_step(name: &Sp<String>, out: &mut Diagnostics) {
 }
 
 /// Checks the name of a header that is copied from a login service.
-pub(super) fn of_login(name: &Sp<super::super::units::HeaderName>, out: &mut Diagnostics) {
-    let lower = name.0.to_ascii_lowercase();
+pub(super) fn of_login(name: &Sp<HeaderName>, out: &mut Diagnostics) {
+    let lower = name.as_str();
     let is_forwarding = matches!(
         lower.strip_prefix("x-forwarded-"),
         Some("for" | "proto" | "host" | "port")
     );
-    if is_forwarding
-        || OURS.contains(&&*lower)
-        || lower == "x-request-id"
-        || lower.starts_with("x-bellwether-")
+    if is_forwarding || OURS.contains(&lower) || lower == "x-request-id" || lower.starts_with("x-bellwether-")
     {
         out.push(
-            Diagnostic::error("E0314", format!("header `{}` cannot be copied", name.0)).at(
+            Diagnostic::error("E0314", format!("header `{lower}` cannot be copied")).at(
                 name.span,
                 advice!("the proxy sets it; remove " RemoveMarked("it") " from the list"),
             ),

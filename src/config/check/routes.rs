@@ -391,7 +391,7 @@ fn settings(name: &str, route: &Sp<Route>, policy: &Policy, out: &mut Diagnostic
             .is_none_or(|grpc| grpc.method.is_none())
         && route.matches.method.as_ref().is_none_or(|list| {
             list.iter()
-                .any(|m| !matches!(m.value.0.as_str(), "GET" | "HEAD" | "OPTIONS" | "TRACE"))
+                .any(|m| !matches!(m.as_str(), "GET" | "HEAD" | "OPTIONS" | "TRACE"))
         })
     {
         out.push(

@@ -2,12 +2,12 @@
 
 use bellwether_core::transaction::caller::{is_credential, is_descriptive, is_token, user_rank};
 use bellwether_core::transaction::placeholder::{self, TextPart};
+use bellwether_route::HashKey;
 
 use crate::diagnostic::{Diagnostic, Diagnostics, Span};
 use crate::policy::Policy;
 use crate::route::Route;
 use crate::transaction::Transaction;
-use crate::units::RequestKey;
 use crate::{Sp, advice};
 
 /// Checks a transaction that has no errors.
@@ -39,7 +39,7 @@ fn methods(route: &Route, key: Span, out: &mut Diagnostics) {
     let at = match &route.matches.method {
         Some(methods) => methods
             .iter()
-            .find(|method| is_safe(&method.0))
+            .find(|method| is_safe(method.as_str()))
             .map(|method| method.span),
         None => route.matches.grpc.is_none().then_some(key),
     };
@@ -80,21 +80,20 @@ fn callers(policy: &Policy, key: Span, transaction: &Transaction, out: &mut Diag
     let entries = || policy.allow.0.iter();
     let names_user = |login: &Sp<crate::edge::ForwardAuth>| {
         let mut names = login.copy.iter();
-        names.any(|name| user_rank(&name.0.to_ascii_lowercase()).is_some())
+        names.any(|name| user_rank(name.as_str()).is_some())
     };
     let has_user = entries().any(|entry| entry.users.is_some() || entry.jwt.is_some())
         || policy.allow.logins().any(names_user);
     // A verified user keeps the keys of the token with which that user has logged in.
     let token = transaction.caller.iter().find(|part| match &part.value {
-        RequestKey::Header(name) if ["authorization", "cookie"].contains(&&*name.to_ascii_lowercase()) => {
-            !has_user
-        }
-        RequestKey::Cookie(name) => !has_user && is_token(&name.to_ascii_lowercase()),
-        RequestKey::Header(name) | RequestKey::Query(name) => is_token(&name.to_ascii_lowercase()),
+        HashKey::Header(name) if ["authorization", "cookie"].contains(&name.as_str()) => !has_user,
+        HashKey::Cookie(name) => !has_user && is_token(&name.to_ascii_lowercase()),
+        HashKey::Header(name) => is_token(name.as_str()),
+        HashKey::Query(name) => is_token(&name.to_ascii_lowercase()),
         _ => false,
     });
     let mut passed = transaction.pass.iter().flat_map(|names| names.iter());
-    let passed = passed.find(|name| !is_descriptive(&name.0.to_ascii_lowercase()));
+    let passed = passed.find(|name| !is_descriptive(name.as_str()));
     let checked = passed
         .map(|name| name.span)
         .or(policy.allow.logins().next().map(|_| key));

@@ -152,7 +152,7 @@ fn whole(transaction: &Transaction, out: &mut Diagnostics) {
     for name in transaction.pass.iter().flat_map(|names| names.iter()) {
         headers::of_step(
             &Sp {
-                value: name.0.clone(),
+                value: name.value.to_string(),
                 span: name.span,
                 key: name.key,
             },
