@@ -295,42 +295,24 @@ fn fields(asked: &BTreeMap<String, HeaderValues>) -> Result<Headers, QuestionErr
     Ok(headers)
 }
 
-/// Listener with this name. Without a name, the first with the port and scheme of the address, otherwise the first with
-/// the scheme, otherwise the first.
+/// Listener with this name, or without a name the one that fits the address.
 fn listener<'a>(
     snapshot: &'a Snapshot,
     name: Option<&str>,
     uri: &Uri,
-) -> Result<&'a Listener, QuestionError> {
-    if let Some(name) = name {
-        let listener = snapshot.listener(name).map(|listener| &**listener);
-        return listener.ok_or_else(|| QuestionError::Listener {
-            name: name.to_owned(),
-            known: snapshot
-                .listeners
-                .iter()
-                .map(|listener| &*listener.name)
-                .collect::<Vec<_>>()
-                .join(", "),
-        });
-    }
-    let secure = uri.scheme_str().map(|scheme| scheme == "https");
-    let port = uri
-        .port_u16()
-        .or(secure.map(|secure| if secure { 443 } else { 80 }));
-    let fits_scheme = |listener: &Listener| secure.is_none_or(|secure| listener.tls.is_some() == secure);
-    let fits_port = |listener: &Listener| port.is_some() && listener.address.port() == port;
-    let mut listeners = snapshot
-        .listeners
-        .iter()
-        .map(|listener| &**listener)
-        .filter(|listener| listener.tcp.is_none());
-    listeners
-        .clone()
-        .find(|listener| fits_scheme(listener) && fits_port(listener))
-        .or_else(|| listeners.clone().find(|listener| fits_scheme(listener)))
-        .or_else(|| listeners.next())
-        .ok_or(QuestionError::NoListener)
+) -> Result<&'a Arc<Listener>, QuestionError> {
+    let Some(name) = name else {
+        return snapshot.listener_for(uri).ok_or(QuestionError::NoListener);
+    };
+    snapshot.listener(name).ok_or_else(|| QuestionError::Listener {
+        name: name.to_owned(),
+        known: snapshot
+            .listeners
+            .iter()
+            .map(|listener| &*listener.name)
+            .collect::<Vec<_>>()
+            .join(", "),
+    })
 }
 
 fn found(

@@ -4,6 +4,7 @@
 
 use http::{HeaderName, HeaderValue, Method, Uri};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::process::{Expect, Test};
@@ -32,7 +33,6 @@ pub(super) fn all(document: &Document, snapshot: &Snapshot, out: &mut Diagnostic
 struct Asks<'a> {
     method: Method,
     scheme: Scheme,
-    port: u16,
     authority: &'a str,
     host: &'a str,
     /// Normalised path, by which the request is matched, and the path as written in the test.
@@ -59,7 +59,7 @@ fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
             return;
         }
     };
-    let Some(listener) = arrives(test, &asks, snapshot, out) else {
+    let Some(listener) = arrives(test, &uri, snapshot, out) else {
         return;
     };
     let view = RequestView {
@@ -132,10 +132,6 @@ fn asks<'a>(test: &'a Test, method: Method, uri: &'a Uri) -> Result<Asks<'a>, St
     Ok(Asks {
         method,
         scheme,
-        port: uri.port_u16().unwrap_or(match scheme {
-            Scheme::Http => 80,
-            Scheme::Https => 443,
-        }),
         authority,
         host: uri.host().unwrap_or_default(),
         path: path::normalise(uri.path())
@@ -148,32 +144,22 @@ fn asks<'a>(test: &'a Test, method: Method, uri: &'a Uri) -> Result<Asks<'a>, St
     })
 }
 
-/// The listener that the test names; otherwise the first with the scheme and port of the request, with the scheme, or at all.
+/// The listener that the test names, otherwise the one that fits its address.
 fn arrives<'a>(
     test: &Test,
-    asks: &Asks<'_>,
+    uri: &Uri,
     snapshot: &'a Snapshot,
     out: &mut Diagnostics,
-) -> Option<&'a Listener> {
-    if let Some(name) = &test.listener {
-        let found = snapshot.listener(&name.value);
-        if found.is_none() {
-            let message = format!("listener `{}` does not exist", name.value);
-            out.push(Diagnostic::error("E0402", message).at(name.span, ""));
-        }
-        return found.map(AsRef::as_ref);
+) -> Option<&'a Arc<Listener>> {
+    let Some(name) = &test.listener else {
+        return snapshot.listener_for(uri);
+    };
+    let found = snapshot.listener(&name.value);
+    if found.is_none() {
+        let message = format!("listener `{}` does not exist", name.value);
+        out.push(Diagnostic::error("E0402", message).at(name.span, ""));
     }
-    let same_scheme = |listener: &&Listener| listener.tls.is_some() == (asks.scheme == Scheme::Https);
-    let same_port = |listener: &&Listener| listener.address.port() == Some(asks.port);
-    let mut all = snapshot
-        .listeners
-        .iter()
-        .map(AsRef::as_ref)
-        .filter(|listener: &&Listener| listener.tcp.is_none());
-    (all.clone()
-        .find(|listener| same_scheme(listener) && same_port(listener)))
-    .or_else(|| all.clone().find(same_scheme))
-    .or_else(|| all.next())
+    found
 }
 
 /// Route and listener of the request, and if no route matched, the reasons for the nearest ones.

@@ -140,6 +140,24 @@ impl Snapshot {
         self.listeners.iter().find(|listener| &*listener.name == name)
     }
 
+    /// HTTP listener that `explain` and `tests:` assume for an address: the first with its scheme and port, otherwise the
+    /// first with its scheme, otherwise the first.
+    pub fn listener_for(&self, uri: &http::Uri) -> Option<&Arc<Listener>> {
+        let secure = uri.scheme_str().map(|scheme| scheme == "https");
+        let port = uri
+            .port_u16()
+            .or(secure.map(|secure| if secure { 443 } else { 80 }));
+        let mut all = self.listeners.iter().filter(|listener| listener.tcp.is_none());
+        let mut of_scheme = all
+            .clone()
+            .filter(|listener| secure.is_none_or(|secure| listener.tls.is_some() == secure));
+        of_scheme
+            .clone()
+            .find(|listener| port.is_some() && listener.address.port() == port)
+            .or_else(|| of_scheme.next())
+            .or_else(|| all.next())
+    }
+
     /// The listener that now serves the sockets of `of`, even under another name: sockets belong to an address, and to a
     /// name only where the kernel chooses the port.
     pub fn successor(&self, of: &Listener) -> Option<&Arc<Listener>> {
