@@ -86,7 +86,7 @@ fn api(
                 format!("`{text}` is not an API server"),
                 url.span,
                 why.to_string(),
-            )
+            );
         })
     });
     Some(KubernetesApi {
