@@ -299,7 +299,7 @@ const SCENARIOS: [&str; 45] = [
 /// Numbers of the scenarios after which a test is named.
 fn tested_scenarios() -> BTreeSet<u8> {
     let mut files = Vec::new();
-    for folder in ["core", "src", "tests"] {
+    for folder in ["src", "tests"] {
         sources(&root().join(folder), &mut files);
     }
     let mut found = BTreeSet::new();

@@ -359,6 +359,8 @@ pub struct Diagnostic {
     pub(crate) suggestions: Vec<(Option<Span>, Suggestion)>,
     /// Text beside the caret if no suggestion mends the problem; none if it stays.
     pub(crate) label_otherwise: Option<String>,
+    /// Fact from which an edit can be found.
+    pub(crate) cause: Option<crate::Cause>,
     /// True for a hint that is shown without `-v`.
     is_notice: bool,
 }
@@ -401,6 +403,7 @@ impl Diagnostic {
             fix: None,
             suggestions: Vec::new(),
             label_otherwise: None,
+            cause: None,
             is_notice: false,
         }
     }
@@ -467,6 +470,13 @@ impl Diagnostic {
         self
     }
 
+    /// Sets the cause of the problem.
+    #[must_use]
+    pub fn because(mut self, cause: crate::Cause) -> Self {
+        self.cause = Some(cause);
+        self
+    }
+
     /// Sets an additional fact.
     #[must_use]
     pub fn note(mut self, text: impl Into<Advice>) -> Self {
@@ -476,6 +486,7 @@ impl Diagnostic {
 
     /// Keeps the suggestions of an advice, and returns its text.
     fn take_in(&mut self, span: Option<Span>, advice: Advice) -> String {
+        self.cause = advice.cause.or(self.cause.take());
         let suggestions = advice.suggestions.into_iter();
         self.suggestions
             .extend(suggestions.map(|suggestion| (span, suggestion)));

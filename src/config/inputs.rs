@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 /// Files and directory listings that one configuration consists of.
 #[derive(Debug, Default)]
 pub(crate) struct RecordedInputs {
-    pub(crate) contents: FirstAnswers<Result<Vec<u8>, String>>,
+    pub(crate) contents: FirstAnswers<Result<Vec<u8>, crate::Advice>>,
     pub(crate) exists: FirstAnswers<bool>,
     pub(crate) matches: FirstAnswers<Vec<PathBuf>>,
     pub(crate) canonical: FirstAnswers<PathBuf>,

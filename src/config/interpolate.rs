@@ -9,6 +9,7 @@ use super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::secrets::SecretPart;
 use super::table::Cx;
 use super::yaml::{Node, NodeKind, Style};
+use crate::Cause;
 use crate::{Advice, advice};
 
 /// Maximum size of a file that is named by `${file:…}`, in bytes.
@@ -54,10 +55,13 @@ pub(crate) fn fill_in_parts(
         } else if let Some(inner) = after.strip_prefix('{') {
             let Some(close) = inner.find('}') else {
                 let at = place(span, style, text, start, text.len(), cx.out);
-                cx.out.push(Diagnostic::error("E0310", "`${` is never closed").at(
-                    at,
-                    advice!("close it with `}}`, or write " Replace("$$") " for a dollar"),
-                ));
+                cx.out.push(
+                    Diagnostic::error("E0310", "`${` is never closed").at(
+                        at,
+                        advice!("close it with `}}`, or write " Replace("$$") " for a dollar")
+                            .because(Cause::Unclosed('}')),
+                    ),
+                );
                 return None;
             };
             let end = start + 2 + close + 1;
@@ -124,7 +128,7 @@ fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Adv
                     "only UTF-8 text can be filled in".into(),
                 )),
             },
-            Err(why) => Err((format!("the file `{written}` cannot be read"), why.into())),
+            Err(why) => Err((format!("the file `{written}` cannot be read"), why)),
         };
     }
     let (name, default) = match inner.split_once(":-") {
@@ -151,7 +155,8 @@ fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Adv
             };
             Err((
                 format!("environment variable `{name}` is not set"),
-                advice!("set it, or give a default: " YamlSample("${{{name}:-{example}}}")),
+                advice!("set it, or give a default: " YamlSample("${{{name}:-{example}}}"))
+                    .because(Cause::NotOnMachine),
             ))
         }
     }

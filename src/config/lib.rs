@@ -50,7 +50,7 @@ pub use diagnostic::{Diagnostic, Diagnostics, Severity, Span};
 pub use effective::Effective;
 pub use read::{ConfigReader, read, read_bytes};
 pub use secrets::Mask;
-pub use suggestion::{Advice, Suggestion};
+pub use suggestion::{Advice, Cause, Suggestion};
 pub use table::{Entry, List, Many, Map, Sp};
 
 use cluster::Cluster;

@@ -15,6 +15,7 @@ use super::process::Admin;
 use super::table::{Cx, Lower};
 use super::yaml::{self, Allowance, Key, Node, NodeKind};
 use super::{Config, Document, advice, check, effective, invisible, supported};
+use crate::{Advice, Cause};
 
 /// Maximum number of files of one configuration.
 const MAX_FILES: usize = 1_000;
@@ -285,7 +286,7 @@ impl ConfigReader {
     }
 
     /// Content of a file, up to `limit` bytes; the error is a text for people.
-    pub(crate) fn bytes(&self, path: &Path, limit: usize) -> Result<Vec<u8>, String> {
+    pub(crate) fn bytes(&self, path: &Path, limit: usize) -> Result<Vec<u8>, Advice> {
         if let Some(text) = self.edited.get(path) {
             return Ok(text.clone().into_bytes());
         }
@@ -297,10 +298,10 @@ impl ConfigReader {
     }
 }
 
-fn file_bytes(path: &Path, limit: usize) -> Result<Vec<u8>, String> {
+fn file_bytes(path: &Path, limit: usize) -> Result<Vec<u8>, Advice> {
     let file = std::fs::File::open(path).map_err(|error| in_words(&error, path))?;
     if file.metadata().is_ok_and(|meta| meta.is_dir()) {
-        return Err(format!("{} is a directory", path.display()));
+        return Err(format!("{} is a directory", path.display()).into());
     }
     let mut bytes = Vec::new();
     let limit = u64::try_from(limit).unwrap_or(u64::MAX);
@@ -322,11 +323,13 @@ fn admin_alone(text: &str) -> Option<String> {
     Some(block.join("\n"))
 }
 
-fn in_words(error: &std::io::Error, path: &Path) -> String {
+fn in_words(error: &std::io::Error, path: &Path) -> Advice {
     match error.kind() {
-        std::io::ErrorKind::NotFound => format!("no such file: {}", path.display()),
-        std::io::ErrorKind::PermissionDenied => format!("no permission to read {}", path.display()),
-        _ => format!("{}: {error}", path.display()),
+        std::io::ErrorKind::NotFound => {
+            Advice::from(format!("no such file: {}", path.display())).because(Cause::NotOnMachine)
+        }
+        std::io::ErrorKind::PermissionDenied => format!("no permission to read {}", path.display()).into(),
+        _ => format!("{}: {error}", path.display()).into(),
     }
 }
 

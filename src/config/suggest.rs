@@ -6,6 +6,7 @@ use super::diagnostic::{Diagnostic, Span};
 use super::jobs::{self, JobValue, KnownJob};
 use super::table::{FieldType, Table};
 use super::yaml::Key;
+use crate::Cause;
 use crate::{Advice, Suggestion, advice};
 
 /// The nearest of some words, if it is similar enough.
@@ -68,7 +69,9 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
         return known_job(unknown("E0207"), key, job);
     }
     if let Some(why) = jobs::needless(name) {
-        return unknown("E0207").at(key.span, format!("not needed: {why}"));
+        return unknown("E0207")
+            .at(key.span, format!("not needed: {why}"))
+            .because(Cause::Needless);
     }
     // An exact match in the list of other proxies is better than a similar word.
     if let Some(word) = FOREIGN
@@ -87,7 +90,9 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
         } else {
             format!("{} {verb}", word.whose)
         };
-        return unknown("E0207").at(key.span, format!("{whose} it that; here it is `{}`", word.ours));
+        return unknown("E0207")
+            .at(key.span, format!("{whose} it that; here it is `{}`", word.ours))
+            .because(Cause::OtherName(word.ours));
     }
     let children = blocks_with(name, table);
     if let Some(job) = job.filter(|_| children.is_empty() || table.name == "root") {
@@ -119,7 +124,9 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
         };
     }
     if let Some(word) = FOREIGN.iter().find(|word| word.theirs == name) {
-        return unknown("E0207").at(key.span, format!("here it is `{}`, in another block", word.ours));
+        return unknown("E0207")
+            .at(key.span, format!("here it is `{}`, in another block", word.ours))
+            .because(Cause::OtherName(word.ours));
     }
     let elsewhere = tables_with(name);
     if !elsewhere.is_empty() {
@@ -134,7 +141,10 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
             table.name
         ),
     };
-    unknown("E0201").at(key.span, "no such field").note(note)
+    unknown("E0201")
+        .at(key.span, "no such field")
+        .note(note)
+        .because(Cause::Unknown)
 }
 
 /// Answers the key of another proxy with the YAML that does its job.

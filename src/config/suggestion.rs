@@ -6,7 +6,7 @@
 use std::fmt;
 
 /// A change that may mend a problem. It is tried before it is shown as a fix.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Suggestion {
     /// Value in place of the marked text: a correction if it only spells that text differently, otherwise an example.
     Replace(String),
@@ -61,15 +61,52 @@ impl fmt::Display for Suggestion {
     }
 }
 
+/// A fact about a problem that `advice/remedies.rs` needs to find an edit, where no single suggestion says it.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Cause {
+    /// A file or an environment variable does not exist.
+    NotOnMachine,
+    /// The line should be indented by this many spaces.
+    Indent(usize),
+    /// This closing quote or bracket is missing.
+    Unclosed(char),
+    /// A sign of a regex may be meant literally.
+    Unescaped,
+    /// A list stands in the place of something else.
+    List,
+    /// The name must be in lower case.
+    UpperCase,
+    /// The key of another proxy has this name here.
+    OtherName(&'static str),
+    /// The key of another proxy is not needed here.
+    Needless,
+    /// No key is similar to this one.
+    Unknown,
+    /// The block needs one of these keys.
+    NeedsOneOf(Vec<&'static str>),
+    /// A section at the top of the file is missing.
+    NoSection,
+}
+
 /// A label, help or note, with the changes that it suggests. A plain text suggests none.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Advice {
     pub(crate) text: String,
     pub(crate) suggestions: Vec<Suggestion>,
     pub(crate) otherwise: Option<String>,
+    pub(crate) cause: Option<Cause>,
 }
 
 impl Advice {
+    /// Asks for one of these keys.
+    pub fn one_of(keys: &[&'static str]) -> Self {
+        let listed = match keys {
+            [init @ .., last] if !init.is_empty() => format!("{} or {last}", init.join(", ")),
+            _ => keys.join(", "),
+        };
+        Self::from(format!("add one of {listed}")).because(Cause::NeedsOneOf(keys.to_vec()))
+    }
+
     /// Asks whether a word was meant; empty without one. The question is not shown if the word does not help.
     pub fn did_you_mean(word: Option<&str>) -> Self {
         word.map_or_else(Self::default, |word| {
@@ -81,6 +118,13 @@ impl Advice {
     #[must_use]
     pub fn or_say(mut self, text: impl Into<String>) -> Self {
         self.otherwise = Some(text.into());
+        self
+    }
+
+    /// Sets the cause of the problem.
+    #[must_use]
+    pub fn because(mut self, cause: Cause) -> Self {
+        self.cause = Some(cause);
         self
     }
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::yaml::{Key, Node, NodeKind, Style};
 use super::{advice, examples, suggest};
+use crate::Cause;
 
 /// A value with its position and that of its key.
 ///
@@ -399,6 +400,9 @@ impl<'a> Cx<'a> {
         };
         let at = clip(self.out, node.span);
         diagnostic = diagnostic.at(at, label);
+        if matches!(node.kind, NodeKind::List(_)) {
+            diagnostic = diagnostic.because(Cause::List);
+        }
         self.out.push(diagnostic);
     }
 }

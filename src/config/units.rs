@@ -16,6 +16,7 @@ use super::suggest;
 use super::table::{Cx, FieldType, Lower, ShownValue, Word as _, words};
 use super::yaml::{Node, NodeKind};
 use super::{Advice, advice, interpolate};
+use crate::Cause;
 
 /// Error of a parser for an invalid text.
 ///
@@ -1529,34 +1530,31 @@ fn heed_case(ast: &mut regex_syntax::ast::Ast) {
     }
 }
 
-fn explain_regex(what: &str) -> (&'static str, Option<&'static str>) {
+fn explain_regex(what: &str) -> (Advice, Option<&'static str>) {
+    let literal = |label: &str, help| (Advice::from(label).because(Cause::Unescaped), Some(help));
     match what {
-        "unclosed group" => (
-            "this group is never closed",
-            Some("a literal bracket is written `\\(`"),
-        ),
-        "unopened group" => (
+        "unclosed group" => literal("this group is never closed", "a literal bracket is written `\\(`"),
+        "unopened group" => literal(
             "nothing is opened that this could close",
-            Some("a literal bracket is written `\\)`"),
+            "a literal bracket is written `\\)`",
         ),
-        "unclosed character class" => (
-            "this class is never closed",
-            Some("a literal bracket is written `\\[`"),
-        ),
-        "repetition operator missing expression" => (
+        "unclosed character class" => {
+            literal("this class is never closed", "a literal bracket is written `\\[`")
+        }
+        "repetition operator missing expression" => literal(
             "there is nothing before this to repeat",
-            Some("a literal sign is written with a backslash: `\\*`"),
+            "a literal sign is written with a backslash: `\\*`",
         ),
         _ if what.contains("look-around") => (
-            "look-around is not supported",
+            "look-around is not supported".into(),
             Some("use two routes: the exception first, then the rule"),
         ),
-        _ if what.contains("backreferences") => ("backreferences are not supported", None),
-        _ if what.contains("escape") => (
+        _ if what.contains("backreferences") => ("backreferences are not supported".into(), None),
+        _ if what.contains("escape") => literal(
             "no such escape",
-            Some("a literal backslash is written `\\\\`; use single quotes around the value"),
+            "a literal backslash is written `\\\\`; use single quotes around the value",
         ),
-        _ => ("here", None),
+        _ => ("here".into(), None),
     }
 }
 
@@ -1872,7 +1870,8 @@ impl Lower for FilePath {
                 _ => "file",
             };
             let diagnostic = Diagnostic::error("E0601", format!("{noun} not found"))
-                .at(node.span, format!("no such file: {}", shown.display()));
+                .at(node.span, format!("no such file: {}", shown.display()))
+                .because(Cause::NotOnMachine);
             let near = cx.reader.similar(&path).map(|name| {
                 let folder = std::path::Path::new(&written)
                     .parent()

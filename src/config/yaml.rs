@@ -15,6 +15,7 @@ use std::rc::Rc;
 use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError};
 
 use super::diagnostic::{Diagnostic, Diagnostics, FileId, Severity, SourceFile, SourceFiles, Span};
+use crate::Cause;
 use crate::advice;
 
 /// Maximum size of a file, in bytes.
@@ -695,6 +696,7 @@ fn unclosed_quote(here: Span, rest: &str) -> Diagnostic {
     Diagnostic::error("E0103", format!("the quote `{quote}` is never closed"))
         .at(here, "opened here")
         .help(format!("close it with `{quote}` at the end of the value"))
+        .because(Cause::Unclosed(quote))
 }
 
 /// A bare value between brackets that is cut short by a bracket in it: `[${HOST}:80]`, `{ path_regex: /u/[0-9]+ }`.
@@ -770,6 +772,7 @@ fn unclosed(here: Span, open: char, source: &SourceFile, file: FileId) -> Diagno
     Diagnostic::error("E0103", format!("`{open}` is never closed"))
         .at(at, "opened here")
         .help(format!("close it with `{}`", closing(open)))
+        .because(Cause::Unclosed(closing(open)))
 }
 
 /// Last opening bracket without a partner. Quotes and comments are only roughly taken into account.
@@ -855,10 +858,14 @@ fn misaligned(source: &SourceFile, file: FileId, offset: usize) -> Option<Diagno
                 mine + 1,
                 sibling + 1
             );
-            return Some(Diagnostic::error("E0101", message).at(
-                Span::new(file, start, start + len),
-                format!("align with column {}", sibling + 1),
-            ));
+            return Some(
+                Diagnostic::error("E0101", message)
+                    .at(
+                        Span::new(file, start, start + len),
+                        format!("align with column {}", sibling + 1),
+                    )
+                    .because(Cause::Indent(sibling)),
+            );
         }
     }
     None

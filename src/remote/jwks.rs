@@ -111,7 +111,7 @@ impl JwksSource {
         if failure != last.and_then(|last| last.failure.clone()) {
             match &failure {
                 Some(why) => {
-                    tracing::warn!(jwks = %self.server.url, "the keys for tokens cannot be fetched: {why}")
+                    tracing::warn!(jwks = %self.server.url, "the keys for tokens cannot be fetched: {why}");
                 }
                 None => tracing::info!(jwks = %self.server.url, "the keys for tokens can be fetched again"),
             }

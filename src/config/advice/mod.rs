@@ -17,6 +17,7 @@ mod suggested;
 
 use similar::{Algorithm, DiffTag};
 
+use crate::Cause;
 use crate::diagnostic::{ChangedLines, Diagnostic, Diagnostics, FileId, Fix, SourceFiles, Span};
 use crate::{ConfigReader, Document, render};
 use draft::Draft;
@@ -232,8 +233,7 @@ enum CheckLayer {
 
 fn layer(problem: &Diagnostic) -> CheckLayer {
     match problem.code {
-        _ if problem.label().starts_with("no such file") => CheckLayer::Machine,
-        _ if problem.label().starts_with("set it") => CheckLayer::Machine,
+        _ if problem.cause == Some(Cause::NotOnMachine) => CheckLayer::Machine,
         "E0306" if !problem.secondary.is_empty() => CheckLayer::Meaning,
         "E0106" => CheckLayer::Form,
         code if code.starts_with("E01") => CheckLayer::Syntax,
@@ -263,7 +263,7 @@ fn is_caused(mended: &Diagnostic, edit: &TextEdit, new: &Diagnostic, draft: &Dra
         (old, later) if old < later && edit.kind != EditKind::Example => false,
         // Of three alternatives, the third is reported when the second is gone.
         _ if mended.code == "E0205" && new.code == "E0205" => false,
-        _ if mended.code == "E0202" && new.message.starts_with("the configuration has no") => false,
+        _ if mended.code == "E0202" && new.cause == Some(Cause::NoSection) => false,
         _ => {
             let key = draft
                 .place(new.span())

@@ -4,6 +4,7 @@ use super::draft::Draft;
 use super::edit::{EditKind, TextEdit};
 use super::place::{TreePlace, line_around};
 use super::{directives, servers};
+use crate::Cause;
 use crate::diagnostic::{Diagnostic, Span};
 use crate::table::FieldType;
 use crate::yaml::NodeKind;
@@ -18,7 +19,7 @@ pub(super) fn edits(draft: &Draft, problem: &Diagnostic) -> Vec<TextEdit> {
             .outwards()
             .find(|outer| matches!(outer.node.kind, NodeKind::List(_)));
         let place = list
-            .filter(|_| problem.label().starts_with("found a list"))
+            .filter(|_| problem.cause == Some(Cause::List))
             .unwrap_or(&place);
         let other = problem
             .secondary
@@ -46,16 +47,9 @@ fn of_text(draft: &Draft, problem: &Diagnostic) -> Option<Vec<TextEdit>> {
         TextEdit::replace(Span::new(file, range.start + from, range.start + to), new)
     };
     let indent = |width: usize| part(0, line.len() - line.trim_start().len(), &" ".repeat(width));
-    Some(match problem.code {
-        "E0101" => vec![indent(
-            problem
-                .label()
-                .strip_prefix("align with column ")?
-                .parse::<usize>()
-                .ok()?
-                .checked_sub(1)?,
-        )],
-        "E0102" => {
+    Some(match (problem.code, &problem.cause) {
+        (_, Some(Cause::Indent(width))) => vec![indent(*width)],
+        ("E0102", _) => {
             let above = text
                 .get(..range.start)?
                 .lines()
@@ -64,27 +58,27 @@ fn of_text(draft: &Draft, problem: &Diagnostic) -> Option<Vec<TextEdit>> {
             let sibling = key + if above.trim_end().ends_with(':') { 2 } else { 0 };
             (0..=sibling).rev().step_by(2).take(6).map(indent).collect()
         }
-        "E0103" => {
-            let close = quoted(problem.help.as_ref()?.strip_prefix("close it")?).next()?;
+        ("E0103", Some(Cause::Unclosed(close))) => {
+            let close = &*close.to_string();
             let code = line.split(" #").next()?.trim_end();
             let ends = [code.trim_end_matches([']', '}', ' ']).len(), code.len()];
             ends.map(|end| part(end, end, if close == "}" { " }" } else { close }))
                 .into()
         }
-        "E0107" => {
+        ("E0107", _) => {
             vec![TextEdit::replace(Span::new(file, text.len(), text.len()), examples::FIRST_FILE).example()]
         }
-        "E0108" if marked == line.trim() => vec![part(0, range.len(), "")],
-        "E0108" => vec![TextEdit::replace(span.part(0, marked.len() + 1), "")],
-        "E0111" => vec![part(0, line.len(), &invisible::retyped(line))],
-        "E0307" if problem.help.as_ref()?.starts_with("a literal") => {
+        ("E0108", _) if marked == line.trim() => vec![part(0, range.len(), "")],
+        ("E0108", _) => vec![TextEdit::replace(span.part(0, marked.len() + 1), "")],
+        ("E0111", _) => vec![part(0, line.len(), &invisible::retyped(line))],
+        (_, Some(Cause::Unescaped)) => {
             let is_double = draft.sources.slice(draft.place(span)?.node.span).starts_with('"');
             vec![TextEdit::replace(span.part(0, 0), if is_double { "\\\\" } else { "\\" }).example()]
         }
-        "E0310" if problem.label().starts_with("close it") => {
-            vec![TextEdit::replace(span, format!("{marked}}}"))]
+        (_, Some(Cause::Unclosed(close))) => {
+            vec![TextEdit::replace(span, format!("{marked}{close}"))]
         }
-        "E0316" if marked.len() == 1 => vec![TextEdit::replace(
+        ("E0316", _) if marked.len() == 1 => vec![TextEdit::replace(
             span,
             format!("%{:02X}", marked.bytes().next()?),
         )],
@@ -104,7 +98,7 @@ fn corrections(
             vec![place.swap(&format!("{}: {}", flow::scalar(place.name()), value()))]
         }
         "E0203" => reshaped(place),
-        "E0207" if problem.label().starts_with("not needed") => vec![place.remove()],
+        _ if problem.cause == Some(Cause::Needless) => vec![place.remove()],
         "E0209" => vec![directives::pair_of_keys(place)],
         "E0207" => vec![
             directives::pair_of_keys(place),
@@ -148,7 +142,9 @@ fn choices(
     other: Option<&TreePlace<'_>>,
 ) -> Vec<Option<TextEdit>> {
     let is_key = place.key.is_some_and(|key| key.span == problem.span());
-    let help = problem.help.as_deref().unwrap_or("");
+    if let Some(Cause::NeedsOneOf(keys)) = &problem.cause {
+        return alternatives(keys, place);
+    }
     let sample = || {
         place
             .ty()
@@ -164,7 +160,7 @@ fn choices(
         "E0306" | "E0314" if is_key && place.name().contains(' ') => {
             vec![rename(&place.name().replace(' ', "-"))]
         }
-        "E0201" if problem.label() == "no such field" => vec![place.discard()],
+        _ if problem.cause == Some(Cause::Unknown) => vec![place.discard()],
         "E0207" if is_said_twice(problem, place) => vec![place.discard()],
         "E0209" if place.ty().is_some() => vec![place.discard()],
         "E0314" if !is_key => vec![place.discard(), sample()],
@@ -176,14 +172,11 @@ fn choices(
                 .filter(|block| block.node.entries().len() == 1);
             vec![place.discard(), emptied.and_then(|block| block.discard())]
         }
-        _ if problem.label().contains("lower-case") => {
+        _ if problem.cause == Some(Cause::UpperCase) => {
             vec![place.node.text().and_then(|text| rename(&text.to_lowercase()))]
         }
-        "E0206" => alternatives(problem.label(), place),
-        _ if help.starts_with("add one of") => alternatives(help, place),
         "E0306" | "E0511" if place.inside("fleet.raft").is_some() => voters(place, is_key),
         "E0630" if place.name() == "tcp" => vec![place.add("allow: 10.0.0.0/8")],
-        "E0630" if problem.label().starts_with("add ") => alternatives(problem.label(), place),
         "E0634" if place.name() == "cookie" => vec![Some(place.set("server"))],
         "E0635" => vec![Some(place.set("retry_exhausted"))],
         "E0306" if other.is_some() => vec![place.discard()],
@@ -212,26 +205,17 @@ fn choices(
         // No sample can stand in for a regex.
         "E0307" => Vec::new(),
         // A missing file is mended by creating it, not by another value.
-        _ if problem.label().starts_with("no such file") => Vec::new(),
+        _ if problem.cause == Some(Cause::NotOnMachine) => Vec::new(),
         code if code == "E0203" || code.starts_with("E03") && problem.is_error() => vec![sample()],
         _ => Vec::new(),
     }
 }
 
-/// The parts of a text between backticks.
-fn quoted(text: &str) -> impl Iterator<Item = &str> {
-    text.split('`')
-        .skip(1)
-        .step_by(2)
-        .filter(|part| !part.contains('…'))
-}
-
-/// The key of another proxy, renamed to the one that the label names.
+/// The key of another proxy, renamed to the one that it has here.
 fn renamed(problem: &Diagnostic, place: &TreePlace<'_>) -> Option<TextEdit> {
-    // A diagnostic with an example describes a job, which is more than another name.
-    let ours = quoted(problem.label())
-        .next()
-        .filter(|_| problem.help.is_none())?;
+    let Some(Cause::OtherName(ours)) = problem.cause else {
+        return None;
+    };
     let value = flow::line(place.node);
     match ours.split_once('.') {
         Some((block, key)) => place.swap(&format!("{block}: {{ {key}: {value} }}")),
@@ -242,9 +226,8 @@ fn renamed(problem: &Diagnostic, place: &TreePlace<'_>) -> Option<TextEdit> {
 
 /// True if the block has our key beside the one of another proxy.
 fn is_said_twice(problem: &Diagnostic, place: &TreePlace<'_>) -> bool {
-    let ours = quoted(problem.label()).next().filter(|_| problem.help.is_none());
-    ours.zip(place.parent.as_ref())
-        .is_some_and(|(ours, block)| block.node.get(ours).is_some())
+    let block = place.parent.as_ref();
+    matches!((&problem.cause, block), (Some(Cause::OtherName(ours)), Some(block)) if block.node.get(ours).is_some())
 }
 
 /// The same content in the shape that the schema wants.
@@ -293,7 +276,7 @@ fn reshaped(place: &TreePlace<'_>) -> Vec<Option<TextEdit>> {
 }
 
 /// Each key that a text offers, with a sample value.
-fn alternatives(offer: &str, place: &TreePlace<'_>) -> Vec<Option<TextEdit>> {
+fn alternatives(keys: &[&str], place: &TreePlace<'_>) -> Vec<Option<TextEdit>> {
     let Some((block, table)) = place.outwards().find_map(|block| Some((block, block.table()?))) else {
         return Vec::new();
     };
@@ -302,8 +285,9 @@ fn alternatives(offer: &str, place: &TreePlace<'_>) -> Vec<Option<TextEdit>> {
         .node
         .get("clusters")
         .and_then(|clusters| clusters.entries().first());
-    let words = offer.split([' ', ',', '`']);
-    let rows = words.filter_map(|word| table.rows.iter().find(|row| row.key == word));
+    let rows = keys
+        .iter()
+        .filter_map(|key| table.rows.iter().find(|row| row.key == *key));
     rows.map(|row| match cluster {
         Some((name, _)) if row.key == "cluster" => {
             block.add(&format!("cluster: {}", flow::scalar(&name.name)))

@@ -258,7 +258,17 @@ fn leads(name: &str, cluster: &Sp<Cluster>, leader: &Leader, out: &mut Diagnosti
         out.push(
             Diagnostic::error("E0206", format!("`leader` of cluster `{name}` has no source")).at(
                 cluster.leader.key,
-                "add one of preset, http, grpc, heartbeat, dns, kubernetes_lease, etcd_key, redis_lease or static",
+                crate::Advice::one_of(&[
+                    "preset",
+                    "http",
+                    "grpc",
+                    "heartbeat",
+                    "dns",
+                    "kubernetes_lease",
+                    "etcd_key",
+                    "redis_lease",
+                    "static",
+                ]),
             ),
         );
         return;

@@ -8,6 +8,7 @@ use super::super::table::clip;
 use super::super::units::is_token;
 use super::super::{Config, Sp};
 use super::{cluster_exists, headers};
+use crate::Cause;
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
     let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
@@ -46,10 +47,17 @@ fn entry(config: &Config, entry: &Sp<AllowEntry>, out: &mut Diagnostics) {
         return;
     }
     let (message, label) = match (&entry.client_ip, &entry.users, &entry.forward_auth, &entry.jwt) {
-        (None, None, None, None) => (
-            "an entry of `allow` has no condition",
-            "add client_ip, users, forward_auth or jwt",
-        ),
+        (None, None, None, None) => {
+            let problem = Diagnostic::error("E0630", "an entry of `allow` has no condition")
+                .at(clip(out, entry.span), "add client_ip, users, forward_auth or jwt")
+                .because(Cause::NeedsOneOf(vec![
+                    "client_ip",
+                    "users",
+                    "forward_auth",
+                    "jwt",
+                ]));
+            return out.push(problem);
+        }
         (Some(networks), ..) if networks.is_empty() => ("`client_ip` is empty", "name at least one address"),
         (_, Some(_), _, Some(_)) => (
             "a request cannot have both a password and a token",

@@ -5,6 +5,7 @@ use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::leader::{KeyMatch, Leader};
 use super::super::units::Scalar as _;
 use super::super::{Config, advice};
+use crate::Cause;
 
 /// Checks that a cluster with `leader.elect` has a place for its lease.
 pub(super) fn has_registry(name: &str, cluster: &Cluster, config: &Config, out: &mut Diagnostics) {
@@ -27,7 +28,7 @@ pub(super) fn has_registry(name: &str, cluster: &Cluster, config: &Config, out: 
     out.push(
         Diagnostic::error("E0511", format!("cluster `{name}` cannot elect a leader"))
             .at(elect.key, "the proxies have no place to keep the lease")
-            .help("add one of kubernetes_lease, etcd_key or redis_lease beside it, or `fleet.raft` at the top level"),
+            .help("add one of kubernetes_lease, etcd_key or redis_lease beside it, or `fleet.raft` at the top level").because(Cause::NeedsOneOf(vec!["kubernetes_lease", "etcd_key", "redis_lease"])),
     );
 }
 

@@ -1,5 +1,6 @@
 //! Checks of what proxies share: settings and store belong together.
 
+use crate::Cause;
 use crate::diagnostic::{Diagnostic, Diagnostics, Span};
 use crate::effective::Effective;
 use crate::policy::{RateScope, TokenStore};
@@ -117,7 +118,8 @@ fn without_redis(config: &Config, fleet: &Fleet, out: &mut Diagnostics) {
     if fleet.raft.is_none() {
         out.push(
             Diagnostic::error("E0206", "`fleet` has no store")
-                .at(config.fleet.key, "add `redis`, `raft` or both"),
+                .at(config.fleet.key, "add `redis`, `raft` or both")
+                .because(Cause::NeedsOneOf(vec!["redis", "raft"])),
         );
     } else if fleet.on_loss.value == OnLoss::Reject {
         out.push(Diagnostic::error("E0202", "`on_loss` needs `redis`").at(

@@ -3,6 +3,7 @@
 use super::super::cluster::DiscoveryKubernetes;
 use super::super::diagnostic::{Diagnostic, Diagnostics};
 use super::super::{Sp, advice};
+use crate::Cause;
 
 pub(super) fn check(written: &DiscoveryKubernetes, out: &mut Diagnostics) {
     if let Some(error) = wrong_name("Service", &written.service) {
@@ -25,10 +26,12 @@ pub(super) fn check(written: &DiscoveryKubernetes, out: &mut Diagnostics) {
 
 fn wrong_name(kind: &str, name: &Sp<String>) -> Option<Diagnostic> {
     (!is_label(&name.value)).then(|| {
-        Diagnostic::error("E0620", format!("`{}` is not the name of a {kind}", name.value)).at(
-            name.span,
-            "use 1 to 63 lower-case letters, digits and inner hyphens",
-        )
+        Diagnostic::error("E0620", format!("`{}` is not the name of a {kind}", name.value))
+            .at(
+                name.span,
+                "use 1 to 63 lower-case letters, digits and inner hyphens",
+            )
+            .because(Cause::UpperCase)
     })
 }
 

@@ -9,6 +9,7 @@ use super::super::table::{Lower, ShownValue, Sp, Word as _};
 use super::super::units::{ConfigAddress, ConfigHost, Scalar as _};
 use super::super::{Config, advice};
 use super::{cluster_exists, fleet, promises};
+use crate::Cause;
 
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     addresses(config, out);
@@ -133,7 +134,8 @@ pub(super) fn required(config: &Config, written: &[Rc<str>], out: &mut Diagnosti
     if !meant("listeners") {
         out.push(
             Diagnostic::error("E0202", "the configuration has no `listeners`")
-                .at(at, advice!("add " Add("listeners: {{ web: 127.0.0.1:8080 }}"))),
+                .at(at, advice!("add " Add("listeners: {{ web: 127.0.0.1:8080 }}")))
+                .because(Cause::NoSection),
         );
         return;
     }
@@ -151,7 +153,8 @@ pub(super) fn required(config: &Config, written: &[Rc<str>], out: &mut Diagnosti
         out.push(
             Diagnostic::error("E0202", "the configuration has no `routes`")
                 .at(at, "requests arrive here, and no route takes them")
-                .help(advice!("add " Add("routes: [{{ cluster: app }}]"))),
+                .help(advice!("add " Add("routes: [{{ cluster: app }}]")))
+                .because(Cause::NoSection),
         );
     }
 }

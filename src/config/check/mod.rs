@@ -66,7 +66,7 @@ struct Alternatives<'a> {
     /// Noun for the alternatives, as `actions` or `sources`.
     plural: &'a str,
     /// Keys of all alternatives, for the help.
-    keys: &'a [&'a str],
+    keys: &'a [&'static str],
     /// Positions of the keys that are written.
     written: &'a [Option<Span>],
 }
@@ -107,13 +107,9 @@ impl Alternatives<'_> {
         {
             let at = super::table::clip(out, at);
             let noun = self.plural.trim_end_matches('s');
-            let keys = match self.keys {
-                [init @ .., last] if !init.is_empty() => format!("{} or {last}", init.join(", ")),
-                _ => self.keys.join(", "),
-            };
             out.push(
                 Diagnostic::error("E0206", format!("{} has no {noun}", self.what))
-                    .at(at, format!("add one of {keys}")),
+                    .at(at, crate::Advice::one_of(self.keys)),
             );
         }
     }
