@@ -328,7 +328,7 @@ fn describe(problem: &TlsProblem, at: Span) -> Diagnostic {
     match &problem.kind {
         Kind::NotFound => Diagnostic::error("E0601", format!("{what} file not found"))
             .at(at, format!("no such file: {file}"))
-            .because(bellwether_config::Cause::NotOnMachine),
+            .because(bellwether_config::Cause::NoFile),
         Kind::Unreadable(why) => Diagnostic::error("E0601", format!("the {what} file cannot be read"))
             .at(at, why.clone())
             .note(format!("the file is {file}")),

@@ -156,7 +156,7 @@ fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Adv
             Err((
                 format!("environment variable `{name}` is not set"),
                 advice!("set it, or give a default: " YamlSample("${{{name}:-{example}}}"))
-                    .because(Cause::NotOnMachine),
+                    .because(Cause::NoVariable),
             ))
         }
     }

@@ -326,7 +326,7 @@ fn admin_alone(text: &str) -> Option<String> {
 fn in_words(error: &std::io::Error, path: &Path) -> Advice {
     match error.kind() {
         std::io::ErrorKind::NotFound => {
-            Advice::from(format!("no such file: {}", path.display())).because(Cause::NotOnMachine)
+            Advice::from(format!("no such file: {}", path.display())).because(Cause::NoFile)
         }
         std::io::ErrorKind::PermissionDenied => format!("no permission to read {}", path.display()).into(),
         _ => format!("{}: {error}", path.display()).into(),

@@ -64,8 +64,10 @@ impl fmt::Display for Suggestion {
 /// A fact about a problem that `advice/remedies.rs` needs to find an edit, where no single suggestion says it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Cause {
-    /// A file or an environment variable does not exist.
-    NotOnMachine,
+    /// A file does not exist.
+    NoFile,
+    /// An environment variable is not set.
+    NoVariable,
     /// The line should be indented by this many spaces.
     Indent(usize),
     /// This closing quote or bracket is missing.

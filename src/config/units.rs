@@ -1871,7 +1871,7 @@ impl Lower for FilePath {
             };
             let diagnostic = Diagnostic::error("E0601", format!("{noun} not found"))
                 .at(node.span, format!("no such file: {}", shown.display()))
-                .because(Cause::NotOnMachine);
+                .because(Cause::NoFile);
             let near = cx.reader.similar(&path).map(|name| {
                 let folder = std::path::Path::new(&written)
                     .parent()

@@ -233,7 +233,7 @@ enum CheckLayer {
 
 fn layer(problem: &Diagnostic) -> CheckLayer {
     match problem.code {
-        _ if problem.cause == Some(Cause::NotOnMachine) => CheckLayer::Machine,
+        _ if matches!(problem.cause, Some(Cause::NoFile | Cause::NoVariable)) => CheckLayer::Machine,
         "E0306" if !problem.secondary.is_empty() => CheckLayer::Meaning,
         "E0106" => CheckLayer::Form,
         code if code.starts_with("E01") => CheckLayer::Syntax,

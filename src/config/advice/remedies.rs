@@ -205,7 +205,7 @@ fn choices(
         // No sample can stand in for a regex.
         "E0307" => Vec::new(),
         // A missing file is mended by creating it, not by another value.
-        _ if problem.cause == Some(Cause::NotOnMachine) => Vec::new(),
+        _ if problem.cause == Some(Cause::NoFile) => Vec::new(),
         code if code == "E0203" || code.starts_with("E03") && problem.is_error() => vec![sample()],
         _ => Vec::new(),
     }
