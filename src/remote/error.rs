@@ -15,7 +15,7 @@ pub enum RemoteError {
     #[error("{0}")]
     Broken(String),
     /// The response or one of its messages exceeds this number of bytes.
-    #[error("the response is too long: more than {0} bytes")]
+    #[error("length limit exceeded: more than {0} bytes")]
     TooLong(usize),
     /// A gRPC call was answered with another status than 200.
     #[error("status {}", .0.as_u16())]
