@@ -137,7 +137,7 @@ object! {
         methods: Sp<Many<Method>> = "[GET, HEAD, POST, PUT, PATCH, DELETE]";
         /// request headers that a preflight may ask for
         headers: Option<Sp<Many<HeaderName>>> = none as "any";
-        /// response headers that pages may read
+        /// response headers that pages may read; if empty, those that the service exposes
         expose: Sp<Many<HeaderName>> = "[]";
         /// allows requests with cookies; not with `origins: "*"`
         credentials: Sp<bool> = "false";

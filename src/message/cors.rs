@@ -18,7 +18,7 @@ pub struct CorsRules {
     pub methods: Arc<[String]>,
     /// Request headers that a preflight may ask for; `*` stands for all.
     pub headers: Arc<[String]>,
-    /// Response headers that pages may read.
+    /// Response headers that pages may read; none to leave that to the service.
     pub expose: Option<HeaderValue>,
     /// True if requests may have cookies.
     pub credentials: bool,
@@ -141,7 +141,9 @@ impl CorsRules {
             header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
             self.credentials.then(|| HeaderValue::from_static("true")),
         );
-        set(header::ACCESS_CONTROL_EXPOSE_HEADERS, self.expose.clone());
+        if self.expose.is_some() || !is_allowed {
+            set(header::ACCESS_CONTROL_EXPOSE_HEADERS, self.expose.clone());
+        }
         if !self.is_public() {
             list::vary(response, "origin");
         }

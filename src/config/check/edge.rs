@@ -8,7 +8,8 @@ use super::super::table::clip;
 use super::super::units::is_token;
 use super::super::{Config, Sp};
 use super::{cluster_exists, headers};
-use crate::Cause;
+use crate::route::Route;
+use crate::{Advice, Cause, Span, advice};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
     let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
@@ -18,22 +19,48 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             entry(config, written, out);
         }
     }
+    let mut routes = config.routes.iter().zip(&effective.policies);
+    let has_other_route =
+        routes.any(|(route, policy)| policy.cors.value.is_some() && stops_preflights(route, false).is_none());
     for (index, (route, policy)) in config.routes.iter().zip(&effective.policies).enumerate() {
         if let Some(fallback) = &policy.fallback.value {
             error_page(fallback, out);
         }
-        if let (Some(_), Some(methods)) = (&policy.cors.value, &route.matches.method)
-            && methods.iter().all(|method| method.value != "OPTIONS")
-        {
+        if let (Some(_), Some((at, label))) = (&policy.cors.value, stops_preflights(route, has_other_route)) {
             let message = format!(
                 "CORS preflights do not match route `{}`",
                 config.route_name(index)
             );
-            out.push(Diagnostic::warning("W0630", message).at(methods.key, "add OPTIONS to the methods"));
+            out.push(Diagnostic::warning("W0630", message).at(at, label));
         }
     }
     sticky(effective, out);
     tcp(config, out);
+}
+
+/// Condition of a route that no preflight meets, with advice. Routes that differ by a header can leave their
+/// preflights to another one.
+fn stops_preflights(route: &Route, has_other_route: bool) -> Option<(Span, Advice)> {
+    const SENT: [&str; 6] = [
+        "host",
+        "origin",
+        "referer",
+        "user-agent",
+        "x-forwarded-host",
+        "x-forwarded-proto",
+    ];
+    if let Some(methods) = &route.matches.method
+        && methods.iter().all(|method| method.value != "OPTIONS")
+    {
+        return Some((methods.key, "add OPTIONS to the methods".into()));
+    }
+    let mut conditions = route.matches.headers.iter().flat_map(|headers| headers.iter());
+    let (name, _) = conditions.find(|(name, condition)| {
+        let is_sent = SENT.iter().any(|sent| name.eq_ignore_ascii_case(sent));
+        !is_sent && condition.present.as_ref().is_none_or(|present| present.value)
+    })?;
+    let label = advice!("a preflight lacks this header; add a route for OPTIONS with the same `cors`, or remove " RemoveMarked("the condition"));
+    (!has_other_route).then_some((name.span, label))
 }
 
 fn entry(config: &Config, entry: &Sp<AllowEntry>, out: &mut Diagnostics) {

@@ -186,3 +186,18 @@ async fn browsers_get_the_error_page_and_other_clients_the_original() {
     proxy.reload(&page(", status: 200")).await;
     assert_eq!(get(&proxy, "/404", HTML).await.status, 200);
 }
+
+#[tokio::test]
+async fn a_service_exposes_its_own_headers_unless_the_route_names_some() {
+    const EXPOSED: &str = "access-control-expose-headers";
+    let app = Upstream::sends(format!(
+        "HTTP/1.1 200 OK\r\n{EXPOSED}: Location\r\ncontent-length: 0\r\n\r\n"
+    ));
+    for (expose, wanted) in [("[]", "Location"), ("etag", "etag")] {
+        let cors = format!("cors: {{ origins: 'https://app.example', expose: {expose} }}");
+        let proxy = proxy(&config(&cors, &app)).await;
+        assert_eq!(get(&proxy, "/", ORIGIN).await.fields.get(EXPOSED), Some(wanted));
+        let other = get(&proxy, "/", "origin: https://other.example\r\n").await;
+        assert_eq!(other.fields.get(EXPOSED), None);
+    }
+}
