@@ -4,6 +4,7 @@
 //! change a head in place; those that run for every request cost nothing when there is nothing to change.
 
 pub mod compression;
+pub mod cookie;
 pub mod cors;
 pub mod deadline;
 pub mod direct_response;

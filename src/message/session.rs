@@ -13,6 +13,8 @@ use bellwether_core::group::token::{DOMAIN, GroupId, MAC, Token, TokenError, sea
 use bellwether_headers::{Headers, ValueRef, cookie};
 use http::header::{self, HeaderName, HeaderValue};
 
+use super::cookie::CookieScope;
+
 /// Field for clients that store their token themselves.
 pub const SESSION: HeaderName = HeaderName::from_static("x-bellwether-session");
 
@@ -157,7 +159,7 @@ pub enum Carrier {
 }
 
 /// Writes a token into a response.
-pub fn give(headers: &mut Headers, cluster: &str, token: &str, carrier: Carrier, is_secure: bool) {
+pub fn give(headers: &mut Headers, cluster: &str, token: &str, carrier: Carrier, scope: CookieScope) {
     match carrier {
         Carrier::Header => {
             if let Ok(value) = HeaderValue::from_str(token) {
@@ -165,10 +167,7 @@ pub fn give(headers: &mut Headers, cluster: &str, token: &str, carrier: Carrier,
             }
         }
         Carrier::Cookie => {
-            let name = cookie_name(cluster);
-            let secure = if is_secure { "; Secure" } else { "" };
-            let cookie = format!("{name}={token}; Path=/; Max-Age={MAX_AGE}; HttpOnly; SameSite=Lax{secure}");
-            let Ok(cookie) = HeaderValue::from_str(&cookie) else {
+            let Some(cookie) = scope.set_cookie(&cookie_name(cluster), token, MAX_AGE) else {
                 return;
             };
             headers.append(header::SET_COOKIE, cookie);
@@ -256,7 +255,7 @@ mod tests {
     #[test]
     fn what_is_given_can_be_taken() {
         let mut answer = Headers::new();
-        give(&mut answer, "db", "T1", Carrier::Cookie, true);
+        give(&mut answer, "db", "T1", Carrier::Cookie, CookieScope::Secure);
         let cookie = answer.get(header::SET_COOKIE).unwrap().as_str().unwrap();
         assert_eq!(
             cookie,
@@ -267,7 +266,7 @@ mod tests {
         headers.insert(header::COOKIE, HeaderValue::from_static("__bellwether_s_db=T1"));
         assert_eq!(take(&mut headers, true, "db"), ["T1"]);
         let mut answer = Headers::new();
-        give(&mut answer, "db", "T1", Carrier::Header, true);
+        give(&mut answer, "db", "T1", Carrier::Header, CookieScope::Secure);
         assert_eq!(answer.to_map()[SESSION], "T1");
     }
 }

@@ -8,6 +8,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use bellwether_headers::cookie;
 use http::HeaderValue;
 
+use super::cookie::CookieScope;
 use super::session::Keyring;
 
 /// Bytes of the signature.
@@ -72,17 +73,12 @@ impl StickyCookie {
         address: &str,
         keys: &Keyring,
         now: u64,
-        is_secure: bool,
+        scope: CookieScope,
     ) -> Option<HeaderValue> {
         let Self { name, ttl } = self;
         let expiry = now.saturating_add(*ttl);
         let tag = keys.signatures(&self.signed_text(expiry, address)).next()?;
         let signature = BASE64_URL_SAFE_NO_PAD.encode(&tag.as_ref()[..SIGNATURE]);
-        let secure = if is_secure { "; Secure" } else { "" };
-        format!(
-            "{name}=1.{expiry}.{index}.{signature}; Path=/; Max-Age={ttl}; HttpOnly; SameSite=Lax{secure}"
-        )
-        .try_into()
-        .ok()
+        scope.set_cookie(name, &format!("1.{expiry}.{index}.{signature}"), *ttl)
     }
 }

@@ -6,7 +6,6 @@ use http::HeaderValue;
 
 use crate::request::cx::RequestCx;
 use bellwether_cluster::{Cluster, Endpoint};
-use bellwether_message::forwarded::Scheme;
 
 /// Index of the endpoint that the cookie names.
 pub(crate) fn endpoint(cx: &mut RequestCx, cluster: &Cluster) -> Option<usize> {
@@ -45,6 +44,6 @@ pub(crate) fn new_cookie(cx: &RequestCx) -> Option<HeaderValue> {
         &endpoint.label,
         &cx.view.snapshot.session_keys,
         seconds,
-        edge.scheme == Scheme::Https,
+        cx.cookie_scope(edge.scheme),
     )
 }

@@ -241,7 +241,13 @@ impl RequestSession {
         };
         match (&self.terms.store, &self.stored) {
             (Store::Client(carrier), _) => {
-                session::give(headers, &cluster.name, &text, *carrier, cx.is_secure());
+                session::give(
+                    headers,
+                    &cluster.name,
+                    &text,
+                    *carrier,
+                    cx.cookie_scope(cx.scheme),
+                );
             }
             (Store::Memory(_), Some(stored)) => self.is_unstored = !stored.replace(cx, &text).await,
             (Store::Memory(_), None) => {}

@@ -27,6 +27,7 @@ use crate::request::view::ConnectionView;
 use crate::worker::Worker;
 use bellwether_cluster::{Cluster, ClusterSeat, Endpoint};
 use bellwether_headers::{Headers, ValueRef};
+use bellwether_message::cookie::CookieScope;
 use bellwether_message::forwarded::{Scheme, Trust};
 use bellwether_message::operation::Operation;
 use bellwether_message::replay::Replay;
@@ -350,6 +351,16 @@ impl RequestCx {
     /// True if the client used `https`.
     pub(crate) fn is_secure(&self) -> bool {
         self.scheme == Scheme::Https
+    }
+
+    /// Scope of the proxy's cookies. A route that lets other sites send credentials needs its own cookies from there too.
+    pub(crate) fn cookie_scope(&self, scheme: Scheme) -> CookieScope {
+        let cors = self.route().and_then(|route| route.edge.as_ref()?.cors.as_ref());
+        match scheme {
+            Scheme::Http => CookieScope::Plain,
+            Scheme::Https if cors.is_some_and(|cors| cors.credentials) => CookieScope::CrossSite,
+            Scheme::Https => CookieScope::Secure,
+        }
     }
 
     /// Identity in the client's certificate.

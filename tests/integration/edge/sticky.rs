@@ -116,3 +116,23 @@ async fn proxies_with_the_same_key_accept_each_others_cookies() {
     assert_eq!(reached(&start("k").await, &cookie).await, "a");
     assert_eq!(reached(&start("x").await, &cookie).await, "ab");
 }
+
+#[tokio::test]
+async fn the_cookie_works_from_other_sites_where_these_may_send_credentials() {
+    let app = Upstream::named("app");
+    for (credentials, scheme, wanted) in [
+        (true, "https", "; SameSite=None; Secure"),
+        (false, "https", "; SameSite=Lax; Secure"),
+        (true, "http", "; SameSite=Lax"),
+    ] {
+        let cors = format!("    cors: {{ origins: 'https://app.example', credentials: {credentials} }}\n");
+        let config = with(&cors, "    sticky: true\n", &[app.address()]).replace(
+            "web: 127.0.0.1:0",
+            "web: { address: '127.0.0.1:0', trusted_proxies: 127.0.0.1 }",
+        );
+        let proxy = proxy(&config).await;
+        let answer = get(&proxy, "/", &format!("x-forwarded-proto: {scheme}\r\n")).await;
+        let cookie = answer.fields.get("set-cookie").unwrap();
+        assert!(cookie.ends_with(wanted), "{cookie}");
+    }
+}
