@@ -1,6 +1,6 @@
 //! Signed JSON Web Tokens (RFC 7519) and the public keys of their issuer (RFC 7517).
 //!
-//! Invariant: each key has one algorithm, which follows from the key alone (RFC 8725 §3.1). No key has `none` or an HMAC.
+//! Invariant: a token cannot choose the kind of algorithm, which follows from the key alone. No key has `none` or an HMAC.
 //! A key that its issuer has marked for another algorithm or purpose verifies nothing.
 
 use std::time::Duration;
@@ -26,13 +26,14 @@ pub struct IssuerKeys(Vec<IssuerKey>);
 #[derive(Debug)]
 struct IssuerKey {
     id: Option<String>,
-    algorithm: String,
+    /// None for an RSA key that its issuer has left open for all algorithms of RSA.
+    algorithm: Option<String>,
     material: KeyMaterial,
 }
 
 #[derive(Debug)]
 enum KeyMaterial {
-    Rsa(RsaPublicKeyComponents<Vec<u8>>, &'static RsaParameters),
+    Rsa(RsaPublicKeyComponents<Vec<u8>>),
     Curve(UnparsedPublicKey<Vec<u8>>),
 }
 
@@ -62,20 +63,9 @@ impl IssuerKey {
         let (algorithm, material) = match (key["kty"].as_str()?, key["crv"].as_str()) {
             ("RSA", _) => {
                 let algorithm = key["alg"].as_str().unwrap_or("RS256");
-                let parameters = match algorithm {
-                    "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
-                    "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
-                    "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
-                    "PS256" => &signature::RSA_PSS_2048_8192_SHA256,
-                    "PS384" => &signature::RSA_PSS_2048_8192_SHA384,
-                    "PS512" => &signature::RSA_PSS_2048_8192_SHA512,
-                    _ => return None,
-                };
+                rsa_parameters(algorithm)?;
                 let (n, e) = (number("n")?, number("e")?);
-                (
-                    algorithm,
-                    KeyMaterial::Rsa(RsaPublicKeyComponents { n, e }, parameters),
-                )
+                (algorithm, KeyMaterial::Rsa(RsaPublicKeyComponents { n, e }))
             }
             ("EC", Some("P-256")) => ("ES256", curve(&signature::ECDSA_P256_SHA256_FIXED, point()?)),
             ("EC", Some("P-384")) => ("ES384", curve(&signature::ECDSA_P384_SHA384_FIXED, point()?)),
@@ -91,21 +81,36 @@ impl IssuerKey {
         {
             return None;
         }
+        let is_open = key["kty"] == "RSA" && key["alg"].is_null();
         Some(Self {
             id: key["kid"].as_str().map(str::to_owned),
-            algorithm: algorithm.to_owned(),
+            algorithm: (!is_open).then(|| algorithm.to_owned()),
             material,
         })
     }
 
     fn has_signed(&self, token: &BearerToken<'_>) -> bool {
         let (signed, signature) = (token.signed.as_bytes(), &token.signature);
-        token.header["alg"] == *self.algorithm
+        let algorithm = token.header["alg"].as_str().unwrap_or("");
+        self.algorithm.as_ref().is_none_or(|own| own == algorithm)
             && match &self.material {
-                KeyMaterial::Rsa(key, parameters) => key.verify(parameters, signed, signature).is_ok(),
+                KeyMaterial::Rsa(key) => rsa_parameters(algorithm)
+                    .is_some_and(|parameters| key.verify(parameters, signed, signature).is_ok()),
                 KeyMaterial::Curve(key) => key.verify(signed, signature).is_ok(),
             }
     }
+}
+
+fn rsa_parameters(algorithm: &str) -> Option<&'static RsaParameters> {
+    Some(match algorithm {
+        "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
+        "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
+        "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
+        "PS256" => &signature::RSA_PSS_2048_8192_SHA256,
+        "PS384" => &signature::RSA_PSS_2048_8192_SHA384,
+        "PS512" => &signature::RSA_PSS_2048_8192_SHA512,
+        _ => return None,
+    })
 }
 
 impl IssuerKeys {

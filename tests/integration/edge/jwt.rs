@@ -227,3 +227,42 @@ async fn a_tunnel_ends_when_its_token_expires() {
     open(&expiring).await.is_closed().await;
     echoes(&mut kept).await;
 }
+
+#[tokio::test]
+async fn an_rsa_key_without_an_algorithm_verifies_all_those_of_rsa() {
+    use aws_lc_rs::rsa::{KeyPair, KeySize};
+    use aws_lc_rs::signature::{RSA_PKCS1_SHA512, RSA_PSS_SHA256};
+
+    let pair = KeyPair::generate(KeySize::Rsa2048).unwrap();
+    let (n, e) = (pair.public_key().modulus(), pair.public_key().exponent());
+    let n = encode(n.big_endian_without_leading_zero());
+    let e = encode(e.big_endian_without_leading_zero());
+    let keys = json!({ "keys": [
+        { "kty": "RSA", "n": n, "e": e, "kid": "open" },
+        { "kty": "RSA", "n": n, "e": e, "kid": "fixed", "alg": "RS512" },
+    ] });
+    let issuer = Upstream::answers(200, &keys.to_string());
+    let app = Upstream::named("app");
+    let setting = format!(
+        "allow: {{ jwt: {{ jwks: 'http://{}/', issuer: issuer, audience: shop }} }}",
+        issuer.address()
+    );
+    let proxy = proxy(&config(&setting, &app)).await;
+    for (id, algorithm, padding, status) in [
+        ("open", "PS256", &RSA_PSS_SHA256, 200),
+        ("open", "RS512", &RSA_PKCS1_SHA512, 200),
+        ("open", "RS512", &RSA_PSS_SHA256, 401),
+        ("open", "none", &RSA_PSS_SHA256, 401),
+        ("open", "HS256", &RSA_PSS_SHA256, 401),
+        ("fixed", "RS512", &RSA_PKCS1_SHA512, 200),
+        ("fixed", "PS256", &RSA_PSS_SHA256, 401),
+    ] {
+        let token = bearer(&json!({ "alg": algorithm, "kid": id }), &claims(), |text| {
+            let mut signature = vec![0; pair.public_modulus_len()];
+            pair.sign(padding, &SystemRandom::new(), text, &mut signature)
+                .unwrap();
+            signature
+        });
+        assert_eq!(get(&proxy, "/", &token).await.status, status, "{id} {algorithm}");
+    }
+}
