@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
 use bytes::{Bytes, BytesMut};
 use http::{StatusCode, Version, header};
@@ -53,9 +54,12 @@ pub struct Http1Settings {
 
 /// Time after a response for which the next request is expected, whatever the age of the connection and the overload level.
 const IDLE_AFTER: Duration = Duration::from_millis(500);
-/// Greatest number of unread request bytes that are discarded, to keep a connection or to let the client read the last response.
+/// Greatest number of unread request bytes that are discarded to keep a connection, or in an overload.
 const DRAIN_BYTES: usize = 256 * 1024;
+/// Time for which a client that has its last response may be silent.
 const LINGER: Duration = Duration::from_secs(2);
+/// Time for which it may go on sending. Many clients read the response only when they have sent all.
+const LINGER_AT_MOST: Duration = Duration::from_secs(30);
 /// Time for which an idle connection is kept after draining began: a client that was about to send its next request gets a
 /// response with `connection: close`, instead of a reset after which it may not be allowed to retry.
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
@@ -606,7 +610,9 @@ impl Http1ServerConnection {
         let Some(mut io) = shared.io.borrow_mut().take() else {
             return;
         };
-        shared.timer.set(self.tools.wheel.now().plus(LINGER));
+        let wheel = &self.tools.wheel;
+        let until = wheel.now().plus(LINGER_AT_MOST);
+        shared.timer.set(wheel.now().plus(LINGER));
         let mut scratch = BytesMut::with_capacity(8 * 1024);
         let mut swallowed = 0;
         let mut shut = false;
@@ -624,9 +630,12 @@ impl Http1ServerConnection {
                     Poll::Ready(Ok(count)) => {
                         swallowed += count;
                         scratch.clear();
-                        if swallowed > DRAIN_BYTES {
+                        let now = wheel.now();
+                        let is_overloaded = self.tools.connection_level() > OverloadLevel::Normal;
+                        if now >= until || (is_overloaded && swallowed > DRAIN_BYTES) {
                             return Poll::Ready(());
                         }
+                        shared.timer.set(now.plus(LINGER));
                     }
                     Poll::Pending if shared.timer.poll_expired(cx).is_ready() => return Poll::Ready(()),
                     Poll::Pending => return Poll::Pending,

@@ -201,3 +201,18 @@ async fn a_service_exposes_its_own_headers_unless_the_route_names_some() {
         assert_eq!(other.fields.get(EXPOSED), None);
     }
 }
+
+#[tokio::test]
+async fn a_client_that_sends_its_whole_upload_first_gets_the_refusal() {
+    const SIZE: usize = 30 << 20;
+    let app = Upstream::named("app");
+    let proxy = proxy(&config("max_body_size: 1MiB", &app)).await;
+    let mut client = Client::connect(proxy.web()).await;
+    client
+        .send(format!(
+            "PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {SIZE}\r\n\r\n"
+        ))
+        .await;
+    client.send("a".repeat(SIZE)).await;
+    client.answer().await.is_refusal(413, "body_too_large");
+}
