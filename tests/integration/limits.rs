@@ -56,6 +56,26 @@ async fn too_many_fields_are_431() {
 }
 
 #[tokio::test]
+async fn the_cookies_of_http_2_count_as_one_field() {
+    let upstream = Upstream::answers(200, "ok");
+    let proxy = proxy(&listening("    limits: { max_headers: 20 }\n", &upstream)).await;
+    let cookies: Vec<String> = (0..180).map(|number| format!("c{number}=1")).collect();
+    let mut request = http::Request::get(crate::support::h2::uri("/"));
+    for cookie in &cookies {
+        request = request.header("cookie", cookie);
+    }
+    let mut client = H2::connect(proxy.web()).await;
+    assert_eq!(
+        client
+            .ask(request.body(&b""[..]).expect("a request"))
+            .await
+            .status,
+        200
+    );
+    assert_eq!(upstream.only().fields.get("cookie"), Some(&*cookies.join("; ")));
+}
+
+#[tokio::test]
 async fn a_target_that_is_too_long_is_414() {
     let upstream = Upstream::answers(200, "ok");
     let proxy = proxy(&to(&[upstream.address()])).await;

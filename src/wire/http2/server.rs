@@ -430,7 +430,7 @@ impl<S: Service> ServedStream<S> {
             return;
         }
         let head_only = request.method == Method::HEAD;
-        if request.headers.len() > self.shared.settings.headers {
+        if has_too_many(&request.headers, self.shared.settings.headers) {
             let refusal = crate::Refusal::Head(crate::http1::head::HeadError::TooManyHeaders);
             let (head, content) = self.service.refuse(refusal).into_parts();
             let reply = Reply {
@@ -563,6 +563,11 @@ fn received(
         })
     };
     (boxed(|| Request::from_parts(parts, body).into()), tunnel_half)
+}
+
+/// True if a head has more fields than the limit. Browsers send each cookie as a field (RFC 9113 §8.2.3), and they count as one.
+fn has_too_many(headers: &Headers, limit: usize) -> bool {
+    headers.len() > limit && headers.len() - headers.get_all(header::COOKIE).skip(1).count() > limit
 }
 
 fn expects_continue(headers: &HeaderMap) -> bool {
