@@ -109,9 +109,10 @@ fn route_table(
 ) -> Option<(RouteTable, Box<[u32]>)> {
     let written = &cx.document.config.routes;
     // The route for ACME challenges follows the written ones in the snapshot, and precedes them in the table.
-    let is_plain = listener.tls.value.is_none() && listener.direction.value == written::Direction::Inbound;
+    // With TLS too, because a CDN in front may forward the challenge over HTTPS.
+    let is_inbound = listener.direction.value == written::Direction::Inbound;
     let challenges = compiled(routes).filter(|made| {
-        is_plain && made.is_some_and(|(_, made)| matches!(made.route.action, Action::AcmeChallenge(_)))
+        is_inbound && made.is_some_and(|(_, made)| matches!(made.route.action, Action::AcmeChallenge(_)))
     });
     let attached = written.iter().zip(compiled(routes)).filter(|(route, made)| {
         let closes = made
