@@ -543,6 +543,15 @@ impl Diagnostics {
         self.append(diagnostic);
     }
 
+    /// Gives the last problem another label, if it is one at this position.
+    pub(crate) fn advise_instead(&mut self, span: Span, advice: Advice) {
+        if let Some(mut last) = self.list.pop_if(|last| last.span() == span) {
+            self.errors.remove(&(span, self.list.len()));
+            last.suggestions.clear();
+            self.push(last.at(span, advice));
+        }
+    }
+
     /// Adds a problem, even if the same one is already there.
     pub(crate) fn append(&mut self, diagnostic: Diagnostic) {
         if diagnostic.is_error() {

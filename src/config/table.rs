@@ -667,7 +667,12 @@ impl<'n> Block<'n> {
             cx.enter(name);
             value = F::written(key, node, cx);
             let number = range.zip(value.as_ref().and_then(Field::number));
-            if number.is_some_and(|(range, number)| !in_range(name, number, range, F::UNIT, cx.out)) {
+            if let Some((range, number)) = number
+                && !in_range(name, number, range, F::UNIT, cx.out)
+            {
+                if number.0 == 0 && matches!(F::ty(), FieldType::Off(_)) {
+                    cx.out.advise_instead(number.1, zero_means_off());
+                }
                 value = None;
             }
             cx.leave();
@@ -768,6 +773,11 @@ fn no_value(key: &Key, ty: &FieldType) -> Diagnostic {
     Diagnostic::error("E0204", format!("`{}` has no value", key.name)).at(key.span, label)
 }
 
+/// Advice for a zero that is refused. In other proxies it lifts a limit, so the smallest valid value would be its opposite.
+fn zero_means_off() -> crate::Advice {
+    advice!("to switch it off, write " Yaml("off"))
+}
+
 /// Checks a number, and reports it if it is out of range.
 fn in_range(
     name: &str,
@@ -833,7 +843,11 @@ impl<T: Lower> Lower for Option<T> {
         {
             return Some(None);
         }
-        T::lower(node, cx).map(Some)
+        let value = T::lower(node, cx);
+        if value.is_none() && node.word() == Some("0") && T::ty().is_text() {
+            cx.out.advise_instead(node.span, zero_means_off());
+        }
+        value.map(Some)
     }
     fn show(&self) -> ShownValue {
         self.as_ref()

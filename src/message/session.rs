@@ -167,7 +167,7 @@ pub fn give(headers: &mut Headers, cluster: &str, token: &str, carrier: Carrier,
             }
         }
         Carrier::Cookie => {
-            let Some(cookie) = scope.set_cookie(&cookie_name(cluster), token, MAX_AGE) else {
+            let Some(cookie) = scope.set_cookie(&cookie_name(cluster), token, MAX_AGE.into()) else {
                 return;
             };
             headers.append(header::SET_COOKIE, cookie);

@@ -76,8 +76,13 @@ async fn expiry(proxy: &Proxy) -> Vec<f64> {
 
 /// Output of `curl` for `https://shop.test/`, without verification.
 fn curl(proxy: &Proxy) -> String {
+    curl_at(proxy, "/")
+}
+
+fn curl_at(proxy: &Proxy, path: &str) -> String {
+    let url = format!("https://shop.test{path}");
     let to = format!("::{}", proxy.web());
-    let arguments = ["-sk", "--noproxy", "*", "--connect-to", &to, "https://shop.test/"];
+    let arguments = ["-sk", "--noproxy", "*", "--connect-to", &to, &url];
     String::from_utf8(Command::new("curl").args(arguments).output().unwrap().stdout).unwrap()
 }
 
@@ -278,6 +283,22 @@ async fn another_proxy_takes_over_from_one_that_dies_during_an_order() {
     pebble.https.forward_to(other.web());
     issued(&other, "shop.test", &pebble).await;
     assert_eq!(pebble.orders().len(), 2);
+}
+
+#[tokio::test]
+async fn a_challenge_that_a_cdn_forwards_over_https_is_answered() {
+    let pebble = Pebble::start().await;
+    // The lock keeps the proxy from ordering, so the challenge stays open.
+    fs::create_dir_all(pebble.file("")).unwrap();
+    let lock = fs::File::create(pebble.file("lock")).unwrap();
+    lock.lock().unwrap();
+    fs::write(pebble.file("shop.test.challenge"), "token.thumb").unwrap();
+    let proxy = proxy(&config(&pebble, "")).await;
+    assert_eq!(
+        curl_at(&proxy, "/.well-known/acme-challenge/token"),
+        "token.thumb"
+    );
+    assert_eq!(curl(&proxy), "shop");
 }
 
 #[tokio::test]

@@ -241,7 +241,7 @@ async fn an_rsa_key_without_an_algorithm_verifies_all_those_of_rsa() {
         { "kty": "RSA", "n": n, "e": e, "kid": "open" },
         { "kty": "RSA", "n": n, "e": e, "kid": "fixed", "alg": "RS512" },
     ] });
-    let issuer = Upstream::answers(200, &keys.to_string());
+    let issuer = Upstream::answers(200, keys.to_string().leak());
     let app = Upstream::named("app");
     let setting = format!(
         "allow: {{ jwt: {{ jwks: 'http://{}/', issuer: issuer, audience: shop }} }}",
