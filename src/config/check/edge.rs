@@ -9,7 +9,7 @@ use super::super::units::is_token;
 use super::super::{Config, Sp};
 use super::{cluster_exists, headers};
 use crate::route::Route;
-use crate::{Advice, Cause, Span, advice};
+use crate::{Cause, Span};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
     let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
@@ -40,7 +40,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
 
 /// Condition of a route that no preflight meets, with advice. Routes that differ by a header can leave their
 /// preflights to another one.
-fn stops_preflights(route: &Route, has_other_route: bool) -> Option<(Span, Advice)> {
+fn stops_preflights(route: &Route, has_other_route: bool) -> Option<(Span, &'static str)> {
     const SENT: [&str; 6] = [
         "host",
         "origin",
@@ -52,14 +52,14 @@ fn stops_preflights(route: &Route, has_other_route: bool) -> Option<(Span, Advic
     if let Some(methods) = &route.matches.method
         && methods.iter().all(|method| method.value != "OPTIONS")
     {
-        return Some((methods.key, "add OPTIONS to the methods".into()));
+        return Some((methods.key, "add OPTIONS to the methods"));
     }
     let mut conditions = route.matches.headers.iter().flat_map(|headers| headers.iter());
     let (name, _) = conditions.find(|(name, condition)| {
         let is_sent = SENT.iter().any(|sent| name.eq_ignore_ascii_case(sent));
         !is_sent && condition.present.as_ref().is_none_or(|present| present.value)
     })?;
-    let label = advice!("a preflight lacks this header; add a route for OPTIONS with the same `cors`, or remove " RemoveMarked("the condition"));
+    let label = "a preflight lacks this header; add a route for OPTIONS with the same `cors`";
     (!has_other_route).then_some((name.span, label))
 }
 
