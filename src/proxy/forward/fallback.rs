@@ -16,30 +16,24 @@ use crate::forward::repeat::may_be_sent_twice;
 use crate::forward::response_head::ClientResponse;
 use crate::request::Request;
 use crate::request::cx::{RefusalDetails, RequestCx, UpstreamState};
-use crate::request::steps::act;
 use bellwether_headers::Headers;
 use bellwether_message::direct_response::DirectResponse;
 use bellwether_message::grpc;
-use bellwether_snapshot::{Fallback, FallbackTo, Target};
+use bellwether_snapshot::{FallbackTo, Target};
 use bellwether_telemetry::FallbackCause;
 
-/// Runs the action of a route, and its fallback if that fails for a reason which the fallback covers.
-pub(crate) async fn act_or_fall_back(
+/// Runs the fallback for a request that failed for `reason`. `headers` are those of the client.
+///
+/// # Errors
+/// Returns `reason` if the route has no fallback for it, otherwise the reason for which the fallback failed.
+pub(crate) async fn fall_back(
     request: &Request<'_>,
     cx: &mut RequestCx,
-    fallback: &Fallback,
     headers: &mut Headers,
+    reason: Reason,
 ) -> Result<ClientResponse, Reason> {
     let route = request.route;
-    // The headers are edited before they are sent; another cluster gets the original ones.
-    let kept = route.falls_back_to_cluster().then(|| headers.clone());
-    let reason = match act(request, cx, headers).await {
-        Err(reason) => reason,
-        done => return done,
-    };
-    if let Some(kept) = kept {
-        *headers = kept;
-    }
+    let fallback = route.fallback.as_ref().ok_or(reason)?;
     let cause = FallbackCause::of(reason).filter(|cause| fallback.when.contains(cause));
     let cause = cause.ok_or(reason)?;
     match &fallback.to {

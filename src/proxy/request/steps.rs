@@ -94,14 +94,21 @@ async fn answer(
     if !hygiene::may_go_on(&cx.method, headers) {
         return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
     }
-    match &route.fallback {
-        None => act(&request, cx, headers).await,
-        Some(rules) => Box::pin(fallback::act_or_fall_back(&request, cx, rules, headers)).await,
+    // The headers are edited before they are sent; another cluster gets the original ones.
+    let kept = route.falls_back_to_cluster().then(|| Box::new(headers.clone()));
+    match act(&request, cx, headers).await {
+        Err(reason) if route.fallback.is_some() => {
+            if let Some(kept) = kept {
+                *headers = *kept;
+            }
+            Box::pin(fallback::fall_back(&request, cx, headers, reason)).await
+        }
+        done => done,
     }
 }
 
 /// Checks the limits of the route, and runs its action.
-pub(crate) async fn act(
+async fn act(
     request: &Request<'_>,
     cx: &mut RequestCx,
     headers: &mut Headers,
