@@ -18,7 +18,7 @@ use super::entry::{self, EndpointList};
 use super::event::{DiscoveryEvent, SourceKind, Task};
 use super::keep::{self, MemberKeeper, QueryInterval, SourceAnswer};
 use super::pacing::ServerPace;
-use bellwether_remote::{Server, Url};
+use bellwether_remote::{Server, Url, UrlError};
 
 /// Greatest length of a list in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -36,7 +36,10 @@ pub struct HttpSourceSettings {
 impl HttpSourceSettings {
     /// Parses the URL. `interval` is kept within [`keep::TTL_BOUNDS`].
     pub fn new(url: &str, interval: Duration) -> Result<Self, String> {
-        let url = Url::http(url).map_err(|error| error.to_string())?;
+        let url = Url::http(url).map_err(|error| match error {
+            UrlError::Scheme(url) => format!("`{url}` must start with `http://`"),
+            error => error.to_string(),
+        })?;
         if url.is_tls {
             return Err("`https` is not supported here yet; use `http`".into());
         }

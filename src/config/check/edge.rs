@@ -1,5 +1,7 @@
 //! Checks of `allow`, `cors`, `sticky` and error pages.
 
+use std::collections::HashSet;
+
 use super::super::diagnostic::{Diagnostic, Diagnostics};
 use super::super::edge::{AllowEntry, StatusOr};
 use super::super::effective::Effective;
@@ -19,14 +21,18 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             entry(config, written, out);
         }
     }
-    let mut routes = config.routes.iter().zip(&effective.policies);
-    let has_other_route =
-        routes.any(|(route, policy)| policy.cors.value.is_some() && stops_preflights(route, false).is_none());
+    let routes = config.routes.iter().zip(&effective.policies);
+    let answered: HashSet<_> = routes
+        .filter(|(route, policy)| policy.cors.value.is_some() && stops_preflights(route, None).is_none())
+        .map(|(route, _)| hosts_and_paths(route))
+        .collect();
     for (index, (route, policy)) in config.routes.iter().zip(&effective.policies).enumerate() {
         if let Some(fallback) = &policy.fallback.value {
             error_page(fallback, out);
         }
-        if let (Some(_), Some((at, label))) = (&policy.cors.value, stops_preflights(route, has_other_route)) {
+        if policy.cors.value.is_some()
+            && let Some((at, label)) = stops_preflights(route, Some(&answered))
+        {
             let message = format!(
                 "CORS preflights do not match route `{}`",
                 config.route_name(index)
@@ -39,8 +45,8 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
 }
 
 /// Condition of a route that no preflight meets, with advice. Routes that differ by a header can leave their
-/// preflights to another one.
-fn stops_preflights(route: &Route, has_other_route: bool) -> Option<(Span, &'static str)> {
+/// preflights to another one, if its hosts and paths are among those that are `answered`.
+fn stops_preflights(route: &Route, answered: Option<&HashSet<[String; 2]>>) -> Option<(Span, &'static str)> {
     const SENT: [&str; 6] = [
         "host",
         "origin",
@@ -60,7 +66,20 @@ fn stops_preflights(route: &Route, has_other_route: bool) -> Option<(Span, &'sta
         !is_sent && condition.present.as_ref().is_none_or(|present| present.value)
     })?;
     let label = "a preflight lacks this header; add a route for OPTIONS with the same `cors`";
-    (!has_other_route).then_some((name.span, label))
+    let [hosts, paths] = hosts_and_paths(route);
+    let wider = [[&*hosts, &*paths], [&*hosts, ""], ["", &*paths], ["", ""]];
+    let is_answered = |all: &HashSet<_>| wider.iter().any(|scope| all.contains(&scope.map(str::to_owned)));
+    (!answered.is_some_and(is_answered)).then_some((name.span, label))
+}
+
+/// Conditions on host and path as texts that can be compared; empty for none.
+fn hosts_and_paths(route: &Route) -> [String; 2] {
+    let matches = &route.matches;
+    let hosts = matches.host.iter().flat_map(|hosts| hosts.iter());
+    let paths = matches.path.iter().chain(&matches.path_prefix);
+    let paths = paths.flat_map(|paths| paths.iter()).map(|path| &*path.0);
+    let paths = paths.chain(matches.path_regex.iter().map(|regex| &*regex.0));
+    [hosts.map(|host| &*host.0).collect(), paths.collect()]
 }
 
 fn entry(config: &Config, entry: &Sp<AllowEntry>, out: &mut Diagnostics) {
