@@ -398,6 +398,52 @@ impl Route {
         }
     }
 
+    /// Target of a route that only forwards, and whose requests therefore take the lean path. Every field is named, so that
+    /// the step of a new one cannot be skipped by mistake.
+    #[inline]
+    pub fn plain_target(&self) -> Option<&Target> {
+        let Self {
+            action,
+            // These add a step.
+            edge: None,
+            shared_limits: None,
+            fault: None,
+            fallback: None,
+            // Both paths apply these.
+            name: _,
+            path: _,
+            rewrite: _,
+            mirror: _,
+            request_headers: _,
+            response_headers: _,
+            timeout: _,
+            timeout_grpc: _,
+            idle_timeout: _,
+            idle_timeout_stream: _,
+            max_duration: _,
+            operation: _,
+            consistency: _,
+            session: _,
+            ack: _,
+            retry: _,
+            hedge: _,
+            failure_when: _,
+            breakers: _,
+            priority: _,
+            rate_limits: _,
+            max_in_flight: _,
+            state: _,
+            metrics: _,
+        } = self
+        else {
+            return None;
+        };
+        match action {
+            Action::Forward(target) if !matches!(target, Target::Replicated(_)) => Some(target),
+            _ => None,
+        }
+    }
+
     /// Takes a place under the limit of the route. The outer none means that the limit is full, the inner one that there
     /// is no limit.
     pub fn seat(&self, request_class: RequestClass, priority: Priority) -> Option<Option<RouteSeat>> {

@@ -1,7 +1,6 @@
 //! The steps of a request, in their order.
 //!
-//! Each step returns the [`Reason`] for which the request ends there, and [`serve`] turns it into a response. Steps that a
-//! route may add are boxed, so that other requests carry no room for them.
+//! Each step returns the [`Reason`] for which the request ends there, and [`serve`] turns it into a response.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -67,6 +66,7 @@ pub(crate) fn serve(
     }))
 }
 
+/// The lean path: most routes need three steps. One path for all routes costs over 1 % more instructions.
 async fn answer(
     view: &ConnectionView,
     cx: &mut RequestCx,
@@ -85,9 +85,28 @@ async fn answer(
     if entered.upgrade.is_some() {
         cx.permit = Some(RequestPermit::new(&entered, headers, None));
     }
+    let Some(target) = route.plain_target() else {
+        return Box::into_pin(boxed(|| answer_in_full(&request, cx, headers))).await;
+    };
+    if !hygiene::may_go_on(&cx.method, headers) {
+        return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
+    }
+    admit::admit(&request, cx, headers)?;
+    attempts::attempts(&request, cx, target, headers)
+        .await
+        .map(ClientResponse::Forwarded)
+}
+
+/// The general path: the same steps, and all that a route may add to them.
+async fn answer_in_full(
+    request: &Request<'_>,
+    cx: &mut RequestCx,
+    headers: &mut Headers,
+) -> Result<ClientResponse, Reason> {
+    let route = request.route;
     // Before the fallback, so that a refused request gets none.
     if let Some(rules) = &route.edge
-        && let Some(ended) = edge::guard(&request, cx, rules, headers).await
+        && let Some(ended) = edge::guard(request, cx, rules, headers).await
     {
         return ended;
     }
@@ -95,13 +114,13 @@ async fn answer(
         return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
     }
     // The headers are edited before they are sent; another cluster gets the original ones.
-    let kept = route.falls_back_to_cluster().then(|| Box::new(headers.clone()));
-    match act(&request, cx, headers).await {
+    let kept = route.falls_back_to_cluster().then(|| headers.clone());
+    match act(request, cx, headers).await {
         Err(reason) if route.fallback.is_some() => {
             if let Some(kept) = kept {
-                *headers = *kept;
+                *headers = kept;
             }
-            Box::pin(fallback::fall_back(&request, cx, headers, reason)).await
+            Box::pin(fallback::fall_back(request, cx, headers, reason)).await
         }
         done => done,
     }
@@ -119,7 +138,7 @@ async fn act(
         Box::pin(fleet::ask_limits(request, cx, shared, headers)).await?;
     }
     if let Some(fault) = &route.fault {
-        Box::pin(admit::inject(cx, fault, headers)).await?;
+        admit::inject(cx, fault, headers).await?;
     }
     let local = match &route.action {
         Action::Forward(Target::Replicated(replicated)) => {
