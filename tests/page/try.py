@@ -198,7 +198,9 @@ def restarts(stage: Stage, browser: Browser) -> None:
 
 def token(stage: Stage, browser: Browser) -> None:
     stage.configure({"auth": {"viewer_token": TOKEN}})
-    browser.shows("#who", "generation 2")
+    # The reload ends the open stream, which has no token.
+    browser.shows("#headline", "A token is required")
+    browser.console()
     browser.call("Page.navigate", url=f"http://{stage.admin}/?name=search")
     browser.shows("#headline", "A token is required")
     browser.submit("#token", TOKEN)
