@@ -56,8 +56,9 @@ pub struct Http1Settings {
 const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// Greatest number of unread request bytes that are discarded to keep a connection, or in an overload.
 const DRAIN_BYTES: usize = 256 * 1024;
-/// Time for which a client that has its last response may be silent.
+/// Time in which a client that has its last response must send [`LINGER_BYTES`] to be read on.
 const LINGER: Duration = Duration::from_secs(2);
+const LINGER_BYTES: usize = 16 * 1024;
 /// Time for which it may go on sending. Many clients read the response only when they have sent all.
 const LINGER_AT_MOST: Duration = Duration::from_secs(30);
 /// Time for which an idle connection is kept after draining began: a client that was about to send its next request gets a
@@ -635,7 +636,9 @@ impl Http1ServerConnection {
                         if now >= until || (is_overloaded && swallowed > DRAIN_BYTES) {
                             return Poll::Ready(());
                         }
-                        shared.timer.set(now.plus(LINGER));
+                        if swallowed / LINGER_BYTES > (swallowed - count) / LINGER_BYTES {
+                            shared.timer.set(now.plus(LINGER));
+                        }
                     }
                     Poll::Pending if shared.timer.poll_expired(cx).is_ready() => return Poll::Ready(()),
                     Poll::Pending => return Poll::Pending,
