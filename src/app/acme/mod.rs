@@ -129,7 +129,7 @@ fn challenges(listener: &Listener, snapshot: &Snapshot) -> &'static [ChallengeTy
             .routes
             .first()
             .and_then(|index| snapshot.routes.get(*index as usize));
-        first.is_some_and(|route| matches!(route.action, Action::AcmeChallenge(_)))
+        plain.tls.is_none() && first.is_some_and(|route| matches!(route.action, Action::AcmeChallenge(_)))
     };
     let mut plain = snapshot.listeners.iter().filter(answers).peekable();
     if plain.peek().is_none() {
