@@ -511,7 +511,8 @@ async fn an_endpoint_that_accepts_connections_again_is_found_without_a_request()
     let mut restarted = Restartable::new();
     let route = "    circuit_breaker: off\n";
     let proxy = proxy(&with(route, IN_TURN, &[good.address(), restarted.address])).await;
-    restarted.kill();
+    // A POST that the dying listener still accepts is rightly lost, so the port must be closed first.
+    restarted.serving.take().expect("it serves").stopped().await;
     eventually_async("it is out", || async {
         assert_eq!(ask(proxy.web(), "POST", "/", "", b"x").await.status, 200);
         ejected(&proxy).await == 1.0
