@@ -5,7 +5,7 @@
 # Required: a Rust toolchain, and a C compiler (TLS). Wanted by some tests: nginx, Node, Flask, PHP, Tomcat,
 # redis, etcd, PostgreSQL, curl, and `script` for a terminal; each says what it misses.
 # With --linters, as ci/check.sh calls it: also rustfmt, clippy, shellcheck, ruff of one version in target/ruff, and cargo-deny,
-# which is built here within ten minutes or left out.
+# which is built here within ten minutes or left out. With --browser, for tests/applications: also Chromium.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -55,6 +55,7 @@ have nft || [ -x /usr/sbin/nft ] || missing+=(nftables)
 have ss || missing+=(iproute2)
 have openssl || missing+=(openssl)
 [ "${1:-}" != --linters ] || have shellcheck || missing+=(shellcheck)
+[ "${1:-}" != --browser ] || have chromium || missing+=(chromium)
 python3 -m pip --version >/dev/null 2>&1 || missing+=(python3-pip)
 if [ "${#missing[@]}" -eq 0 ]; then
     echo "nothing is missing"
