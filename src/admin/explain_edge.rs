@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use bellwether_message::compression::ContentCoding;
 use bellwether_message::{cors, list};
 use bellwether_route::RequestView;
-use bellwether_snapshot::edge::{AccessRule, EdgeRules};
+use bellwether_snapshot::edge::{AccessRule, EdgeRules, TokenRule};
 use bellwether_snapshot::{Route, Snapshot};
 
 /// An edge setting that applies to the request.
@@ -37,6 +37,12 @@ pub(super) fn notes(
             "allow",
             format!("{}{}", if index == 0 { "" } else { "or " }, conditions(rule)),
         );
+        for (name, claim) in rule.jwt.iter().flat_map(|jwt| &jwt.headers) {
+            note("claim", format!("{} becomes the header {name}", claim.0));
+        }
+        if let Some(page) = rule.login.as_ref().and_then(|login| login.sign_in.as_ref()) {
+            note("sign_in", format!("a 401 sends browsers to {}", page.0));
+        }
     }
     if let Some(limit) = rules.max_body {
         note(
@@ -114,14 +120,28 @@ fn conditions(rule: &AccessRule) -> String {
         rule.users
             .as_ref()
             .map(|users| format!("a password in {}", users.name)),
-        rule.jwt
-            .as_ref()
-            .map(|jwt| format!("a token of {} for {}", jwt.issuer, jwt.audiences.join(", "))),
+        rule.jwt.as_ref().map(token),
         rule.login
             .as_ref()
             .map(|login| format!("a 2xx for GET {} from cluster {}", login.target, login.cluster)),
     ];
     all.into_iter().flatten().collect::<Vec<_>>().join(" and ")
+}
+
+fn token(jwt: &TokenRule) -> String {
+    let mut audiences = jwt.audiences.names.clone();
+    audiences.extend(jwt.audiences.is_optional.then(|| "no audience".to_owned()));
+    let mut parts = vec![format!("a token of {} for {}", jwt.issuer, audiences.join(", "))];
+    for rule in &jwt.require {
+        for (values, word) in [(&rule.any_of, " or "), (&rule.all_of, " and ")] {
+            parts.extend(
+                values
+                    .iter()
+                    .map(|values| format!("with {} in {}", values.join(word), rule.claim.0)),
+            );
+        }
+    }
+    parts.join(", ")
 }
 
 /// Summary of the explanation, if the edge settings change the `usual` one.

@@ -2,32 +2,40 @@
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use http::Uri;
+use http::{HeaderValue, Uri};
 
 use super::sharing::once;
 use super::{CompileContext, tls};
 use bellwether_config::edge::{AllowEntry, AllowList, ForwardAuth, Jwt};
 use bellwether_config::units::{Cidr, FilePath};
 use bellwether_config::{Diagnostic, Document, Many, Sp};
+use bellwether_message::claims::{ClaimName, ClaimRule};
+use bellwether_message::jwt::{Audiences, IssuerKeys};
 use bellwether_message::path;
 use bellwether_message::session::Keyring;
+use bellwether_message::sign_in::SignInPage;
 use bellwether_message::users::{BadUserLine, UserFile};
 use bellwether_net::tls::Alpn;
 use bellwether_remote::jwks::JwksSource;
 use bellwether_remote::{Server, Url};
 use bellwether_snapshot::Snapshot;
-use bellwether_snapshot::edge::{AccessRule, AllowedNetworks, LoginService, PasswordRule, TokenRule};
+use bellwether_snapshot::edge::{
+    AccessRule, AllowedNetworks, LoginService, PasswordRule, TokenKeys, TokenRule,
+};
 
-/// Greatest size of a file of users in bytes.
+/// Greatest size of a file of users or keys in bytes.
 const MAX_FILE: u64 = 8 << 20;
 /// Greatest number of bad lines that are reported for one file.
 const MAX_REPORTED: usize = 10;
 
 /// Files of users with a hash of their text. They are part of the configuration, so a change causes a reload.
 pub(super) type UserFiles = BTreeMap<PathBuf, (Arc<UserFile>, u64)>;
+
+/// The same for files with the keys of token issuers.
+pub(super) type KeyFiles = BTreeMap<PathBuf, (Arc<IssuerKeys>, u64)>;
 
 /// Clusters of login services, each once. Their routes follow those of the file, in this order.
 pub(super) fn login_clusters(document: &Document) -> Vec<&Sp<String>> {
@@ -74,16 +82,7 @@ fn rule(written: &AllowEntry, cx: &mut CompileContext<'_>) -> Option<AccessRule>
 
 fn users(written: &Sp<FilePath>, cx: &mut CompileContext<'_>) -> Option<PasswordRule> {
     if !cx.user_files.contains_key(&written.path) {
-        let text = read(&written.path)
-            .inspect_err(|why| {
-                cx.error(
-                    "E0601",
-                    format!("the file `{}` cannot be used", written.written),
-                    written.span,
-                    why,
-                );
-            })
-            .ok()?;
+        let text = read(written, "use `forward_auth` for so many users", cx)?;
         let mut file = UserFile::parse(&text, &Keyring::secret().ok()?)
             .inspect_err(|lines| {
                 for bad in lines.iter().take(MAX_REPORTED) {
@@ -91,6 +90,14 @@ fn users(written: &Sp<FilePath>, cx: &mut CompileContext<'_>) -> Option<Password
                 }
             })
             .ok()?;
+        if let Some(user) = file.with_md5().next() {
+            let message = format!(
+                "`{}` has MD5 hashes (apr1), which are quick to crack",
+                written.written
+            );
+            let warning = Diagnostic::warning("W0632", message).at(written.span, "");
+            cx.out.push(warning.help(set_again(written, user)));
+        }
         if let Some(before) = cx
             .running
             .and_then(|running| users_in_force(running, &written.written))
@@ -117,23 +124,35 @@ fn users_in_force<'a>(running: &'a Snapshot, name: &str) -> Option<&'a UserFile>
     files.find(|users| users.name == name).map(|users| &*users.file)
 }
 
-fn read(path: &Path) -> Result<String, String> {
+/// Text of a file. `if_large` is the advice for one that is too large.
+fn read(written: &Sp<FilePath>, if_large: &str, cx: &mut CompileContext<'_>) -> Option<String> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| error.to_string())? as u64 > MAX_FILE {
-        return Err("it is larger than 8MiB; use `forward_auth` for so many users".to_owned());
-    }
-    let text = bellwether_core::text::decode(&bytes).or(Err("save it as UTF-8"))?;
-    Ok(text.into_owned())
+    let read =
+        std::fs::File::open(&written.path).and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes));
+    let why = match read {
+        Err(error) => error.to_string(),
+        Ok(length) if length as u64 > MAX_FILE => format!("it is larger than 8MiB; {if_large}"),
+        Ok(_) => match bellwether_core::text::decode(&bytes) {
+            Ok(text) => return Some(text.into_owned()),
+            Err(_) => "save it as UTF-8".to_owned(),
+        },
+    };
+    let message = format!("the file `{}` cannot be used", written.written);
+    cx.error("E0601", message, written.span, &why);
+    None
+}
+
+fn set_again(file: &FilePath, user: &str) -> String {
+    format!(
+        "set the password again: htpasswd -B {} {}",
+        shell_word(&file.path.to_string_lossy()),
+        shell_word(user)
+    )
 }
 
 fn bad_line(file: &Sp<FilePath>, bad: &BadUserLine) -> Diagnostic {
     let help = match &bad.user {
-        Some(user) => format!(
-            "set the password again: htpasswd -B {} {}",
-            shell_word(&file.path.to_string_lossy()),
-            shell_word(user)
-        ),
+        Some(user) => set_again(file, user),
         None => "remove that line from the file".to_owned(),
     };
     Diagnostic::error(
@@ -153,12 +172,73 @@ fn shell_word(text: &str) -> String {
 }
 
 fn token(written: &Sp<Jwt>, cx: &mut CompileContext<'_>) -> Option<TokenRule> {
-    let Ok(url) = Url::http(&written.jwks.0) else {
+    let keys = match &written.jwks_file {
+        Some(file) => TokenKeys::File(key_file(file, cx)?),
+        None => TokenKeys::Fetched(Arc::new(key_source(written, cx)?)),
+    };
+    let values = |list: &Many<String>| list.iter().map(|value| value.value.clone()).collect();
+    let require = written.require.iter().flat_map(|map| map.iter());
+    let require = require.map(|(claim, wanted)| ClaimRule {
+        claim: ClaimName(claim.value.clone()),
+        any_of: wanted.0.any_of.as_deref().map(values),
+        all_of: wanted.0.all_of.as_deref().map(values),
+    });
+    let headers = written.headers.iter().flat_map(|map| map.iter());
+    let headers = headers.map(|(name, claim)| Some((name.parse().ok()?, ClaimName(claim.value.clone()))));
+    Some(TokenRule {
+        keys,
+        issuer: written.issuer.value.clone(),
+        audiences: Audiences {
+            names: written.audience.as_deref().map(names).unwrap_or_default(),
+            is_optional: written.audience_optional.value,
+        },
+        types: written.types.as_deref().map(names),
+        require: require.collect(),
+        headers: headers.collect::<Option<_>>()?,
+    })
+}
+
+fn key_file(written: &Sp<FilePath>, cx: &mut CompileContext<'_>) -> Option<Arc<IssuerKeys>> {
+    const EXPECTED: &str = "save what the issuer's `jwks_uri` returns: JSON with a list `keys`";
+    if let Some((keys, _)) = cx.key_files.get(&written.path) {
+        return Some(Arc::clone(keys));
+    }
+    let text = read(written, EXPECTED, cx)?;
+    // Emptying the file withdraws all keys. A refusal would keep them in force.
+    let keys = match text.trim() {
+        "" => Some(IssuerKeys::default()),
+        json => IssuerKeys::parse(json.as_bytes()),
+    };
+    let Some(keys) = keys.map(Arc::new) else {
+        cx.error(
+            "E0602",
+            format!("`{}` is not a key set", written.written),
+            written.span,
+            EXPECTED,
+        );
+        return None;
+    };
+    if keys.is_empty() {
+        let message = format!("`{}` has no public key for signatures", written.written);
+        let warning = Diagnostic::warning("W0631", message).at(written.span, "no token is accepted");
+        cx.out.push(
+            warning.help("keys of RSA, P-256, P-384, P-521 and Ed25519 can be used; shared secrets cannot"),
+        );
+    }
+    let hash = xxhash_rust::xxh3::xxh3_64(text.as_bytes());
+    cx.key_files
+        .insert(written.path.clone(), (Arc::clone(&keys), hash));
+    Some(keys)
+}
+
+fn key_source(written: &Jwt, cx: &mut CompileContext<'_>) -> Option<JwksSource> {
+    let jwks = written.jwks.as_ref()?;
+    let Ok(url) = Url::http(&jwks.0) else {
         let label = "use `https://` or `http://`, a valid host and port, and no password";
         cx.error(
             "E0306",
             "keys cannot be fetched from this address",
-            written.jwks.span,
+            jwks.span,
             label,
         );
         return None;
@@ -167,7 +247,7 @@ fn token(written: &Sp<Jwt>, cx: &mut CompileContext<'_>) -> Option<TokenRule> {
         Some(tls::wanted(
             &format!("jwks {url}"),
             &written.tls,
-            written.jwks.span,
+            jwks.span,
             &[Alpn::Http1],
             cx,
         )?)
@@ -190,15 +270,10 @@ fn token(written: &Sp<Jwt>, cx: &mut CompileContext<'_>) -> Option<TokenRule> {
             ),
         );
     }
-    let cache = cx.registry.issuer_keys(&written.jwks.0);
-    Some(TokenRule {
-        keys: Arc::new(JwksSource {
-            server: Server { url, tls },
-            cache,
-        }),
-        issuer: written.issuer.value.clone(),
-        audiences: names(&written.audience),
-        types: written.types.as_deref().map(names),
+    Some(JwksSource {
+        server: Server { url, tls },
+        token_file: written.jwks_token_file.as_ref().map(|file| file.path.clone()),
+        cache: cx.registry.issuer_keys(&jwks.0),
     })
 }
 
@@ -232,7 +307,13 @@ fn login(written: &ForwardAuth, cx: &mut CompileContext<'_>) -> Option<LoginServ
         .iter()
         .position(|name| name.value == written.cluster.value)?;
     let route = u32::try_from(config.routes.len() + position).ok()?;
+    let host = written.host.as_ref().map(|host| HeaderValue::from_str(host));
     Some(LoginService {
+        host: host.transpose().ok()?,
+        sign_in: written
+            .sign_in
+            .as_ref()
+            .map(|page| SignInPage(page.value.clone())),
         cluster: written.cluster.value.clone(),
         route,
         target,

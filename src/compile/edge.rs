@@ -27,6 +27,7 @@ pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_
         .filter_map(|id| clusters.get(id.0 as usize));
     let rules = EdgeRules {
         is_sticky: reached.any(|(_, cluster)| cluster.sticky.is_some()),
+        is_to_login_service: false,
         allow: (!entries.is_empty()).then(|| allow::rules(&policy.allow, cx)),
         max_body: policy
             .max_body_size
@@ -43,6 +44,7 @@ pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_
     match rules {
         EdgeRules {
             is_sticky: false,
+            is_to_login_service: false,
             allow: None,
             max_body: None,
             cors: None,

@@ -105,6 +105,8 @@ struct CompileContext<'a> {
     sessions: session::SessionPlans,
     /// Files of users, collected on the way.
     user_files: allow::UserFiles,
+    /// Files with the keys of token issuers, collected on the way.
+    key_files: allow::KeyFiles,
     /// Clusters of login services.
     login_clusters: Vec<&'a bellwether_config::Sp<String>>,
     /// True if the proxy has just started, so that endpoints get their full share at once.
@@ -140,6 +142,7 @@ impl<'a> CompileContext<'a> {
             replicated: Vec::new(),
             sessions: session::SessionPlans::default(),
             user_files: allow::UserFiles::new(),
+            key_files: allow::KeyFiles::new(),
             login_clusters: allow::login_clusters(document),
             at_start: generation <= 1,
         }
@@ -221,7 +224,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
         snapshot: Snapshot {
             generation,
             replication: replication::all(&mut cx),
-            hash: hash(document, &cx.user_files),
+            hash: hash(document, &cx.user_files, &cx.key_files),
             mask: Arc::new(
                 document
                     .diagnostics
@@ -271,7 +274,11 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
                 .iter()
                 .filter_map(|source| source.path.clone())
                 .collect(),
-            user_files: cx.user_files.into_keys().collect(),
+            user_files: cx
+                .user_files
+                .into_keys()
+                .chain(cx.key_files.into_keys())
+                .collect(),
             contents: cx.contents.finish(),
         },
     };
@@ -384,13 +391,14 @@ pub fn check_restart_only(running: &Plan, next: &Document, diagnostics: &mut Dia
     }
 }
 
-fn hash(document: &Document, user_files: &allow::UserFiles) -> Arc<str> {
+fn hash(document: &Document, user_files: &allow::UserFiles, key_files: &allow::KeyFiles) -> Arc<str> {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
     for source in document.diagnostics.sources.iter() {
         hash.update(source.text.as_bytes());
         hash.update(&[0]);
     }
-    for (_, of_text) in user_files.values() {
+    let of_users = user_files.values().map(|(_, of_text)| of_text);
+    for of_text in of_users.chain(key_files.values().map(|(_, of_text)| of_text)) {
         hash.update(&of_text.to_le_bytes());
     }
     format!("{:08x}", hash.digest() >> 32).into()

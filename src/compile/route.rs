@@ -62,10 +62,21 @@ pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<Option<CompiledRoute>> {
         .collect();
     // No listener with a socket has the routes to login services.
     for cluster in cx.login_clusters.clone() {
-        let route = login_route(cluster, cx.out);
-        all.push(route.and_then(|route| one(all.len(), &route, &route.policy, cx)));
+        all.push(to_login_service(all.len(), cluster, cx));
     }
     all
+}
+
+fn to_login_service(
+    index: usize,
+    cluster: &Sp<String>,
+    cx: &mut CompileContext<'_>,
+) -> Option<CompiledRoute> {
+    let written = login_route(cluster, cx.out)?;
+    let mut made = one(index, &written, &written.policy, cx)?;
+    let edge = Arc::get_mut(&mut made.route)?.edge.get_or_insert_default();
+    edge.is_to_login_service = true;
+    Some(made)
 }
 
 /// True if the listener has this route. A route without `listeners` belongs to all inbound ones, and one with an empty

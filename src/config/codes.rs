@@ -176,6 +176,7 @@ pub const CODES: &[(&str, &str)] = &[
         "an `allow`, `cors` or `sticky` that some clients do not reach",
     ),
     ("W0631", "a restriction that is empty, and so admits nobody"),
+    ("W0632", "a file of users with hashes that are quick to crack"),
     ("H0701", "several endpoints and no health check"),
     ("H0702", "a route without a name"),
     ("H0703", "an election whose result can be lost"),

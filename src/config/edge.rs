@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::{HeaderName, Method};
 
 use super::diagnostic::Diagnostic;
-use super::table::{Cx, FieldType, Lower, Many, ShownValue, Sp, object};
+use super::table::{Cx, FieldType, Lower, Many, Map, ShownValue, Sp, object};
 use super::tls::ClusterTls;
 use super::units::{Cidr, FilePath, Size, StatusRange, Url};
 use super::yaml::{Node, NodeKind};
@@ -91,7 +91,7 @@ object! {
     AllowEntry = "allow", short client_ip {
         /// the client's address, as determined with `trusted_proxies`; others get 403
         client_ip: Option<Sp<Many<Cidr>>> = none;
-        /// file of `htpasswd -B`, for basic authentication; others get 401
+        /// file of `htpasswd` (bcrypt, SHA-512, SHA-256 or apr1), for basic authentication; others get 401
         users: Option<Sp<FilePath>> = none;
         /// asks a login service about each request
         forward_auth: Option<Sp<ForwardAuth>> = none;
@@ -109,22 +109,76 @@ object! {
         path: Sp<String> = "/";
         /// headers of its response that replace those of the client
         copy: Sp<Many<HeaderName>> = "[]";
+        /// `Host` of the GET
+        host: Option<Sp<String>> = none as "the client's";
+        /// path or URL to which a 401 sends browsers; in its query `{url}` is the requested address, `{uri}` its path and query
+        sign_in: Option<Sp<String>> = none as "the client gets the 401";
     }
 }
 
 object! {
     /// Requires a JSON Web Token in `Authorization: Bearer`.
     Jwt = "allow.jwt" {
-        /// address of the issuer's public keys
-        jwks: Sp<Url> = req;
+        /// address of the issuer's public keys; this or `jwks_file` is required
+        jwks: Option<Sp<Url>> = none;
+        /// file with the issuer's public keys, as a JSON Web Key Set; a change causes a reload
+        jwks_file: Option<Sp<FilePath>> = none;
+        /// file with a bearer token for `jwks`, which is read for each fetch
+        jwks_token_file: Option<Sp<FilePath>> = none;
         /// required value of `iss`
         issuer: Sp<String> = req;
-        /// `aud` must contain one of these
-        audience: Sp<Many<String>> = req;
+        /// `aud` must contain one of these; required without `audience_optional`
+        audience: Option<Sp<Many<String>>> = none;
+        /// accepts tokens without `aud`; those that have one must still match `audience`
+        audience_optional: Sp<bool> = "false";
+        /// values that claims must have, by name or JSON pointer; other valid tokens get 403
+        require: Option<Sp<Map<ClaimCondition>>> = none;
+        /// request headers, each with the claim (name or JSON pointer) that replaces the client's value
+        headers: Option<Sp<Map<String>>> = none;
         /// values of `typ`, one of which a token must have
         types: Option<Sp<Many<String>>> = none as "`JWT`, `at+jwt`, `JOSE`, `JWS`, or no `typ`";
         /// for an `https` address
         tls: Sp<ClusterTls> = "{}" as "system roots";
+    }
+}
+
+object! {
+    /// Values that a claim must be, or contain if it is a list or `scope`. A bare value is `any_of`.
+    ClaimValues = "allow.jwt.require", short any_of {
+        /// one of these is enough
+        any_of: Option<Sp<Many<String>>> = none;
+        /// all of these are needed
+        all_of: Option<Sp<Many<String>>> = none;
+    }
+}
+
+/// An entry of `require`. A bare list is refused: read as "one of these", it would admit more than someone meant by "all".
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ClaimCondition(pub ClaimValues);
+
+impl Lower for ClaimCondition {
+    fn ty() -> FieldType {
+        ClaimValues::ty()
+    }
+    fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
+        if !matches!(node.kind, NodeKind::List(_)) {
+            return ClaimValues::lower(node, cx).map(Self);
+        }
+        let message = format!(
+            "the list for `{}` does not say whether one value is enough",
+            cx.field()
+        );
+        let list = cx.out.sources.slice(node.span);
+        let label = match list.starts_with('[') && !list.contains('\n') {
+            true => advice!("write " Sample("{{ all_of: {list} }}") ", or the same with `any_of`"),
+            false => advice!("put it under `all_of` or `any_of`"),
+        };
+        let at = super::table::clip(cx.out, node.span);
+        cx.out.push(Diagnostic::error("E0630", message).at(at, label));
+        None
+    }
+    fn show(&self) -> ShownValue {
+        self.0.show()
     }
 }
 

@@ -40,13 +40,14 @@ enum KeyMaterial {
 impl IssuerKey {
     /// Reads a key; none if it is not for signatures or has an unknown type.
     fn parse(key: &Value) -> Option<Self> {
-        // Some issuers write `null` for a member that they do not use.
+        // Some issuers write `null` or an empty text for a member that they do not use.
+        let member = |name: &str| key.get(name).filter(|value| !value.is_null() && *value != "");
         let operations = &key["key_ops"];
         let verifies = operations.is_null()
             || operations
                 .as_array()
                 .is_some_and(|all| all.iter().any(|one| one == "verify"));
-        if !verifies || !(key["use"].is_null() || key["use"] == "sig") {
+        if !verifies || member("use").is_some_and(|purpose| purpose != "sig") {
             return None;
         }
         let bytes = |name: &str| {
@@ -56,34 +57,34 @@ impl IssuerKey {
         };
         // Some issuers write a sign byte, which the library refuses.
         let number = |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect());
-        let point = || Some([vec![4], bytes("x")?, bytes("y")?].concat());
+        // Others leave out the leading zeros of a coordinate.
+        let coordinate = |name, size: usize| {
+            let digits: Vec<u8> = number(name)?;
+            Some([vec![0; size.checked_sub(digits.len())?], digits].concat())
+        };
+        let point = |size| Some([vec![4], coordinate("x", size)?, coordinate("y", size)?].concat());
         let curve = |algorithm: &'static dyn VerificationAlgorithm, bytes| {
             KeyMaterial::Curve(UnparsedPublicKey::new(algorithm, bytes))
         };
         let (algorithm, material) = match (key["kty"].as_str()?, key["crv"].as_str()) {
             ("RSA", _) => {
-                let algorithm = key["alg"].as_str().unwrap_or("RS256");
+                let algorithm = member("alg").and_then(Value::as_str).unwrap_or("RS256");
                 rsa_parameters(algorithm)?;
                 let (n, e) = (number("n")?, number("e")?);
                 (algorithm, KeyMaterial::Rsa(RsaPublicKeyComponents { n, e }))
             }
-            ("EC", Some("P-256")) => ("ES256", curve(&signature::ECDSA_P256_SHA256_FIXED, point()?)),
-            ("EC", Some("P-384")) => ("ES384", curve(&signature::ECDSA_P384_SHA384_FIXED, point()?)),
-            ("EC", Some("P-521")) => ("ES512", curve(&signature::ECDSA_P521_SHA512_FIXED, point()?)),
+            ("EC", Some("P-256")) => ("ES256", curve(&signature::ECDSA_P256_SHA256_FIXED, point(32)?)),
+            ("EC", Some("P-384")) => ("ES384", curve(&signature::ECDSA_P384_SHA384_FIXED, point(48)?)),
+            ("EC", Some("P-521")) => ("ES512", curve(&signature::ECDSA_P521_SHA512_FIXED, point(66)?)),
             ("OKP", Some("Ed25519")) => ("EdDSA", curve(&signature::ED25519, bytes("x")?)),
             _ => return None,
         };
-        // `Ed25519` is the newer name of the same algorithm (RFC 9864).
-        let is_same = |marked: &Value| marked == algorithm || (algorithm == "EdDSA" && marked == "Ed25519");
-        if !key
-            .get("alg")
-            .is_none_or(|marked| marked.is_null() || is_same(marked))
-        {
+        if member("alg").is_some_and(|marked| algorithm_of(marked) != algorithm) {
             return None;
         }
-        let is_open = key["kty"] == "RSA" && key["alg"].is_null();
+        let is_open = key["kty"] == "RSA" && member("alg").is_none();
         Some(Self {
-            id: key["kid"].as_str().map(str::to_owned),
+            id: member("kid").and_then(Value::as_str).map(str::to_owned),
             algorithm: (!is_open).then(|| algorithm.to_owned()),
             material,
         })
@@ -91,13 +92,21 @@ impl IssuerKey {
 
     fn has_signed(&self, token: &BearerToken<'_>) -> bool {
         let (signed, signature) = (token.signed.as_bytes(), &token.signature);
-        let algorithm = token.header["alg"].as_str().unwrap_or("");
+        let algorithm = algorithm_of(&token.header["alg"]);
         self.algorithm.as_ref().is_none_or(|own| own == algorithm)
             && match &self.material {
                 KeyMaterial::Rsa(key) => rsa_parameters(algorithm)
                     .is_some_and(|parameters| key.verify(parameters, signed, signature).is_ok()),
                 KeyMaterial::Curve(key) => key.verify(signed, signature).is_ok(),
             }
+    }
+}
+
+/// Algorithm in an `alg`. `Ed25519` is the newer name of `EdDSA` with that curve (RFC 9864).
+fn algorithm_of(written: &Value) -> &str {
+    match written.as_str() {
+        Some("Ed25519") => "EdDSA",
+        other => other.unwrap_or(""),
     }
 }
 
@@ -133,20 +142,31 @@ impl IssuerKeys {
 
     /// True if a token names a key of this set.
     pub fn knows(&self, token: &BearerToken<'_>) -> bool {
-        let id = token.header["kid"].as_str();
+        let id = token.key_id();
         id.is_some() && self.0.iter().any(|key| key.id.as_deref() == id)
     }
 
     /// Verifies the signature of a token. None if it may be that of a key that is not in this set.
     pub fn verify(&self, token: &BearerToken<'_>) -> Option<bool> {
-        let id = token.header["kid"].as_str();
-        let keys = self
-            .0
-            .iter()
-            .filter(|key| id.is_none() || key.id.as_deref() == id);
+        let is_known = self.knows(token);
+        // `kid` is optional in keys and in tokens.
+        let keys = self.0.iter().filter(|key| match token.key_id() {
+            Some(id) if is_known => key.id.as_deref() == Some(id),
+            Some(_) => key.id.is_none(),
+            None => true,
+        });
         let is_valid = keys.take(MAX_TRIED).any(|key| key.has_signed(token));
-        (is_valid || self.knows(token)).then_some(is_valid)
+        (is_valid || is_known).then_some(is_valid)
     }
+}
+
+/// Accepted values of `aud`.
+#[derive(Debug)]
+pub struct Audiences {
+    /// A token that has audiences must have one of these (RFC 7519 §4.1.3).
+    pub names: Vec<String>,
+    /// True if a token may have none.
+    pub is_optional: bool,
 }
 
 /// A parsed token, which has not been verified.
@@ -170,6 +190,14 @@ impl<'a> BearerToken<'a> {
             signed,
             signature: BASE64_URL_SAFE_NO_PAD.decode(signature).ok()?,
         })
+    }
+
+    fn key_id(&self) -> Option<&str> {
+        self.header["kid"].as_str().filter(|id| !id.is_empty())
+    }
+
+    pub(crate) const fn claims(&self) -> &Value {
+        &self.claims
     }
 
     /// The claims as JSON, without those that are known to change when the token is renewed.
@@ -226,7 +254,7 @@ impl<'a> BearerToken<'a> {
     ///
     /// # Errors
     /// A description for the client.
-    pub fn check_claims(&self, issuer: &str, audiences: &[String], now: f64) -> Result<(), &'static str> {
+    pub fn check_claims(&self, issuer: &str, audiences: &Audiences, now: f64) -> Result<(), &'static str> {
         let claims = &self.claims;
         if claims["exp"].as_f64().ok_or("the token has no expiry")? + LEEWAY <= now {
             return Err("the token has expired");
@@ -241,16 +269,17 @@ impl<'a> BearerToken<'a> {
             return Err("the token is from another issuer");
         }
         let named = match &claims["aud"] {
+            Value::Null => &[],
             Value::Array(list) => list.as_slice(),
             one => std::slice::from_ref(one),
         };
-        if !named
-            .iter()
-            .any(|name| audiences.iter().any(|audience| name == audience))
-        {
-            return Err("the token is for another audience");
+        let is_ours = |name: &Value| audiences.names.iter().any(|audience| name == audience);
+        match named {
+            [] if audiences.is_optional => Ok(()),
+            [] => Err("the token has no audience"),
+            _ if named.iter().any(is_ours) => Ok(()),
+            _ => Err("the token is for another audience"),
         }
-        Ok(())
     }
 
     /// The claim `sub`.

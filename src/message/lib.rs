@@ -3,6 +3,7 @@
 //! Each function works on one message and knows nothing of routes, clusters or connections. Functions take what they need and
 //! change a head in place; those that run for every request cost nothing when there is nothing to change.
 
+pub mod claims;
 pub mod compression;
 pub mod cookie;
 pub mod cors;
@@ -17,6 +18,7 @@ pub mod hygiene;
 pub mod jwt;
 pub mod list;
 pub mod operation;
+mod password_hash;
 pub mod path;
 pub mod propagation;
 pub mod protobuf;
@@ -29,6 +31,7 @@ pub mod reply;
 pub mod request_id;
 pub mod rewrite;
 pub mod session;
+pub mod sign_in;
 pub mod sticky;
 pub mod template;
 pub mod trace;

@@ -1,9 +1,9 @@
-//! Basic authentication (RFC 7617) against a file of `htpasswd -B`.
+//! Basic authentication (RFC 7617) against a file of `htpasswd`.
 //!
-//! bcrypt is slow on purpose, and browsers send the password with every request. So results are remembered under a keyed
+//! Hashes are slow on purpose, and browsers send the password with every request. So results are remembered under a keyed
 //! hash: the right password of each user, and the latest wrong ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,9 +13,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bellwether_headers::Headers;
 
 use super::list;
-
-/// Costs that `htpasswd -C` offers. A higher one would occupy a thread for minutes.
-const COSTS: std::ops::RangeInclusive<u32> = 4..=17;
+use super::password_hash::{MAX_PASSWORD, PasswordHash};
 
 /// Name and password of a request.
 pub struct BasicLogin {
@@ -33,8 +31,12 @@ impl BasicLogin {
         let colon = memchr::memchr(b':', &decoded)?;
         Some(Self {
             name: std::str::from_utf8(&decoded[..colon]).ok()?.to_owned(),
-            // bcrypt ignores further bytes.
-            password: decoded[colon + 1..].iter().take(72).copied().collect(),
+            // One more byte shows that it is too long.
+            password: decoded[colon + 1..]
+                .iter()
+                .take(MAX_PASSWORD + 1)
+                .copied()
+                .collect(),
         })
     }
 }
@@ -47,7 +49,7 @@ pub struct UserFile {
 }
 
 struct KnownUser {
-    hash: String,
+    hash: PasswordHash,
     right: OnceLock<hmac::Tag>,
 }
 
@@ -62,18 +64,6 @@ pub struct BadUserLine {
     pub why: &'static str,
 }
 
-fn check_hash(hash: &str) -> Result<(), &'static str> {
-    match hash.parse::<bcrypt::HashParts>() {
-        Ok(parts) if COSTS.contains(&parts.get_cost()) => Ok(()),
-        Ok(_) => Err("has a bcrypt cost outside 4 to 17"),
-        Err(_) if hash.starts_with("$apr1$") || hash.starts_with("$1$") => {
-            Err("has an MD5 hash, which is quick to crack")
-        }
-        Err(_) if hash.starts_with("{SHA}") => Err("has a SHA-1 hash, which is quick to crack"),
-        Err(_) => Err("has no bcrypt hash"),
-    }
-}
-
 impl UserFile {
     /// Parses a file. `secret` is the key under which results are remembered.
     ///
@@ -81,6 +71,7 @@ impl UserFile {
     /// All lines that cannot be used.
     pub fn parse(text: &str, secret: &[u8]) -> Result<Self, Vec<BadUserLine>> {
         let (mut users, mut bad) = (BTreeMap::new(), Vec::new());
+        let mut names = BTreeSet::new();
         for (line, content) in (1..).zip(text.lines().map(str::trim)) {
             if content.is_empty() || content.starts_with('#') {
                 continue;
@@ -93,14 +84,16 @@ impl UserFile {
                 refuse(None, "is not `name:hash`");
                 continue;
             };
-            let user = KnownUser {
-                hash: hash.to_owned(),
-                right: OnceLock::new(),
-            };
-            if users.insert(name.to_owned(), user).is_some() {
+            if !names.insert(name) {
                 refuse(None, "repeats the user of an earlier line");
-            } else if let Err(why) = check_hash(hash) {
-                refuse(Some(name.to_owned()), why);
+                continue;
+            }
+            match PasswordHash::parse(hash) {
+                Ok(hash) => {
+                    let right = OnceLock::new();
+                    users.insert(name.to_owned(), KnownUser { hash, right });
+                }
+                Err(why) => refuse(Some(name.to_owned()), why),
             }
         }
         if !bad.is_empty() {
@@ -121,6 +114,12 @@ impl UserFile {
                 user.right = old.right.clone();
             }
         }
+    }
+
+    /// Names of the users whose hash is one of MD5.
+    pub fn with_md5(&self) -> impl Iterator<Item = &str> {
+        let weak = self.users.iter().filter(|(_, user)| user.hash.is_md5());
+        weak.map(|(name, _)| name.as_str())
     }
 
     /// True if both files have this user, with the same hash.
@@ -154,7 +153,7 @@ impl UserFile {
         (slot.load(Ordering::Relaxed) == value).then_some(false)
     }
 
-    /// Checks a login. **Blocks** for one bcrypt hash, also for an unknown name, so that the time does not reveal names.
+    /// Checks a login. **Blocks** for one hash, also for an unknown name, so that the time does not reveal names.
     pub fn verify(&self, login: &BasicLogin) -> bool {
         let user = self.users.get(&login.name);
         // Users can have different costs, so each unknown name always takes the time of the same user.
@@ -162,7 +161,7 @@ impl UserFile {
         let decoy = self.users.values().nth(draw as usize % self.users.len().max(1));
         let matches = user
             .or(decoy)
-            .is_some_and(|user| bcrypt::verify(&login.password, &user.hash).unwrap_or(false));
+            .is_some_and(|user| user.hash.matches(&login.password));
         let tag = self.tag(&login.name, &login.password);
         if let (Some(user), true) = (user, matches) {
             user.right.get_or_init(|| tag);

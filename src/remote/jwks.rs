@@ -3,6 +3,7 @@
 //! Invariants: one fetch runs at a time, and at most one begins per second, whatever tokens arrive. A failed fetch leaves
 //! the known keys in place.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use http_body_util::Full;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::Server;
+use crate::{Server, kubernetes};
 use bellwether_message::jwt::{BearerToken, IssuerKeys};
 
 /// Age at which keys are fetched again in the background. At twice this age requests wait for the fetch.
@@ -29,6 +30,8 @@ const MAX_BYTES: usize = 1 << 20;
 pub struct JwksSource {
     /// URL and TLS from the configuration.
     pub server: Server,
+    /// File with a bearer token for the server. It is read for each fetch, because such tokens are replaced.
+    pub token_file: Option<PathBuf>,
     /// Keys, which outlive a reload.
     pub cache: Arc<JwksCache>,
 }
@@ -54,16 +57,21 @@ impl JwksSource {
     /// The key is unknown, and the current keys cannot be fetched.
     pub async fn verify(self: &Arc<Self>, token: &BearerToken<'_>) -> Result<bool, Arc<str>> {
         let (cache, arrived) = (&self.cache, Instant::now());
+        let mut is_mismatch = false;
         if let Some(last) = cache.last.load_full()
             && arrived < last.began + 2 * REFRESH
             && let Some(is_valid) = last.keys.verify(token)
         {
-            if arrived >= last.began + REFRESH
-                && let Ok(turn) = Arc::clone(&cache.fetching).try_lock_owned()
-            {
-                tokio::spawn(Arc::clone(self).refresh(turn));
+            // Some issuers replace a key and keep its name.
+            is_mismatch = !is_valid && arrived >= last.began + SPACING;
+            if !is_mismatch {
+                if arrived >= last.began + REFRESH
+                    && let Ok(turn) = Arc::clone(&cache.fetching).try_lock_owned()
+                {
+                    tokio::spawn(Arc::clone(self).refresh(turn));
+                }
+                return Ok(is_valid);
             }
-            return Ok(is_valid);
         }
         loop {
             let turn = Arc::clone(&cache.fetching).lock_owned().await;
@@ -73,7 +81,7 @@ impl JwksSource {
             };
             // Only a fetch that began after the token arrived proves that its key does not exist.
             let is_current = last.began >= arrived;
-            if !is_current && (arrived >= last.began + REFRESH || !last.keys.knows(token)) {
+            if !is_current && (is_mismatch || arrived >= last.began + REFRESH || !last.keys.knows(token)) {
                 // A task, so that the fetch survives a client that disconnects.
                 tokio::spawn(Arc::clone(self).refresh(turn));
                 continue;
@@ -122,13 +130,21 @@ impl JwksSource {
     }
 
     async fn fetch(&self) -> Result<IssuerKeys, String> {
-        let request = Request::get(&self.server.url.target)
-            .header(header::ACCEPT, "application/json, application/jwk-set+json")
-            .body(Full::default())
-            .map_err(|error| error.to_string())?;
+        let mut request = Request::get(&self.server.url.target)
+            .header(header::ACCEPT, "application/json, application/jwk-set+json");
+        if let Some(file) = &self.token_file {
+            request = request.header(header::AUTHORIZATION, kubernetes::bearer(file).await?);
+        }
+        let request = request.body(Full::default()).map_err(|error| error.to_string())?;
         let response = self.server.fetch(request, MAX_BYTES).await?;
-        if response.status() != StatusCode::OK {
-            return Err(format!("the response is {}", response.status()));
+        match response.status() {
+            StatusCode::OK => {}
+            status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+                return Err(format!(
+                    "the response is {status}; `jwks_token_file` needs a token that may read the keys"
+                ));
+            }
+            status => return Err(format!("the response is {status}")),
         }
         IssuerKeys::parse(response.body()).ok_or_else(|| {
             let body = bellwether_core::text::utf8(response.body());

@@ -112,7 +112,8 @@ fn in_cluster() -> Result<Url, String> {
     Url::server(&url).map_err(|error| format!("{url}: {error}"))
 }
 
-async fn bearer(file: &Path) -> Result<HeaderValue, String> {
+/// Value of `Authorization` for the token in a file.
+pub(crate) async fn bearer(file: &Path) -> Result<HeaderValue, String> {
     let token = text(file)
         .await
         .map_err(|error| match file.starts_with(SERVICE_ACCOUNT) {

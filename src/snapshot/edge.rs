@@ -8,14 +8,16 @@ use std::time::Duration;
 use http::{HeaderName, HeaderValue, Uri};
 use ipnet::IpNet;
 
+use bellwether_message::claims::{ClaimName, ClaimRule};
 use bellwether_message::compression::CompressionRules;
 use bellwether_message::cors::CorsRules;
-use bellwether_message::jwt::BearerToken;
+use bellwether_message::jwt::{Audiences, BearerToken, IssuerKeys};
+use bellwether_message::sign_in::SignInPage;
 use bellwether_message::users::UserFile;
 use bellwether_remote::jwks::JwksSource;
 
 /// Edge settings of a route.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct EdgeRules {
     /// Ways into the route, of which one is enough; none if the route is open.
     pub allow: Option<Arc<[AccessRule]>>,
@@ -29,6 +31,8 @@ pub struct EdgeRules {
     pub error_page: Option<ErrorPage>,
     /// True if the route can lead to a cluster with a sticky cookie.
     pub is_sticky: bool,
+    /// True on the route to a login service. That decides for this proxy, so it is no further hop for proxy authentication.
+    pub is_to_login_service: bool,
 }
 
 /// An entry of `allow`. All its conditions must hold.
@@ -42,6 +46,14 @@ pub struct AccessRule {
     pub jwt: Option<TokenRule>,
     /// Forward authentication.
     pub login: Option<LoginService>,
+}
+
+impl AccessRule {
+    /// Headers in which this entry tells the service who the client is.
+    pub fn identity_headers(&self) -> impl Iterator<Item = &HeaderName> {
+        let claims = self.jwt.iter().flat_map(|jwt| &jwt.headers).map(|(name, _)| name);
+        claims.chain(self.login.iter().flat_map(|login| &login.copy))
+    }
 }
 
 /// Networks from which clients may come; none for all.
@@ -77,17 +89,30 @@ impl PasswordRule {
 #[derive(Debug)]
 pub struct TokenRule {
     /// Keys of the issuer.
-    pub keys: Arc<JwksSource>,
+    pub keys: TokenKeys,
     /// Required issuer.
     pub issuer: String,
-    /// Audiences, of which a token must name one.
-    pub audiences: Vec<String>,
+    /// Accepted audiences.
+    pub audiences: Audiences,
     /// Types, of which a token must have one; none for the general ones.
     pub types: Option<Vec<String>>,
+    /// Conditions on claims, all of which must hold.
+    pub require: Vec<ClaimRule>,
+    /// Headers that are set from claims.
+    pub headers: Vec<(HeaderName, ClaimName)>,
+}
+
+/// Keys of an issuer.
+#[derive(Debug)]
+pub enum TokenKeys {
+    /// Fetched from an address.
+    Fetched(Arc<JwksSource>),
+    /// Read from a file, as a part of the configuration.
+    File(Arc<IssuerKeys>),
 }
 
 impl TokenRule {
-    /// Checks all of a token but its signature.
+    /// Checks that a token is valid here, apart from its signature.
     ///
     /// # Errors
     /// A description for the client.
@@ -97,6 +122,14 @@ impl TokenRule {
         }
         token.check_claims(&self.issuer, &self.audiences, since_epoch.as_secs_f64())?;
         token.check_type(self.types.as_deref())
+    }
+
+    /// Checks that a valid token has the required claims.
+    ///
+    /// # Errors
+    /// A description for the client.
+    pub fn permits(&self, token: &BearerToken<'_>) -> Result<(), String> {
+        self.require.iter().try_for_each(|rule| rule.check(token))
     }
 }
 
@@ -111,6 +144,10 @@ pub struct LoginService {
     pub target: Uri,
     /// Headers of the response that the route's service gets.
     pub copy: Box<[HeaderName]>,
+    /// `Host` of the request, in place of the client's.
+    pub host: Option<HeaderValue>,
+    /// Page to which a 401 sends browsers.
+    pub sign_in: Option<SignInPage>,
 }
 
 /// Statuses at which the direct response of a fallback replaces the body.

@@ -205,11 +205,11 @@ def passwords(page: Page, web: str, binary: str) -> None:
     check("htpasswd adds a user with a long password", eventually(lambda: status("zoë:" + "pä:ss" * 20) == 200), True)
     run("htpasswd", "-D", "users", "ada")
     check("htpasswd removes a user", eventually(lambda: status("ada:secret") == 401), True)
-    for flag in "msdpB":
+    for flag in "m25sdpB":
         run("htpasswd", f"-b{flag}", "users", "bob", "secret")
         result = subprocess.run([binary, "check", "-c", "bellwether.yaml"], capture_output=True, text=True, check=False)
         advised = "htpasswd -B" in result.stdout + result.stderr
-        check(f"check of htpasswd -{flag}", (result.returncode == 0, advised), (flag == "B", flag != "B"))
+        check(f"check of htpasswd -{flag}", (result.returncode == 0, advised), (flag in "m25B", flag not in "25B"))
 
 
 def tokens(web: str) -> None:

@@ -34,6 +34,10 @@ impl Bench {
             ("tls/key.pem", made.signing_key.serialize_pem()),
             ("both.pem", made.cert.pem() + &made.signing_key.serialize_pem()),
             ("endpoints.yaml", "[127.0.0.1:9001]".to_owned()),
+            (
+                "keys.json",
+                r#"{ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": "AAAA" }] }"#.to_owned(),
+            ),
             ("admin.token", "token".to_owned()),
             ("users.htpasswd", format!("ann:$2y$05${}\n", ".".repeat(53))),
         ] {
@@ -204,6 +208,7 @@ fn samples(key: &str, ty: &FieldType) -> Vec<Value> {
                 "https://127.0.0.1:7",
                 "192.0.2.0/24",
                 "users.htpasswd",
+                "keys.json",
                 "418",
                 "127.0.0.1:7",
                 "http://127.0.0.1:7",

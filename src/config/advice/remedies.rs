@@ -162,6 +162,13 @@ fn choices(
         }
         _ if problem.cause == Some(Cause::Unknown) => vec![place.discard()],
         "E0207" if is_said_twice(problem, place) => vec![place.discard()],
+        // Without a second source of keys, or a setting for fetching them, no further token is accepted.
+        "E0205" | "E0209"
+            if place.inside("allow.jwt").is_some()
+                && matches!(place.name(), "jwks" | "jwks_file" | "jwks_token_file" | "tls") =>
+        {
+            vec![place.remove().map(TextEdit::example)]
+        }
         "E0209" if place.ty().is_some() => vec![place.discard()],
         "E0314" if !is_key => vec![place.discard(), sample()],
         "E0106" | "E0314" | "E0405" | "E0406" | "E0514" => vec![place.discard()],

@@ -9,7 +9,7 @@ use super::super::policy::Fallback;
 use super::super::table::clip;
 use super::super::units::is_token;
 use super::super::{Config, Sp};
-use super::{cluster_exists, headers};
+use super::{cluster_exists, headers, logins};
 use crate::route::Route;
 use crate::{Cause, Span};
 
@@ -88,6 +88,10 @@ fn entry(config: &Config, entry: &Sp<AllowEntry>, out: &mut Diagnostics) {
         for name in login.copy.iter() {
             headers::of_login(name, out);
         }
+        logins::forward_auth(login, out);
+    }
+    if let Some(jwt) = &entry.jwt {
+        logins::jwt(jwt, out);
     }
     if out.has_errors_within(entry.span) {
         return;
@@ -109,7 +113,7 @@ fn entry(config: &Config, entry: &Sp<AllowEntry>, out: &mut Diagnostics) {
             "a request cannot have both a password and a token",
             "put `users` and `jwt` into separate entries of a list",
         ),
-        (.., Some(jwt)) if jwt.issuer.is_empty() || jwt.audience.iter().all(|name| name.is_empty()) => (
+        (.., Some(jwt)) if logins::names_nobody(jwt) => (
             "`issuer` or `audience` is empty",
             "copy them from `iss` and `aud` of a token",
         ),

@@ -231,11 +231,24 @@ fn tokens(policy: &Policy, out: &mut Diagnostics) {
                 out,
             );
         }
+        for (claim, wanted) in jwt.require.iter().flat_map(|map| map.iter()) {
+            for list in [&wanted.0.any_of, &wanted.0.all_of].into_iter().flatten() {
+                let blank = list.iter().find(|value| is_blank(value)).map(|value| value.span);
+                if let Some(at) = empty(Some(list)).or(blank) {
+                    let help = "fill it in, or remove the claim if it is not meant to restrict";
+                    warn(claim, at, "no token is accepted by it", help, out);
+                }
+            }
+        }
         // E0630 is for those that are empty altogether.
-        if jwt.issuer.is_empty() || jwt.audience.iter().all(|name| name.is_empty()) {
+        if super::logins::names_nobody(jwt) {
             continue;
         }
-        let names = jwt.audience.iter().map(|name| ("audience", name));
+        let names = jwt
+            .audience
+            .iter()
+            .flat_map(|names| names.iter())
+            .map(|name| ("audience", name));
         for (key, name) in names
             .chain([("issuer", &jwt.issuer)])
             .filter(|(_, name)| is_blank(name))

@@ -82,15 +82,44 @@ pub(super) fn of_step(name: &Sp<String>, out: &mut Diagnostics) {
     }
 }
 
-/// Checks the name of a header that is copied from a login service.
-pub(super) fn of_login(name: &Sp<HeaderName>, out: &mut Diagnostics) {
-    let lower = name.as_str();
+/// True for headers that the proxy writes into every request.
+fn is_set_by_proxy(lower: &str) -> bool {
     let is_forwarding = matches!(
         lower.strip_prefix("x-forwarded-"),
         Some("for" | "proto" | "host" | "port")
     );
-    if is_forwarding || OURS.contains(&lower) || lower == "x-request-id" || lower.starts_with("x-bellwether-")
-    {
+    is_forwarding || OURS.contains(&lower) || lower == "x-request-id" || lower.starts_with("x-bellwether-")
+}
+
+/// Checks the name of a header that is set from a claim. Returns it as services may read it.
+pub(super) fn of_claim(name: &Sp<String>, out: &mut Diagnostics) -> String {
+    named(name, Rule::Any, out);
+    let letters = name
+        .to_ascii_lowercase()
+        .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let is_needed = matches!(
+        &*letters,
+        "authorization" | "proxy-authorization" | "cookie" | "expect"
+    );
+    if is_needed || is_set_by_proxy(&letters) {
+        out.push(
+            Diagnostic::error(
+                "E0314",
+                format!("header `{}` cannot be set from a claim", name.value),
+            )
+            .at(
+                name.span,
+                advice!("the proxy reads or sets it; choose a name such as " Sample("x-claim")),
+            ),
+        );
+    }
+    letters
+}
+
+/// Checks the name of a header that is copied from a login service.
+pub(super) fn of_login(name: &Sp<HeaderName>, out: &mut Diagnostics) {
+    let lower = name.as_str();
+    if is_set_by_proxy(lower) {
         out.push(
             Diagnostic::error("E0314", format!("header `{lower}` cannot be copied")).at(
                 name.span,

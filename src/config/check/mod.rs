@@ -16,6 +16,7 @@ mod fleet;
 mod headers;
 mod kubernetes;
 mod listeners;
+mod logins;
 mod promises;
 mod raft;
 mod replicate;

@@ -39,6 +39,7 @@ pub fn surprises(document: &Document, out: &mut Diagnostics) {
     if let Some(last) = config.routes.last() {
         only_the_root(last, out);
     }
+    super::logins::surprises(config, out);
     shared_limits(document, out);
     plain_http(document, out);
 }

@@ -1,7 +1,7 @@
 //! The `allow` of a route: its entries are tried in order, and the first whose conditions all hold admits the request.
 //!
-//! Invariants: a condition that cannot be checked does not hold. Headers that a login service may set never come from the
-//! client, whichever entry admits it.
+//! Invariants: a condition that cannot be checked does not hold. Headers that a login service or a claim may set never come
+//! from the client, whichever entry admits it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bellwether_core::Reason;
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 
 use crate::edge::forward_auth;
 use crate::edge::hashing::HashingTurn;
@@ -19,7 +19,7 @@ use bellwether_headers::Headers;
 use bellwether_message::jwt::BearerToken;
 use bellwether_message::users::BasicLogin;
 use bellwether_message::{grpc, list};
-use bellwether_snapshot::edge::{AccessRule, PasswordRule, TokenRule};
+use bellwether_snapshot::edge::{AccessRule, PasswordRule, TokenKeys, TokenRule};
 
 /// Headers with which some frameworks serve another path than the one that the login service has approved.
 const PATH_OVERRIDES: [HeaderName; 2] = [
@@ -35,6 +35,8 @@ pub(crate) enum AccessRefusal {
     Challenge(Vec<HeaderValue>),
     /// The login service has refused, with this response.
     Login(Box<Response<Bytes>>),
+    /// The token is valid, but its claims do not permit the request, for this cause.
+    Claims(String),
     /// A condition could not be checked, for this cause.
     Unavailable(Arc<str>),
 }
@@ -51,6 +53,7 @@ impl AccessRefusal {
             (Self::Address, chosen)
             | (_, chosen @ Self::Unavailable(_))
             | (Self::Challenge(_), chosen @ Self::Login(_))
+            | (Self::Challenge(_) | Self::Login(_), chosen @ Self::Claims(_))
             | (chosen, _) => chosen,
         }
     }
@@ -63,6 +66,17 @@ impl AccessRefusal {
                 let headers = values.into_iter().map(|value| (header::WWW_AUTHENTICATE, value));
                 cx.refusal.headers = Some(Box::new(headers.collect()));
                 Err(Reason::Unauthenticated)
+            }
+            Self::Claims(cause) => {
+                // RFC 6750 §3.1.
+                let challenge = HeaderValue::from_static("Bearer error=\"insufficient_scope\"");
+                cx.refusal.headers = Some(Box::new(HeaderMap::from_iter([(
+                    header::WWW_AUTHENTICATE,
+                    challenge,
+                )])));
+                cx.refusal.detail = Some(cause.into());
+                cx.refusal.is_about_request = true;
+                Err(Reason::Denied)
             }
             Self::Unavailable(cause) => {
                 cx.refusal.detail = Some(cause);
@@ -83,19 +97,14 @@ impl AccessRefusal {
     }
 }
 
-/// Checks a request, and sets the headers of the login service in it.
+/// Checks a request, and sets the headers from claims and the login service in it.
 pub(crate) async fn check(
     request: &Request<'_>,
     cx: &mut RequestCx,
     rules: &[AccessRule],
     headers: &mut Headers,
 ) -> Result<(), AccessRefusal> {
-    let copied = || {
-        rules
-            .iter()
-            .filter_map(|rule| rule.login.as_ref())
-            .flat_map(|login| &login.copy)
-    };
+    let copied = || rules.iter().flat_map(AccessRule::identity_headers);
     // A login service may exchange the credentials for others, so it has to see them first.
     copied()
         .filter(|name| !matches!(**name, header::AUTHORIZATION | header::COOKIE))
@@ -104,7 +113,7 @@ pub(crate) async fn check(
     let mut refusal = AccessRefusal::Address;
     for (index, rule) in rules.iter().enumerate() {
         match (try_rule(request, cx, rule, headers).await, &mut cx.edge) {
-            (Ok(user), Some(edge)) => {
+            (Ok(verified), Some(edge)) => {
                 cx.permit = Some(RequestPermit::new(request.entered, headers, Some(index)));
                 copied().for_each(|name| headers.remove_every_spelling(name));
                 if rule.login.is_some() {
@@ -113,8 +122,9 @@ pub(crate) async fn check(
                     }
                     cx.replay.withhold_trailers(&PATH_OVERRIDES);
                 }
+                edge.identity = verified.headers;
                 edge.write_identity(headers);
-                edge.user = user;
+                edge.user = verified.user;
                 edge.admitted_by = index;
                 edge.is_allowed = true;
                 // A slow login must not use up the service's time, and count against it.
@@ -128,22 +138,29 @@ pub(crate) async fn check(
     Err(refusal)
 }
 
-/// Checks the conditions of one entry, the cheapest first. Returns the name of the user, if one was verified.
+/// What an entry has learned about the client.
+#[derive(Default)]
+struct VerifiedClient {
+    user: Option<String>,
+    headers: HeaderMap,
+}
+
+/// Checks the conditions of one entry, the cheapest first.
 async fn try_rule(
     request: &Request<'_>,
     cx: &mut RequestCx,
     rule: &AccessRule,
     headers: &Headers,
-) -> Result<Option<String>, AccessRefusal> {
+) -> Result<VerifiedClient, AccessRefusal> {
     if !rule.networks.admit(cx.client_ip) {
         return Err(AccessRefusal::Address);
     }
-    let mut user = None;
+    let mut verified = VerifiedClient::default();
     if let Some(users) = &rule.users {
-        user = Some(password(users, headers, cx.client_ip).await?);
+        verified.user = Some(password(users, headers, cx.client_ip).await?);
     }
     if let Some(jwt) = &rule.jwt {
-        user = token(jwt, headers, cx.worker.since_epoch(cx.started)).await?;
+        verified = token(jwt, headers, cx.worker.since_epoch(cx.started)).await?;
     }
     if let Some(login) = &rule.login {
         let response = forward_auth::ask(request, cx, login, headers)
@@ -152,23 +169,26 @@ async fn try_rule(
                 AccessRefusal::Unavailable(format!("login service `{}`: {cause}", login.cluster).into())
             })?;
         if !response.status().is_success() {
+            let response = forward_auth::refusal(request, cx, login, headers, response);
             return Err(AccessRefusal::Login(Box::new(response)));
         }
+        let copied = response
+            .headers()
+            .iter()
+            .filter(|(name, _)| login.copy.contains(name));
+        let copied: HeaderMap = copied
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
+        // Extending by a map replaces claims of the same name.
+        verified.headers.extend(copied);
         if let Some(edge) = &mut cx.edge {
-            let copied = response
-                .headers()
-                .iter()
-                .filter(|(name, _)| login.copy.contains(name));
-            edge.identity = copied
-                .map(|(name, value)| (name.clone(), value.clone()))
-                .collect();
             // Login services renew their session cookie in this response.
             edge.edits
                 .cookies
                 .extend(response.headers().get_all(header::SET_COOKIE).iter().cloned());
         }
     }
-    Ok(user)
+    Ok(verified)
 }
 
 async fn password(rule: &PasswordRule, headers: &Headers, client: IpAddr) -> Result<String, AccessRefusal> {
@@ -199,7 +219,7 @@ async fn token(
     rule: &TokenRule,
     headers: &Headers,
     since_epoch: Duration,
-) -> Result<Option<String>, AccessRefusal> {
+) -> Result<VerifiedClient, AccessRefusal> {
     // RFC 6750 §3.
     let invalid = |why: &str| {
         let challenge = format!("Bearer error=\"invalid_token\", error_description=\"{why}\"");
@@ -210,13 +230,19 @@ async fn token(
     };
     let token = BearerToken::parse(text).ok_or_else(|| invalid("the token is malformed"))?;
     rule.check(&token, since_epoch).map_err(invalid)?;
-    if !rule
-        .keys
-        .verify(&token)
-        .await
-        .map_err(AccessRefusal::Unavailable)?
-    {
+    let is_signed = match &rule.keys {
+        TokenKeys::Fetched(source) => source.verify(&token).await.map_err(AccessRefusal::Unavailable)?,
+        TokenKeys::File(keys) => keys.verify(&token) == Some(true),
+    };
+    if !is_signed {
         return Err(invalid("the signature is not valid"));
     }
-    Ok(token.subject().map(str::to_owned))
+    // After the signature, so that only holders of a real token learn which claims count.
+    rule.permits(&token).map_err(AccessRefusal::Claims)?;
+    let claims = rule.headers.iter();
+    let claims = claims.filter_map(|(name, claim)| Some((name.clone(), claim.header_value(&token)?)));
+    Ok(VerifiedClient {
+        user: token.subject().map(str::to_owned),
+        headers: claims.collect(),
+    })
 }

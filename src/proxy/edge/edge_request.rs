@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, header};
 
-use bellwether_headers::{Headers, ValueRef};
+use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::compression::ContentCoding;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::sticky::StickyEndpoint;
@@ -22,8 +22,10 @@ pub(crate) struct EdgeRequest {
     pub(crate) user: Option<String>,
     /// Index of the entry of `allow` that has admitted the request.
     pub(crate) admitted_by: usize,
-    /// Headers from the login service.
+    /// Headers that say who the client is: from claims and the login service, or for the login service.
     pub(crate) identity: HeaderMap,
+    /// Lines of `Proxy-Authorization`, which end at this proxy and at its login services.
+    pub(crate) proxy_credentials: Vec<HeaderValue>,
     /// Lines of `Cookie`, if the route can lead to a sticky cluster.
     pub(crate) cookies: Vec<HeaderValue>,
     /// Endpoint that the sticky cookie names in the current cluster.
@@ -42,12 +44,19 @@ pub(crate) struct ResponseEdits {
     pub(crate) has_weak_copy: bool,
     /// Values of `Set-Cookie`.
     pub(crate) cookies: Vec<HeaderValue>,
+    /// Values of `Proxy-Authenticate` in the refusal of a login service.
+    pub(crate) proxy_challenges: Vec<HeaderValue>,
     /// True if the status of the response has an error page.
     pub(crate) depends_on_accept: bool,
 }
 
 impl EdgeRequest {
     pub(crate) fn new(rules: &EdgeRules, headers: &Headers, scheme: Scheme) -> Self {
+        let for_proxy = || {
+            headers
+                .get_all(header::PROXY_AUTHORIZATION)
+                .map(ValueRef::to_value)
+        };
         Self {
             is_allowed: rules.allow.is_none(),
             wants_html: rules.error_page.is_some()
@@ -56,7 +65,16 @@ impl EdgeRequest {
             scheme,
             user: None,
             admitted_by: 0,
-            identity: HeaderMap::new(),
+            identity: match rules.is_to_login_service {
+                true => for_proxy()
+                    .map(|line| (header::PROXY_AUTHORIZATION, line))
+                    .collect(),
+                false => HeaderMap::new(),
+            },
+            proxy_credentials: match headers.has(HeaderFlags::FOR_PROXY) {
+                true => for_proxy().collect(),
+                false => Vec::new(),
+            },
             cookies: headers
                 .get_all(header::COOKIE)
                 .filter(|_| rules.is_sticky)
@@ -81,7 +99,7 @@ impl EdgeRequest {
         Some(("user", self.user.as_ref()?.as_bytes()))
     }
 
-    /// Sets the headers from the login service.
+    /// Sets the headers that say who the client is.
     #[cold]
     pub(crate) fn write_identity(&self, headers: &mut Headers) {
         headers.insert_all(&self.identity);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bellwether_core::Reason;
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Response};
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 use crate::request::Request;
 use crate::request::admit::PRIORITY;
@@ -17,7 +17,9 @@ use crate::request::cx::RequestCx;
 use crate::request::subrequest::Subrequest;
 use bellwether_headers::spelling::letters;
 use bellwether_headers::{Headers, ValueRef};
+use bellwether_message::list;
 use bellwether_message::request_id::REQUEST_ID;
+use bellwether_message::sign_in::SignInPage;
 use bellwether_snapshot::edge::LoginService;
 use bellwether_wire::{ReceivedRequest, RequestBody};
 
@@ -54,8 +56,12 @@ fn question(
             .iter()
             .any(|start| letters(name).take(start.len()).eq(start.bytes()))
     };
+    let edge = cx.edge.as_ref()?;
     let mut headers = sent.clone();
     headers.retain(|line| !is_withheld(line.name));
+    for line in &edge.proxy_credentials {
+        headers.append(header::PROXY_AUTHORIZATION, line);
+    }
     let uri = match entered.query() {
         Some(query) => format!("{reading}?{query}"),
         None => reading.to_owned(),
@@ -76,10 +82,17 @@ fn question(
                 cx.method.as_str()
             },
         ),
-        ("x-forwarded-proto", cx.edge.as_ref()?.scheme.as_str()),
+        ("x-forwarded-proto", edge.scheme.as_str()),
         ("x-forwarded-uri", &uri),
     ] {
         headers.insert(HeaderName::from_static(name), ValueRef::new(value.as_bytes())?);
+    }
+    if let Some(own) = &login.host {
+        headers.insert(
+            HeaderName::from_static("x-forwarded-host"),
+            ValueRef::new(host.as_bytes())?,
+        );
+        headers.insert(header::HOST, own);
     }
     headers.insert(PRIORITY, HeaderValue::from_static(request.route.priority.name()));
     headers.insert(REQUEST_ID, cx.request_id.to_value());
@@ -116,6 +129,29 @@ pub(crate) async fn ask(
         }
     }
     Ok(response)
+}
+
+/// Response for a client that the login service has refused: that refusal, or the way to the sign-in page.
+pub(crate) fn refusal(
+    request: &Request<'_>,
+    cx: &RequestCx,
+    login: &LoginService,
+    headers: &Headers,
+    mut response: Response<Bytes>,
+) -> Response<Bytes> {
+    let (Some(page), Some(edge), StatusCode::UNAUTHORIZED) = (&login.sign_in, &cx.edge, response.status())
+    else {
+        return response;
+    };
+    let entered = request.entered;
+    if entered.upgrade.is_none()
+        && SignInPage::is_for(headers)
+        && let Some(location) = page.location(edge.scheme, entered.host(), &entered.target())
+    {
+        response = SignInPage::redirect(&location, &cx.method, &response);
+    }
+    list::vary(response.headers_mut(), "accept");
+    response
 }
 
 async fn send(

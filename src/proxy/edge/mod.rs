@@ -105,6 +105,9 @@ impl PendingEdits<'_> {
         if self.edits.depends_on_accept {
             list::vary(headers, "accept");
         }
+        for challenge in std::mem::take(&mut self.edits.proxy_challenges) {
+            headers.append(header::PROXY_AUTHENTICATE, challenge);
+        }
         if !self.edits.cookies.is_empty() {
             // A shared cache must not give one client's cookie to another (RFC 9111 §5.2.2.7).
             headers.append(

@@ -21,8 +21,10 @@ const SCHEMES: [&[u8]; 3] = [b"ntlm", b"nego", b"kerberos"];
 /// True if a request logs its connection in.
 #[inline]
 pub(crate) fn logs_in(headers: &Headers) -> bool {
-    headers.has(HeaderFlags::AUTHORIZATION)
-        && headers.of_kind(HeaderFlags::AUTHORIZATION).any(|value| {
+    // A login service gets `Proxy-Authorization` too.
+    const CREDENTIALS: HeaderFlags = HeaderFlags::AUTHORIZATION.or(HeaderFlags::FOR_PROXY);
+    headers.has(CREDENTIALS)
+        && headers.of_kind(CREDENTIALS).any(|value| {
             let begins = |scheme: &[u8]| {
                 value
                     .as_bytes()

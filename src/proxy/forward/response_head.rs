@@ -127,6 +127,16 @@ fn record(cx: &mut RequestCx, head: &ResponseParts, rest: &mut Streaming) {
     cx.record.status = head.status.as_u16();
     cx.record.grpc_status = rest.attempt.grpc_status();
     cx.upstream.breaker.ending = rest.attempt.ending();
+    if head.status.as_u16() >= 400 {
+        record_error(cx, head);
+    }
+    cx.judge_later(&head.headers, rest);
+    cx.answered();
+}
+
+/// Takes what an error asks of this proxy: to wait, or to get credentials from the client.
+#[cold]
+fn record_error(cx: &mut RequestCx, head: &ResponseParts) {
     if matches!(
         head.status,
         StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
@@ -136,8 +146,13 @@ fn record(cx: &mut RequestCx, head: &ResponseParts, rest: &mut Streaming) {
             cx.upstream.breaker.asked_to_wait = Some(wait);
         }
     }
-    cx.judge_later(&head.headers, rest);
-    cx.answered();
+    let rules = cx.route().and_then(|route| route.edge.as_deref());
+    if rules.is_some_and(|rules| rules.is_to_login_service)
+        && let Some(edge) = &mut cx.edge
+    {
+        let challenges = head.headers.get_all(header::PROXY_AUTHENTICATE);
+        edge.edits.proxy_challenges = challenges.map(ValueRef::to_value).collect();
+    }
 }
 
 /// Tells clients and trusted proxies whether repeating a failed request makes sense.

@@ -180,13 +180,13 @@ pub(crate) fn enter(
     if seen.any(HeaderFlags::TRACE) {
         cx.record.trace = trace::take(headers);
     }
-    hygiene::clean_request(headers, view.hop.trust());
-    cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
     let route = cx.route_in(view).ok_or(Reason::NoRoute)?;
     if let Some(rules) = &route.edge {
-        // Before the limit of the body, because a 413 needs the headers of CORS too.
+        // Before the headers for this proxy are removed, and before the limit of the body: a 413 needs CORS too.
         begin_edge(cx, rules, &host, headers);
     }
+    hygiene::clean_request(headers, view.hop.trust());
+    cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
     if !route.response_headers.is_empty() && route.response_headers.uses(TemplateField::Host) {
         cx.record.host = Some((*host).into());
     }

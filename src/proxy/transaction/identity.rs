@@ -113,9 +113,10 @@ impl<'a> RequestIdentity<'a> {
     fn add_verified(&mut self, cx: &RequestCx, route: &Route) {
         let Some(edge) = &cx.edge else { return };
         let mut users = Vec::new();
+        let rules = route.edge.as_ref().and_then(|rules| rules.allow.as_ref());
+        let rule = rules.and_then(|rules| rules.get(edge.admitted_by));
         if let Some(user) = edge.user.as_ref().filter(|user| !user.is_empty()) {
-            let rules = route.edge.as_ref().and_then(|rules| rules.allow.as_ref());
-            let jwt = rules.and_then(|rules| rules.get(edge.admitted_by)?.jwt.as_ref());
+            let jwt = rule.and_then(|rule| rule.jwt.as_ref());
             // No header has such a name.
             let name = format!("user@{}", jwt.map_or("", |jwt| &jwt.issuer));
             let hash = self.hash(vec![user.as_bytes()]);
@@ -137,7 +138,9 @@ impl<'a> RequestIdentity<'a> {
         {
             let lines = edge.identity.get_all(name).iter();
             let hash = self.hash(lines.map(http::HeaderValue::as_bytes).collect());
-            if !hash.is_empty() {
+            // A claim names no user, because two issuers can give one name to different people.
+            let login = rule.and_then(|rule| rule.login.as_ref());
+            if !hash.is_empty() && login.is_some_and(|login| login.copy.contains(name)) {
                 users.extend(user_rank(name.as_str()).map(|rank| (rank, name.to_string())));
             }
             if !is_descriptive(name.as_str()) {

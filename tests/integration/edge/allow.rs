@@ -244,3 +244,38 @@ async fn explain_shows_each_setting_and_predicts_refusals() {
         }
     }
 }
+
+#[tokio::test]
+async fn hashes_of_openssl_admit_their_password_and_no_other() {
+    let long = "long".repeat(25);
+    // Of `openssl passwd` with `-apr1`, `-1`, `-5` and `-6`.
+    #[rustfmt::skip]
+    let users = [
+        ("pä:ss word", "$apr1$Ab./x_09$GIocn4Rz/E6nvhGAxbvQ41"),
+        ("pä:ss word", "$1$Ab./x_09$.WRcoVwXL4zfGfvucQL0L."),
+        ("pä:ss word", "$5$Ab./x_09$ABQtQL6AM9gziTVKYGsHQ1DNwF4fmReoMbjkdbQXitC"),
+        ("pä:ss word", "$6$Ab./x_09$yMW8NCi9Xc.z88CojcP3CgPgCsA4Lim9Wn4nh4LIS8Czr5W7xh0qjxXulUnDBwLIVclRMdm.H6VVanl7Mgx801"),
+        ("pä:ss word", "$6$rounds=1200$0123456789abcdef$9FbQJVBPpBUL2u2smYwIXsHFquPJ8umWQFmfVacdPpzXtuwxIq40r3D9F8Dpi8IiOX3bqRN/PD9f1BMzyryza1"),
+        (&long, "$apr1$vaHajmto$BdVJlUqpR21jUduoVdIeO/"),
+        (&long, "$6$xfOQyZTAEsKK3a.B$sgFJMFOoj03Bv48YGgXUMwE5F8ltVU.YLr8gNfbS6q4fFbI/UvHuTxDabj9sHU3GPME8f2P6f68l2sjWdHnRp."),
+        ("", "$apr1$9opmfjp.$jm4lZ.xLPJIHDLNIzQJn5/"),
+    ];
+    let lines = users
+        .iter()
+        .enumerate()
+        .map(|(name, (_, hash))| format!("{name}:{hash}"));
+    let app = Upstream::named("app");
+    let start = Start::new(&config("allow: { users: users }", &app));
+    let proxy = start
+        .file("users", &lines.collect::<Vec<_>>().join("\n"))
+        .start()
+        .await;
+    for (name, (password, hash)) in users.iter().enumerate() {
+        // The second wrong one comes when the right one is remembered.
+        for (more, status) in [("x", 401), ("", 200), ("y", 401)] {
+            let login = basic(&format!("{name}:{password}{more}"));
+            assert_eq!(get(&proxy, "/", &login).await.status, status, "{hash} {more}");
+        }
+    }
+    assert!(proxy.stderr().contains("MD5 hashes"), "{}", proxy.stderr());
+}

@@ -139,3 +139,81 @@ async fn a_failing_login_service_admits_no_request() {
     }
     assert_eq!(app.requests(), 0);
 }
+
+#[tokio::test]
+async fn proxy_authentication_is_between_the_client_and_the_login_service() {
+    const REFUSAL: &str =
+        "HTTP/1.1 407 No\r\nproxy-authenticate: Basic realm=\"a\"\r\ncontent-length: 0\r\n\r\n";
+    const APPROVAL: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
+    // Only heads are read, because `request` takes this header for a mistake of the proxy.
+    let login = Upstream::each(|mut peer| async move {
+        while let Some(head) = peer.head().await? {
+            let is_right = head.fields.all("proxy-authorization") == ["Basic right"];
+            peer.send(if is_right { APPROVAL } else { REFUSAL }.as_bytes())
+                .await?;
+        }
+        Ok(())
+    });
+    let app = Upstream::sends_and_closes(REFUSAL);
+    let proxy = proxy(&guarded(RULE, &app, &[login.address()])).await;
+    let refused = get(&proxy, "/", "proxy-authorization: Basic wrong\r\n").await;
+    assert_eq!((refused.status, app.requests()), (407, 0));
+    assert_eq!(refused.fields.all("proxy-authenticate"), ["Basic realm=\"a\""]);
+    // The service is a further hop: it gets no credentials, and cannot ask for them.
+    let served = get(&proxy, "/", "proxy-authorization: Basic right\r\n").await;
+    assert!(!app.only().fields.has("proxy-authorization") && !served.fields.has("proxy-authenticate"));
+}
+
+#[tokio::test]
+async fn a_401_sends_browsers_to_the_sign_in_page() {
+    let app = Upstream::named("app");
+    let login = Upstream::each(|mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            let status = if request.fields.has("cookie") { 403 } else { 401 };
+            peer.answer(&request, status, "set-cookie: s=\r\n", b"no").await?;
+        }
+        Ok(())
+    });
+    let rule = "{ forward_auth: { cluster: login, host: 'login.example:8443', sign_in: '/start?rd={url}&to={uri}' } }";
+    let proxy = proxy(&guarded(rule, &app, &[login.address()])).await;
+    let browser = "accept: text/html,*/*;q=0.8\r\n";
+    let sent = get(&proxy, "/a%20b?x=1&y=%26+", browser).await;
+    let uri = "%2Fa%2520b%3Fx%3D1%26y%3D%2526%2B";
+    let location = format!("/start?rd=http%3A%2F%2Ftest.example{uri}&to={uri}");
+    assert_eq!(
+        (
+            sent.status,
+            ["location", "set-cookie"].map(|name| sent.fields.get(name))
+        ),
+        (302, [Some(&*location), Some("s=")])
+    );
+    assert_eq!(
+        ["host", "x-forwarded-host", "x-forwarded-port"].map(|name| login
+            .only()
+            .fields
+            .get(name)
+            .map(str::to_owned)),
+        ["login.example:8443", "test.example", "80"].map(|value| Some(value.to_owned()))
+    );
+    let sent = get(&proxy, "//other.example/", browser).await;
+    assert!(
+        sent.fields
+            .get("location")
+            .unwrap()
+            .ends_with("&to=%2Fother.example%2F"),
+        "{sent:?}"
+    );
+    assert_eq!(ask(proxy.web(), "POST", "/", browser, b"a").await.status, 303);
+    for (target, fields, status) in [
+        ("/", "accept: */*\r\n", 401),
+        ("/start?rd=a", browser, 401),
+        ("/", "accept: text/html\r\ncookie: s=eve\r\n", 403),
+    ] {
+        assert_eq!(
+            get(&proxy, target, fields).await.status,
+            status,
+            "{target} {fields}"
+        );
+    }
+    assert_eq!(app.requests(), 0);
+}

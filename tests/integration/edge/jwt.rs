@@ -17,15 +17,15 @@ use crate::support::client::Client;
 use crate::support::proxy::proxy;
 use crate::support::upstream::Upstream;
 
-fn encode(bytes: impl AsRef<[u8]>) -> String {
+pub(super) fn encode(bytes: impl AsRef<[u8]>) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-fn key(id: u8) -> Ed25519KeyPair {
+pub(super) fn key(id: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[id; 32]).unwrap()
 }
 
-fn claims() -> Value {
+pub(super) fn claims() -> Value {
     json!({ "iss": "issuer", "aud": ["other", "shop"], "sub": "ada", "exp": 9_000_000_000_u64 })
 }
 
@@ -37,7 +37,7 @@ fn bearer<S: AsRef<[u8]>>(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -
     )
 }
 
-fn token(id: u8, claims: &Value) -> String {
+pub(super) fn token(id: u8, claims: &Value) -> String {
     bearer(
         &json!({ "alg": "EdDSA", "kid": id.to_string() }),
         claims,
@@ -77,7 +77,10 @@ async fn only_a_signed_and_current_token_for_this_audience_passes() {
     let app = Upstream::named("app");
     let (issuer, setting) = issuer(&Arc::new(Mutex::new(vec![1])));
     let proxy = proxy(&config(&setting, &app)).await;
-    assert_eq!(get(&proxy, "/", &token(1, &claims())).await.status, 200);
+    for _ in 0..2 {
+        assert_eq!(get(&proxy, "/", &token(1, &claims())).await.status, 200);
+    }
+    assert_eq!(issuer.requests(), 1);
     let header = |algorithm| json!({ "alg": algorithm, "kid": "1" });
     let public = hmac::Key::new(hmac::HMAC_SHA256, key(1).public_key().as_ref());
     let mut wrong = vec![
@@ -117,7 +120,7 @@ async fn only_a_signed_and_current_token_for_this_audience_passes() {
                 .starts_with("Bearer")
         );
     }
-    assert_eq!((app.requests(), issuer.requests()), (1, 1));
+    assert_eq!(app.requests(), 2);
     proxy.logged(|line| line["fields"]["user"] == "ada").await;
 }
 

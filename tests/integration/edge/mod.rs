@@ -1,6 +1,7 @@
 //! Edge settings: access rules, CORS, compression, sticky cookies, error pages and body limits.
 
 mod allow;
+mod claims;
 mod compression;
 mod forward_auth;
 mod jwt;
@@ -32,8 +33,10 @@ async fn settings_that_cannot_work_are_refused() {
     let settings = "cors: { origins: ['*', 'https://a.example/app', b.example], credentials: true }, \
                     compression: { types: [html, text/event-stream] }, \
                     allow: [{ users: users }, { forward_auth: { cluster: app, path: verify } }, \
-                    { jwt: { jwks: 'redis://127.0.0.1', issuer: a, audience: b } }]";
-    let users = "o'hara:$apr1$WjRVeDd9$mwoa0HNc5jVPM.w6N1f9V/\nbob:{SHA}x\nbob:x\nno colon\n";
+                    { jwt: { jwks: 'redis://127.0.0.1', issuer: a, audience: b } }, \
+                    { jwt: { jwks_file: users, issuer: a, audience: b } }]";
+    let users =
+        "o'hara:$apr1$WjRVeDd9$mwoa0HNc5jVPM\nbob:{SHA}x\nbob:x\nno colon\neve:$6$rounds=1000001$a$b\n";
     let stderr = Start::new(&config(settings, &app))
         .file("users", users)
         .fail()
@@ -45,7 +48,9 @@ async fn settings_that_cannot_work_are_refused() {
         "`b.example` is not an origin",
         "`html` is not a media type",
         "`text/event-stream` is never compressed",
-        "line 1 of `users` has an MD5 hash",
+        "line 1 of `users` has a hash that is incomplete",
+        "line 5 of `users` has rounds outside",
+        "`users` is not a key set",
         "users 'o'\\''hara'",
         "line 2 of `users` has a SHA-1 hash",
         "line 3 of `users` repeats",

@@ -1,7 +1,8 @@
 //! Permission of a request that lasts: a tunnel, or a response without a length on a route with `allow`.
 //!
 //! The request is routed again, and judged by the `allow` that it finds. Nothing is hashed, fetched or asked: a password, a
-//! signature and the approval of a login service hold as long as the rule that has checked them is still there.
+//! signature and the approval of a login service hold as long as the rule that has checked them is still there. Only
+//! keys from a file are tried again, because they are a part of the configuration.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use bellwether_message::jwt::BearerToken;
 use bellwether_message::list;
 use bellwether_message::users::BasicLogin;
 use bellwether_route::RequestView;
-use bellwether_snapshot::edge::AccessRule;
+use bellwether_snapshot::edge::{AccessRule, TokenKeys};
 use bellwether_snapshot::{Action, Listener, Route, Snapshot};
 
 /// Time for which a request outlives its token in any case, so that a short response is not cut.
@@ -180,7 +181,13 @@ impl RequestPermit {
         let has_token = rule.jwt.as_ref().is_none_or(|jwt| {
             let both = passed.and_then(|passed| passed.jwt.as_ref()).zip(self.token());
             both.is_some_and(|(before, token)| {
-                jwt.keys.server.url == before.keys.server.url && jwt.check(&token, since_epoch).is_ok()
+                let is_signed = match (&jwt.keys, &before.keys) {
+                    (TokenKeys::Fetched(now), TokenKeys::Fetched(then)) => now.server.url == then.server.url,
+                    (TokenKeys::Fetched(_), TokenKeys::File(_)) => false,
+                    (TokenKeys::File(now), TokenKeys::File(then)) if Arc::ptr_eq(now, then) => true,
+                    (TokenKeys::File(keys), _) => keys.verify(&token) == Some(true),
+                };
+                is_signed && jwt.check(&token, since_epoch).is_ok() && jwt.permits(&token).is_ok()
             })
         });
         let is_approved = rule.login.as_ref().is_none_or(|login| {

@@ -7,7 +7,7 @@ routes:
   - name: api
     cluster: app
     retry: { methods: [] }
-    allow: { jwt: { jwks: "http://127.0.0.1:9001/keys", issuer: id, audience: [shop, ""], types: [] } }
+    allow: { jwt: { jwks: "http://127.0.0.1:9001/keys", issuer: id, audience: [shop, ""], types: [], require: { groups: { all_of: [] } } } }
 clusters:
   app:
     endpoints: ["127.0.0.1:9000"]
