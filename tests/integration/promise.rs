@@ -279,7 +279,6 @@ async fn one_read_finds_out_whether_an_endpoint_has_a_worker_beside_a_slow_page(
         let proxy = proxy(&to(&[servers[0].address(), servers[1].address()])).await;
         steady_reads(&proxy, 20).await;
         assert_eq!(get(proxy.web(), "/report").await.status, 200);
-        steady_reads(&proxy, 20).await;
         let got = |target: &str| {
             let count = |server: &Upstream| {
                 server
@@ -290,6 +289,13 @@ async fn one_read_finds_out_whether_an_endpoint_has_a_worker_beside_a_slow_page(
             };
             servers.each_ref().map(count)
         };
+        // If the response before the report was slow too, its endpoint is avoided for a while, whatever the other one does.
+        eventually_async("both endpoints get reads", || async {
+            let before = got("/");
+            steady_reads(&proxy, 20).await;
+            got("/").iter().zip(before).all(|(now, before)| *now > before)
+        })
+        .await;
         let (reports, reads) = (got("/report"), got("/"));
         let _report = tokio::spawn(get(proxy.web(), "/report"));
         tokio::time::sleep(Duration::from_millis(500)).await;
