@@ -137,6 +137,7 @@ fn request<'a>(host: &'a str, path: &'a str, headers: &'a Headers) -> RequestVie
         method: &Method::GET,
         headers,
         client_ip: CLIENT,
+        is_https: false,
     }
 }
 

@@ -22,6 +22,7 @@ use super::limits;
 use super::placement::{self, Placement};
 use bellwether_cluster::{Cluster, Endpoint, health};
 use bellwether_headers::Headers;
+use bellwether_message::forwarded::Scheme;
 use bellwether_message::operation::Operation;
 use bellwether_message::path;
 use bellwether_route::RequestView;
@@ -248,6 +249,7 @@ pub fn explain(
         method: &method,
         headers: &headers,
         client_ip,
+        is_https: listener.client_scheme(uri.scheme_str(), peer, &headers) == Scheme::Https,
     };
     explanation.path = Some(path.clone().into_owned());
     let index = match listener.resolve(snapshot, &view, uri.path()) {

@@ -334,6 +334,9 @@ fn wants(settings: &MatchSettings) -> Vec<String> {
     for (name, value) in &settings.query {
         wants.push(format!("query {name} {value}"));
     }
+    if let Some(is_https) = settings.is_https {
+        wants.push(if is_https { "scheme https" } else { "scheme http" }.to_owned());
+    }
     if !settings.client_ip.is_empty() {
         let networks = settings.client_ip.iter().map(ToString::to_string).collect();
         wants.push(format!("client_ip {}", or(networks)));

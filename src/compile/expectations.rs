@@ -69,6 +69,7 @@ fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
         method: &asks.method,
         headers: &asks.headers,
         client_ip: CLIENT,
+        is_https: listener.client_scheme(uri.scheme_str(), CLIENT, &asks.headers) == Scheme::Https,
     };
     let resolved = match listener.resolve(snapshot, &view, asks.sent) {
         Ok(resolved) if !resolved.is_denied => resolved,

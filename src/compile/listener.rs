@@ -77,7 +77,8 @@ fn one(
             written::ProxyProtocolIn::Optional => Some(Presence::Optional),
             written::ProxyProtocolIn::Required => Some(Presence::Required),
         },
-        trusted: TrustedProxies::new(networks.map(|network| network.0)),
+        trusted: TrustedProxies::new(networks.map(|network| network.0))
+            .with_header(listener.client_ip_header.as_ref().map(|name| name.value.clone())),
         max_connections: limits.max_connections.value,
         max_connections_per_ip: limits.max_connections_per_ip.value,
         max_body: limits.max_body_size.value.map(|size| size.0),
@@ -94,6 +95,12 @@ fn one(
             written::ErrorDetail::Full => Detail::Full,
         },
         access_log: listener.access_log.value,
+        compresses: indices.iter().any(|index| {
+            let edge = routes[*index as usize]
+                .as_ref()
+                .and_then(|made| made.route.edge.as_ref());
+            edge.is_some_and(|edge| edge.compression.is_some())
+        }),
         table,
         routes: indices,
         metrics: cx.registry.recorder().listener(&name.value),

@@ -286,8 +286,11 @@ fn rate_limit_name(written: &Sp<written::RateLimit>, before: &[RateLimit]) -> Ar
 }
 
 /// Edits of headers. Problems are reported at the name or value that causes them.
-pub(super) fn edits(written: Option<&Sp<Arc<WrittenEdits>>>, cx: &mut CompileContext<'_>) -> HeaderEdits {
-    let Some(written) = written else {
+pub(super) fn edits(
+    written: Option<&Sp<Option<Arc<WrittenEdits>>>>,
+    cx: &mut CompileContext<'_>,
+) -> HeaderEdits {
+    let Some(written) = written.and_then(|written| written.value.as_ref()) else {
         return HeaderEdits::default();
     };
     let none = || std::iter::empty::<(&str, &str)>();

@@ -22,6 +22,7 @@ use bellwether_message::direct_response::{DirectContent, DirectResponse, DirectR
 use bellwether_message::edits::HeaderEdits;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::redirect::{Redirect, RedirectError, RedirectSettings};
+use bellwether_message::reverse::ReverseMode;
 use bellwether_message::rewrite::{PathRewrite, Rewrite, RewriteError};
 use bellwether_message::{path, readings};
 use bellwether_route::{
@@ -129,12 +130,12 @@ fn one(
 ) -> Option<CompiledRoute> {
     let name = name(index, route);
     let matches = matches(&route.matches, cx);
-    let response_headers = policy::edits(route.response_headers.as_ref(), cx);
+    let response_headers = policy::edits(policy.response_headers.as_ref(), cx);
     let action =
         super::replication::action(route, policy, cx).or_else(|| action(&name, route, &response_headers, cx));
     let rewrite = route.rewrite.as_ref().map(|written| rewrite(written, cx));
     let mirror = route.mirror.as_ref().and_then(|written| mirror(written, cx));
-    let request_headers = policy::edits(route.request_headers.as_ref(), cx);
+    let request_headers = policy::edits(policy.request_headers.as_ref(), cx);
     let retry = policy::retry(policy).map(|retry| cx.shared.retries.share(retry));
     let (mut matches, action) = (matches?, action?);
     let state = cx.registry.route(&name);
@@ -264,6 +265,7 @@ fn matches(written: &Sp<written::RouteMatch>, cx: &mut CompileContext<'_>) -> Op
         fine = false;
         PathMatch::Any
     });
+    matches.is_https = (written.scheme.as_ref()).map(|scheme| scheme.value == written::Scheme::Https);
     let methods = written.method.iter().flat_map(|methods| methods.iter());
     matches.methods = methods.map(|method| method.value.clone()).collect();
     for (name, value) in written.headers.iter().flat_map(|map| map.iter()) {
@@ -576,7 +578,11 @@ fn rewrite(written: &Sp<Arc<written::Rewrite>>, cx: &mut CompileContext<'_>) -> 
     };
     let host = written.host.as_ref();
     match Rewrite::new(path, host.map(|host| host.value.as_str())) {
-        Ok(rewrite) => Some(rewrite),
+        Ok(rewrite) => Some(rewrite.with_responses(match written.responses.value {
+            written::RewriteResponses::Auto => ReverseMode::Auto,
+            written::RewriteResponses::All => ReverseMode::All,
+            written::RewriteResponses::Off => ReverseMode::Off,
+        })),
         Err(error) => {
             cx.error(
                 "E0305",

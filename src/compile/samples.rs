@@ -51,6 +51,7 @@ fn sample(name: &str, matched: &RouteMatch, snapshot: &Snapshot) -> Option<Strin
                 method: &method.parse::<Method>().ok()?,
                 headers: &Headers::new(),
                 client_ip: Ipv4Addr::LOCALHOST.into(),
+                is_https: listener.tls.is_some(),
             };
             listener.find(snapshot, &view).map(|route| &*route.name)
         };

@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use super::{CompileContext, LogSettings, MetricsSettings, address, policy};
 use bellwether_config::diagnostic::Span;
-use bellwether_config::telemetry as written;
-use bellwether_message::template::Template;
+use bellwether_config::suggest;
+use bellwether_config::telemetry::{self as written, AccessLogFormat};
+use bellwether_message::log_field::LogTemplate;
 use bellwether_telemetry::{
-    AccessFilter, AccessFormat, AccessOutput, AccessSettings, LogFormat, LogLevel, Zeros,
+    AccessFilter, AccessFormat, AccessKey, AccessOutput, AccessSettings, LogFormat, LogLevel, Zeros,
 };
 
 pub(super) struct CompiledTelemetry {
     pub(super) access_log: Option<AccessSettings>,
-    pub(super) access_fields: Arc<[(Arc<str>, Template)]>,
+    pub(super) access_fields: Arc<[(Arc<str>, LogTemplate)]>,
     pub(super) access_output: Option<AccessOutput>,
     pub(super) metrics: Option<MetricsSettings>,
     pub(super) log: LogSettings,
@@ -62,7 +63,7 @@ pub(super) fn log(written: &written::Log) -> LogSettings {
     }
 }
 
-fn access_log(written: &written::AccessLog, cx: &CompileContext<'_>) -> (AccessSettings, AccessOutput) {
+fn access_log(written: &written::AccessLog, cx: &mut CompileContext<'_>) -> (AccessSettings, AccessOutput) {
     let output = match written.output.value.as_str() {
         "stdout" => AccessOutput::Stdout,
         "stderr" => AccessOutput::Stderr,
@@ -74,11 +75,7 @@ fn access_log(written: &written::AccessLog, cx: &CompileContext<'_>) -> (AccessS
         AccessOutput::File(_) => false,
     };
     let settings = AccessSettings {
-        format: match written.format.value {
-            written::LogFormat::Text => AccessFormat::Text,
-            written::LogFormat::Auto if is_terminal => AccessFormat::Text,
-            written::LogFormat::Json | written::LogFormat::Auto => AccessFormat::Json,
-        },
+        format: access_format(written, is_terminal, cx),
         only: match written.only.value {
             written::LogOnly::All => AccessFilter::All,
             written::LogOnly::Errors => AccessFilter::Errors,
@@ -89,17 +86,81 @@ fn access_log(written: &written::AccessLog, cx: &CompileContext<'_>) -> (AccessS
     (settings, output)
 }
 
-fn access_fields(written: &written::AccessLog, cx: &mut CompileContext<'_>) -> Arc<[(Arc<str>, Template)]> {
-    let mut fields = Vec::new();
+fn access_format(
+    written: &written::AccessLog,
+    is_terminal: bool,
+    cx: &mut CompileContext<'_>,
+) -> AccessFormat {
+    let format = match written.format.value {
+        AccessLogFormat::Text => AccessFormat::Text,
+        AccessLogFormat::Auto if is_terminal => AccessFormat::Text,
+        AccessLogFormat::Json | AccessLogFormat::Auto => AccessFormat::Json,
+        AccessLogFormat::Combined => AccessFormat::Combined,
+    };
+    let Some(include) = &written.include else {
+        return format;
+    };
+    if format == AccessFormat::Combined {
+        let label = "that format has fixed fields; remove `include`, or write `format: text`";
+        cx.error("E0209", "`include` with `format: combined`", include.key, label);
+    } else if include.is_empty() && written.fields.is_none() {
+        let label = "name a field, or write `access_log: off`";
+        cx.error(
+            "E0209",
+            "the lines of the access log would be empty",
+            include.span,
+            label,
+        );
+    }
+    let mut keys = Vec::new();
+    for name in include.iter() {
+        match AccessKey::all().find(|key| key.name() == name.value) {
+            Some(key) if keys.contains(&key) => {}
+            Some(key) => keys.push(key),
+            None => {
+                let names: Vec<_> = AccessKey::all().map(AccessKey::name).collect();
+                cx.out.push(suggest::unknown_word(
+                    &name.value,
+                    name.span,
+                    "field",
+                    "fields",
+                    &names,
+                ));
+            }
+        }
+    }
+    AccessFormat::Chosen {
+        keys: keys.into(),
+        is_json: format == AccessFormat::Json,
+    }
+}
+
+fn access_fields(
+    written: &written::AccessLog,
+    cx: &mut CompileContext<'_>,
+) -> Arc<[(Arc<str>, LogTemplate)]> {
+    let compile = |text: &str| {
+        LogTemplate::compile(text, |name| {
+            written.redact.iter().any(|hidden| hidden.value == name)
+        })
+    };
+    let mut fields: Vec<(Arc<str>, LogTemplate)> = Vec::new();
     for (name, value) in policy::pairs(written.fields.as_ref()) {
-        match Template::compile(&value.value) {
+        match compile(&value.value) {
             Ok(template) => fields.push((Arc::from(name.value.as_str()), template)),
             Err(error) => cx.error(
                 "E0305",
                 format!("`{{{}}}` is not a template", error.name),
                 value.span,
-                "",
+                format!("{error}; the log also has {{query}}, {{scheme}}, {{header:NAME}} and {{response_header:NAME}}"),
             ),
+        }
+    }
+    if written.format.value == AccessLogFormat::Combined {
+        for (name, text) in [("query", "{query}"), ("referer", "{header:referer}")] {
+            if !fields.iter().any(|(known, _)| &**known == name) {
+                fields.extend(compile(text).ok().map(|template| (Arc::from(name), template)));
+            }
         }
     }
     fields.into()

@@ -1,8 +1,8 @@
 //! The settings that apply to each route and cluster, combined from all levels.
 //!
 //! Levels, from the lowest to the highest: built-in default, `profile`, `defaults`, `policies.NAME`, the route or cluster
-//! itself. Fields are combined one by one; blocks are merged one level deep; `off` clears a block. Every value keeps its
-//! position in the file, so its origin is always known.
+//! itself. Fields are combined one by one; blocks are merged one level deep; `off` clears a block; header edits are
+//! merged by name. Every value keeps its position in the file, so its origin is always known.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use super::diagnostic::{Diagnostics, Span};
 use super::edge::ForwardAuth;
 use super::policy::{BreakerScope, CircuitBreaker, Policy};
 use super::process::Runtime;
-use super::route::{DirectResponse, Route};
-use super::table::{Cx, Lower as _, Sp};
+use super::route::{DirectResponse, HeaderEdits, Route};
+use super::table::{Cx, Lower as _, Many, Map, Sp};
 use super::units::Percent;
 use super::yaml::Node;
 use super::{Config, Profile};
@@ -49,11 +49,12 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
             .policy_name
             .as_ref()
             .and_then(|name| config.policies.get(name));
-        let below = named.map(|policy| policy.value.merged_over(&base));
-        let mut policy = route.policy.merged_over(below.as_ref().unwrap_or(&base));
+        let below = named.map(|policy| layered(policy, &base));
+        let mut policy = layered(&route.policy, below.as_ref().unwrap_or(&base));
         if route.transaction.is_some() {
             // An inherited fallback would hide the result of the transaction, or execute its request again.
             policy.fallback.value = None;
+            policy.request_headers = None;
             policy.retry.value = None;
             policy.timeout.value = None;
             policy.max_duration.value = None;
@@ -81,6 +82,63 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
         policies,
         clusters,
         runtime: runtime(config),
+    }
+}
+
+/// Combines two levels of a policy.
+fn layered(own: &Policy, below: &Policy) -> Policy {
+    let mut policy = own.merged_over(below);
+    for (merged, own, below) in [
+        (
+            &mut policy.request_headers,
+            &own.request_headers,
+            &below.request_headers,
+        ),
+        (
+            &mut policy.response_headers,
+            &own.response_headers,
+            &below.response_headers,
+        ),
+    ] {
+        if let (Some(merged), Some(own), Some(below)) = (merged, own, below)
+            && let (Some(own), Some(below)) = (&own.value, &below.value)
+        {
+            merged.value = Some(both_edits(own, below).into());
+        }
+    }
+    policy
+}
+
+/// Combines header edits by name, so that a route with one more header keeps the security headers of the defaults.
+fn both_edits(own: &HeaderEdits, below: &HeaderEdits) -> HeaderEdits {
+    let names = |map: &Option<Sp<Map<String>>>| -> HashSet<String> {
+        let entries = map.iter().flat_map(|map| map.iter());
+        entries.map(|(name, _)| name.to_ascii_lowercase()).collect()
+    };
+    let own_removed = || own.remove.iter().flat_map(|names| names.iter());
+    let removed: HashSet<String> = own_removed().map(|name| name.as_str().to_owned()).collect();
+    let replaced = &names(&own.set) | &removed;
+    let joined =
+        |own: &Option<Sp<Map<String>>>, below: &Option<Sp<Map<String>>>, dropped: &HashSet<String>| {
+            let mut all = own.as_ref().or(below.as_ref())?.clone();
+            all.value = Map::default();
+            let inherited = below.iter().flat_map(|map| &map.entries);
+            let kept = inherited.filter(|entry| !dropped.contains(&entry.name.to_ascii_lowercase()));
+            for entry in kept.chain(own.iter().flat_map(|map| &map.entries)) {
+                all.value.push(entry.clone());
+            }
+            Some(all).filter(|all| !all.is_empty())
+        };
+    let inherited = below.remove.iter().flat_map(|names| names.iter());
+    let remove = inherited.filter(|name| !removed.contains(name.as_str()));
+    HeaderEdits {
+        set: joined(&own.set, &below.set, &replaced),
+        add: joined(&own.add, &below.add, &(&replaced | &names(&own.add))),
+        remove: own.remove.as_ref().or(below.remove.as_ref()).map(|written| Sp {
+            value: Many::new(remove.chain(own_removed()).cloned().collect()),
+            span: written.span,
+            key: written.key,
+        }),
     }
 }
 

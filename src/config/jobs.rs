@@ -73,7 +73,7 @@ pub const JOBS: &[KnownJob] = &[
     job("root", "upstream", "clusters: { app: { endpoints: [127.0.0.1:9001] } }", Layout),
     job("root", "worker_processes nbthread concurrency", "runtime: { worker_threads: 4 }", Into("runtime: { worker_threads: @ }")),
     job("root", "access_log", "telemetry: { access_log: { output: access.log } }", Sample),
-    job("root", "log_format", "telemetry: { access_log: { format: json } }", Sample),
+    job("root", "log_format httplog", "telemetry: { access_log: { format: combined } }", Sample),
     job("root", "error_log log_level", "telemetry: { log: { level: warn } }", Sample),
     job("root", "stub_status stats prometheus", "telemetry: { metrics: { address: 127.0.0.1:9901 } }", Sample),
     job("route", "location path prefix path_beg handle", "match: { path_prefix: /api }", Location),
@@ -120,7 +120,8 @@ pub const JOBS: &[KnownJob] = &[
     job("route", "root alias index try_files file_server autoindex", "cluster: app", NotBuilt("serving folders is not built; run a web server for them as a cluster")),
     job("route", "proxy_cache proxy_cache_path proxy_cache_valid cache", "cluster: app", NotBuilt("caching is not built; run a cache such as Varnish as a cluster")),
     job("route", "fastcgi_pass php_fastcgi uwsgi_pass", "cluster: app", NotBuilt("FastCGI and uwsgi are not built; run an HTTP server for the application as a cluster")),
-    job("route", "proxy_redirect proxy_cookie_path", "cluster: app", NotBuilt("rewriting `Location` and cookies is not built; tell the application its prefix")),
+    job("route", "proxy_redirect proxy_cookie_path proxy_cookie_domain", "rewrite: { path_prefix: /, responses: all }", Sample),
+    job("route", "scheme ssl_fc", "match: { scheme: https }", Sample),
     job("cluster", "server", "endpoints: [127.0.0.1:9001]", Into("endpoints: @")),
     job("cluster", "least_conn", "load_balancing: least_request", Switch),
     job("cluster", "ip_hash", "load_balancing: { policy: ring_hash, hash_on: client_ip }", Switch),
@@ -139,6 +140,7 @@ pub const JOBS: &[KnownJob] = &[
     job("listener", "letsencrypt cert_resolver certificates_resolvers auto_https acme_certificate", "tls: { acme: ops@shop.example }", Sample),
     job("listener", "mode stream tcp_proxy", "tcp: { cluster: app }", Sample),
     job("listener", "set_real_ip_from trusted_ips", "trusted_proxies: 10.0.0.0/8", Words("trusted_proxies: @")),
+    job("listener", "real_ip_header client_ip_headers", "client_ip_header: x-real-ip", Into("client_ip_header: @")),
     job("listener", "keepalive_timeout timeout_http_keep_alive", "timeouts: { keep_alive: 75s }", Into("timeouts: { keep_alive: @ }")),
     job("listener", "client_header_timeout timeout_http_request", "timeouts: { headers: 10s }", Into("timeouts: { headers: @ }")),
     job("listener", "client_body_timeout timeout_client", "timeouts: { body_idle: 60s }", Into("timeouts: { body_idle: @ }")),
@@ -153,7 +155,7 @@ pub const NEEDLESS: &[(&str, &str)] = &[
     ("proxy_http_version", "endpoints get HTTP/1.1 or HTTP/2, with keep-alive"),
     ("websocket websockets upgrade_configs", "WebSocket works on every route"),
     ("proxy_buffering proxy_request_buffering proxy_buffers flush_interval", "bodies are always streamed"),
-    ("forwardfor real_ip_header", "X-Forwarded-For is always set, and is read from `trusted_proxies`"),
+    ("forwardfor", "X-Forwarded-For is always set, and is read from `trusted_proxies`"),
     ("pass_host_header preserve_host", "the Host of the client is passed on unless `rewrite.host` is set"),
     ("http2", "listeners accept HTTP/2 unless `protocols` leaves it out"),
     ("sendfile tcp_nopush tcp_nodelay", "socket options need no tuning"),
@@ -223,13 +225,34 @@ pub fn variables(text: &str) -> impl Iterator<Item = (usize, &str)> {
 /// A text with our template fields in place of the variables of other proxies.
 #[must_use]
 pub fn templates(text: &str) -> String {
+    replace_variables(text, |variable| {
+        let mut known = VARIABLES.iter();
+        let (_, ours) = known.find(|(theirs, _)| theirs.split(' ').any(|word| word == variable))?;
+        Some((*ours).to_owned())
+    })
+}
+
+/// The same for a field of the access log, which can show more.
+#[must_use]
+pub fn log_templates(text: &str) -> String {
+    replace_variables(&templates(text), |variable| {
+        let header = |start: &str| Some(variable.strip_prefix(start)?.replace('_', "-"));
+        let response = header("$sent_http_").or_else(|| header("$upstream_http_"));
+        match variable {
+            "$args" | "$query_string" => Some("{query}".to_owned()),
+            "$request_uri" => Some("{path}?{query}".to_owned()),
+            "$scheme" => Some("{scheme}".to_owned()),
+            _ => (header("$http_").map(|name| format!("{{header:{name}}}")))
+                .or(response.map(|name| format!("{{response_header:{name}}}"))),
+        }
+    })
+}
+
+fn replace_variables(text: &str, ours: impl Fn(&str) -> Option<String>) -> String {
     let (mut out, mut done) = (String::new(), 0);
     for (at, variable) in variables(text) {
-        if let Some((_, ours)) = VARIABLES
-            .iter()
-            .find(|(theirs, _)| theirs.split(' ').any(|word| word == variable))
-        {
-            out.extend([&text[done..at], ours]);
+        if let Some(ours) = ours(variable) {
+            out.extend([&text[done..at], &ours]);
             done = at + variable.len();
         }
     }

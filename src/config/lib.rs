@@ -127,6 +127,13 @@ object! {
 }
 
 impl Config {
+    /// Settings of routes at every place where they are written: routes, `policies` and `defaults`.
+    pub fn written_policies(&self) -> impl Iterator<Item = &policy::Policy> {
+        let own = self.routes.iter().map(|route| &route.policy);
+        let bundles = self.policies.iter().map(|(_, policy)| &policy.value);
+        own.chain(bundles).chain(self.defaults.route.as_deref())
+    }
+
     /// Name of a route, or `route-N` counted from 1.
     #[must_use]
     pub fn route_name(&self, index: usize) -> String {

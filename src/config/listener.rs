@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bellwether_core::group::Operation;
+use http::HeaderName;
 
 use super::edge::AllowList;
 use super::policy::Consistency;
@@ -55,6 +56,8 @@ object! {
         proxy_protocol: Sp<ProxyProtocolIn> = "off";
         /// peers whose X-Forwarded-*, Forwarded, PROXY header and x-bellwether-* are believed
         trusted_proxies: Option<Sp<Many<Cidr>>> = none;
+        /// header in which `trusted_proxies` name the client, such as `x-real-ip` or `cf-connecting-ip`
+        client_ip_header: Option<Sp<HeaderName>> = none as "X-Forwarded-For, else Forwarded";
         /// takes connections that `bellwether capture install` redirects, and no others
         original_destination: Sp<Option<OriginalDestination>> = "off";
         /// timeouts for clients

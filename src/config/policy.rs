@@ -11,7 +11,7 @@ use bellwether_route::HashKey;
 use http::HeaderName;
 
 use super::edge::{AllowEntry, AllowList, Compression, Cors, StatusOr};
-use super::route::DirectResponse;
+use super::route::{DirectResponse, HeaderEdits};
 use super::table::{Many, Sp, object, words};
 use super::units::{
     AnyValue, Auto, FilePath, GrpcMethod, GrpcStatus, JsonPointer, MaxStaleness, MethodSet, Percent, Pointer,
@@ -106,6 +106,10 @@ object! {
         cors: Sp<Option<Arc<Cors>>> = "off";
         /// compresses responses with gzip or zstd
         compression: Sp<Option<Arc<Compression>>> = "off";
+        /// changes to request headers, together with inherited ones
+        request_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
+        /// changes to response headers, together with inherited ones
+        response_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
         /// larger request bodies get 413
         max_body_size: Option<Sp<Option<Size>>> = none as "that of the listener";
         /// requests per time
@@ -132,6 +136,12 @@ object! {
 }
 
 impl Policy {
+    /// Header edits of both directions.
+    pub fn header_edits(&self) -> impl Iterator<Item = &HeaderEdits> {
+        let both = self.request_headers.iter().chain(&self.response_headers);
+        both.filter_map(|edits| edits.value.as_deref())
+    }
+
     /// Time limit for the response head; for `auto`, that of plain HTTP.
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {

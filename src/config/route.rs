@@ -12,8 +12,12 @@ use super::transaction::Transaction;
 use super::units::{Cidr, FilePath, GrpcStatus, HostPatternText, Percent, RegexText, UrlPath};
 
 words! {
-    /// Scheme of a redirect.
+    /// Scheme of a request or a redirect.
     Scheme: "scheme", "schemes" { Http = "http", Https = "https" }
+}
+words! {
+    /// Addresses in responses on which a rewrite is reversed.
+    RewriteResponses: "choice", "choices" { Auto = "auto", All = "all", Off = "off" }
 }
 
 object! {
@@ -43,10 +47,6 @@ object! {
         rewrite: Option<Sp<Arc<Rewrite>>> = none;
         /// sends copies elsewhere; their responses are ignored, and failures do not count
         mirror: Option<Sp<Mirror>> = none;
-        /// changes to request headers
-        request_headers: Option<Sp<Arc<HeaderEdits>>> = none;
-        /// changes to response headers
-        response_headers: Option<Sp<Arc<HeaderEdits>>> = none;
         /// name in `policies`
         policy_name @ "policy": Option<Sp<String>> = none;
         ..policy: Policy;
@@ -64,6 +64,8 @@ object! {
         path_prefix: Option<Sp<Many<UrlPath>>> = none;
         /// whole path
         path_regex: Option<Sp<RegexText>> = none;
+        /// that of the client's connection, or the one that `trusted_proxies` report
+        scheme: Option<Sp<Scheme>> = none as "any";
         /// request methods
         method: Option<Sp<Many<Method>>> = none as "any";
         /// names case-insensitive
@@ -150,6 +152,8 @@ object! {
         regex: Option<Sp<RewriteRegex>> = none;
         /// literal, or `{endpoint}`
         host: Option<Sp<String>> = none as "client's Host";
+        /// redirects and cookies that are [moved back](rewriting.md#redirects-and-cookies) below the matched prefix; auto = those that would not work otherwise
+        responses: Sp<RewriteResponses> = "auto";
     }
 }
 

@@ -63,7 +63,7 @@ pub struct Many<T>(pub Arc<[Sp<T>]>, u64);
 
 impl<T: Hash> Many<T> {
     /// Hashes the items once, because thousands of routes may inherit thousands of them.
-    fn new(items: Vec<Sp<T>>) -> Self {
+    pub(crate) fn new(items: Vec<Sp<T>>) -> Self {
         let mut hasher = DefaultHasher::new();
         items.hash(&mut hasher);
         Self(items.into(), hasher.finish())
@@ -158,6 +158,14 @@ impl<T> Map<T> {
     /// Names and values in the order of the file.
     pub fn iter(&self) -> impl Iterator<Item = (&Sp<String>, &Sp<T>)> {
         self.entries.iter().map(|entry| (&entry.name, &entry.value))
+    }
+
+    /// Adds an entry whose name is not declared yet.
+    pub(crate) fn push(&mut self, entry: Entry<T>) {
+        self.declared.push((entry.name.value.clone(), entry.name.span));
+        self.indices
+            .insert(entry.name.value.as_str().into(), Some(self.entries.len()));
+        self.entries.push(entry);
     }
 
     /// True if the map has no entries.

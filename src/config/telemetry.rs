@@ -17,6 +17,10 @@ words! {
     LogFormat: "format", "formats" { Auto = "auto", Text = "text", Json = "json" }
 }
 words! {
+    /// Format of the access log.
+    AccessLogFormat: "format", "formats" { Auto = "auto", Text = "text", Json = "json", Combined = "combined" }
+}
+words! {
     /// Selection of requests for the access log.
     LogOnly: "choice", "choices" { All = "all", Errors = "errors", Slow = "slow" }
 }
@@ -64,8 +68,10 @@ object! {
 object! {
     /// One line per request.
     AccessLog = "telemetry.access_log" {
-        /// auto: text on a terminal, else json
-        format: Sp<LogFormat> = "auto";
+        /// auto: text on a terminal, else json; combined: as Apache and nginx write it
+        format: Sp<AccessLogFormat> = "auto";
+        /// the [built-in fields](access-log.md#fields) that a line has, in this order
+        include: Option<Sp<Many<String>>> = none as "all";
         /// stdout, stderr, or a file path (reopened on SIGUSR1)
         output: Sp<String> = "stdout";
         /// errors = error responses of the proxy and 5xx; slow = above `slower_than`
@@ -74,9 +80,9 @@ object! {
         slower_than: Sp<Duration> = "1s" in (1, u32::MAX);
         /// share of requests that are logged; errors always are
         sample: Sp<Percent> = "100%";
-        /// without effect: `fields` cannot show request headers
+        /// headers whose values `fields` shows as `***`
         redact: Sp<Many<HeaderName>> = "[authorization, cookie, set-cookie]" as "authorization, cookie, set-cookie";
-        /// extra fields, templates allowed
+        /// extra fields: templates, also with `{query}`, `{scheme}`, `{header:NAME}` and `{response_header:NAME}`
         fields: Option<Sp<Map<String>>> = none;
     }
 }

@@ -8,7 +8,7 @@ use bellwether_wire::ResponseParts;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 
-use super::list;
+use super::{etag, list};
 
 /// Media types that are compressed unless a route names others.
 pub const DEFAULT_TYPES: [&str; 9] = [
@@ -109,17 +109,7 @@ impl ContentCoding {
             response.remove(name);
         }
         response.insert(header::CONTENT_ENCODING, HeaderValue::from_static(self.name()));
-        weaken_etag(response);
-    }
-}
-
-/// Makes a strong `ETag` weak, because it promises equal bytes (RFC 9110 §8.8.1).
-pub fn weaken_etag(response: &mut Headers) {
-    if let Some(etag) = response.get(header::ETAG)
-        && !etag.as_bytes().starts_with(b"W/")
-        && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", etag.as_bytes()].concat())
-    {
-        response.insert(header::ETAG, weak);
+        etag::mark(response, self);
     }
 }
 

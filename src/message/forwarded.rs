@@ -32,7 +32,11 @@ pub enum Trust {
 
 /// Networks whose forwarding fields are accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TrustedProxies(Box<[IpNet]>);
+pub struct TrustedProxies {
+    networks: Box<[IpNet]>,
+    /// The only field in which they name the client, if that is configured.
+    header: Option<HeaderName>,
+}
 
 /// Scheme of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +92,36 @@ const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 impl TrustedProxies {
     /// Trusts these networks.
     pub fn new(networks: impl IntoIterator<Item = IpNet>) -> Self {
-        Self(networks.into_iter().collect())
+        Self {
+            networks: networks.into_iter().collect(),
+            header: None,
+        }
+    }
+
+    /// Takes the client's address from this field alone.
+    #[must_use]
+    pub fn with_header(self, header: Option<HeaderName>) -> Self {
+        Self { header, ..self }
+    }
+
+    /// True if a field for the client's address is configured.
+    pub const fn has_own_header(&self) -> bool {
+        self.header.is_some()
+    }
+
+    /// Leaves services no false address where a field is configured. From other peers that field is removed. A trusted peer
+    /// may have passed on the client's own `X-Forwarded-For`, which is therefore replaced.
+    pub fn settle_own_header(&self, hop: &Hop, client: IpAddr, headers: &mut Headers) {
+        let Some(name) = self.header.as_ref().filter(|name| **name != FOR) else {
+            return;
+        };
+        headers.remove_other_spellings(name);
+        headers.remove(FOR);
+        if hop.trust == Trust::Untrusted {
+            headers.remove(name);
+        } else if let Ok(client) = HeaderValue::try_from(client.to_string()) {
+            headers.append(FOR, client);
+        }
     }
 
     /// Trusts every address.
@@ -99,12 +132,12 @@ impl TrustedProxies {
     /// True if an address is in one of the networks. IPv4 addresses from a dual-stack socket count as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
-        self.0.iter().any(|network| network.contains(&ip))
+        self.networks.iter().any(|network| network.contains(&ip))
     }
 
     /// Trust in a peer with this address; to be determined once per connection.
     pub fn trust(&self, peer: IpAddr) -> Trust {
-        if !self.0.is_empty() && self.contains(peer) {
+        if !self.networks.is_empty() && self.contains(peer) {
             Trust::Trusted
         } else {
             Trust::Untrusted
@@ -113,17 +146,17 @@ impl TrustedProxies {
 
     /// Address of the client: `peer`, or the one found through the chain of trusted proxies.
     ///
-    /// Reads `X-Forwarded-For` if there is one, else `Forwarded`. An entry that is not an address (`unknown`, an obfuscated name,
-    /// nonsense) ends the search, because entries left of it cannot be attributed.
+    /// Reads the configured field, or `X-Forwarded-For` if there is one, else `Forwarded`. An entry that is not an address (`unknown`,
+    /// an obfuscated name, nonsense) ends the search, because entries left of it cannot be attributed.
     pub fn client_ip(&self, peer: IpAddr, headers: &Headers) -> IpAddr {
         let peer = peer.to_canonical();
         if self.trust(peer) == Trust::Untrusted {
             return peer;
         }
-        if headers.contains_key(&FOR) {
-            let entries =
-                lines_from_the_right(headers, FOR).flat_map(|line| line.rsplit(|byte| *byte == b','));
-            self.walk(peer, entries.filter(is_there).map(address))
+        if let Some(name) = &self.header {
+            self.walk_list(peer, headers, name.clone())
+        } else if headers.contains_key(&FOR) {
+            self.walk_list(peer, headers, FOR)
         } else if headers.contains_key(header::FORWARDED) {
             let elements = lines_from_the_right(headers, header::FORWARDED).flat_map(elements_from_the_right);
             let elements = elements.filter(is_there);
@@ -137,6 +170,12 @@ impl TrustedProxies {
         } else {
             peer
         }
+    }
+
+    #[inline]
+    fn walk_list(&self, peer: IpAddr, headers: &Headers, name: HeaderName) -> IpAddr {
+        let entries = lines_from_the_right(headers, name).flat_map(|line| line.rsplit(|byte| *byte == b','));
+        self.walk(peer, entries.filter(is_there).map(address))
     }
 
     fn walk(&self, peer: IpAddr, entries: impl Iterator<Item = Option<IpAddr>>) -> IpAddr {

@@ -10,6 +10,7 @@ use regex_syntax::hir::{Hir, Look};
 
 use super::escape::Syntax;
 use super::path::{self, PathError, Spellings};
+use super::reverse::{ReplacedPrefix, ReverseMode};
 use super::template::{Template, TemplateBuilder, TemplateValues, UnknownField, ValueSource};
 
 /// Rewrite of a route.
@@ -17,6 +18,7 @@ use super::template::{Template, TemplateBuilder, TemplateValues, UnknownField, V
 pub struct Rewrite {
     path: Option<PathRewrite>,
     host: Option<Template>,
+    responses: ReverseMode,
 }
 
 /// Rewrite of the path.
@@ -80,7 +82,34 @@ impl Rewrite {
                 .map(Template::compile)
                 .transpose()?
                 .map(|host| host.in_syntax(Syntax::Host)),
+            responses: ReverseMode::Auto,
         })
+    }
+
+    /// Chooses the addresses in responses that are changed back.
+    #[must_use]
+    pub fn with_responses(self, responses: ReverseMode) -> Self {
+        Self { responses, ..self }
+    }
+
+    /// The prefix that this rewrite replaces in a path that the route has matched by `matched_prefix`.
+    pub fn replaced_prefix<'a>(&'a self, matched_prefix: Option<&'a str>) -> Option<ReplacedPrefix<'a>> {
+        match &self.path.as_ref()?.0 {
+            RewriteKind::Prefix(new) => Some(ReplacedPrefix::new(matched_prefix?, new)),
+            RewriteKind::Whole(_) | RewriteKind::Regex { .. } => None,
+        }
+    }
+
+    /// How responses are changed back; none if they are not, or if the rewrite of the path has no reverse.
+    pub fn reverse<'a>(
+        &'a self,
+        matched_prefix: Option<&'a str>,
+    ) -> Option<(ReverseMode, ReplacedPrefix<'a>)> {
+        let prefix = match self.path {
+            Some(_) => self.replaced_prefix(matched_prefix)?,
+            None => ReplacedPrefix::default(),
+        };
+        (self.responses != ReverseMode::Off).then_some((self.responses, prefix))
     }
 
     /// True if the path is rewritten, and not only the host.

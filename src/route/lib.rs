@@ -48,6 +48,8 @@ pub struct RequestView<'a> {
     pub headers: &'a Headers,
     /// Address of the client, after trusted proxies.
     pub client_ip: IpAddr,
+    /// True if the client used `https`. It need only be right for a table that [reads it](RouteTable::reads_scheme).
+    pub is_https: bool,
 }
 
 /// Compiled routes of one listener.
@@ -56,6 +58,7 @@ pub struct RouteTable {
     settings: Box<[MatchSettings]>,
     hosts: host::Hosts,
     paths: path::Paths,
+    reads_scheme: bool,
 }
 
 /// Route that did not match, for `explain`.
@@ -63,7 +66,7 @@ pub struct RouteTable {
 pub struct NearMiss {
     /// Index of the route in the list from which the table was made.
     pub index: usize,
-    /// All conditions that failed, in the order host, path, method, gRPC, headers, query, client address.
+    /// All conditions that failed, in the order host, path, method, gRPC, headers, query, client address, scheme.
     pub failing: Vec<Mismatch>,
 }
 
@@ -76,6 +79,7 @@ impl RouteTable {
         Ok(Self {
             hosts: host::Hosts::new(&routes),
             paths: path::Paths::new(&routes)?,
+            reads_scheme: routes.iter().any(|route| route.is_https.is_some()),
             settings: routes.into_boxed_slice(),
         })
     }
@@ -97,6 +101,11 @@ impl RouteTable {
             }
         }
         None
+    }
+
+    /// True if a route has a condition on the scheme.
+    pub const fn reads_scheme(&self) -> bool {
+        self.reads_scheme
     }
 
     /// Number of routes in the table.

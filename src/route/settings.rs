@@ -29,6 +29,8 @@ pub struct MatchSettings {
     pub grpc: Option<GrpcMatch>,
     /// Networks, one of which must contain the client.
     pub client_ip: Vec<IpNet>,
+    /// Scheme that the client must have used: `https` or not.
+    pub is_https: Option<bool>,
     /// True for a route that keeps requests out. It also takes what lenient services read alike: a method in lower case, a gRPC
     /// path with any content type, and other spellings of the names of headers and query parameters.
     pub is_guard: bool,
@@ -128,6 +130,8 @@ pub enum Mismatch {
     Query(String),
     /// The client is in none of the networks.
     ClientIp,
+    /// The client used the other scheme.
+    Scheme,
 }
 
 impl MatchSettings {
@@ -181,6 +185,8 @@ impl MatchSettings {
                     .map(|(_, wanted)| wanted.to_string());
                 format!("query {name} is not {}", wanted.unwrap_or_default())
             }
+            Mismatch::Scheme if view.is_https => "scheme is https, not http".to_owned(),
+            Mismatch::Scheme => "scheme is http, not https".to_owned(),
             Mismatch::ClientIp => {
                 let networks: Vec<String> = self.client_ip.iter().map(ToString::to_string).collect();
                 format!(
@@ -240,6 +246,7 @@ impl MatchSettings {
                 .iter()
                 .all(|(name, wanted)| query_matches(view, name, wanted, is_guard))
             && self.client_ip_matches(view)
+            && self.scheme_matches(view)
     }
 
     fn rest(&self, view: &RequestView<'_>) -> impl Iterator<Item = Mismatch> {
@@ -268,7 +275,10 @@ impl MatchSettings {
             .into_iter()
             .chain(headers)
             .chain(query)
-            .chain([(!self.client_ip_matches(view), Mismatch::ClientIp)])
+            .chain([
+                (!self.client_ip_matches(view), Mismatch::ClientIp),
+                (!self.scheme_matches(view), Mismatch::Scheme),
+            ])
             .filter_map(|(fails, mismatch)| fails.then_some(mismatch))
     }
 
@@ -277,6 +287,10 @@ impl MatchSettings {
         self.methods.is_empty()
             || self.methods.contains(view.method)
             || (is_guard && self.methods.iter().any(is_same))
+    }
+
+    fn scheme_matches(&self, view: &RequestView<'_>) -> bool {
+        self.is_https != Some(!view.is_https)
     }
 
     fn client_ip_matches(&self, view: &RequestView<'_>) -> bool {

@@ -61,6 +61,7 @@ fn settings() -> impl Strategy<Value = MatchSettings> {
                 query,
                 grpc,
                 client_ip: net.into_iter().collect(),
+                is_https: None,
                 is_guard: false,
             },
         )
@@ -85,6 +86,7 @@ impl Asked {
             method: &self.method,
             headers: &self.headers,
             client_ip: self.client_ip,
+            is_https: false,
         }
     }
 }
@@ -186,7 +188,7 @@ proptest! {
         let headers = Headers::new();
         let view = RequestView {
             host: &host, path: &path, query: Some(&query), method: &Method::GET, headers: &headers,
-            client_ip: [127, 0, 0, 1].into(),
+            client_ip: [127, 0, 0, 1].into(), is_https: false,
         };
         prop_assert_eq!(table.find(&view), routes.iter().position(|route| route.mismatch(&view).is_none()));
     }
@@ -200,6 +202,7 @@ fn get<'a>(host: &'a str, path: &'a str, headers: &'a Headers) -> RequestView<'a
         method: &Method::GET,
         headers,
         client_ip: [127, 0, 0, 1].into(),
+        is_https: false,
     }
 }
 

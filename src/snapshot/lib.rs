@@ -47,10 +47,11 @@ use bellwether_core::Mode;
 use bellwether_core::turn::BodyRate;
 
 use bellwether_cluster::Cluster;
-use bellwether_message::forwarded::TrustedProxies;
+use bellwether_headers::Headers;
+use bellwether_message::forwarded::{Hop, Scheme, TrustedProxies};
+use bellwether_message::log_field::LogTemplate;
 use bellwether_message::reply::Detail;
 use bellwether_message::session::Keyring;
-use bellwether_message::template::Template;
 use bellwether_net::tls::ServerTls;
 use bellwether_net::{Address, proxy_protocol};
 use bellwether_remote::fleet::FleetStore;
@@ -95,8 +96,8 @@ pub struct Snapshot {
     pub tracing: Option<Arc<TraceSettings>>,
     /// Settings of the access log; none if it is off.
     pub access_log: Option<AccessSettings>,
-    /// Additional fields of the access log. Templates cannot show header fields of requests, so nothing has to be redacted.
-    pub access_fields: Arc<[(Arc<str>, Template)]>,
+    /// Additional fields of the access log.
+    pub access_fields: Arc<[(Arc<str>, LogTemplate)]>,
 }
 
 /// Settings of the overload guard.
@@ -215,6 +216,8 @@ pub struct Listener {
     pub detail: Detail,
     /// True if requests are logged.
     pub access_log: bool,
+    /// True if one of its routes compresses responses.
+    pub compresses: bool,
     /// Matching rules of the routes.
     pub table: RouteTable,
     /// Index in [`Snapshot::routes`] for each index of the table.
@@ -228,6 +231,16 @@ impl Listener {
     pub fn find<'a>(&self, snapshot: &'a Snapshot, view: &RequestView<'_>) -> Option<&'a Arc<Route>> {
         let index = self.table.find(view)?;
         snapshot.routes.get(*self.routes.get(index)? as usize)
+    }
+
+    /// Scheme of a request that is only described: the one that a trusted peer reports, or that of its URL, or of the listener.
+    pub fn client_scheme(&self, of_url: Option<&str>, peer: IpAddr, headers: &Headers) -> Scheme {
+        let scheme = match of_url.map_or(self.tls.is_some(), |scheme| scheme == "https") {
+            true => Scheme::Https,
+            false => Scheme::Http,
+        };
+        let hop = Hop::new(peer, scheme, 0, self.trusted.trust(peer));
+        hop.client_scheme(headers, self.trusted.client_ip(peer, headers))
     }
 
     /// True if headers about other hosts are accepted from this peer.

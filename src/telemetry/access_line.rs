@@ -125,8 +125,9 @@ pub(crate) struct LogDateCache {
 const END_OF_9999: u64 = 253_402_300_799;
 
 impl LogDateCache {
-    /// Writes a time in RFC 3339, in UTC with milliseconds.
-    fn write(&mut self, out: &mut Vec<u8>, micros: u64) {
+    /// A time in RFC 3339, in UTC, up to its second.
+    #[inline]
+    pub(crate) fn second(&mut self, micros: u64) -> &[u8] {
         let second = micros / 1_000_000;
         if self.second != Some(second) {
             self.second = Some(second);
@@ -136,7 +137,12 @@ impl LogDateCache {
             self.text
                 .extend_from_slice(text.as_bytes().get(..19).unwrap_or_default());
         }
-        out.extend_from_slice(&self.text);
+        &self.text
+    }
+
+    /// Writes a time in RFC 3339, in UTC with milliseconds.
+    pub(crate) fn write(&mut self, out: &mut Vec<u8>, micros: u64) {
+        out.extend_from_slice(self.second(micros));
         // Fits: below 1000.
         let millis = ((micros / 1000) % 1000) as u16;
         out.push(b'.');
@@ -145,7 +151,7 @@ impl LogDateCache {
     }
 }
 
-fn three_digits(out: &mut Vec<u8>, n: u16) {
+pub(crate) fn three_digits(out: &mut Vec<u8>, n: u16) {
     out.extend_from_slice(&[
         b'0' + (n / 100 % 10) as u8,
         b'0' + (n / 10 % 10) as u8,
@@ -153,7 +159,7 @@ fn three_digits(out: &mut Vec<u8>, n: u16) {
     ]);
 }
 
-fn number(out: &mut Vec<u8>, n: u64) {
+pub(crate) fn number(out: &mut Vec<u8>, n: u64) {
     out.extend_from_slice(itoa::Buffer::new().format(n).as_bytes());
 }
 
@@ -172,7 +178,7 @@ fn millis(out: &mut Vec<u8>, duration: Duration) {
 }
 
 /// `1.2.3.4` without `Display`, which takes longer than the rest of a line.
-fn address(out: &mut Vec<u8>, address: IpAddr) {
+pub(crate) fn address(out: &mut Vec<u8>, address: IpAddr) {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             for (index, byte) in v4.octets().into_iter().enumerate() {
@@ -191,7 +197,7 @@ fn address(out: &mut Vec<u8>, address: IpAddr) {
 }
 
 /// The path without its query.
-fn without_query(path: &[u8]) -> &[u8] {
+pub(crate) fn without_query(path: &[u8]) -> &[u8] {
     memchr::memchr(b'?', path).map_or(path, |end| &path[..end])
 }
 
@@ -244,7 +250,7 @@ fn escaped(out: &mut Vec<u8>, value: &[u8], mut escape: impl FnMut(&mut Vec<u8>,
     out.extend_from_slice(end);
 }
 
-fn text_value(out: &mut Vec<u8>, value: &[u8]) {
+pub(crate) fn text_value(out: &mut Vec<u8>, value: &[u8]) {
     escaped(out, value, |out, byte| match byte {
         b'"' | b'\\' => out.extend_from_slice(&[b'\\', byte]),
         _ => {
@@ -295,7 +301,7 @@ fn json_byte(out: &mut Vec<u8>, byte: u8) {
 
 /// Writes a text in quotes, unless it is empty.
 #[inline]
-fn string(out: &mut Vec<u8>, key: &str, value: &[u8]) {
+pub(crate) fn string(out: &mut Vec<u8>, key: &str, value: &[u8]) {
     if !value.is_empty() {
         out.extend_from_slice(key.as_bytes());
         out.push(b'"');
@@ -320,7 +326,7 @@ fn count(out: &mut Vec<u8>, key: &str, value: u64) {
 }
 
 #[inline]
-fn time(out: &mut Vec<u8>, key: &str, value: Option<Duration>) {
+pub(crate) fn time(out: &mut Vec<u8>, key: &str, value: Option<Duration>) {
     if let Some(value) = value {
         out.extend_from_slice(key.as_bytes());
         millis(out, value);
@@ -329,7 +335,7 @@ fn time(out: &mut Vec<u8>, key: &str, value: Option<Duration>) {
 
 /// Writes a text, in quotes where it is not one plain word, unless it is empty.
 #[inline]
-fn name(out: &mut Vec<u8>, key: &str, value: &[u8]) {
+pub(crate) fn name(out: &mut Vec<u8>, key: &str, value: &[u8]) {
     if value.is_empty() {
         return;
     }
@@ -387,6 +393,13 @@ pub(crate) fn json(out: &mut Vec<u8>, date: &mut LogDateCache, record: &AccessRe
     time(out, ",\"t_connect\":", record.t_connect);
     time(out, ",\"t_ttfb\":", record.t_ttfb);
     time(out, ",\"t_total\":", Some(record.t_total));
+    json_fields(out, record);
+    out.extend_from_slice(b"}\n");
+}
+
+/// Writes the fields of the configuration as JSON.
+#[inline]
+pub(crate) fn json_fields(out: &mut Vec<u8>, record: &AccessRecord<'_>) {
     if !record.fields.is_empty() {
         // The fields have an object of their own, so that none can imitate a field of the proxy.
         out.extend_from_slice(b",\"fields\":{");
@@ -399,7 +412,6 @@ pub(crate) fn json(out: &mut Vec<u8>, date: &mut LogDateCache, record: &AccessRe
         }
         out.push(b'}');
     }
-    out.extend_from_slice(b"}\n");
 }
 
 /// Writes a line of text with its line feed: time, client, request, status, bytes, milliseconds, then `key=value`.
@@ -437,12 +449,18 @@ pub(crate) fn text(out: &mut Vec<u8>, date: &mut LogDateCache, record: &AccessRe
     name(out, " user_agent=", record.user_agent);
     name(out, " id=", record.request_id);
     name(out, " trace=", record.trace_id);
+    text_fields(out, record);
+    out.push(b'\n');
+}
+
+/// Writes the fields of the configuration as text.
+#[inline]
+pub(crate) fn text_fields(out: &mut Vec<u8>, record: &AccessRecord<'_>) {
     for (field, value) in record.fields {
         out.push(b' ');
         escaped(out, field.as_bytes(), |out, _| out.push(b'_'));
         name(out, "=", if value.is_empty() { b"-" } else { value });
     }
-    out.push(b'\n');
 }
 
 /// Writes the fields that have no key.

@@ -22,6 +22,7 @@ use std::time::Duration;
 use bellwether_core::{Prng, Reason};
 use parking_lot::Mutex;
 
+use super::access_formats::{self, AccessKey};
 use super::access_line::{self, AccessRecord, LogDateCache};
 use super::{ProcessMetrics, WorkerId};
 
@@ -34,7 +35,7 @@ const QUEUE: usize = 128;
 /// Selection and format of the logged requests. Passed with every call, from the snapshot of the request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AccessSettings {
-    /// Text or JSON.
+    /// Format of the lines.
     pub format: AccessFormat,
     /// Requests that are considered at all.
     pub only: AccessFilter,
@@ -53,12 +54,21 @@ impl Default for AccessSettings {
 }
 
 /// Format of a line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessFormat {
     /// Text for people.
     Text,
     /// JSON for programs.
     Json,
+    /// The combined format of Apache and nginx.
+    Combined,
+    /// Only some of the built-in fields.
+    Chosen {
+        /// The fields, in their order.
+        keys: Arc<[AccessKey]>,
+        /// JSON, or else `key=value`.
+        is_json: bool,
+    },
 }
 
 /// Requests that are logged.
@@ -279,9 +289,13 @@ impl AccessWriter {
         if !wants(settings, record, &mut page.rng) {
             return;
         }
-        match settings.format {
+        match &settings.format {
             AccessFormat::Text => access_line::text(&mut page.lines, &mut page.date, record),
             AccessFormat::Json => access_line::json(&mut page.lines, &mut page.date, record),
+            AccessFormat::Combined => access_formats::combined(&mut page.lines, &mut page.date, record),
+            AccessFormat::Chosen { keys, is_json } => {
+                access_formats::chosen(&mut page.lines, &mut page.date, record, keys, *is_json);
+            }
         }
         page.count += 1;
         if page.lines.len() >= BUFFER {

@@ -4,6 +4,7 @@
 //! Prometheus. The access log is one line per request, written by a separate thread. Events are state changes, in their
 //! order. Nothing here may make a request wait, and nothing here grows without a bound.
 
+mod access_formats;
 mod access_line;
 mod access_log;
 mod cells;
@@ -31,6 +32,7 @@ mod unanswered;
 mod vitals;
 mod zeros;
 
+pub use access_formats::AccessKey;
 pub use access_line::AccessRecord;
 pub use access_log::{
     AccessFilter, AccessFormat, AccessLog, AccessOutput, AccessSettings, AccessWriter, Sink, is_error,

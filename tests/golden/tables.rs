@@ -253,6 +253,7 @@ fn every_job_of_another_proxy_is_answered_with_yaml_that_compiles() {
     let bench = Bench::new();
     let mut base = value(BASES[0]);
     base["routes"][0]["match"] = json!({ "host": "shop.example", "path_prefix": "/api" });
+    base["listeners"]["app"]["trusted_proxies"] = json!("192.0.2.1");
     let mut wrong = Vec::new();
     for job in JOBS {
         let pointer = match job.home {
@@ -290,14 +291,12 @@ const UNSEEN: &[&str] = &[
     "fleet.raft.file", "fleet.raft.name", "fleet.raft.peers", "leader.elect", "leader.etcd_key.password",
     "leader.etcd_key.user", "leader.grpc.request", "leader.password", "leader.redis_lease.user", "leader.static",
     "leader.user", "operation.grpc.descriptor_set", "rewrite.regex.pattern", "route.split_key",
-    "replicate_etcd.password", "replicate_etcd.user",
+    "telemetry.access_log.include", "telemetry.access_log.redact", "replicate_etcd.password", "replicate_etcd.user",
     "listener.tls.spiffe", "route.conflicts", "route.transaction.answer", "tls.client_auth.crl", "transactions.postgres.url",
     // Not in the description of a snapshot.
     "endpoint.labels", "runtime.session_keys",
     // Used while the file is read or tested.
     "root.include", "root.version", "test.body", "test.headers", "test.listener",
-    // Without effect, which `check` says (case G240).
-    "telemetry.access_log.redact",
 ];
 
 #[test]

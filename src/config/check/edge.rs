@@ -79,7 +79,8 @@ fn hosts_and_paths(route: &Route) -> [String; 2] {
     let paths = matches.path.iter().chain(&matches.path_prefix);
     let paths = paths.flat_map(|paths| paths.iter()).map(|path| &*path.0);
     let paths = paths.chain(matches.path_regex.iter().map(|regex| &*regex.0));
-    [hosts.map(|host| &*host.0).collect(), paths.collect()]
+    let hosts: Vec<&str> = hosts.map(|host| &*host.0).collect();
+    [hosts.join(" "), paths.collect::<Vec<_>>().join(" ")]
 }
 
 fn entry(config: &Config, entry: &Sp<AllowEntry>, out: &mut Diagnostics) {

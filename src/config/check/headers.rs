@@ -3,6 +3,7 @@
 use http::HeaderName;
 
 use super::super::diagnostic::{Diagnostic, Diagnostics};
+use super::super::policy::Policy;
 use super::super::route::HeaderEdits;
 use super::super::table::{Map, Sp};
 use super::super::units::is_token;
@@ -22,13 +23,10 @@ const OURS: [&str; 9] = [
 ];
 
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
+    for edits in config.written_policies().flat_map(Policy::header_edits) {
+        edited(edits, out);
+    }
     for route in config.routes.iter() {
-        for edits in [&route.request_headers, &route.response_headers]
-            .into_iter()
-            .flatten()
-        {
-            edited(edits, out);
-        }
         let answers = [&route.direct_response]
             .into_iter()
             .flatten()

@@ -18,6 +18,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
         if let Some(tcp) = &listener.tcp {
             byte_stream(config, &name.value, listener, tcp, out);
         }
+        client_ip_header(listener, out);
         let named = |route: &super::super::route::Route| {
             route
                 .listeners
@@ -77,6 +78,30 @@ fn byte_stream(config: &Config, name: &str, listener: &Listener, tcp: &ListenerT
     }
 }
 
+fn client_ip_header(listener: &Listener, out: &mut Diagnostics) {
+    let Some(name) = listener
+        .client_ip_header
+        .as_ref()
+        .filter(|_| listener.tcp.is_none())
+    else {
+        return;
+    };
+    if name.value == http::header::FORWARDED {
+        out.push(
+            Diagnostic::error("E0314", "`forwarded` is not a list of addresses").at(
+                name.key,
+                advice!("it is read without this key; remove " RemoveMarked("it")),
+            ),
+        );
+    } else if listener.trusted_proxies.is_none() {
+        out.push(
+            Diagnostic::error("E0209", "`client_ip_header` without `trusted_proxies`")
+                .at(name.key, "any client can send this header")
+                .help("name the addresses of the load balancers in `trusted_proxies`"),
+        );
+    }
+}
+
 /// E0514: keys that only matter for HTTP, on a TCP listener. A key with its default value is accepted, because the output
 /// of `config show` has them all.
 fn bytes_only(name: &str, listener: &Listener, out: &mut Diagnostics) {
@@ -105,6 +130,7 @@ fn bytes_only(name: &str, listener: &Listener, out: &mut Diagnostics) {
             "off",
         ),
     ];
+    of_http.push((listener.client_ip_header.as_ref()).map(|name| ("client_ip_header", name.key)));
     of_http.push((!speaks_default).then_some(("protocols", listener.protocols.key)));
     for (what, key) in of_http.into_iter().flatten() {
         let message = format!("`{what}` means nothing on the TCP listener `{name}`");

@@ -113,6 +113,16 @@ fn action(config: &Config, name: &str, route: &Sp<Route>, out: &mut Diagnostics)
             written: &written,
         }
         .at_most_one(out);
+        let has_reverse = rewrite.path.is_none()
+            && rewrite.regex.is_none()
+            && (rewrite.path_prefix.is_some() || rewrite.host.is_some());
+        if !has_reverse && rewrite.responses.value == crate::route::RewriteResponses::All {
+            out.push(
+                Diagnostic::error("E0209", "`responses: all` without a rewrite that can be reversed")
+                    .at(rewrite.responses.key, "only `path_prefix` and `host` can be")
+                    .help("match the route by `path_prefix`, and replace that with `rewrite: { path_prefix: / }`"),
+            );
+        }
         if let Some(prefix) = &rewrite.path_prefix {
             needs_prefix(prefix.key, &route.matches, out);
         }

@@ -109,6 +109,7 @@ static EVERYTHING: RouteMatch = RouteMatch {
     path: None,
     path_prefix: None,
     path_regex: None,
+    scheme: None,
     method: None,
     headers: None,
     query: None,
@@ -120,6 +121,7 @@ static EVERYTHING: RouteMatch = RouteMatch {
 fn covers(early: &RouteMatch, late: &RouteMatch) -> bool {
     path(early, late)
         && subset(early.host.as_ref(), late.host.as_ref(), |a, b| host(&a.0, &b.0))
+        && (early.scheme.as_ref()).is_none_or(|scheme| late.scheme.as_deref() == Some(&scheme.value))
         && subset(early.method.as_ref(), late.method.as_ref(), |a, b| a == b)
         && conditions(
             early.headers.as_ref(),

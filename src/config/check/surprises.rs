@@ -9,6 +9,8 @@ use super::super::route::Route;
 use super::super::table::{Map, Sp};
 use super::super::units::{ConfigAddress, Scalar as _};
 use super::super::{Advice, Document, advice, flow, jobs};
+use crate::policy::Policy;
+use crate::telemetry::{AccessLog, AccessLogFormat};
 
 /// Adds the notices about a valid configuration.
 pub fn surprises(document: &Document, out: &mut Diagnostics) {
@@ -17,24 +19,12 @@ pub fn surprises(document: &Document, out: &mut Diagnostics) {
         patterns(route, out);
         texts(route, out);
     }
+    for edits in config.written_policies().flat_map(Policy::header_edits) {
+        values(edits.set.as_ref(), out);
+        values(edits.add.as_ref(), out);
+    }
     if let Some(log) = &config.telemetry.access_log.value {
-        values(log.fields.as_ref(), out);
-        // The output of `config show` has the default written out.
-        if !log
-            .redact
-            .iter()
-            .map(|name| name.value.written())
-            .eq(["authorization", "cookie", "set-cookie"])
-        {
-            out.push(
-                Diagnostic::notice("H0716", "`redact` has no effect")
-                    .at(
-                        log.redact.key,
-                        "`fields` cannot show request headers, so there is nothing to hide",
-                    )
-                    .help(advice!("remove " RemoveMarked("it"))),
-            );
-        }
+        log_fields(log, out);
     }
     if let Some(last) = config.routes.last() {
         only_the_root(last, out);
@@ -42,6 +32,49 @@ pub fn surprises(document: &Document, out: &mut Diagnostics) {
     super::logins::surprises(config, out);
     shared_limits(document, out);
     plain_http(document, out);
+}
+
+fn log_fields(log: &AccessLog, out: &mut Diagnostics) {
+    let mut shows_headers = log.format.value == AccessLogFormat::Combined;
+    for (_, value) in log.fields.iter().flat_map(|map| map.iter()) {
+        let mut foreign = None;
+        for variable in written_variables(out.sources.slice(value.span)) {
+            match variable.trim_matches(['{', '}']).split_once(':') {
+                Some(("header" | "response_header", _)) => shows_headers = true,
+                _ if variable.contains(['$', '.', ':']) => foreign = foreign.or(Some(variable.to_owned())),
+                _ => {}
+            }
+        }
+        if let Some(variable) = foreign {
+            let ours = flow::parse(out.sources.slice(value.span))
+                .and_then(|node| node.text().map(jobs::log_templates));
+            out.push(match ours.filter(|text| !text.contains(&variable)) {
+                Some(ours) => literal(
+                    &variable,
+                    value.span,
+                    advice!("write " Yaml("{}", flow::scalar(&ours))),
+                ),
+                None => literal(
+                    &variable,
+                    value.span,
+                    advice!("the proxy has no such value; remove " RemoveMarked("the field")),
+                )
+                .help("the log also has {query}, {scheme}, {header:NAME} and {response_header:NAME}"),
+            });
+        }
+    }
+    let redacted = log.redact.iter().map(|name| name.value.written());
+    // The output of `config show` has the default written out.
+    if !shows_headers && !redacted.eq(["authorization", "cookie", "set-cookie"]) {
+        out.push(
+            Diagnostic::notice("H0716", "`redact` has no effect")
+                .at(
+                    log.redact.key,
+                    "`fields` shows no header, so there is nothing to hide",
+                )
+                .help(advice!("remove " RemoveMarked("it"))),
+        );
+    }
 }
 
 fn shared_limits(document: &Document, out: &mut Diagnostics) {
@@ -213,13 +246,6 @@ fn patterns(route: &Route, out: &mut Diagnostics) {
 
 /// Variables in texts that are sent as they are.
 fn texts(route: &Route, out: &mut Diagnostics) {
-    for edits in [&route.request_headers, &route.response_headers]
-        .into_iter()
-        .flatten()
-    {
-        values(edits.set.as_ref(), out);
-        values(edits.add.as_ref(), out);
-    }
     if let Some(response) = &route.direct_response {
         values(response.headers.as_ref(), out);
         // A body can hold prices, scripts and styles, so only well-known variables count.

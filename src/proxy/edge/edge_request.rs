@@ -6,7 +6,7 @@ use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::compression::ContentCoding;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::sticky::StickyEndpoint;
-use bellwether_message::{grpc, list};
+use bellwether_message::{etag, grpc, list};
 use bellwether_snapshot::edge::EdgeRules;
 
 /// Edge data of one request.
@@ -40,8 +40,8 @@ pub(crate) struct ResponseEdits {
     pub(crate) origin: Option<HeaderValue>,
     /// Coding that the client prefers.
     pub(crate) coding: Option<ContentCoding>,
-    /// True if the client revalidates a copy with a weak `ETag`, such as a compressed one.
-    pub(crate) has_weak_copy: bool,
+    /// Tags of the copies that the client revalidates, on a route with compression.
+    pub(crate) cached: Vec<String>,
     /// Values of `Set-Cookie`.
     pub(crate) cookies: Vec<HeaderValue>,
     /// Values of `Proxy-Authenticate` in the refusal of a login service.
@@ -87,8 +87,10 @@ impl EdgeRequest {
                     .compression
                     .as_ref()
                     .and_then(|_| ContentCoding::accepted(headers)),
-                has_weak_copy: list::elements(headers, header::IF_NONE_MATCH)
-                    .any(|tag| tag.starts_with("W/")),
+                cached: match rules.compression {
+                    Some(_) => etag::cached(headers),
+                    None => Vec::new(),
+                },
                 ..ResponseEdits::default()
             },
         }

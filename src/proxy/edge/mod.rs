@@ -25,8 +25,8 @@ use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::view::ConnectionView;
 use bellwether_headers::Headers;
-use bellwether_message::compression::{BodyEncoder, CompressionRules, weaken_etag};
-use bellwether_message::{cors, list};
+use bellwether_message::compression::{BodyEncoder, CompressionRules};
+use bellwether_message::{cors, etag, list};
 use bellwether_snapshot::edge::EdgeRules;
 use bellwether_wire::Reply;
 
@@ -128,9 +128,7 @@ impl PendingEdits<'_> {
         if head.status == StatusCode::NOT_MODIFIED {
             // Caches replace the headers of their copy with these.
             list::vary(&mut head.headers, "accept-encoding");
-            if self.edits.has_weak_copy {
-                weaken_etag(&mut head.headers);
-            }
+            etag::confirm(&mut head.headers, &self.edits.cached);
         }
         if !rules.covers(head, reply.body.size_hint().exact().filter(|_| !self.is_head)) {
             return;

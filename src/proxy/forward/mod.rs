@@ -15,5 +15,6 @@ pub(crate) mod reporter;
 pub(crate) mod request_head;
 pub(crate) mod response_head;
 pub(crate) mod retry_advice;
+pub(crate) mod reverse;
 pub(crate) mod sidecar;
 pub(crate) mod upgrade;

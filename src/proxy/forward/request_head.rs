@@ -85,6 +85,9 @@ impl<'a> RequestHead<'a> {
         cx.view
             .hop
             .write(headers, &mut added, &entered.host, cx.client_ip);
+        if route.rewrite.is_some() {
+            entered.announce_prefix(route, headers);
+        }
         if let Some(edge) = &cx.edge {
             // Once more, because names such as `x-forwarded-user` have just been removed.
             edge.write_identity(headers);

@@ -56,6 +56,7 @@ impl PreparedRequest {
         cx.view
             .hop
             .write(&mut headers, &mut added, &entered.host, cx.client_ip);
+        entered.announce_prefix(route, &mut headers);
         if let Some(edge) = &cx.edge {
             edge.write_identity(&mut headers);
         }

@@ -29,6 +29,7 @@ use bellwether_cluster::{Cluster, ClusterSeat, Endpoint};
 use bellwether_headers::{Headers, ValueRef};
 use bellwether_message::cookie::CookieScope;
 use bellwether_message::forwarded::{Scheme, Trust};
+use bellwether_message::log_field::LoggedHeaders;
 use bellwether_message::operation::Operation;
 use bellwether_message::replay::Replay;
 use bellwether_message::reply::ErrorFormat;
@@ -222,6 +223,8 @@ pub(crate) struct RequestRecord {
     pub(crate) user_agent: Option<HeaderValue>,
     /// Kept only if the access log has custom fields, or the route an error page or edits of responses.
     pub(crate) host: Option<Box<str>>,
+    /// Kept only if the access log shows headers.
+    pub(crate) headers: Option<Box<LoggedHeaders>>,
     pub(crate) trace: Option<TraceContext>,
     /// Set if the request is sampled.
     pub(crate) spans: Option<Box<RequestTrace>>,

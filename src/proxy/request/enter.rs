@@ -11,15 +11,15 @@ use http_body::Body as _;
 
 use crate::edge::edge_request::EdgeRequest;
 use crate::request::cx::RequestCx;
-use crate::request::spans;
 use crate::request::view::{ConnectionView, OWN_ROUTE};
+use crate::request::{extras, spans};
 use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::path::{PathDifference, Spellings};
 use bellwether_message::redirect::RedirectedRequest;
 use bellwether_message::replay::Replay;
 use bellwether_message::template::TemplateField;
-use bellwether_message::{grpc, hygiene, path, readings, trace};
+use bellwether_message::{etag, grpc, hygiene, path, readings, trace};
 use bellwether_route::RequestView;
 use bellwether_snapshot::Route;
 use bellwether_snapshot::edge::EdgeRules;
@@ -110,6 +110,15 @@ impl Entered {
             .map_err(|error| bad_request(cx, &error))
     }
 
+    /// Tells the service of a prefix that the route's rewrite removes.
+    #[cold]
+    pub(crate) fn announce_prefix(&self, route: &Route, headers: &mut Headers) {
+        let matched = route.path.matched_prefix(self.path());
+        if let Some(prefix) = (route.rewrite.as_ref()).and_then(|rewrite| rewrite.replaced_prefix(matched)) {
+            prefix.announce(headers);
+        }
+    }
+
     pub(crate) fn asked<'a>(&'a self, scheme: Scheme, route: &'a Route) -> RedirectedRequest<'a> {
         RedirectedRequest {
             scheme,
@@ -143,8 +152,8 @@ pub(crate) fn enter(
         hygiene::join_cookies(headers);
     }
     let host = host_of(cx, &uri, headers, version)?;
-    if !view.snapshot.access_fields.is_empty() {
-        cx.record.host = Some((*host).into());
+    if view.has_extras {
+        extras::prepare(view, cx, &host, headers);
     }
     check_form(cx, &uri, extended.is_some())?;
     let is_simple = path::is_simple(uri.path());
@@ -165,6 +174,7 @@ pub(crate) fn enter(
         },
         headers,
         client_ip: cx.client_ip,
+        is_https: cx.is_secure(),
     };
     cx.phase.set(Phase::Route);
     let simple = view.listener().filter(|_| is_simple);
@@ -363,9 +373,12 @@ fn content(cx: &RequestCx, route: &Route, body: RequestBody) -> Result<Replay, R
 
 #[cold]
 #[inline(never)]
-fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &str, headers: &Headers) {
+fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &str, headers: &mut Headers) {
     let scheme = cx.view.hop.client_scheme(headers, cx.client_ip);
     cx.edge = Some(Box::new(EdgeRequest::new(rules, headers, scheme)));
+    if rules.compression.is_some() {
+        etag::restore(headers);
+    }
     if rules.error_page.is_some() {
         cx.record.host = Some(host.into());
     }

@@ -4,6 +4,7 @@ pub(crate) mod admit;
 pub(crate) mod breaker;
 pub(crate) mod cx;
 pub(crate) mod enter;
+pub(crate) mod extras;
 pub(crate) mod fleet;
 pub(crate) mod lost;
 pub(crate) mod operation;

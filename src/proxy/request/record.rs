@@ -11,10 +11,12 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, Version};
 
 use crate::request::cx::{RequestCx, RoutedTo, Timings};
-use crate::request::spans;
 use crate::request::subrequest::peer_at;
 use crate::request::view::ConnectionView;
+use crate::request::{extras, spans};
 use crate::worker::Worker;
+use bellwether_headers::Headers;
+use bellwether_message::log_field::LogValues;
 use bellwether_message::operation::Operation;
 use bellwether_message::reply::ErrorFormat;
 use bellwether_telemetry::{
@@ -33,6 +35,14 @@ impl RequestCx {
     pub(crate) fn took(&mut self, took: Timings) {
         self.record.connect = took.connect.or(self.record.connect);
         self.record.upstream += took.upstream;
+    }
+
+    /// Keeps the headers of the response that the access log shows.
+    #[inline]
+    pub(crate) fn keep_for_log(&mut self, response: &Headers) {
+        if let Some(kept) = &mut self.record.headers {
+            extras::keep_response(&self.view, response, kept);
+        }
     }
 
     /// Marks the response as completely passed on.
@@ -119,14 +129,21 @@ impl RequestCx {
         let time = u64::try_from(self.worker.since_epoch(self.started).as_micros()).unwrap_or(0);
         let values = self.template_values();
         let wanted = &self.view.snapshot.access_fields;
-        let rendered: Vec<String> = wanted
+        let rendered: Vec<Vec<u8>> = wanted
             .iter()
-            .map(|(_, template)| template.render(&values))
+            .map(|(_, template)| {
+                template.render(&LogValues {
+                    common: values,
+                    query: self.uri.query().unwrap_or(""),
+                    scheme: self.scheme.as_str(),
+                    headers: self.record.headers.as_deref(),
+                })
+            })
             .collect();
         let fields: Vec<(&str, &[u8])> = wanted
             .iter()
             .zip(&rendered)
-            .map(|((name, _), value)| (&**name, value.as_bytes()))
+            .map(|((name, _), value)| (&**name, &**value))
             .chain(self.edge.as_ref().and_then(|edge| edge.user_field()))
             .collect();
         let limit = self

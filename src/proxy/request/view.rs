@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use crate::forward::login::ConnectionLogins;
 use crate::listen::ListenerCounts;
+use crate::request::extras;
 use bellwether_message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
 use bellwether_message::reply::Detail;
 use bellwether_net::PeerInfo;
@@ -23,6 +24,8 @@ pub(crate) struct ConnectionView {
     pub(crate) client: IpAddr,
     /// The same in all views of a connection.
     pub(crate) logins: Rc<ConnectionLogins>,
+    /// Result of [`extras::are_needed`].
+    pub(crate) has_extras: bool,
 }
 
 /// Sender of a request.
@@ -60,6 +63,7 @@ impl ConnectionView {
                 (Some(capture), Some(destination)) => capture.toward(destination, snapshot),
                 _ => Arc::clone(snapshot),
             },
+            has_extras: extras::are_needed(snapshot, Some(&listener)),
             hop: Hop::new(client, scheme, port, trust),
             source: RequestSource::Listener(listener, counts),
             client,

@@ -40,6 +40,7 @@ use attempt::Attempt;
 use bellwether_cluster::pool::Held;
 use bellwether_cluster::{Ask, AwaitingReturn, Cluster, ClusterSeat, NoPick, Picked, Tried};
 use bellwether_headers::Headers;
+use bellwether_message::log_field::LogValues;
 use bellwether_message::template::TemplateValues;
 use bellwether_net::{Io, PeerInfo};
 use bellwether_route::{HashKey, KeySource, combined_hash};
@@ -404,7 +405,13 @@ impl ConnectionCx {
             endpoint,
             tls_peer: self.tls_peer().unwrap_or(""),
         };
-        let rendered: Vec<String> = world
+        let values = LogValues {
+            common: values,
+            query: "",
+            scheme: "",
+            headers: None,
+        };
+        let rendered: Vec<Vec<u8>> = world
             .access_fields
             .iter()
             .map(|(_, template)| template.render(&values))
@@ -413,7 +420,7 @@ impl ConnectionCx {
             .access_fields
             .iter()
             .zip(&rendered)
-            .map(|((name, _), value)| (&**name, value.as_bytes()))
+            .map(|((name, _), value)| (&**name, &**value))
             .collect();
         let carried = self.carried.get();
         let started = self.worker.since_epoch(self.started);

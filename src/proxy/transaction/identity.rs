@@ -249,6 +249,7 @@ impl<'a> RequestIdentity<'a> {
             method: &cx.method,
             headers: self.headers,
             client_ip: cx.client_ip,
+            is_https: cx.is_secure(),
         };
         (0..listener.table.len()).any(|index| {
             let action = listener

@@ -1,5 +1,6 @@
 //! Edge settings: access rules, CORS, compression, sticky cookies, error pages and body limits.
 
+mod access_log;
 mod allow;
 mod claims;
 mod compression;
@@ -8,6 +9,7 @@ mod jwt;
 mod paths;
 mod real_servers;
 mod responses;
+mod rewriting;
 mod sticky;
 mod templates;
 

@@ -537,7 +537,11 @@ impl<'a> Forwarding<'a> {
         }
     }
 
-    fn forward(&self, cx: &mut RequestCx, response: UpstreamResponse) -> Forwarded {
+    fn forward(&self, cx: &mut RequestCx, mut response: UpstreamResponse) -> Forwarded {
+        if let Some(rewrite) = &self.request.route.rewrite {
+            let sent = self.head.upstream();
+            super::reverse::apply(self.request, cx, rewrite, &sent, &mut response.head.headers);
+        }
         let has_retried = self.retries.retried_for().is_some();
         self.writer.forward(cx, response, has_retried)
     }

@@ -15,6 +15,7 @@ use super::schedule::ReviewSchedule;
 use crate::request::cx::{RequestCx, RequestPermit};
 use crate::request::enter::Entered;
 use bellwether_headers::Headers;
+use bellwether_message::forwarded::Scheme;
 use bellwether_message::jwt::BearerToken;
 use bellwether_message::list;
 use bellwether_message::users::BasicLogin;
@@ -161,6 +162,7 @@ impl RequestPermit {
             },
             headers: &self.headers,
             client_ip,
+            is_https: cx.view.hop.client_scheme(&self.headers, client_ip) == Scheme::Https,
         }
     }
 

@@ -1,0 +1,54 @@
+//! Steps before routing that only some listeners need. All others pay one branch for them.
+
+use crate::request::cx::RequestCx;
+use crate::request::view::ConnectionView;
+use bellwether_headers::Headers;
+use bellwether_message::etag;
+use bellwether_message::log_field::{LogTemplate, LoggedHeaders};
+use bellwether_snapshot::{Listener, Snapshot};
+
+/// True if requests of this listener, or those of the proxy itself, need [`prepare`].
+pub(crate) fn are_needed(snapshot: &Snapshot, listener: Option<&Listener>) -> bool {
+    !snapshot.access_fields.is_empty()
+        || listener.is_some_and(|listener| {
+            listener.table.reads_scheme() || listener.trusted.has_own_header() || listener.compresses
+        })
+}
+
+/// Keeps what the log and the routes will ask for, and brings the headers into the form that services know.
+#[cold]
+#[inline(never)]
+pub(crate) fn prepare(view: &ConnectionView, cx: &mut RequestCx, host: &str, headers: &mut Headers) {
+    let is_logged = !view.snapshot.access_fields.is_empty();
+    if is_logged {
+        cx.record.host = Some(host.into());
+        for template in templates(view).filter(|template| template.shows_headers()) {
+            template.keep_request(headers, cx.record.headers.get_or_insert_default());
+        }
+    }
+    let Some(listener) = view.listener() else {
+        return;
+    };
+    if is_logged || listener.table.reads_scheme() {
+        cx.scheme = view.hop.client_scheme(headers, cx.client_ip);
+    }
+    listener
+        .trusted
+        .settle_own_header(&view.hop, cx.client_ip, headers);
+    // A write may take another route than the read that was compressed.
+    if listener.compresses && !cx.method.is_safe() {
+        etag::restore(headers);
+    }
+}
+
+/// Keeps the headers of the response that the log shows.
+#[cold]
+pub(crate) fn keep_response(view: &ConnectionView, headers: &Headers, kept: &mut LoggedHeaders) {
+    for template in templates(view) {
+        template.keep_response(headers, kept);
+    }
+}
+
+fn templates(view: &ConnectionView) -> impl Iterator<Item = &LogTemplate> {
+    view.snapshot.access_fields.iter().map(|(_, template)| template)
+}
