@@ -10,7 +10,7 @@ from websockets.sync.client import ClientConnection, connect
 from lab import Lab, Way, browser_scenario, digest, noise, scenario
 
 RECIPE = "FastAPI"
-QUERIES = ['target=alias(app.{a,b},"x|y")', "filter[a][]=1&b=^`<>", "q=100%&r=%zz", "a=1;b=2&&c", "url=http://a/../b?c", r"path=C:\dir",
+QUERIES = ["target=alias(app.{a,b},'x|y')", "filter[a][]=1&b=^`", "q=100%&r=%zz", "a=1;b=2&&c", "url=http://a/../b?c", r"path=C:\dir",
            "q=%00%0A%C3%BC", "q=" + "x" * 12_000]
 PATHS = ["group%2Fname", "a//b/", "a;v=1,2", "@scope/a:b~c", "[id]/(group)/$a*", "a|b^c", "{a}", "50%25", "%c3%bc%C3%BC", "%FC", "..."]
 HEADERS = ["my-name: grüße", "my_name: 1", "my-empty;", "my-token: " + "x" * 12_000, 'my-list: "a,  b";\tq=1']
@@ -36,6 +36,12 @@ def websocket(way: Way, path: str) -> ClientConnection:
 @scenario
 def odd_characters_in_queries(way: Way) -> object:
     return {query: way.local(way.curl(f"/echo/?{query}")) for query in QUERIES}
+
+
+@scenario
+def quotes_and_angle_brackets_in_queries(way: Way) -> object:
+    """Browsers escape these three characters; curl sends them as they are typed."""
+    return {query: way.local(way.curl(f"/echo/?{query}")) for query in ('target=alias(app.{a,b},"x|y")', "where=a<1&or=b>2")}
 
 
 @scenario
