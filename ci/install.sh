@@ -49,6 +49,7 @@ have initdb || compgen -G "/usr/lib/postgresql/*/bin/initdb" >/dev/null || missi
 [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
 { have redis-server && have redis-cli; } || missing+=(redis-server redis-tools)
 have pebble || missing+=(pebble)
+have knotd || [ -x /usr/sbin/knotd ] || missing+=(knot)
 { have prometheus && have promtool; } || missing+=(prometheus)
 { have mariadbd || [ -x /usr/sbin/mariadbd ]; } && have mariadb || missing+=(mariadb-server-core mariadb-client-core)
 have nft || [ -x /usr/sbin/nft ] || missing+=(nftables)

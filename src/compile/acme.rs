@@ -3,17 +3,21 @@
 //! Challenges are a route like any other, first in the table of each plain listener, so other requests pay nothing for them.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::CompileContext;
 use super::route::{self, CompiledRoute};
+use super::{CompileContext, address};
 use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::listener::Listener;
-use bellwether_config::tls::{Acme, ListenerTls};
-use bellwether_config::units::{HostPatternText, Url};
+use bellwether_config::tls::{self as written, Acme, ListenerTls};
+use bellwether_config::units::{FilePath, HostPatternText, Secret, Url};
 use bellwether_config::{Sp, advice};
-use bellwether_net::tls::{AcmeAuthority, AcmeChallenges, AcmeSettings, covers, names_in_file};
+use bellwether_net::tls::{
+    AcmeAuthority, AcmeChallenges, AcmeDns, AcmeSettings, DnsMethod, DnsUpdates, SharedKey, TsigAlgorithm,
+    covers, names_in_file,
+};
 use bellwether_route::{HostPattern, MatchSettings, PathMatch};
 use bellwether_snapshot::Action;
 
@@ -57,7 +61,14 @@ pub(super) fn all(routes: &mut Vec<Option<CompiledRoute>>, cx: &mut CompileConte
         all.insert(name.value.clone(), settings(acme, &hosts, cx));
         first = first.or(Some(acme.key));
     }
-    if let Some(at) = first {
+    // A route without hosts would take all of them.
+    if let Some(at) = first
+        && all
+            .values()
+            .flat_map(AcmeSettings::challenge_files)
+            .next()
+            .is_some()
+    {
         routes.push(challenge_route(&all, at, cx));
     }
     all
@@ -83,20 +94,70 @@ fn settings(acme: &Acme, hosts: &[&Sp<HostPatternText>], cx: &mut CompileContext
         check_directory(url, cx);
     }
     let mut names = Vec::new();
-    for name in hosts.iter().filter_map(|host| dns_name(host, cx)) {
+    for name in hosts.iter().filter_map(|host| dns_name(host, acme, cx)) {
         if !names.contains(&name) {
             names.push(name);
         }
     }
     let staging = acme.staging.as_ref().map(|url| url.0.as_str());
     let staging = staging.or((acme.directory.0 == LETS_ENCRYPT).then_some(LETS_ENCRYPT_STAGING));
+    let account = acme.external_account.as_ref();
     AcmeSettings {
         email: email.clone(),
-        authority: authority(&acme.directory.0, &acme.storage.path),
+        authority: AcmeAuthority {
+            external_account: account.and_then(|account| shared_key(&account.key_id, &account.hmac_key)),
+            ..authority(&acme.directory.0, &acme.storage.path)
+        },
         staging: staging.map(|url| authority(url, &acme.storage.path)),
         ca: acme.ca.as_ref().map(|file| file.path.clone()),
+        dns: acme
+            .dns
+            .as_ref()
+            .and_then(|written| dns(written, cx))
+            .map(Box::new),
         names,
     }
+}
+
+/// The check of the configuration ensures that the secret is in base64.
+fn shared_key(id: &str, secret: &Secret) -> Option<SharedKey> {
+    Some(SharedKey {
+        id: id.trim().to_owned(),
+        secret: secret.decode_base64()?,
+    })
+}
+
+/// The check of the configuration ensures that there is one method.
+fn dns(written: &written::AcmeDns, cx: &mut CompileContext<'_>) -> Option<AcmeDns> {
+    let method = match &written.rfc2136 {
+        Some(updates) => DnsMethod::Updates(DnsUpdates {
+            server: address(&updates.server.0),
+            key: shared_key(&updates.key_name, &updates.secret)?,
+            algorithm: match updates.algorithm.value {
+                written::TsigAlgorithm::HmacSha256 => TsigAlgorithm::Sha256,
+                written::TsigAlgorithm::HmacSha384 => TsigAlgorithm::Sha384,
+                written::TsigAlgorithm::HmacSha512 => TsigAlgorithm::Sha512,
+            },
+        }),
+        None => command(written.command.as_ref()?, cx),
+    };
+    let resolvers = written.resolvers.iter().flat_map(|all| all.iter());
+    Some(AcmeDns {
+        method,
+        resolvers: resolvers.map(|resolver| address(&resolver.0)).collect(),
+        waits_for_record: written.wait_for_record.value,
+        delay: written.delay.value,
+        timeout: written.timeout.value,
+    })
+}
+
+fn command(file: &Sp<FilePath>, cx: &mut CompileContext<'_>) -> DnsMethod {
+    let metadata = std::fs::metadata(&file.path);
+    if !metadata.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0) {
+        let label = "make the file executable with `chmod +x`; a script begins with `#!/bin/sh`";
+        cx.error("E0640", "`command` cannot be run", file.span, label);
+    }
+    DnsMethod::Command(file.path.clone())
 }
 
 /// True for a single address that needs no escapes in a `mailto:` URL.
@@ -130,6 +191,7 @@ fn authority(directory: &str, storage: &Path) -> AcmeAuthority {
     AcmeAuthority {
         directory: directory.to_owned(),
         folder: storage.join(directory.trim_start_matches("https://").replace(is_unsafe, "_")),
+        external_account: None,
     }
 }
 
@@ -165,31 +227,34 @@ fn hosts_without_file<'a>(
         .collect()
 }
 
-fn dns_name(host: &Sp<HostPatternText>, cx: &mut CompileContext<'_>) -> Option<String> {
+fn dns_name(host: &Sp<HostPatternText>, acme: &Acme, cx: &mut CompileContext<'_>) -> Option<String> {
+    let mut help =
+        "list the exact names in `acme.names`, or add a certificate for this host to `tls.certificates`";
     let label = match HostPattern::parse(&host.0) {
-        Ok(HostPattern::Suffix(_)) => {
-            "a wildcard needs the DNS-01 challenge, which this proxy does not perform".to_owned()
-        }
-        Ok(HostPattern::Exact(name))
+        Ok(HostPattern::Exact(name) | HostPattern::Suffix(name))
             if name.starts_with('[') || name.parse::<std::net::Ipv4Addr>().is_ok() =>
         {
             "an address, not a DNS name".to_owned()
         }
-        Ok(HostPattern::Exact(name)) if name.contains('_') || name.split('.').any(str::is_empty) => {
+        Ok(HostPattern::Exact(name) | HostPattern::Suffix(name))
+            if name.contains('_') || name.split('.').any(str::is_empty) =>
+        {
             "names in certificates have only letters, digits and `-` between their dots".to_owned()
         }
         Ok(HostPattern::Exact(name)) => return Some(name),
+        Ok(HostPattern::Suffix(parent)) if acme.dns.is_some() => return Some(format!("*.{parent}")),
+        Ok(HostPattern::Suffix(_)) => {
+            help = "add `dns` to `acme`, with `rfc2136` for your name server or a `command` that sets TXT records; \
+                    or list the exact names in `acme.names`";
+            "a wildcard needs the DNS-01 challenge".to_owned()
+        }
         Err(error) => error.to_string(),
     };
+    let message = format!("`acme` cannot get a certificate for `{}`", host.0);
     cx.out.push(
-        Diagnostic::error(
-            "E0641",
-            format!("`acme` cannot get a certificate for `{}`", host.0),
-        )
-        .at(host.span, label)
-        .help(
-            "list the exact names in `acme.names`, or add a certificate for this host to `tls.certificates`",
-        ),
+        Diagnostic::error("E0641", message)
+            .at(host.span, label)
+            .help(help),
     );
     None
 }
@@ -211,13 +276,13 @@ fn challenge_route(all: &AcmeListeners, at: Span, cx: &mut CompileContext<'_>) -
             advice!("rename this route, or remove " RemoveMarked("it")),
         );
     }
-    let hosts = all.values().flat_map(|settings| &settings.names);
+    let files = || all.values().flat_map(AcmeSettings::challenge_files);
     let matches = MatchSettings {
-        hosts: hosts.cloned().map(HostPattern::Exact).collect(),
+        hosts: files().map(|(name, _)| HostPattern::Exact(name)).collect(),
         path: PathMatch::prefix([AcmeChallenges::PATH]).ok()?,
         ..MatchSettings::default()
     };
-    let challenges = all.values().flat_map(AcmeSettings::challenge_files).collect();
+    let challenges = files().collect();
     route::built_in(
         ROUTE,
         at,

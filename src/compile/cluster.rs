@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bellwether_core::{Moment, adaptive, budget, ejection, health, outlier, panic, phi};
 use http::Uri;
 
-use super::{CompileContext, DiscoveryTask, ProbePlan, address, kubernetes, leader, policy, tls};
+use super::{CompileContext, DiscoveryTask, ProbePlan, address, kubernetes, leader, policy, tls, traces};
 use bellwether_cluster::heartbeat::{self, SignsOfLife};
 use bellwether_cluster::probe::{self, CheckKind, HttpCheck};
 use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, Protocol};
@@ -20,6 +20,7 @@ use bellwether_discovery::{
 };
 use bellwether_net::tls::{Alpn, ClientTls};
 use bellwether_net::{Address, SocketAddress, proxy_protocol};
+use bellwether_remote::{Server, Url};
 use bellwether_route::HashKey;
 use bellwether_snapshot::blueprint::Blueprint;
 
@@ -68,7 +69,7 @@ fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_
         tls,
         leadership,
     };
-    let source = source(cluster, cx);
+    let source = source(&label, cluster, cx);
     let mut members = match &source {
         Sourced::Known(fixed) | Sourced::Told(DiscoverySource::Fixed(fixed)) => fixed.known(),
         Sourced::Told(_) | Sourced::Nowhere => Vec::new(),
@@ -307,7 +308,7 @@ enum Sourced {
     Nowhere,
 }
 
-fn source(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> Sourced {
+fn source(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> Sourced {
     if let Some(endpoints) = &cluster.endpoints {
         let fixed = fixed::FixedSettings {
             entries: endpoints.iter().map(|endpoint| entry(endpoint, cx)).collect(),
@@ -330,22 +331,44 @@ fn source(cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> Sourced {
     } else if let Some(written) = &discovery.kubernetes {
         kubernetes::discovery(written, cx)
     } else if let Some(http) = &discovery.http {
-        match http_source::HttpSourceSettings::new(&http.url.0, http.interval.value) {
-            Ok(settings) => Some(DiscoverySource::Http(settings)),
-            Err(why) => {
-                cx.error(
-                    "E0306",
-                    "this address cannot be asked for endpoints",
-                    http.url.span,
-                    why,
-                );
-                None
-            }
-        }
+        list_source(name, http, cx)
     } else {
         None
     };
     told.map_or(Sourced::Nowhere, Sourced::Told)
+}
+
+fn list_source(
+    name: &str,
+    written: &written::DiscoveryHttp,
+    cx: &mut CompileContext<'_>,
+) -> Option<DiscoverySource> {
+    const RESERVED: [&str; 5] = [
+        "connection",
+        "content-length",
+        "if-none-match",
+        "te",
+        "transfer-encoding",
+    ];
+    let headers = traces::headers(written.headers.as_ref(), &RESERVED, cx);
+    let at = written.url.span;
+    let url = Url::http(&written.url.0)
+        .map_err(|why| {
+            cx.error(
+                "E0306",
+                "this address cannot be asked for endpoints",
+                at,
+                why.to_string(),
+            )
+        })
+        .ok()?;
+    let owner = format!("cluster {name} (discovery)");
+    let tls = match url.is_tls {
+        true => Some(tls::wanted(&owner, &written.tls, at, &[Alpn::Http1], cx)?),
+        false => None,
+    };
+    let settings = http_source::HttpSourceSettings::new(Server { url, tls }, headers, written.interval.value);
+    Some(DiscoverySource::Http(settings))
 }
 
 fn entry(endpoint: &written::Endpoint, cx: &CompileContext<'_>) -> ConfiguredEndpoint {

@@ -82,10 +82,7 @@ fn collector(written: &Tracing, cx: &mut CompileContext<'_>) -> Option<TraceColl
         )?),
         false => None,
     };
-    let wanted = &written.tls;
-    let has_files = wanted.ca.is_some() || wanted.cert.is_some();
-    let has_names = wanted.server_name.is_some() || wanted.peer_names.is_some() || wanted.spiffe.is_some();
-    if !url.is_tls && (has_files || has_names || wanted.insecure_skip_verify.value) {
+    if !url.is_tls && written.tls.has_settings() {
         let message = "`tls` has settings, but spans would be sent in plain text";
         cx.error(
             "E0306",

@@ -154,10 +154,14 @@ object! {
 object! {
     /// Endpoints from a service that lists them.
     DiscoveryHttp = "discovery.http" {
-        /// returns a JSON list of endpoints; uses ETag; invalid entries are skipped and logged
+        /// `http` or `https`; returns a JSON list of endpoints; uses ETag; invalid entries are skipped and logged
         url: Sp<Url> = req;
         /// time between requests
         interval: Sp<Duration> = "10s" in (1, u32::MAX);
+        /// headers of every request, such as a token
+        headers: Option<Sp<Map<super::units::Secret>>> = none;
+        /// for `https`
+        tls: Sp<ClusterTls> = "true" as "system roots";
     }
 }
 

@@ -138,6 +138,8 @@ pub const JOBS: &[KnownJob] = &[
     job("cluster", "resolver resolvers server_template", "discovery: { dns: { name: app.internal:8080 } }", Sample),
     job("listener", "ssl_certificate ssl_certificate_key", "tls: { certificates: [{ cert: tls/cert.pem, key: tls/key.pem }] }", Certificate),
     job("listener", "letsencrypt cert_resolver certificates_resolvers auto_https acme_certificate", "tls: { acme: ops@shop.example }", Sample),
+    job("listener", "eab acme_eab external_account_key", "tls: { acme: { email: ops@shop.example, external_account: { key_id: my-key-id, hmac_key: bXktaG1hYy1rZXk } } }", Sample),
+    job("listener", "dns_challenge acme_dns", "tls: { acme: { email: ops@shop.example, dns: { rfc2136: { server: 192.0.2.53, key_name: acme-key, secret: bXktdHNpZy1rZXk= } } } }", Sample),
     job("listener", "mode stream tcp_proxy", "tcp: { cluster: app }", Sample),
     job("listener", "set_real_ip_from trusted_ips", "trusted_proxies: 10.0.0.0/8", Words("trusted_proxies: @")),
     job("listener", "real_ip_header client_ip_headers", "client_ip_header: x-real-ip", Into("client_ip_header: @")),

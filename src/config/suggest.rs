@@ -284,6 +284,23 @@ const fn foreign(theirs: &'static str, whose: &'static str, ours: &'static str) 
 
 /// Keys of other proxies, and their equivalents.
 const FOREIGN: &[Foreign] = &[
+    foreign("eab", "Traefik", "external_account"),
+    foreign("acme_eab", "Caddy", "external_account"),
+    foreign("external_account_key", "nginx", "external_account"),
+    foreign("kid", "Traefik", "key_id"),
+    foreign("hmacEncoded", "Traefik", "hmac_key"),
+    foreign("mac_key", "Caddy", "hmac_key"),
+    foreign("dnsChallenge", "Traefik", "dns"),
+    foreign("acme_dns", "Caddy", "dns"),
+    foreign("exec", "Traefik", "command"),
+    foreign("delayBeforeCheck", "Traefik", "delay"),
+    foreign("propagation_delay", "Caddy", "delay"),
+    foreign("propagation_timeout", "Caddy", "timeout"),
+    foreign("nameserver", "Traefik", "server"),
+    foreign("tsig_key", "Traefik", "key_name"),
+    foreign("tsig_secret", "Traefik", "secret"),
+    foreign("tsig_algorithm", "Traefik", "algorithm"),
+    foreign("key_alg", "Caddy", "algorithm"),
     foreign("lb_policy", "Envoy and Caddy", "load_balancing"),
     foreign("lbPolicy", "Envoy Gateway", "load_balancing"),
     foreign("balance", "HAProxy", "load_balancing"),

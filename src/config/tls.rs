@@ -1,7 +1,9 @@
 //! TLS of listeners and clusters, as written.
 
+use std::time::Duration;
+
 use super::table::{List, Many, Sp, object, words};
-use super::units::{FilePath, OutputPath, Url};
+use super::units::{FilePath, NameServer, OutputPath, Secret, Url};
 
 words! {
     /// Oldest protocol version that is accepted.
@@ -42,7 +44,7 @@ object! {
     Acme = "tls.acme", short email {
         /// contact of the account
         email: Sp<String> = req;
-        /// DNS names, each of which gets a certificate
+        /// DNS names, each of which gets a certificate; `*.example.com` needs `dns`
         names: Option<Sp<Many<super::units::HostPatternText>>> = none as "hosts of the listener's routes that `certificates` do not cover";
         /// folder for account and certificates; several proxies can share it
         storage: Sp<OutputPath> = "/var/lib/bellwether/acme";
@@ -52,6 +54,59 @@ object! {
         staging: Option<Sp<Url>> = none as "that of Let's Encrypt for the default `directory`";
         /// root certificates for connections to the authority
         ca: Option<Sp<FilePath>> = none as "system roots";
+        /// credentials of an authority that requires external account binding
+        external_account: Option<Sp<ExternalAccount>> = none;
+        /// validates names by DNS-01, which wildcards need
+        dns: Option<Sp<AcmeDns>> = none;
+    }
+}
+
+object! {
+    /// External account binding (EAB): the credentials that the authority has given you.
+    ExternalAccount = "acme.external_account" {
+        /// key ID, or KID
+        key_id: Sp<String> = req;
+        /// HMAC key, in base64url or base64
+        hmac_key: Sp<Secret> = req;
+    }
+}
+
+object! {
+    /// The way to publish the TXT records of DNS-01: `rfc2136` or `command`.
+    AcmeDns = "acme.dns" {
+        /// dynamic updates of a name server
+        rfc2136: Option<Sp<Rfc2136>> = none;
+        /// program that is run with `present` or `cleanup`, the name of the record and its value
+        command: Option<Sp<FilePath>> = none;
+        /// asked for CNAMEs, the zone and its name servers
+        resolvers: Option<Sp<Many<NameServer>>> = none as "those of the system";
+        /// waits until the name servers of the zone have the record
+        wait_for_record: Sp<bool> = "true";
+        /// further wait before the authority is asked to validate
+        delay: Sp<Duration> = "0s" in (0, 3_600_000);
+        /// limit for one run of `command`, and for `wait_for_record`
+        timeout: Sp<Duration> = "2m" in (1, 3_600_000);
+    }
+}
+
+words! {
+    /// Algorithm of a TSIG key.
+    TsigAlgorithm: "TSIG algorithm", "algorithms" {
+        HmacSha256 = "hmac-sha256", HmacSha384 = "hmac-sha384", HmacSha512 = "hmac-sha512"
+    }
+}
+
+object! {
+    /// Dynamic updates (RFC 2136), signed with a TSIG key.
+    Rfc2136 = "acme.dns.rfc2136" {
+        /// primary name server of the zone, `ns1.example.com` or `192.0.2.53:5353`
+        server: Sp<NameServer> = req;
+        /// name of the key
+        key_name: Sp<String> = req;
+        /// the key, in base64
+        secret: Sp<Secret> = req;
+        /// algorithm of the key
+        algorithm: Sp<TsigAlgorithm> = "hmac-sha256";
     }
 }
 
@@ -108,5 +163,15 @@ object! {
         min_version: Sp<TlsVersion> = "1.2";
         /// accepts any certificate; causes a warning at every start
         insecure_skip_verify: Sp<bool> = "false";
+    }
+}
+
+impl ClusterTls {
+    /// True if it says whom to trust or what to present, which a connection without TLS would ignore.
+    #[must_use]
+    pub const fn has_settings(&self) -> bool {
+        let has_files = self.ca.is_some() || self.cert.is_some();
+        let has_names = self.server_name.is_some() || self.peer_names.is_some() || self.spiffe.is_some();
+        has_files || has_names || self.insecure_skip_verify.value
     }
 }

@@ -246,6 +246,20 @@ impl Secret {
     pub fn reveal(&self) -> &str {
         &self.0
     }
+
+    /// The key that the text holds in base64 or base64url, with or without padding; none if it holds none.
+    #[must_use]
+    pub fn decode_base64(&self) -> Option<Vec<u8>> {
+        use base64::Engine as _;
+        let text = self
+            .0
+            .trim()
+            .trim_end_matches('=')
+            .replace('+', "-")
+            .replace('/', "_");
+        let key = base64::prelude::BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
+        (!key.is_empty()).then_some(key)
+    }
 }
 
 /// All secrets have the same hash, so that nothing about them can be concluded from one.
@@ -841,6 +855,41 @@ impl Scalar for ConfigAddress {
             } => format!("{name}:{port}"),
             Self::Unix(path) => format!("unix:{}", path.display()),
         }
+    }
+}
+
+/// Address of a name server: a host, with port 53 unless it has another.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct NameServer(pub ConfigAddress);
+
+impl Scalar for NameServer {
+    fn text_type() -> FieldType {
+        text_type("address", "", "192.0.2.53")
+    }
+
+    fn parse(text: &str) -> Result<Self, InvalidText> {
+        let complete = match text.parse::<IpAddr>() {
+            Ok(ip) => SocketAddr::new(ip, 53).to_string(),
+            Err(_) if text.contains(':') && !text.ends_with(']') => text.to_owned(),
+            Err(_) => format!("{text}:53"),
+        };
+        match ConfigAddress::parse(&complete) {
+            Ok(
+                address @ ConfigAddress::Tcp {
+                    host: Some(_),
+                    port: 1..,
+                },
+            ) => Ok(Self(address)),
+            _ => Err(InvalidText::new(
+                "E0306",
+                format!("`{text}` is not the address of a name server"),
+                advice!("write a host such as " Sample("192.0.2.53") ", with `:PORT` if that is not 53"),
+            )),
+        }
+    }
+
+    fn written(&self) -> String {
+        self.0.written()
     }
 }
 

@@ -18,12 +18,16 @@ pub enum OrderFailure {
 
 impl OrderFailure {
     /// Seconds until the next attempt, after `earlier` failures of this kind. `asked` is the authority's `Retry-After`.
+    /// `valid` belongs to the certificate in use: however short it lives, its last third has room for ten attempts.
     #[must_use]
-    pub fn pause(self, earlier: u32, asked: Option<i64>) -> i64 {
+    pub fn pause(self, earlier: u32, asked: Option<i64>, valid: Option<&Range<i64>>) -> i64 {
         let (first, longest) = match self {
-            Self::Unavailable => (10, HOUR),
+            Self::Unavailable => (SHORTEST_PAUSE, HOUR),
             Self::Refused => (HOUR, 16 * HOUR),
         };
+        let longest = valid.map_or(longest, |valid| {
+            ((valid.end - valid.start) / 30).clamp(SHORTEST_PAUSE, longest)
+        });
         let own = 4_i64.saturating_pow(earlier).saturating_mul(first).min(longest);
         own.max(asked.unwrap_or(0).min(LONGEST_PAUSE))
     }
@@ -60,11 +64,14 @@ pub fn suggestion_interval(asked: Option<i64>) -> i64 {
 
 /// Seconds without an order after a certificate was issued. With a wrong clock it could be due at once, again and again.
 #[must_use]
-pub fn pause_after_issue(valid: &Range<i64>) -> i64 {
-    ((valid.end - valid.start) / 3).clamp(1, HOUR)
+pub fn pause_after_issue(valid: &Range<i64>, now: i64) -> i64 {
+    // Authorities date certificates back, which can be most of a short lifetime.
+    let from = if valid.contains(&now) { now } else { valid.start };
+    ((valid.end - from) / 3).clamp(1, HOUR)
 }
 
 const HOUR: i64 = 3600;
+const SHORTEST_PAUSE: i64 = 10;
 /// The longest limits of public authorities are counted over a week.
 const LONGEST_PAUSE: i64 = 7 * 24 * HOUR;
 
@@ -74,7 +81,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_up_to_their_limit() {
-        let pauses = |failure: OrderFailure| [0, 1, 2, 3, u32::MAX].map(|n| failure.pause(n, None));
+        let pauses = |failure: OrderFailure| [0, 1, 2, 3, u32::MAX].map(|n| failure.pause(n, None, None));
         assert_eq!(
             pauses(OrderFailure::Refused),
             [1, 4, 16, 16, 16].map(|n| n * HOUR)
@@ -84,8 +91,19 @@ mod tests {
 
     #[test]
     fn retry_after_only_extends_a_pause() {
-        let pauses = [-1, 5, 2 * HOUR, i64::MAX].map(|asked| OrderFailure::Refused.pause(0, Some(asked)));
+        let pauses =
+            [-1, 5, 2 * HOUR, i64::MAX].map(|asked| OrderFailure::Refused.pause(0, Some(asked), None));
         assert_eq!(pauses, [HOUR, HOUR, 2 * HOUR, LONGEST_PAUSE]);
+    }
+
+    #[test]
+    fn no_pause_outlasts_a_short_lived_certificate_unless_the_authority_asks_for_it() {
+        let pause = |lifetime, asked| OrderFailure::Refused.pause(9, asked, Some(&(0..lifetime)));
+        let pauses = [90 * 24 * HOUR, 24 * HOUR, HOUR, 6].map(|lifetime| pause(lifetime, None));
+        assert_eq!(pauses, [16 * HOUR, 48 * 60, 120, 10]);
+        assert_eq!(pause(HOUR, Some(2 * HOUR)), 2 * HOUR);
+        assert_eq!(pause_after_issue(&(-HOUR..600), 0), 200, "dated back by an hour");
+        assert_eq!(pause_after_issue(&(0..600), HOUR), 200, "the clock is wrong");
     }
 
     #[test]

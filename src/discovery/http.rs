@@ -2,7 +2,7 @@
 //!
 //! `If-None-Match` saves the server from sending a list that has not changed. Anything but a 200 with a valid list (or a 304 to
 //! an ETag that was sent) is a failure and changes nothing. Redirects are not followed, because a cluster should take its members
-//! only from the configured address.
+//! only from the configured address, and a token must reach no other.
 //!
 //! Invariant: at most [`MAX_BYTES`] of a response body are held, and one exchange lasts at most the timeout.
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bellwether_core::Prng;
 use http::header::{ACCEPT, CONNECTION, ETAG, IF_NONE_MATCH};
-use http::{HeaderValue, Request, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use http_body_util::Full;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ use super::entry::{self, EndpointList};
 use super::event::{DiscoveryEvent, SourceKind, Task};
 use super::keep::{self, MemberKeeper, QueryInterval, SourceAnswer};
 use super::pacing::ServerPace;
-use bellwether_remote::{Server, Url, UrlError};
+use bellwether_remote::Server;
 
 /// Greatest length of a list in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -27,6 +27,8 @@ pub const MAX_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, PartialEq)]
 pub struct HttpSourceSettings {
     server: Server,
+    /// Headers of every request, such as a token.
+    headers: HeaderMap,
     /// Interval, and handling of failures and removals.
     pub keep: keep::KeepSettings,
     /// Time limit for one exchange, from connecting to the last byte.
@@ -34,20 +36,14 @@ pub struct HttpSourceSettings {
 }
 
 impl HttpSourceSettings {
-    /// Parses the URL. `interval` is kept within [`keep::TTL_BOUNDS`].
-    pub fn new(url: &str, interval: Duration) -> Result<Self, String> {
-        let url = Url::http(url).map_err(|error| match error {
-            UrlError::Scheme(url) => format!("`{url}` must start with `http://`"),
-            error => error.to_string(),
-        })?;
-        if url.is_tls {
-            return Err("`https` is not supported here yet; use `http`".into());
-        }
-        Ok(Self {
-            server: Server { url, tls: None },
+    /// `interval` is kept within [`keep::TTL_BOUNDS`].
+    pub fn new(server: Server, headers: HeaderMap, interval: Duration) -> Self {
+        Self {
+            server,
+            headers,
             keep: keep::KeepSettings::new(QueryInterval::Every(interval)),
             timeout: Duration::from_secs(5),
-        })
+        }
     }
 }
 
@@ -107,7 +103,8 @@ async fn ask(settings: &HttpSourceSettings, known: &mut Option<KnownList>) -> Re
     if let Some(known) = known.as_ref() {
         request = request.header(IF_NONE_MATCH, known.tag.clone());
     }
-    let request = request.body(Full::default()).map_err(|error| error.to_string())?;
+    let mut request = request.body(Full::default()).map_err(|error| error.to_string())?;
+    request.headers_mut().extend(settings.headers.clone());
     let client = settings.server.open().await;
     let client = client.map_err(|error| format!("connecting to {}: {error}", url.authority))?;
     let (head, body) = client.stream(request).await?.into_parts();
@@ -116,6 +113,11 @@ async fn ask(settings: &HttpSourceSettings, known: &mut Option<KnownList>) -> Re
         // Counts like the list itself, also as the confirmation of a removal.
         (StatusCode::NOT_MODIFIED, Some(known)) => return Ok(known.list.clone()),
         (StatusCode::NOT_MODIFIED, None) => return Err("answered 304 to a request without an ETag".into()),
+        (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _) => {
+            return Err(format!(
+                "answered {status}; `discovery.http.headers` must have a valid token"
+            ));
+        }
         (status, _) => return Err(format!("answered {status}")),
     }
     let body = body.whole(MAX_BYTES).await;
@@ -159,6 +161,15 @@ mod tests {
         (url, serving)
     }
 
+    fn settings(url: &str) -> HttpSourceSettings {
+        let url = bellwether_remote::Url::http(url).unwrap();
+        HttpSourceSettings::new(
+            Server { url, tls: None },
+            HeaderMap::new(),
+            Duration::from_secs(1),
+        )
+    }
+
     fn ok(headers: &str, body: &str) -> String {
         format!(
             "HTTP/1.1 200 OK\r\n{headers}content-length: {}\r\n\r\n{body}",
@@ -168,11 +179,7 @@ mod tests {
 
     async fn ask_once(answer: String) -> Result<EndpointList, String> {
         let (url, _serving) = serve(vec![answer]).await;
-        ask(
-            &HttpSourceSettings::new(&url, Duration::from_secs(1)).unwrap(),
-            &mut None,
-        )
-        .await
+        ask(&settings(&url), &mut None).await
     }
 
     #[tokio::test]
@@ -185,7 +192,7 @@ mod tests {
             ok("", list),
         ])
         .await;
-        let settings = HttpSourceSettings::new(&url, Duration::from_secs(1)).unwrap();
+        let settings = settings(&url);
         let mut known = None;
         let first = ask(&settings, &mut known).await.unwrap();
         assert_eq!(ask(&settings, &mut known).await.unwrap(), first);
@@ -236,8 +243,7 @@ mod tests {
             .local_addr()
             .unwrap()
             .port();
-        let settings =
-            HttpSourceSettings::new(&format!("http://127.0.0.1:{port}/"), Duration::from_secs(1)).unwrap();
+        let settings = settings(&format!("http://127.0.0.1:{port}/"));
         assert!(
             ask(&settings, &mut None)
                 .await
@@ -255,7 +261,7 @@ mod tests {
         .await;
         let (events, mut heard) = tokio::sync::mpsc::channel(1);
         let cancel = CancellationToken::new();
-        let settings = HttpSourceSettings::new(&url, Duration::from_secs(1)).unwrap();
+        let settings = settings(&url);
         let task = Task {
             cluster: "app".into(),
             events,
@@ -280,25 +286,5 @@ mod tests {
         );
         cancel.cancel();
         running.await.unwrap();
-    }
-
-    #[test]
-    fn addresses_that_cannot_work_are_refused() {
-        for (url, expected) in [
-            ("https://a/", "https"),
-            ("ftp://a/", "http://"),
-            ("/list", "http://"),
-            ("http://u:p@a/", "password"),
-            ("http://", "URL"),
-        ] {
-            let error = HttpSourceSettings::new(url, Duration::from_secs(1)).unwrap_err();
-            assert!(error.contains(expected), "{url}: {error}");
-        }
-        let settings = HttpSourceSettings::new("http://[::1]:8080", Duration::from_secs(1)).unwrap();
-        let url = settings.server.url;
-        assert_eq!(
-            (&*url.host, url.port, url.target.clone()),
-            ("::1", 8080, "/".to_owned())
-        );
     }
 }

@@ -293,7 +293,9 @@ const UNSEEN: &[&str] = &[
     "leader.user", "operation.grpc.descriptor_set", "rewrite.regex.pattern", "route.split_key",
     "telemetry.access_log.include", "telemetry.access_log.redact", "replicate_etcd.password", "replicate_etcd.user",
     "listener.tls.spiffe", "route.conflicts", "route.transaction.answer", "tls.client_auth.crl", "transactions.postgres.url",
+    "acme.dns.command",
     // Not in the description of a snapshot.
+    "acme.dns.rfc2136.secret", "acme.external_account.hmac_key",
     "endpoint.labels", "runtime.session_keys",
     // Used while the file is read or tested.
     "root.include", "root.version", "test.body", "test.headers", "test.listener",

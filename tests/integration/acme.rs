@@ -21,7 +21,7 @@ const SCHEDULE: &str = "shop.test.schedule";
 const HOUR: u64 = 3600;
 
 /// The listener `web` with ACME for `shop.test`. `more` follows the last key of `acme`.
-fn config(pebble: &Pebble, more: &str) -> String {
+pub(crate) fn config(pebble: &Pebble, more: &str) -> String {
     format!(
         "routes:\n  - {{ match: {{ host: [shop.test] }}, direct_response: {{ body: shop }} }}\n  \
          - direct_response: {{ body: other }}\nlisteners:\n  web:\n    address: 127.0.0.1:0\n    tls:\n      acme:\n        \
@@ -33,21 +33,21 @@ fn config(pebble: &Pebble, more: &str) -> String {
 }
 
 /// The certificate for a name, if a client that trusts only `root` accepts it.
-async fn served(proxy: &Proxy, name: &str, root: &Path) -> Option<Vec<u8>> {
+pub(crate) async fn served(proxy: &Proxy, name: &str, root: &Path) -> Option<Vec<u8>> {
     let stream = tls::handshake(proxy.web(), name, &tls::client(root, None, &["h2"]))
         .await
         .ok()?;
     Some(stream.get_ref().1.peer_certificates()?[0].to_vec())
 }
 
-async fn issued(proxy: &Proxy, name: &str, pebble: &Pebble) {
+pub(crate) async fn issued(proxy: &Proxy, name: &str, pebble: &Pebble) {
     eventually_async("the certificate is trusted", || async {
         served(proxy, name, &pebble.root).await.is_some()
     })
     .await;
 }
 
-async fn logs(proxy: &Proxy, text: &str) {
+pub(crate) async fn logs(proxy: &Proxy, text: &str) {
     eventually(text, || proxy.stderr().contains(text)).await;
 }
 
@@ -128,12 +128,14 @@ async fn a_reload_adds_names_and_one_that_is_refused_does_not_stop_the_others() 
     assert!(served(&proxy, "shop.test", &pebble.root).await.is_some());
     issued(&proxy, "blog.test", pebble).await;
     assert!(served(&proxy, "a.own.test", own.ca()).await.is_some());
+    eventually("all names are ordered", || pebble.orders().len() >= 3).await;
     let orders = pebble.orders();
-    let names: Vec<_> = orders
+    let mut names: Vec<_> = orders
         .iter()
-        .map(|order| &order["identifiers"][0]["value"])
+        .map(|order| order["identifiers"][0]["value"].as_str().unwrap())
         .collect();
-    assert_eq!(names, ["shop.test", "absent.test", "blog.test"]);
+    names.sort_unstable();
+    assert_eq!(names, ["absent.test", "blog.test", "shop.test"]);
 }
 
 #[tokio::test]
@@ -198,6 +200,58 @@ async fn the_authority_can_ask_for_an_early_renewal_and_a_failed_one_keeps_the_c
         served(&proxy, "shop.test", &pebble.root).await.expect("trusted") != first
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_rate_limit_lasts_as_long_as_the_authority_says() {
+    let pebble = Pebble::start().await;
+    let problem = json!({ "type": "urn:ietf:params:acme:error:rateLimited", "detail": "busy" });
+    pebble.script.lock().refusal = Some(format!("HTTP/1.1 429 \r\nretry-after: 60\r\n\r\n{problem}"));
+    let proxy = proxy(&config(&pebble, PLAIN)).await;
+    logs(&proxy, "busy (rateLimited)").await;
+    assert_eq!((pebble.orders().len(), pause(&pebble)), (1, 0));
+    assert_eq!(schedule(&pebble)["refusals"], 0);
+}
+
+#[tokio::test]
+async fn a_refusal_does_not_pause_a_short_lived_certificate_for_an_hour() {
+    let pebble = Pebble::with_lifetime(6).await;
+    let proxy = proxy(&config(&pebble, "")).await;
+    pebble.https.forward_to(proxy.web());
+    logs(&proxy, "a new certificate is in use").await;
+    let problem = json!({ "type": "urn:ietf:params:acme:error:unauthorized", "detail": "not now" });
+    pebble.script.lock().refusal = Some(format!("HTTP/1.1 403 \r\n\r\n{problem}"));
+    logs(&proxy, "not now (unauthorized)").await;
+    assert_eq!(pause(&pebble), 0);
+    assert_ne!(schedule(&pebble)["refusals"], 0);
+}
+
+#[tokio::test]
+async fn an_authority_that_requires_an_external_account_gets_it() {
+    const KEY: &str = "a2V5IG9mIHRoZSBleHRlcm5hbCBhY2NvdW50IG9uZSEh-_8";
+    let pebble = Pebble::with_settings(json!({
+        "externalAccountBindingRequired": true, "externalAccountMACKeys": { "kid-1": KEY },
+    }))
+    .await;
+    let with = |key: &str| {
+        config(
+            &pebble,
+            &format!("        external_account: {{ key_id: kid-1, hmac_key: {key} }}\n"),
+        )
+    };
+    let proxy = proxy(&config(&pebble, "")).await;
+    pebble.https.forward_to(proxy.web());
+    logs(&proxy, "this authority requires external account binding").await;
+    assert_eq!(schedule(&pebble)["refusals"], 0, "the name is not blamed");
+    proxy.reload(&with(&KEY.replace("a2V5", "b2V5"))).await;
+    end_pause(&pebble);
+    logs(&proxy, "check `key_id` and `hmac_key`").await;
+    assert!(pebble.orders().is_empty());
+    proxy.reload(&with(KEY)).await;
+    end_pause(&pebble);
+    issued(&proxy, "shop.test", &pebble).await;
+    let shown = proxy.admin_get("/api/v1/config").await.text() + &proxy.stderr();
+    assert!(shown.contains("kid-1") && !shown.contains(&KEY[4..]), "{shown}");
 }
 
 #[tokio::test]
@@ -420,7 +474,32 @@ async fn mistakes_are_refused_with_their_place() {
     for (from, to, message, line) in [
         ("ops@shop.example", "ops", "not an email address", 6),
         ("/dir", "/dir@", "not the URL of an ACME directory", 8),
-        ("shop.test", "'*.shop.test'", "DNS-01", 10),
+        ("shop.test", "'*.shop.test'", "add `dns` to `acme`", 10),
+        (
+            "storage: state",
+            "dns: { command: bellwether.yaml }",
+            "chmod +x",
+            7,
+        ),
+        (
+            "storage: state",
+            "external_account: { key_id: a, hmac_key: 'x!y' }",
+            "`hmac_key` is not a key",
+            7,
+        ),
+        (
+            "storage: state",
+            "external_account: { key_id: '', hmac_key: a2V5 }",
+            "`key_id` is empty",
+            7,
+        ),
+        ("storage: state", "dns: {}", "has no method", 7),
+        (
+            "storage: state",
+            "dns: { rfc2136: { server: 127.0.0.1:1, key_name: a, secret: 'x!y' } }",
+            "`secret` is not a key",
+            7,
+        ),
         ("shop.test", "127.0.0.1", "not a DNS name", 10),
         ("host: shop.test", "path: /a", "has no name", 5),
         ("name: shop", "name: acme-challenge", "rename this route", 10),

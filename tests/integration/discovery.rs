@@ -111,6 +111,57 @@ async fn a_list_over_http_is_followed() {
     answered_by(&proxy, &["a", "b"]).await;
 }
 
+#[tokio::test]
+async fn a_list_over_https_needs_trust_and_the_token_and_follows_a_new_token() {
+    let (a, b) = (Upstream::named("a"), Upstream::named("b"));
+    let lists = [("first-token", a.address()), ("second-token", b.address())];
+    let registry = Upstream::each(move |mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            let token = request.fields.get("x-consul-token");
+            let list = lists.iter().find(|(wanted, _)| token == Some(wanted));
+            let (status, body) = list.map_or((403, String::new()), |(_, address)| {
+                (200, format!("[\"{address}\"]"))
+            });
+            peer.answer(&request, status, "", body.as_bytes()).await?;
+        }
+        Ok(())
+    });
+    let mut authority = crate::support::pki::Authority::new("registry");
+    let secure =
+        crate::support::tls::in_front_of(registry.address(), &authority.issue("server", &["127.0.0.1"]));
+    let with = |token: &str, more: &str| {
+        let url = format!("https://{}/", secure.address());
+        config(&format!(
+            "      http: {{ url: '{url}', headers: {{ X-Consul-Token: {token} }}{more} }}\n"
+        ))
+    };
+    let trust = format!(", tls: {{ ca: {:?} }}", authority.ca());
+    let proxy = Start::new(&with("first-token", "")).start().await;
+    eventually("the certificate is refused", || {
+        proxy.stderr().contains("connecting to 127.0.0.1")
+    })
+    .await;
+    assert_eq!(
+        registry.requests(),
+        0,
+        "no token for a server that is not trusted"
+    );
+    proxy.reload(&with("wrong-token", &trust)).await;
+    eventually("the token is refused", || {
+        proxy.stderr().contains("must have a valid token")
+    })
+    .await;
+    for (token, name) in [("first-token", "a"), ("second-token", "b")] {
+        proxy.reload(&with(token, &trust)).await;
+        answered_by(&proxy, &[name]).await;
+    }
+    let shown = proxy.admin_get("/api/v1/config").await.text() + &proxy.stderr();
+    assert!(
+        shown.contains("X-Consul-Token") && !shown.contains("second-token"),
+        "{shown}"
+    );
+}
+
 /// Routes `/0`, `/1`, ... with a cluster each, all with these settings.
 fn equal_clusters(count: usize, settings: &str) -> String {
     let routes = (0..count).map(|n| format!("  - {{ match: {{ path: /{n} }}, cluster: c{n} }}"));

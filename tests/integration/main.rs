@@ -17,6 +17,7 @@
 #![allow(unreachable_pub, reason = "one binary; nothing is public")]
 
 mod acme;
+mod acme_dns;
 mod admission;
 mod attempts;
 mod balancing;

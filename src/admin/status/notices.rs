@@ -176,6 +176,7 @@ fn of_acme(acme: &AcmeCertificates, state: &BoardState, notices: &mut Vec<Notice
             notices.push(Notice::CertificateDue(DueCertificate {
                 name: entry.name.clone(),
                 is_missing,
+                uses_dns: acme.settings.dns.is_some(),
                 error: trouble.map(|trouble| trouble.error.clone()),
                 next_attempt: next_attempt.map(|seconds| state.moment(seconds.unsigned_abs())),
                 schedule: acme.settings.schedule_file(&entry.name).display().to_string(),

@@ -2,7 +2,11 @@
 //!
 //! It takes the names from the current snapshot, so a reload never interrupts an order. Files are polled instead of
 //! watched, because a folder that several machines share sends no events.
+//!
+//! Invariant: no name waits for the order of another. Their futures share one task, so at most one of them blocks a thread
+//! on the file system.
 
+mod dns;
 mod order;
 mod renew;
 mod storage;
@@ -12,14 +16,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use instant_acme::ChallengeType;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::control_cx::ControlContext;
 use bellwether_admin::AdminContext;
 use bellwether_net::Address;
-use bellwether_net::tls::AcmeTrouble;
+use bellwether_net::tls::{AcmeCertificates, AcmeTrouble};
 use bellwether_snapshot::{Action, Listener, Snapshot};
 use bellwether_telemetry::{EventDetails, EventKind};
 use renew::{NameRenewal, RenewalState};
@@ -28,6 +33,9 @@ use renew::{NameRenewal, RenewalState};
 const WHILE_DUE: Duration = Duration::from_secs(1);
 /// The same interval at other times.
 const WHILE_CURRENT: Duration = Duration::from_secs(60);
+/// Names that may turn to an authority within [`WHILE_DUE`]. Authorities limit the rate of requests, so starts are limited,
+/// and not the orders that run: those that hang would use up such a limit.
+const STARTS: usize = 4;
 
 /// Task for the ACME certificates of all listeners.
 pub(super) struct AcmeTask {
@@ -37,44 +45,79 @@ pub(super) struct AcmeTask {
     pub(super) changed: Arc<Notify>,
 }
 
+/// A listener with ACME, in one generation of the configuration.
+struct AcmeListener {
+    acme: Arc<AcmeCertificates>,
+    challenges: &'static [ChallengeType],
+    /// Names that have had a turn.
+    turns: HashMap<String, Turn>,
+}
+
+enum Turn {
+    Running,
+    NextAt(Instant),
+}
+
 impl AcmeTask {
     /// Runs until the process ends.
     pub(super) async fn run(self) {
+        let (task, starts) = (&self, &Semaphore::new(0));
+        let mut running = FuturesUnordered::new();
+        let (mut generation, mut listeners) = self.listeners();
         loop {
-            self.serve_generation(self.control_cx.cell.load().generation)
-                .await;
+            if self.control_cx.cell.load().generation != generation {
+                // Orders of the old generation go on, and their locks keep the new one from repeating them.
+                (generation, listeners) = self.listeners();
+            }
+            starts.add_permits(STARTS - starts.available_permits());
+            // The authority may not reach a draining proxy, and the refusal would pause the next process too.
+            let is_draining = self.admin.readiness.is_draining();
+            for (index, listener) in listeners.iter_mut().enumerate().filter(|_| !is_draining) {
+                for entry in listener.acme.names() {
+                    match listener.turns.get(&entry.name) {
+                        Some(Turn::Running) => continue,
+                        Some(Turn::NextAt(at)) if *at > Instant::now() => continue,
+                        _ => listener.turns.insert(entry.name.clone(), Turn::Running),
+                    };
+                    let acme = Arc::clone(&listener.acme);
+                    let entry = Arc::clone(entry);
+                    let challenges = listener.challenges;
+                    running.push(async move {
+                        let renewal = NameRenewal {
+                            settings: &acme.settings,
+                            entry: &entry,
+                            challenges,
+                            starts,
+                        };
+                        (generation, index, entry.name.clone(), task.renew(&renewal).await)
+                    });
+                }
+            }
+            let next_round = Instant::now() + WHILE_DUE;
+            while let Ok(Some((begun_in, index, name, wait))) =
+                tokio::time::timeout_at(next_round, running.next()).await
+            {
+                if begun_in == generation {
+                    listeners[index]
+                        .turns
+                        .insert(name, Turn::NextAt(Instant::now() + wait));
+                }
+            }
+            tokio::time::sleep_until(next_round).await;
         }
     }
 
-    /// Runs until the configuration changes.
-    async fn serve_generation(&self, generation: u64) {
-        let mut listeners = Vec::new();
+    /// The current generation and its listeners. A snapshot that is held would keep the state of removed endpoints alive.
+    fn listeners(&self) -> (u64, Vec<AcmeListener>) {
         let snapshot = self.control_cx.cell.load();
-        for listener in &snapshot.listeners {
-            let acme = listener.tls.as_ref().and_then(|tls| tls.acme());
-            listeners.extend(acme.map(|acme| (acme, challenges(listener, &snapshot), HashMap::new())));
-        }
-        // A snapshot that is held keeps the state of removed endpoints alive.
-        drop(snapshot);
-        let is_current = || self.control_cx.cell.load().generation == generation;
-        while is_current() {
-            for (acme, challenges, next_reads) in &mut listeners {
-                for entry in acme.names() {
-                    let is_due = next_reads.get(&entry.name).is_none_or(|at| *at <= Instant::now());
-                    // The authority may not reach a draining proxy, and the refusal would pause the next process too.
-                    if is_due && is_current() && !self.admin.readiness.is_draining() {
-                        let renewal = NameRenewal {
-                            settings: &acme.settings,
-                            entry,
-                            challenges,
-                        };
-                        let wait = self.renew(&renewal).await;
-                        next_reads.insert(entry.name.clone(), Instant::now() + wait);
-                    }
-                }
-            }
-            tokio::time::sleep(WHILE_DUE).await;
-        }
+        let listeners = snapshot.listeners.iter().filter_map(|listener| {
+            Some(AcmeListener {
+                acme: listener.tls.as_ref()?.acme()?,
+                challenges: challenges(listener, &snapshot),
+                turns: HashMap::new(),
+            })
+        });
+        (snapshot.generation, listeners.collect())
     }
 
     /// Does what is due for a name, reports changes, and returns the time for which nothing more is due.
@@ -119,7 +162,7 @@ impl AcmeTask {
     }
 }
 
-/// Challenges that can be answered for a listener, the more promising one first. Ports only decide the order, because
+/// Challenges that listeners can answer for a listener, the more promising one first. Ports only decide the order, because
 /// containers and load balancers map 80 and 443 to others.
 fn challenges(listener: &Listener, snapshot: &Snapshot) -> &'static [ChallengeType] {
     let has_port =

@@ -1,23 +1,28 @@
 //! Requests to an ACME authority (RFC 8555): the account, an order with its challenge, and the suggested time of renewal.
 //!
-//! The caller holds the lock of the folder.
+//! The caller holds the lock of the name. The account has its own, because all names use it.
 
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use instant_acme::{
-    Account, AccountBuilder, AuthorizationStatus, CertificateIdentifier, ChallengeType, Error, Identifier,
-    NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AccountBuilder, AuthorizationStatus, CertificateIdentifier, ChallengeType, Error,
+    ExternalAccountKey, Identifier, KeyAuthorization, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 
+use super::dns::DnsChallenge;
 use super::storage::{self, StoredAccount};
 use super::transport::AcmeTransport;
 use bellwether_core::renewal::OrderFailure;
 use bellwether_net::tls::{AcmeAuthority, AcmeSettings};
 
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(90));
+/// Some authorities take minutes to sign.
+const POLLING_FOR_CERTIFICATE: RetryPolicy = POLLING.timeout(Duration::from_secs(600));
+/// Enough for the three requests of a registration.
+const WAIT_FOR_ACCOUNT: Duration = Duration::from_secs(90);
 
 /// Client of one authority.
 pub(super) struct AcmeClient<'a> {
@@ -34,40 +39,120 @@ pub(super) struct OrderError {
 }
 
 impl AcmeClient<'_> {
-    /// Orders a certificate, with one challenge after the other until the name is validated. Returns key and chain as PEM.
+    /// Orders a certificate, and returns key and chain as PEM. `by_listeners` are the challenges that listeners can answer.
     pub(super) async fn order(
         &self,
         name: &str,
-        challenges: &[ChallengeType],
+        by_listeners: &[ChallengeType],
         replaces: Option<&CertificateIdentifier<'_>>,
     ) -> Result<String, OrderError> {
+        let validated = self.validated_order(name, by_listeners, replaces).await;
+        let mut order = validated.map_err(|error| match self.transport.is_told_to_wait() {
+            // The authority has said when to come back, and has no objection to the name.
+            true => error.text.into(),
+            false => error,
+        })?;
+        let key = order.finalize().await?;
+        let chain = order
+            .poll_certificate(&POLLING_FOR_CERTIFICATE)
+            .await
+            .map_err(OrderError::from);
+        // A certificate that cannot be fetched may still count against the limits.
+        Ok(key + &chain.map_err(|error| OrderError::refused(error.text))?)
+    }
+
+    /// Tries one challenge after the other, each with a new order.
+    async fn validated_order(
+        &self,
+        name: &str,
+        by_listeners: &[ChallengeType],
+        replaces: Option<&CertificateIdentifier<'_>>,
+    ) -> Result<Order, OrderError> {
         let account = self.account().await?;
-        let mut refusals = Vec::new();
-        for challenge in challenges {
-            let mut order = new_order(&account, name, replaces).await?;
-            let file = self.settings.challenge_file(name);
-            let validated = validate(&mut order, challenge, &file).await;
-            // A file that is left behind holds no secret, and the next order replaces it.
-            drop(tokio::task::block_in_place(|| std::fs::remove_file(file)));
-            match validated {
-                Ok(()) => {
-                    let key = order.finalize().await?;
-                    let chain = order.poll_certificate(&POLLING).await.map_err(OrderError::from);
-                    // A certificate that cannot be fetched may still count against the limits.
-                    return Ok(key + &chain.map_err(|error| OrderError::refused(error.text))?);
+        let dns = self.settings.dns.as_deref();
+        let dns = dns.map(|dns| DnsChallenge::new(dns, &self.settings.authority, name));
+        let by_listeners = by_listeners.iter().filter(|_| !name.starts_with('*'));
+        let file = self.settings.challenge_file(name);
+        let responders = dns.map(Responder::Dns).into_iter();
+        let responders = responders.chain(by_listeners.map(|kind| Responder::Listeners(kind, &file)));
+        let mut failure = OrderFailure::Unavailable;
+        let mut texts = Vec::new();
+        for responder in responders.collect::<Vec<_>>() {
+            let mut order = self.new_order(&account, name, replaces).await?;
+            let validated = self.validate(&mut order, &responder).await;
+            responder.withdraw().await;
+            let (error, is_last) = match validated {
+                Ok(()) => return Ok(order),
+                Err(NotValidated::Unpublished(text)) => (text.into(), false),
+                Err(NotValidated::Authority(error)) => {
+                    let is_last = error.failure != OrderFailure::Refused || self.transport.is_told_to_wait();
+                    (error, is_last)
                 }
-                Err(error) if error.failure == OrderFailure::Refused => {
-                    let kind = if *challenge == ChallengeType::Http01 {
-                        "HTTP-01"
-                    } else {
-                        "TLS-ALPN-01"
-                    };
-                    refusals.push(format!("{kind}: {}", error.text));
-                }
-                Err(error) => return Err(error),
+            };
+            texts.push(format!("{}: {}", responder.label(), error.text));
+            if error.failure == OrderFailure::Refused {
+                failure = OrderFailure::Refused;
+            }
+            if is_last {
+                failure = error.failure;
+                break;
             }
         }
-        Err(OrderError::refused(refusals.join("; ")))
+        let text = texts.join("; ");
+        Err(OrderError { failure, text })
+    }
+
+    async fn new_order(
+        &self,
+        account: &Account,
+        name: &str,
+        replaces: Option<&CertificateIdentifier<'_>>,
+    ) -> Result<Order, Error> {
+        let identifiers = [Identifier::Dns(name.to_owned())];
+        // A replacement is exempt from rate limits. It is refused if an interrupted order has claimed it, or if another account
+        // got the certificate.
+        if let Some(old) = replaces {
+            match account
+                .new_order(&NewOrder::new(&identifiers).replaces(old.clone()))
+                .await
+            {
+                Err(error) if !is_problem(&error, "rateLimited") && !self.transport.is_told_to_wait() => {
+                    tracing::debug!(%error, "ordering without `replaces`");
+                }
+                ordered => return ordered,
+            }
+        }
+        account.new_order(&NewOrder::new(&identifiers)).await
+    }
+
+    /// Publishes the response to a challenge, and waits for the authority's result.
+    async fn validate(&self, order: &mut Order, responder: &Responder<'_>) -> Result<(), NotValidated> {
+        if let Some(mut authorization) = order.authorizations().next().await.transpose()?
+            && authorization.status != AuthorizationStatus::Valid
+        {
+            let challenge = authorization.challenge(responder.kind());
+            let mut challenge =
+                challenge.ok_or_else(|| NotValidated::refused("not offered by the authority"))?;
+            let published = responder.publish(&challenge.key_authorization()).await;
+            published.map_err(NotValidated::Unpublished)?;
+            challenge.set_ready().await?;
+        }
+        let general = match order.poll_ready(&POLLING).await {
+            Ok(OrderStatus::Ready) => return Ok(()),
+            Ok(_) => NotValidated::refused("the name was not validated"),
+            Err(error @ Error::Api(_)) if !self.transport.is_told_to_wait() => error.into(),
+            Err(error) => return Err(error.into()),
+        };
+        // The cause is in the challenge; the order often has none.
+        if let Some(Ok(authorization)) = order.authorizations().next().await
+            && let Some(problem) = authorization
+                .challenges
+                .iter()
+                .find_map(|tried| tried.error.clone())
+        {
+            return Err(Error::Api(problem).into());
+        }
+        Err(general)
     }
 
     /// Window in which the authority suggests to renew a certificate (RFC 9773), in seconds since 1970.
@@ -82,28 +167,18 @@ impl AcmeClient<'_> {
 
     /// Opens the stored account, or creates one.
     async fn account(&self) -> Result<Account, OrderError> {
-        let file = self.account_file();
         let contact = format!("mailto:{}", self.settings.email);
-        let Some(stored) = storage::read::<StoredAccount>(&file)? else {
-            return self.register(&contact).await;
+        let Some(stored) = storage::read::<StoredAccount>(&self.account_file())? else {
+            return self.register(&contact, None).await;
         };
-        let key = BASE64_STANDARD.decode(&stored.key);
-        let key = key.map_err(|_invalid| {
-            format!(
-                "the key in {} is damaged; restore or remove the file",
-                file.display()
-            )
-        })?;
-        let directory = self.authority.directory.clone();
-        let account = self
-            .builder()
-            .from_parts(stored.url, key.into(), directory)
-            .await?;
+        let account = self.open(stored).await?;
         // This applies a changed address, and shows whether the authority still knows the account.
         match account.update_contacts(&[&contact]).await {
-            Err(error) if is_problem(&error, "accountDoesNotExist") => self.register(&contact).await,
+            Err(error) if is_problem(&error, "accountDoesNotExist") => {
+                self.register(&contact, Some(account.id())).await
+            }
             // An authority that allows no changes of an account still issues certificates to it.
-            Err(Error::Api(problem)) => {
+            Err(Error::Api(problem)) if !self.transport.is_told_to_wait() => {
                 tracing::debug!(%problem, "the contact of the ACME account was not updated");
                 Ok(account)
             }
@@ -112,22 +187,63 @@ impl AcmeClient<'_> {
         }
     }
 
-    async fn register(&self, contact: &str) -> Result<Account, OrderError> {
+    async fn open(&self, stored: StoredAccount) -> Result<Account, OrderError> {
+        let key = BASE64_STANDARD.decode(&stored.key).map_err(|_invalid| {
+            format!(
+                "the key in {} is damaged; restore or remove the file",
+                self.account_file().display()
+            )
+        })?;
+        let directory = self.authority.directory.clone();
+        Ok(self
+            .builder()
+            .from_parts(stored.url, key.into(), directory)
+            .await?)
+    }
+
+    /// Creates the account, unless the order of another name has just done so. `unknown` is the URL of one that has ended.
+    async fn register(&self, contact: &str, unknown: Option<&str>) -> Result<Account, OrderError> {
+        let _lock =
+            storage::wait_for_lock(&self.authority.folder.join("lock-account"), WAIT_FOR_ACCOUNT).await?;
+        if let Some(stored) = storage::read::<StoredAccount>(&self.account_file())?
+            && Some(stored.url.as_str()) != unknown
+        {
+            return self.open(stored).await;
+        }
         let new = NewAccount {
             contact: &[contact],
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
-        let (account, credentials) = self
-            .builder()
-            .create(&new, self.authority.directory.clone(), None)
-            .await?;
+        let binding = self.authority.external_account.as_ref();
+        let binding = binding.map(|key| ExternalAccountKey::new(key.id.clone(), &key.secret));
+        let directory = self.authority.directory.clone();
+        let created = self.builder().create(&new, directory, binding.as_ref()).await;
+        // A refused account says nothing about the name, so corrected settings do not have to wait for an hour.
+        let (account, credentials) = created.map_err(|error| self.describe_registration(error))?;
         let stored = StoredAccount {
             url: account.id().to_owned(),
             key: BASE64_STANDARD.encode(credentials.private_key().secret_pkcs8_der()),
         };
         storage::save(&self.account_file(), &stored)?;
         Ok(account)
+    }
+
+    fn describe_registration(&self, error: Error) -> String {
+        let is_demanded = is_problem(&error, "externalAccountRequired");
+        let is_about_key =
+            is_demanded || is_problem(&error, "unauthorized") || is_problem(&error, "malformed");
+        let advice = match &self.authority.external_account {
+            None if is_demanded => {
+                "; this authority requires external account binding: put the `key_id` and `hmac_key` that it gives you \
+                 into `acme.external_account`"
+            }
+            Some(_) if is_about_key => {
+                "; check `key_id` and `hmac_key` in `acme.external_account`, which may be valid only once"
+            }
+            _ => "",
+        };
+        OrderError::from(error).text + advice
     }
 
     fn builder(&self) -> AccountBuilder {
@@ -139,55 +255,62 @@ impl AcmeClient<'_> {
     }
 }
 
-async fn new_order(
-    account: &Account,
-    name: &str,
-    replaces: Option<&CertificateIdentifier<'_>>,
-) -> Result<Order, Error> {
-    let identifiers = [Identifier::Dns(name.to_owned())];
-    // A replacement is exempt from rate limits. It is refused if an interrupted order has claimed it, or if another account
-    // got the certificate.
-    if let Some(old) = replaces {
-        match account
-            .new_order(&NewOrder::new(&identifiers).replaces(old.clone()))
-            .await
-        {
-            Err(error) if !is_problem(&error, "rateLimited") => {
-                tracing::debug!(%error, "ordering without `replaces`");
-            }
-            ordered => return ordered,
-        }
-    }
-    account.new_order(&NewOrder::new(&identifiers)).await
+/// What answers a challenge.
+enum Responder<'a> {
+    Dns(DnsChallenge<'a>),
+    /// They serve the response from this file.
+    Listeners(&'a ChallengeType, &'a Path),
 }
 
-/// Puts the response to a challenge into `file`, from which listeners serve it, and waits for the authority's result.
-async fn validate(order: &mut Order, kind: &ChallengeType, file: &std::path::Path) -> Result<(), OrderError> {
-    if let Some(mut authorization) = order.authorizations().next().await.transpose()?
-        && authorization.status != AuthorizationStatus::Valid
-    {
-        let challenge = authorization.challenge(kind.clone());
-        let mut challenge =
-            challenge.ok_or_else(|| OrderError::refused("not offered by the authority".to_owned()))?;
-        storage::write(file, challenge.key_authorization().as_str())?;
-        challenge.set_ready().await?;
+impl Responder<'_> {
+    fn kind(&self) -> ChallengeType {
+        match self {
+            Self::Dns(_) => ChallengeType::Dns01,
+            Self::Listeners(kind, _) => (*kind).clone(),
+        }
     }
-    let general = match order.poll_ready(&POLLING).await {
-        Ok(OrderStatus::Ready) => return Ok(()),
-        Ok(_) => OrderError::refused("the name was not validated".to_owned()),
-        Err(error @ Error::Api(_)) => error.into(),
-        Err(error) => return Err(error.into()),
-    };
-    // The cause is in the challenge; the order often has none.
-    if let Some(Ok(authorization)) = order.authorizations().next().await
-        && let Some(problem) = authorization
-            .challenges
-            .iter()
-            .find_map(|tried| tried.error.clone())
-    {
-        return Err(Error::Api(problem).into());
+
+    const fn label(&self) -> &'static str {
+        match self {
+            Self::Dns(_) => "DNS-01",
+            Self::Listeners(ChallengeType::Http01, _) => "HTTP-01",
+            Self::Listeners(..) => "TLS-ALPN-01",
+        }
     }
-    Err(general)
+
+    async fn publish(&self, response: &KeyAuthorization) -> Result<(), String> {
+        match self {
+            Self::Dns(dns) => Box::pin(dns.publish(response.dns_value())).await,
+            Self::Listeners(_, file) => storage::write(file, response.as_str()),
+        }
+    }
+
+    async fn withdraw(&self) {
+        match self {
+            Self::Dns(dns) => Box::pin(dns.withdraw()).await,
+            // A file that is left behind holds no secret, and the next order replaces it.
+            Self::Listeners(_, file) => drop(tokio::task::block_in_place(|| std::fs::remove_file(file))),
+        }
+    }
+}
+
+/// Reason why a challenge has not validated a name.
+enum NotValidated {
+    /// The authority was not asked, so nothing counts against its limits.
+    Unpublished(String),
+    Authority(OrderError),
+}
+
+impl NotValidated {
+    fn refused(text: &str) -> Self {
+        Self::Authority(OrderError::refused(text.to_owned()))
+    }
+}
+
+impl From<Error> for NotValidated {
+    fn from(error: Error) -> Self {
+        Self::Authority(error.into())
+    }
 }
 
 fn is_problem(error: &Error, kind: &str) -> bool {

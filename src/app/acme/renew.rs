@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use instant_acme::{CertificateIdentifier, ChallengeType};
+use tokio::sync::Semaphore;
 
 use super::order::{AcmeClient, OrderError};
 use super::storage::{self, OrderSchedule, RenewalSuggestion};
@@ -21,6 +22,8 @@ pub(super) struct NameRenewal<'a> {
     pub(super) entry: &'a AcmeName,
     /// Challenges that the listeners can answer, the preferred one first.
     pub(super) challenges: &'a [ChallengeType],
+    /// One permit is used up by each turn that contacts the authority.
+    pub(super) starts: &'a Semaphore,
 }
 
 /// Content of the files of a name.
@@ -46,9 +49,13 @@ impl NameRenewal<'_> {
         if !stored.needs_order() && !stored.needs_suggestion() {
             return Ok(stored.state());
         }
-        let Some(_lock) = storage::lock(&self.settings.authority.folder)? else {
+        let Ok(start) = self.starts.try_acquire() else {
             return Ok(stored.state());
         };
+        let Some(_lock) = storage::lock_name(&self.settings.authority, &self.entry.name)? else {
+            return Ok(stored.state());
+        };
+        start.forget();
         // Another proxy may have done the work before it released the lock.
         let mut stored = self.read()?;
         let transport = AcmeTransport::new(self.settings.ca.as_deref())?;
@@ -131,7 +138,7 @@ impl NameRenewal<'_> {
         );
         let schedule = match self.obtain(client, stored).await {
             Ok(valid) => OrderSchedule {
-                next_attempt: now() + renewal::pause_after_issue(&valid),
+                next_attempt: now() + renewal::pause_after_issue(&valid, now()),
                 ..OrderSchedule::default()
             },
             Err(error) => OrderSchedule {
@@ -200,7 +207,7 @@ impl StoredName {
             OrderFailure::Unavailable => &mut schedule.failures,
             OrderFailure::Refused => &mut schedule.refusals,
         };
-        schedule.next_attempt = now() + failure.pause(*count, retry_after);
+        schedule.next_attempt = now() + failure.pause(*count, retry_after, self.valid.as_ref());
         *count = count.saturating_add(1);
         schedule
     }
@@ -216,7 +223,7 @@ impl StoredName {
     }
 }
 
-fn now() -> i64 {
+pub(super) fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     since.as_secs().cast_signed()
 }

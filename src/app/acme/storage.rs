@@ -1,19 +1,23 @@
-//! Files of ACME: the account, the schedule of each name, and the lock of the proxies that share them.
+//! Files of ACME: the account, the schedule of each name, and the locks of the proxies that share them.
 //!
-//! Errors are descriptions that name the file. Invariants: only the holder of the lock writes; a file is replaced as a
+//! Errors are descriptions that name the file. Invariants: only the holder of its lock writes a file; it is replaced as a
 //! whole; a record that cannot be read is never overwritten.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::task::block_in_place;
+use tokio::time::{Instant, sleep};
 
-/// Version of both records.
+use bellwether_net::tls::AcmeAuthority;
+
+/// Version of all records.
 const VERSION: u64 = 1;
 
 /// Content of `account.json`.
@@ -46,12 +50,40 @@ pub(super) struct RenewalSuggestion {
     pub(super) ask_again: i64,
 }
 
-/// Takes the lock of a folder until the file is dropped or the process ends. None if another process has it.
-pub(super) fn lock(folder: &Path) -> Result<Option<File>, String> {
-    let path = folder.join("lock");
+/// Content of `NAME.record`: a TXT record that may be in DNS, and must be removed.
+#[derive(Serialize, Deserialize)]
+pub(super) struct TxtRecord {
+    /// With the final dot.
+    pub(super) name: String,
+    pub(super) value: String,
+}
+
+/// Takes the lock of a name until the files are dropped or the process ends. None if it is taken.
+pub(super) fn lock_name(authority: &AcmeAuthority, name: &str) -> Result<Option<[File; 2]>, String> {
+    // Earlier versions take this one exclusively, for any name.
+    let Some(folder) = lock(&authority.folder.join("lock"), File::try_lock_shared)? else {
+        return Ok(None);
+    };
+    let own = lock(&authority.file(name, "lock"), File::try_lock)?;
+    Ok(own.map(|own| [folder, own]))
+}
+
+/// Waits for the lock of a file.
+pub(super) async fn wait_for_lock(path: &Path, limit: Duration) -> Result<File, String> {
+    let give_up = Instant::now() + limit;
+    loop {
+        match lock(path, File::try_lock)? {
+            Some(file) => return Ok(file),
+            None if Instant::now() < give_up => sleep(Duration::from_millis(200)).await,
+            None => return Err(format!("another order has held {} for {limit:?}", path.display())),
+        }
+    }
+}
+
+fn lock(path: &Path, try_lock: fn(&File) -> Result<(), TryLockError>) -> Result<Option<File>, String> {
     block_in_place(|| {
-        let file = create(&path).map_err(|error| unwritable(&path, &error))?;
-        match file.try_lock() {
+        let file = create(path).map_err(|error| unwritable(path, &error))?;
+        match try_lock(&file) {
             Ok(()) => Ok(Some(file)),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(format!("{} cannot be locked: {error}", path.display())),
@@ -104,7 +136,9 @@ fn create(path: &Path) -> io::Result<File> {
     if let Some(folder) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     }
+    // A shared lock on NFS needs a file that is open for reading.
     File::options()
+        .read(true)
         .write(true)
         .create(true)
         .truncate(true)

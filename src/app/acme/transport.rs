@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http::header::{RETRY_AFTER, USER_AGENT};
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error};
 use parking_lot::Mutex;
@@ -23,7 +23,14 @@ const AGENT: &str = concat!("bellwether/", env!("CARGO_PKG_VERSION"));
 #[derive(Clone)]
 pub(super) struct AcmeTransport {
     tls: Arc<ClientTls>,
-    retry_after: Arc<Mutex<Option<i64>>>,
+    last: Arc<Mutex<LastResponse>>,
+}
+
+/// What the errors of the library do not have.
+#[derive(Default)]
+struct LastResponse {
+    status: StatusCode,
+    retry_after: Option<i64>,
 }
 
 impl AcmeTransport {
@@ -31,13 +38,23 @@ impl AcmeTransport {
     pub(super) fn new(ca: Option<&Path>) -> Result<Self, String> {
         Ok(Self {
             tls: tokio::task::block_in_place(|| trusting(ca))?,
-            retry_after: Arc::default(),
+            last: Arc::default(),
         })
     }
 
-    /// `Retry-After` of the last response in seconds. The errors of the library do not have it.
+    /// `Retry-After` of the last response in seconds.
     pub(super) fn retry_after(&self) -> Option<i64> {
-        *self.retry_after.lock()
+        self.last.lock().retry_after
+    }
+
+    /// True if the last response has asked for a pause, so that this attempt must send nothing more.
+    pub(super) fn is_told_to_wait(&self) -> bool {
+        let last = self.last.lock();
+        last.retry_after.is_some()
+            && matches!(
+                last.status,
+                StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+            )
     }
 
     async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<Response<Bytes>, String> {
@@ -55,7 +72,10 @@ impl AcmeTransport {
             RemoteError::Tls(why) => format!("{why} (a private authority needs `acme.ca`)"),
             error => error.into(),
         })?;
-        *self.retry_after.lock() = retry_after(response.headers());
+        *self.last.lock() = LastResponse {
+            status: response.status(),
+            retry_after: retry_after(response.headers()),
+        };
         // The library would report an error page as a mistake in JSON.
         let is_problem = is_post && response.body().trim_ascii_start().starts_with(b"{");
         if !response.status().is_success() && !is_problem {

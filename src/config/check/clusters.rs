@@ -132,6 +132,22 @@ fn source(name: &str, cluster: &Sp<Cluster>, at: Span, out: &mut Diagnostics) {
             if let Some(written) = &discovery.kubernetes {
                 kubernetes::check(written, out);
             }
+            if let Some(http) = &discovery.http
+                && http.url.0.starts_with("http://")
+                && http.tls.has_settings()
+            {
+                let secure = http.url.0.replacen("http", "https", 1);
+                out.push(
+                    Diagnostic::error(
+                        "E0306",
+                        "`tls` has settings, but the list would be fetched in plain text",
+                    )
+                    .at(
+                        http.url.span,
+                        advice!("write " Replace("{secure}") ", or remove `tls`"),
+                    ),
+                );
+            }
         }
     }
 }

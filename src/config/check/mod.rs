@@ -5,6 +5,7 @@
 //! where another mistake would cause its problem: for example, a route whose path could not be read seems to match
 //! everything.
 
+mod acme;
 mod agreement;
 mod candidates;
 mod capture;
@@ -46,6 +47,7 @@ const MAX_SUGGESTIONS: usize = 100;
 pub fn all(config: &Config, effective: &Effective, written: &[std::rc::Rc<str>], out: &mut Diagnostics) {
     listeners::required(config, written, out);
     listeners::check(config, out);
+    acme::check(config, out);
     capture::check(config, effective, out);
     routes::check(config, effective, out);
     clusters::check(config, effective, out);

@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::{STARS, SecretPart};
 
 /// Parts of the names of keys and headers whose values are credentials.
-const KEY_WORDS: [&str; 10] = [
+const KEY_WORDS: [&str; 12] = [
     "passw",
     "secret",
     "authorization",
@@ -18,6 +18,8 @@ const KEY_WORDS: [&str; 10] = [
     "api-key",
     "api_key",
     "session_key",
+    "hmac",
+    "mac_key",
 ];
 
 /// A credential in a URL.

@@ -10,6 +10,8 @@ pub struct DueCertificate {
     pub name: String,
     /// True if there is no earlier certificate to serve.
     pub is_missing: bool,
+    /// True if the name is validated by DNS-01.
+    pub uses_dns: bool,
     /// Reason why the last attempt failed, or why none can be made.
     pub error: Option<String>,
     /// End of the pause after a failed attempt.
@@ -34,16 +36,25 @@ impl DueCertificate {
                 "Serves the previous one.",
             )
         };
+        let hint = if self.uses_dns {
+            ""
+        } else {
+            "; the name must lead to this proxy on port 80 or 443"
+        };
         finding.until = self.next_attempt;
         match (&self.error, self.next_attempt) {
             (None, _) => finding
                 .why("No order has been completed yet, by this proxy or one that shares its storage.")
                 .does(serves)
-                .you(format!("Wait a minute. If it lasts, remove {schedule} to end a pause between orders.")),
+                .you(format!(
+                    "Wait a minute. If it lasts, remove {schedule} to end a pause between orders."
+                )),
             (Some(error), Some(_)) => finding
                 .why(format!("The last order failed: {error}."))
                 .does(format!("{serves} Orders again {{until}}."))
-                .you(format!("Fix the cause; the name must lead to this proxy on port 80 or 443. Then remove {schedule} to order at once.")),
+                .you(format!(
+                    "Fix the cause{hint}. Then remove {schedule} to order at once."
+                )),
             (Some(error), None) => finding
                 .why(format!("No order can be made: {error}."))
                 .does(serves)

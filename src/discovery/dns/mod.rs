@@ -282,6 +282,14 @@ const TARGETS_AT_ONCE: usize = 16;
 /// True if this build supports TTLs and SRV; without, `record: srv` should be refused when the configuration is checked.
 pub const KNOWS_SERVICES: bool = cfg!(feature = "dns");
 
+/// Name servers of the system, in their order. **Blocks** on the file system.
+pub fn system_servers() -> Result<Vec<SocketAddr>, String> {
+    #[cfg(feature = "dns")]
+    return system::Conf::read().map(|conf| conf.servers);
+    #[cfg(not(feature = "dns"))]
+    Err("this build does not know the name servers of the system".to_owned())
+}
+
 /// Converts the setting `refresh`: a fixed interval, or the TTL of the answers.
 pub const fn pace(refresh: Option<Duration>) -> QueryInterval {
     match refresh {

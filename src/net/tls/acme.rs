@@ -4,12 +4,14 @@
 //! or damaged file never fails a start or a reload. Its name gets the previous certificate, or a self-signed one.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use rustls::sign::CertifiedKey;
 
+use super::acme_dns::AcmeDns;
 use super::certificate::{self, CertificateFacts, CertificateFiles};
 use super::challenge::{AcmeChallenges, self_signed};
 use super::problem::{Material, TlsProblem, TlsProblemKind};
@@ -26,7 +28,9 @@ pub struct AcmeSettings {
     pub staging: Option<AcmeAuthority>,
     /// PEM file with the trusted roots for connections to the authorities; `None` uses the system's.
     pub ca: Option<PathBuf>,
-    /// DNS names in lower case.
+    /// Settings of DNS-01; always present if one of the names is a wildcard.
+    pub dns: Option<Box<AcmeDns>>,
+    /// DNS names in lower case. Wildcards begin with `*.`.
     pub names: Vec<String>,
 }
 
@@ -37,12 +41,33 @@ pub struct AcmeAuthority {
     pub directory: String,
     /// Folder with the account and the certificates from it.
     pub folder: PathBuf,
+    /// Key that binds a new account to a customer of the authority (RFC 8555 §7.3.4).
+    pub external_account: Option<SharedKey>,
+}
+
+/// A key for HMAC that another party has too.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SharedKey {
+    /// Name by which the other party knows it.
+    pub id: String,
+    /// The key itself.
+    pub secret: Vec<u8>,
+}
+
+impl fmt::Debug for SharedKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedKey")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
 }
 
 impl AcmeAuthority {
-    /// File that belongs to a name.
-    fn file(&self, name: &str, extension: &str) -> PathBuf {
-        self.folder.join(format!("{name}.{extension}"))
+    /// File that belongs to a name. Shells and some shared file systems do not take `*` literally, so it becomes `_`,
+    /// which no name has.
+    pub fn file(&self, name: &str, extension: &str) -> PathBuf {
+        self.folder
+            .join(format!("{}.{extension}", name.replace('*', "_")))
     }
 }
 
@@ -52,7 +77,7 @@ pub struct AcmeCertificates {
     /// Settings from which this was loaded.
     pub settings: AcmeSettings,
     pub(super) challenges: AcmeChallenges,
-    names: BTreeMap<String, AcmeName>,
+    names: BTreeMap<String, Arc<AcmeName>>,
     placeholder: Arc<CertifiedKey>,
 }
 
@@ -96,11 +121,11 @@ impl AcmeCertificates {
                 name: name.clone(),
                 file,
                 trouble: old.and_then(|old| old.trouble.load_full()).into(),
-                issued: old.and_then(AcmeName::certificate).into(),
+                issued: old.and_then(|old| old.certificate()).into(),
             };
             // The task that orders certificates reads the file again and reports its problems.
             drop(entry.reload());
-            (name.clone(), entry)
+            (name.clone(), Arc::new(entry))
         });
         Ok(Self {
             settings: settings.clone(),
@@ -111,16 +136,27 @@ impl AcmeCertificates {
     }
 
     /// All names, in alphabetical order.
-    pub fn names(&self) -> impl Iterator<Item = &AcmeName> {
+    pub fn names(&self) -> impl Iterator<Item = &Arc<AcmeName>> {
         self.names.values()
     }
 
-    /// Certificate for a name; none if the name is not one of these.
+    /// Certificate for a name; none if the name is not one of these. Until it is issued, that of a wildcard may do.
     pub(super) fn key(&self, name: &str) -> Option<Arc<CertifiedKey>> {
-        let issued = self.names.get(name)?.issued.load();
-        Some(Arc::clone(
-            issued.as_ref().map_or(&self.placeholder, |issued| &issued.key),
-        ))
+        let issued = self.names.get(name)?.certificate();
+        Some(self.key_of(issued.or_else(|| self.wildcard(name)?.certificate())))
+    }
+
+    /// Certificate of the wildcard that covers a name, if there is one.
+    pub(super) fn wildcard_key(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+        Some(self.key_of(self.wildcard(name)?.certificate()))
+    }
+
+    fn wildcard(&self, name: &str) -> Option<&Arc<AcmeName>> {
+        self.names.get(&format!("*.{}", name.split_once('.')?.1))
+    }
+
+    fn key_of(&self, issued: Option<Arc<AcmeCertificate>>) -> Arc<CertifiedKey> {
+        issued.map_or_else(|| Arc::clone(&self.placeholder), |issued| Arc::clone(&issued.key))
     }
 
     /// Certificate for clients that request no known name.
@@ -130,9 +166,9 @@ impl AcmeCertificates {
 }
 
 impl AcmeSettings {
-    /// Each name with the file that holds the response to its challenge during an order.
+    /// Each name that is no wildcard, with the file that holds the response to its challenge during an order.
     pub fn challenge_files(&self) -> impl Iterator<Item = (String, PathBuf)> {
-        let names = self.names.iter();
+        let names = self.names.iter().filter(|name| !name.starts_with('*'));
         names.map(|name| (name.clone(), self.challenge_file(name)))
     }
 

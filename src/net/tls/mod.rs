@@ -5,6 +5,7 @@
 //! rustls' defaults panic. Invariant: files are read while loading or reloading, never during a handshake.
 
 mod acme;
+mod acme_dns;
 mod certificate;
 mod chain;
 mod challenge;
@@ -30,7 +31,10 @@ use rustls::{CertificateError, CipherSuite, CommonState, HandshakeKind, Supporte
 
 use super::io::Io;
 
-pub use acme::{AcmeAuthority, AcmeCertificate, AcmeCertificates, AcmeName, AcmeSettings, AcmeTrouble};
+pub use acme::{
+    AcmeAuthority, AcmeCertificate, AcmeCertificates, AcmeName, AcmeSettings, AcmeTrouble, SharedKey,
+};
+pub use acme_dns::{AcmeDns, DnsMethod, DnsUpdates, TsigAlgorithm};
 pub(crate) use certificate::end_point_hash;
 pub use certificate::{CertificateFacts, names_in_file};
 pub use chain::PeerChain;

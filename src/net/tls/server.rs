@@ -504,7 +504,11 @@ impl Served {
 impl ResolvesServerCert for Served {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         if let Some(acme) = &self.acme {
-            match hello.server_name().and_then(|name| acme.key(name)) {
+            let key = |name| match acme.key(name) {
+                None if !self.exact.contains_key(name) => acme.wildcard_key(name),
+                key => key,
+            };
+            match hello.server_name().and_then(key) {
                 Some(key) => return Some(key),
                 None if self.default.is_empty() => return acme.default_key(),
                 None => {}

@@ -9,6 +9,7 @@ pub(crate) mod group;
 pub(crate) mod grpc;
 pub(crate) mod h2;
 pub(crate) mod http1;
+pub(crate) mod knot;
 pub(crate) mod kubernetes;
 pub(crate) mod load;
 pub(crate) mod otlp;

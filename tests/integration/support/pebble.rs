@@ -86,21 +86,40 @@ impl Pebble {
 
     /// One whose certificates are valid for this many seconds.
     pub(crate) async fn with_lifetime(seconds: u64) -> Self {
+        Self::with_settings(json!({ "certificateValidityPeriod": seconds })).await
+    }
+
+    /// One with further keys in its configuration.
+    pub(crate) async fn with_settings(settings: Value) -> Self {
+        Self::launch(settings, dns::loopback_names(&["shop.test", "blog.test"])).await
+    }
+
+    /// One that looks up names at this server.
+    pub(crate) async fn asking(name_server: SocketAddr) -> Self {
+        Self::launch(json!({ "certificateValidityPeriod": 90 * 86_400 }), name_server).await
+    }
+
+    async fn launch(settings: Value, name_server: SocketAddr) -> Self {
         let mut pki = Authority::new("pebble");
         let identity = pki.issue("pebble", &["127.0.0.1"]);
         let (api, management) = (ReservedPort::new(), ReservedPort::new());
         let (http, https) = (PublicPort::new(), PublicPort::new());
-        let config = json!({ "pebble": {
+        let mut config = json!({ "pebble": {
             "listenAddress": api.address(), "managementListenAddress": management.address(),
             "certificate": identity.cert, "privateKey": identity.key,
             "httpPort": http.server.address().port(), "tlsPort": https.server.address().port(),
-            "certificateValidityPeriod": seconds,
         }});
+        let Value::Object(settings) = settings else {
+            panic!("not an object")
+        };
+        config["pebble"]
+            .as_object_mut()
+            .expect("an object")
+            .extend(settings);
         std::fs::write(pki.folder().join("pebble.json"), config.to_string()).expect("a folder");
-        let names = dns::loopback_names(&["shop.test", "blog.test"]).to_string();
         let mut command = Command::new("pebble");
         command
-            .args(["-config", "pebble.json", "-dnsserver", &names])
+            .args(["-config", "pebble.json", "-dnsserver", &name_server.to_string()])
             .envs([
                 ("PEBBLE_VA_NOSLEEP", "1"),
                 ("PEBBLE_WFE_NONCEREJECT", "0"),
