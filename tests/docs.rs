@@ -422,6 +422,16 @@ fn every_reason_is_documented() {
         )
         .expect("text can be written");
     }
+    expected.push_str(
+        "\n## Invalid responses\n\n\
+         A response that two parsers could read differently gets `upstream_protocol`, although a browser may accept it and the\n\
+         service logs a success. `bellwether status` names the fault, and so does the log, once a minute for each endpoint:\n\n\
+         ```text\n\
+         bad_name: a field name is not a token, in line 3, header `X Powered By`\n\
+         ```\n\n\
+         Only the status line, header names, `content-length` and `transfer-encoding` are quoted, because other values may be\n\
+         secret. Of an HTTP/2 response only the kind of fault is known.\n",
+    );
     let path = root().join("docs/reasons.md");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(&path, &expected).expect("docs/reasons.md can be written");

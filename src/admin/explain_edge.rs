@@ -63,6 +63,9 @@ pub(super) fn notes(
         };
         note("cors", format!("{}{verdict}", cors.origins.join(", ")));
     }
+    if rules.grpc_web {
+        note("grpc_web", "gRPC-Web calls are translated to gRPC".to_owned());
+    }
     if let Some(compression) = &rules.compression {
         let coding =
             ContentCoding::accepted(view.headers).map_or("gzip or zstd, if accepted,", ContentCoding::name);

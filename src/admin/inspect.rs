@@ -115,6 +115,7 @@ struct ListenerView<'a> {
     proxy_protocol: Option<&'static str>,
     connections: u64,
     max_connections: Option<u32>,
+    /// With `auto`, the number that every address may have.
     max_connections_per_ip: Option<u32>,
     /// Names of the routes, in the order in which they are matched.
     routes: Vec<&'a str>,
@@ -181,7 +182,7 @@ impl<'a> ListenerView<'a> {
             }),
             connections: listener.metrics.connections(),
             max_connections: listener.max_connections,
-            max_connections_per_ip: listener.max_connections_per_ip,
+            max_connections_per_ip: listener.max_connections_per_ip.most(|| 0),
             routes: listener
                 .routes
                 .iter()

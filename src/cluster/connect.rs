@@ -8,6 +8,7 @@ use std::time::Duration;
 use bellwether_core::{Moment, Reason};
 use tokio::io::AsyncWriteExt;
 
+use super::accept_queue::Dial;
 use super::settings::Protocol;
 use super::{Cluster, Endpoint};
 use bellwether_net::tls::{Alpn, ClientTls, HandshakeError, HandshakeFailure, TlsInfo};
@@ -119,8 +120,8 @@ pub(super) async fn open(
     worker: WorkerId,
 ) -> Result<(Opened, Option<Box<EndpointTrust>>), ConnectError> {
     let version = cluster.tls.as_ref().map_or(0, |tls| tls.trust_version());
-    let opening = handshakes(cluster, endpoint, client, speaks, worker);
-    let (opened, valid_for) = in_time(cluster, endpoint, wheel, opening).await?;
+    let opening = |io| handshakes(io, cluster, endpoint, speaks, worker);
+    let (opened, valid_for) = in_time(cluster, endpoint, client, wheel, opening).await?;
     let trust = cluster.tls.clone().map(|tls| EndpointTrust {
         tls,
         version,
@@ -134,7 +135,8 @@ pub(super) async fn open(
 /// The reason why the connection failed.
 pub async fn test_connect(cluster: &Cluster, endpoint: &Endpoint) -> Result<(), ConnectError> {
     let is_test_connecting = async {
-        let io = dial(cluster, endpoint, None).await?;
+        let connected = tcp::connect(&endpoint.address, &options(cluster)).await;
+        let io = introduce(connected, cluster, endpoint, None).await?;
         if let Some(tls) = &cluster.tls {
             tls.connect(io, &endpoint.host).await.map_err(ConnectError::Tls)?;
         }
@@ -153,8 +155,7 @@ pub(super) async fn open_unnamed(
     wheel: &Wheel,
     worker: WorkerId,
 ) -> Result<Io, ConnectError> {
-    let opening = async {
-        let io = dial(cluster, endpoint, client).await?;
+    let opening = |io| async move {
         match &cluster.tls {
             None => Ok(io),
             Some(tls) => {
@@ -164,16 +165,32 @@ pub(super) async fn open_unnamed(
             }
         }
     };
-    in_time(cluster, endpoint, wheel, opening).await
+    in_time(cluster, endpoint, client, wheel, opening).await
 }
 
-async fn in_time<T>(
+/// Connects, and does the further `handshakes`.
+async fn in_time<T, F: Future<Output = Result<T, ConnectError>>>(
     cluster: &Cluster,
     endpoint: &Endpoint,
+    client: Option<&PeerInfo>,
     wheel: &Wheel,
-    opening: impl Future<Output = Result<T, ConnectError>>,
+    handshakes: impl FnOnce(Io) -> F,
 ) -> Result<T, ConnectError> {
-    let deadline = wheel.now().plus(cluster.settings.connect_timeout);
+    let dial = Dial {
+        cluster,
+        endpoint,
+        options: options(cluster),
+        wheel,
+        started: wheel.now(),
+    };
+    let connected = dial.connect().await.ok_or(ConnectError::Timeout)?;
+    // A wait for room in the accept queue must not use up the time of the handshakes.
+    let since = match cluster.settings.waits_for_accept {
+        true => wheel.now(),
+        false => dial.started,
+    };
+    let deadline = since.plus(cluster.settings.connect_timeout);
+    let opening = async { handshakes(introduce(connected, cluster, endpoint, client).await?).await };
     let opened = tokio::select! {
         biased;
         opened = opening => opened,
@@ -205,20 +222,28 @@ pub(super) fn log_tls_failure(cluster: &Cluster, endpoint: &Endpoint, error: &Ha
     );
 }
 
-/// Opens a TCP connection and sends the PROXY header, if the cluster has one.
-async fn dial(cluster: &Cluster, endpoint: &Endpoint, client: Option<&PeerInfo>) -> Result<Io, ConnectError> {
-    let options = tcp::ConnectOptions {
+fn options(cluster: &Cluster) -> tcp::ConnectOptions {
+    tcp::ConnectOptions {
         nodelay: true,
         keepalive: cluster.settings.tcp_keepalive.map(|idle| tcp::Keepalive {
             idle,
             ..tcp::Keepalive::default()
         }),
-    };
+    }
+}
+
+/// Sends the PROXY header on a new TCP connection, if the cluster has one.
+async fn introduce(
+    connected: io::Result<Io>,
+    cluster: &Cluster,
+    endpoint: &Endpoint,
+    client: Option<&PeerInfo>,
+) -> Result<Io, ConnectError> {
     let failed = |error| match tcp::is_shortage(&error, &endpoint.address) {
         true => ConnectError::Shortage(error),
         false => ConnectError::Failed(error),
     };
-    let mut io = tcp::connect(&endpoint.address, &options).await.map_err(failed)?;
+    let mut io = connected.map_err(failed)?;
     if let Some(version) = cluster.settings.proxy_protocol {
         announce(&mut io, version, client).await.map_err(failed)?;
     }
@@ -227,13 +252,12 @@ async fn dial(cluster: &Cluster, endpoint: &Endpoint, client: Option<&PeerInfo>)
 
 /// Also returns the time for which the endpoint's certificate is valid.
 async fn handshakes(
+    mut io: Io,
     cluster: &Cluster,
     endpoint: &Endpoint,
-    client: Option<&PeerInfo>,
     speaks: Speaks,
     worker: WorkerId,
 ) -> Result<(Opened, Option<Duration>), ConnectError> {
-    let mut io = dial(cluster, endpoint, client).await?;
     let mut valid_for = None;
     let mut protocol = cluster.settings.protocol;
     if let Some(tls) = &cluster.tls {

@@ -22,6 +22,7 @@ use bellwether_core::versioned::VersionedState;
 use http::HeaderValue;
 use parking_lot::Mutex;
 
+use super::accept_queue::AcceptQueue;
 use super::active_breaker::ActiveBreaker;
 use super::http2_support::Http2Support;
 use super::last_failure::LastFailure;
@@ -125,6 +126,8 @@ pub struct EndpointState {
     pub(super) tls_told_again: Mutex<Moment>,
     /// True if the endpoint prefers HTTP/2 but accepts upgrades over HTTP/1.1 only.
     upgrades_over_http1: AtomicBool,
+    /// Last accepted connection, and the connections that wait for one.
+    pub(super) accept_queue: AcceptQueue,
     /// Support of HTTP/2, for gRPC calls.
     pub(super) http2: Http2Support,
     /// True if the endpoint leaves `Expect: 100-continue` unanswered.
@@ -220,6 +223,7 @@ impl EndpointState {
             idle: IdleLimit::new(),
             tls_told_again: Mutex::default(),
             upgrades_over_http1: AtomicBool::new(false),
+            accept_queue: AcceptQueue::new(),
             http2: Http2Support::default(),
             ignores_expect: AtomicBool::new(false),
         }

@@ -587,7 +587,7 @@ mod tests {
             world.accept().await.send("SSH-2.0-x\r\n").await;
             assert!(matches!(
                 head(&mut exchange).await,
-                Err(ExchangeError::Protocol(_))
+                Err(ExchangeError::Protocol(_) | ExchangeError::InvalidHead(_))
             ));
             drop(exchange);
             let mut exchange = world.get().await;

@@ -1,5 +1,7 @@
 //! The latest failed attempt at an endpoint, for operators. Successful attempts never touch it.
 
+use std::time::Duration;
+
 use bellwether_core::Moment;
 use parking_lot::Mutex;
 
@@ -10,7 +12,20 @@ use bellwether_telemetry::UpstreamFailure;
 pub struct LastFailure {
     attempt: Mutex<Option<(Moment, UpstreamFailure, u16)>>,
     tls_error: Mutex<String>,
+    invalid: Mutex<Option<Box<InvalidResponse>>>,
 }
+
+/// The latest invalid response.
+#[derive(Debug)]
+struct InvalidResponse {
+    at: Moment,
+    fault: String,
+    /// Time at which one was last logged.
+    logged: Moment,
+}
+
+/// Least time between two log lines about invalid responses of one endpoint.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A failure in words.
 #[derive(Debug)]
@@ -39,6 +54,21 @@ impl LastFailure {
         }
     }
 
+    /// Records what is wrong with a response. Returns true if it is time for a log line.
+    pub fn record_invalid(&self, fault: &str, now: Moment) -> bool {
+        let Some(mut known) = self.invalid.try_lock() else {
+            return false;
+        };
+        let logged = known.as_ref().map(|known| known.logged);
+        let lately = logged.filter(|logged| now.since(*logged) < LOG_INTERVAL);
+        *known = Some(Box::new(InvalidResponse {
+            at: now,
+            fault: fault.to_owned(),
+            logged: lately.unwrap_or(now),
+        }));
+        lately.is_none()
+    }
+
     /// The latest failure, if there was one.
     pub fn describe(&self) -> Option<DescribedFailure> {
         let (at, kind, status) = (*self.attempt.lock())?;
@@ -47,7 +77,13 @@ impl LastFailure {
             UpstreamFailure::ConnectTimeout => "does not accept connections in time",
             UpstreamFailure::Tls => &format!("fails the TLS handshake ({})", self.tls_error.lock()),
             UpstreamFailure::Reset => "closes connections without a response",
-            UpstreamFailure::Protocol => "sends invalid responses",
+            UpstreamFailure::Protocol => &match &*self.invalid.lock() {
+                // A handshake can fail in this way too, and has no such record.
+                Some(known) if at.since(known.at) < Duration::from_secs(1) => {
+                    format!("sends invalid responses ({})", known.fault)
+                }
+                _ => "sends invalid responses".to_owned(),
+            },
             UpstreamFailure::Truncated => "breaks off its responses",
             UpstreamFailure::PerTryTimeout => "does not respond in time",
             UpstreamFailure::Status if status != 200 => &format!("responds with {status}"),

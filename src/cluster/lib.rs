@@ -4,6 +4,7 @@
 //! and is found again by the next snapshot. Picking reads that state in place. Connections belong to one worker each
 //! ([`pool`]), so checking one out takes no lock.
 
+mod accept_queue;
 pub mod active_breaker;
 pub mod connect;
 pub mod endpoint;

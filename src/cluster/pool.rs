@@ -434,12 +434,22 @@ impl Pool {
         freshness: Freshness,
         client: Option<&Rc<PeerInfo>>,
     ) -> Result<PooledConnection, ConnectError> {
-        let (done, mut opened) = oneshot::channel();
+        let (mut done, mut opened) = oneshot::channel();
         let (pool, cluster, client) = (Rc::clone(self), Arc::clone(cluster), client.cloned());
         tokio::task::spawn_local(async move {
-            let opened = pool
-                .open(&cluster, &cluster.endpoints[index], client.as_deref())
-                .await;
+            let wheel = &pool.owner.tools.wheel;
+            let unwanted = async {
+                done.closed().await;
+                // Long enough to become a spare connection, but not for a place in a full accept queue.
+                wheel
+                    .sleep_until(wheel.now().plus(cluster.settings.connect_timeout))
+                    .await;
+            };
+            let opened = tokio::select! {
+                biased;
+                opened = pool.open(&cluster, &cluster.endpoints[index], client.as_deref()) => opened,
+                () = unwanted => return,
+            };
             if let Err(Ok(PooledConnection::Http1(connection, ticket))) = done.send(opened) {
                 ticket.finish(Some(connection));
             }

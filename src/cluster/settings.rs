@@ -29,6 +29,8 @@ pub struct ClusterSettings {
     pub protocol: Protocol,
     /// Time limit for the TCP, TLS and HTTP/2 handshakes together.
     pub connect_timeout: Duration,
+    /// True if a connection waits longer than that for an endpoint that accepts others.
+    pub waits_for_accept: bool,
     /// Interval of the kernel's TCP keep-alive probes.
     pub tcp_keepalive: Option<Duration>,
     /// Version of the PROXY header sent first on every connection.

@@ -38,6 +38,7 @@ pub(super) fn settings() -> ClusterSettings {
     ClusterSettings {
         protocol: Protocol::Http1,
         connect_timeout: Duration::from_secs(5),
+        waits_for_accept: false,
         tcp_keepalive: None,
         proxy_protocol: None,
         max_connections: None,
@@ -176,6 +177,7 @@ impl World {
                         keep_alive: Duration::from_secs(3600),
                         max_age: None,
                         max_requests: None,
+                        max_resets: Some(100),
                     };
                     let (io, settings) = (Io::boxed(stream), Arc::new(settings));
                     http2::server::serve(io, service, settings, tools, &drain, &mut Prng::new(1)).await

@@ -93,6 +93,7 @@ fn cluster_settings() -> ClusterSettings {
     ClusterSettings {
         protocol: Protocol::Http1,
         connect_timeout: Duration::from_secs(10),
+        waits_for_accept: false,
         tcp_keepalive: Some(Duration::from_secs(60)),
         proxy_protocol: None,
         max_connections: None,

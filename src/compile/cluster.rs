@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bellwether_core::{Moment, adaptive, budget, ejection, health, outlier, panic, phi};
 use http::Uri;
@@ -107,7 +108,11 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
             written::UpstreamProtocol::Http1 => Protocol::Http1,
             written::UpstreamProtocol::Http2 => Protocol::Http2,
         },
-        connect_timeout: cluster.connect_timeout.value,
+        connect_timeout: match cluster.connect_timeout.value {
+            WordOr::Word(_) => Duration::from_secs(1),
+            WordOr::Value(timeout) => timeout,
+        },
+        waits_for_accept: matches!(cluster.connect_timeout.value, WordOr::Word(_)),
         tcp_keepalive: pool.tcp_keepalive.value,
         proxy_protocol: match cluster.proxy_protocol.value {
             written::ProxyProtocolOut::Off => None,

@@ -11,6 +11,7 @@ use bellwether_config::units::is_token;
 use bellwether_config::{Advice, Many, Sp, advice};
 use bellwether_message::compression::{CompressionRules, DEFAULT_TYPES, is_message_stream};
 use bellwether_message::cors::{CorsRules, origin_pattern};
+use bellwether_message::grpc_web::REQUEST_HEADERS;
 use bellwether_message::sticky::StickyCookie;
 use bellwether_snapshot::Action;
 use bellwether_snapshot::edge::{EdgeRules, ErrorPage};
@@ -25,6 +26,7 @@ pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_
         .iter()
         .chain(last)
         .filter_map(|id| clusters.get(id.0 as usize));
+    let grpc_web = policy.grpc_web.value;
     let rules = EdgeRules {
         is_sticky: reached.any(|(_, cluster)| cluster.sticky.is_some()),
         is_to_login_service: false,
@@ -33,7 +35,12 @@ pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_
             .max_body_size
             .as_ref()
             .map(|limit| limit.value.map(|size| size.0)),
-        cors: policy.cors.value.as_ref().map(|written| cors(written, cx)),
+        cors: policy
+            .cors
+            .value
+            .as_ref()
+            .map(|written| cors(written, grpc_web, cx)),
+        grpc_web,
         compression: policy
             .compression
             .value
@@ -49,13 +56,14 @@ pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_
             max_body: None,
             cors: None,
             compression: None,
+            grpc_web: false,
             error_page: None,
         } => None,
         rules => Some(Box::new(rules)),
     }
 }
 
-fn cors(written: &Cors, cx: &mut CompileContext<'_>) -> CorsRules {
+fn cors(written: &Cors, grpc_web: bool, cx: &mut CompileContext<'_>) -> CorsRules {
     let credentials = written.credentials.value;
     CorsRules {
         origins: once(
@@ -80,8 +88,19 @@ fn cors(written: &Cors, cx: &mut CompileContext<'_>) -> CorsRules {
             Some(names) => once(
                 cx,
                 |shared| &mut shared.names,
-                (names.span, "headers"),
-                |_| names.iter().map(|name| name.as_str().to_owned()).collect(),
+                (
+                    names.span,
+                    if grpc_web {
+                        "headers with gRPC-Web"
+                    } else {
+                        "headers"
+                    },
+                ),
+                |_| {
+                    let implied = REQUEST_HEADERS.into_iter().filter(|_| grpc_web);
+                    let listed = names.iter().map(|name| name.as_str());
+                    listed.chain(implied).map(str::to_owned).collect()
+                },
             ),
             None => ["*".to_owned()].into(),
         },

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bellwether_core::limit::ClientLimit;
 use bellwether_core::turn::BodyRate;
 
 use super::route::{CompiledRoute, is_attached};
@@ -17,9 +18,6 @@ use bellwether_route::RouteTable;
 use bellwether_snapshot::{Action, LeaderTerms, Listener, Tcp};
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::http2;
-
-/// Maximum length of a request target, unless heads are limited to less.
-const MAX_TARGET: usize = 16 * 1024;
 
 pub(super) fn all(
     routes: &mut Vec<Option<CompiledRoute>>,
@@ -80,7 +78,11 @@ fn one(
         trusted: TrustedProxies::new(networks.map(|network| network.0))
             .with_header(listener.client_ip_header.as_ref().map(|name| name.value.clone())),
         max_connections: limits.max_connections.value,
-        max_connections_per_ip: limits.max_connections_per_ip.value,
+        max_connections_per_ip: match limits.max_connections_per_ip.value {
+            None => ClientLimit::Off,
+            Some(WordOr::Word(_)) => ClientLimit::Auto,
+            Some(WordOr::Value(most)) => ClientLimit::Fixed(most),
+        },
         max_body: limits.max_body_size.value.map(|size| size.0),
         merge_slashes: listener.merge_slashes.value,
         body_idle: timeouts.body_idle.value,
@@ -179,7 +181,7 @@ fn http1_settings(listener: &written::Listener) -> http1::server::Http1Settings 
         limits: head::HeadLimits {
             head_bytes,
             headers: limits.max_headers.value as usize,
-            target_bytes: head_bytes.min(MAX_TARGET),
+            target_bytes: head_bytes,
         },
         headers: timeouts.headers.value,
         keep_alive: timeouts.keep_alive.value,
@@ -195,6 +197,7 @@ fn http2_settings(listener: &written::Listener) -> http2::server::Http2Settings 
         header_list: u32::try_from(limits.max_header_size.0).unwrap_or(u32::MAX),
         headers: limits.max_headers.value as usize,
         head: timeouts.headers.value,
+        max_resets: limits.max_cancelled_requests.value,
         keep_alive: timeouts.keep_alive.value,
         max_age: timeouts.max_connection_age.value,
         max_requests: limits.max_requests_per_connection.value,

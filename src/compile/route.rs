@@ -129,7 +129,7 @@ fn one(
     cx: &mut CompileContext<'_>,
 ) -> Option<CompiledRoute> {
     let name = name(index, route);
-    let matches = matches(&route.matches, cx);
+    let matches = matches(&route.matches, policy.grpc_web.value, cx);
     let response_headers = policy::edits(policy.response_headers.as_ref(), cx);
     let action =
         super::replication::action(route, policy, cx).or_else(|| action(&name, route, &response_headers, cx));
@@ -244,7 +244,11 @@ fn chosen(written: &Sp<Option<WordOr<Auto, Duration>>>, own: Option<Duration>) -
     }
 }
 
-fn matches(written: &Sp<written::RouteMatch>, cx: &mut CompileContext<'_>) -> Option<MatchSettings> {
+fn matches(
+    written: &Sp<written::RouteMatch>,
+    grpc_web: bool,
+    cx: &mut CompileContext<'_>,
+) -> Option<MatchSettings> {
     let mut fine = true;
     let mut matches = MatchSettings::default();
     for host in written.host.iter().flat_map(|hosts| hosts.iter()) {
@@ -282,6 +286,7 @@ fn matches(written: &Sp<written::RouteMatch>, cx: &mut CompileContext<'_>) -> Op
     }
     matches.grpc = written.grpc.as_ref().map(|grpc| GrpcMatch {
         service: grpc.service.value.clone(),
+        takes_web: grpc_web,
         methods: grpc
             .method
             .iter()

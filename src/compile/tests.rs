@@ -83,7 +83,10 @@ fn the_quickstart_compiles() {
     let snapshot = &compiled.snapshot;
     let listener = snapshot.listener("web").expect("there");
     assert!(listener.http1.is_some() && listener.http2.is_some());
-    assert_eq!(listener.max_connections_per_ip, Some(256));
+    assert_eq!(
+        listener.max_connections_per_ip,
+        bellwether_core::limit::ClientLimit::Auto
+    );
     assert_eq!(&*listener.routes, [0]);
     let route = snapshot.routes.first().expect("one");
     assert_eq!(&*route.name, "route-1");

@@ -80,8 +80,8 @@ object! {
         panic: Sp<Option<Panic>> = "{}" as "on, 0%";
         /// gradual start of new and recovered endpoints
         slow_start: Sp<Option<Duration>> = "10s";
-        /// time to establish a connection
-        connect_timeout: Sp<Duration> = "1s" in (1, u32::MAX);
+        /// time to establish a connection. auto = 1s, and up to 30s while the endpoint accepts other connections
+        connect_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX);
         /// connections to endpoints
         connection_pool: Sp<Arc<ConnectionPool>> = "{}";
         /// limits of concurrent requests

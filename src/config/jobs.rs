@@ -114,6 +114,7 @@ pub const JOBS: &[KnownJob] = &[
     job("route", "auth_jwt_require", "allow: { jwt: { jwks: https://login.example/keys, issuer: https://login.example, audience: shop, require: { groups: admin } } }", Sample),
     job("route", "cors_policy enable_cors allow_origins access_control_allow_origin_list", "cors: https://app.example", Sample),
     job("route", "gzip compress encode compressor", "compression: true", Switch),
+    job("route", "grpcWeb grpcweb grpc-web envoy.filters.http.grpc_web", "grpc_web: true", Sample),
     job("route", "gzip_types", "compression: { types: [text/html, application/json] }", Words("compression: { types: @ }")),
     job("route", "client_max_body_size max_request_body_bytes max_request_bytes body_limit", "max_body_size: 10MiB", Into("max_body_size: @")),
     job("route", "error_page errors errorfile handle_errors proxy_intercept_errors", "fallback: { when: [5xx], direct_response: { body: Sorry } }", Sample),
@@ -148,6 +149,7 @@ pub const JOBS: &[KnownJob] = &[
     job("listener", "client_body_timeout timeout_client", "timeouts: { body_idle: 60s }", Into("timeouts: { body_idle: @ }")),
     job("listener", "client_max_body_size", "limits: { max_body_size: 10MiB }", Into("limits: { max_body_size: @ }")),
     job("listener", "limit_conn", "limits: { max_connections_per_ip: 20 }", Into("limits: { max_connections_per_ip: @ }")),
+    job("listener", "tune.h2.fe.glitches-threshold premature_reset_total_stream_count", "limits: { max_cancelled_requests: 1000 }", Sample),
     job("listener", "worker_connections events", "limits: { max_connections: 4096 }", Into("limits: { max_connections: @ }")),
 ];
 

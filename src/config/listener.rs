@@ -126,9 +126,9 @@ object! {
     ListenerLimits = "listener.limits" {
         /// open connections of the listener
         max_connections: Sp<Option<u32>> = "65536" in (1, 10_000_000);
-        /// open connections of one client address; `trusted_proxies` are not counted
-        max_connections_per_ip: Sp<Option<u32>> = "256" as "256 edge, off sidecar" in (1, 10_000_000);
-        /// all request headers together
+        /// open connections of one client address; `trusted_proxies` are not counted. auto = 256, and more while it has fewer than are free
+        max_connections_per_ip: Sp<Option<WordOr<Auto, u32>>> = "auto" as "auto edge, off sidecar" in (1, 10_000_000);
+        /// target and all headers of a request together
         max_header_size: Sp<Size> = "64KiB";
         /// number of request headers
         max_headers: Sp<u32> = "100" in (1, 10_000);
@@ -136,6 +136,8 @@ object! {
         max_body_size: Sp<Option<Size>> = "off";
         /// concurrent streams of an HTTP/2 connection
         max_concurrent_streams: Sp<u32> = "128" in (1, 1_000_000);
+        /// requests that an HTTP/2 connection may cancel at once in 10s; with more it is closed if they are half of its requests
+        max_cancelled_requests: Sp<Option<u32>> = "1000" in (1, 1_000_000);
         /// requests after which a connection is closed
         max_requests_per_connection: Sp<Option<u32>> = "off" in (1, u32::MAX);
     }

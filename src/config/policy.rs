@@ -110,6 +110,8 @@ object! {
         request_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
         /// changes to response headers, together with inherited ones
         response_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
+        /// translates gRPC-Web calls of browsers to gRPC
+        grpc_web: Sp<bool> = "false";
         /// larger request bodies get 413
         max_body_size: Option<Sp<Option<Size>>> = none as "that of the listener";
         /// requests per time

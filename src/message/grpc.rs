@@ -118,7 +118,7 @@ impl GrpcCode {
 }
 
 /// True if a request or response is gRPC: content type `application/grpc`, with or without `+proto` and parameters. Not gRPC-Web,
-/// which is plain HTTP for a proxy.
+/// which is plain HTTP unless its route translates it.
 pub fn is_grpc(headers: &impl AnyHeaders) -> bool {
     let Some(value) = headers.get(&header::CONTENT_TYPE) else {
         return false;

@@ -15,6 +15,7 @@ pub mod etag;
 pub mod fail;
 pub mod forwarded;
 pub mod grpc;
+pub mod grpc_web;
 pub mod hygiene;
 pub mod jwt;
 pub mod list;

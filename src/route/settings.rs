@@ -43,6 +43,8 @@ pub struct GrpcMatch {
     pub service: String,
     /// Methods, one of which must match; empty means all.
     pub methods: Vec<String>,
+    /// True if calls of gRPC-Web and their CORS preflights match too.
+    pub takes_web: bool,
 }
 
 /// Condition for the value of a field or a query parameter.
@@ -100,7 +102,12 @@ impl GrpcMatch {
             .get(..16)
             .is_some_and(|start| start.eq_ignore_ascii_case(b"application/grpc"))
             && matches!(content_type.get(16), None | Some(b'+' | b';' | b' '));
-        (is_grpc || is_guard)
+        let is_web = || {
+            let name = content_type.get(..20);
+            name.is_some_and(|name| name.eq_ignore_ascii_case(b"application/grpc-web"))
+                || view.method == Method::OPTIONS
+        };
+        (is_grpc || is_guard || (self.takes_web && is_web()))
             && view
                 .path
                 .strip_prefix('/')

@@ -48,6 +48,7 @@ fn settings() -> impl Strategy<Value = MatchSettings> {
             Just(GrpcMatch {
                 service: "a".into(),
                 methods: vec!["b".into()],
+                takes_web: false,
             }),
         ),
         proptest::option::weighted(0.2, Just("10.0.0.0/8".parse().unwrap())),

@@ -27,6 +27,8 @@ pub struct EdgeRules {
     pub cors: Option<CorsRules>,
     /// Settings of compression.
     pub compression: Option<CompressionRules>,
+    /// True if gRPC-Web calls are translated to gRPC.
+    pub grpc_web: bool,
     /// Use of the route's fallback as an error page.
     pub error_page: Option<ErrorPage>,
     /// True if the route can lead to a cluster with a sticky cookie.

@@ -203,7 +203,7 @@ pub struct Listener {
     /// Maximum number of connections, over all workers.
     pub max_connections: Option<u32>,
     /// Maximum number of connections per client address, over all workers.
-    pub max_connections_per_ip: Option<u32>,
+    pub max_connections_per_ip: bellwether_core::limit::ClientLimit,
     /// Maximum size of a request body in bytes.
     pub max_body: Option<u64>,
     /// True if repeated slashes in paths are merged before a request is sent to a service.

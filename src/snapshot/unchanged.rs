@@ -38,7 +38,7 @@ compare!(Route {
     unchanged: action, edge, session, breakers, rate_limits, shared_limits, state, metrics;
 });
 compare!(EdgeRules {
-    equal: max_body, cors, compression, error_page, is_sticky, is_to_login_service;
+    equal: max_body, cors, compression, grpc_web, error_page, is_sticky, is_to_login_service;
     unchanged: allow;
 });
 compare!(RateLimit {

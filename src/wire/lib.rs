@@ -6,8 +6,10 @@
 //!
 //! Invariant: at most one chunk per direction is held while the other side is slow.
 
+pub mod base64_body;
 pub mod http1;
 pub mod http2;
+mod linger;
 mod parts;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -90,13 +92,19 @@ pub enum RequestBody {
     /// Read from an HTTP/1.1 connection.
     Http1(http1::server::Http1RequestBody),
     /// Read from an HTTP/2 stream.
-    Http2(http2::RecvBody),
+    Http2(http2::server::Http2RequestBody),
+    /// Decoded from another body.
+    Base64(Box<base64_body::Base64Body>),
 }
 
 impl RequestBody {
     /// True if the client has closed its connection. An HTTP/1.1 connection does not notice that while the body is unread.
     pub fn has_client_left(&self) -> bool {
-        matches!(self, Self::Http1(body) if body.has_client_left())
+        match self {
+            Self::Empty | Self::Full(_) | Self::Http2(_) => false,
+            Self::Http1(body) => body.has_client_left(),
+            Self::Base64(body) => body.text.has_client_left(),
+        }
     }
 
     /// True if the client waits for a `100 Continue` before it sends its content (RFC 9110 §10.1.1). Polling sends it, unless it
@@ -106,6 +114,7 @@ impl RequestBody {
             Self::Empty | Self::Full(_) => false,
             Self::Http1(body) => body.awaits_continue(),
             Self::Http2(body) => body.awaits_continue(),
+            Self::Base64(body) => body.text.awaits_continue(),
         }
     }
 
@@ -116,6 +125,7 @@ impl RequestBody {
             Self::Empty | Self::Full(_) => {}
             Self::Http1(body) => body.withhold_continue(withheld),
             Self::Http2(body) => body.withhold_continue(withheld),
+            Self::Base64(body) => body.text.withhold_continue(withheld),
         }
     }
 }
@@ -134,6 +144,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Self::Http1(body) => body.poll_frame(cx),
             Self::Http2(body) => body.poll_frame(cx),
+            Self::Base64(body) => body.poll_frame(cx),
         }
     }
 
@@ -143,6 +154,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => bytes.is_empty(),
             Self::Http1(body) => body.is_end_stream(),
             Self::Http2(body) => body.is_end_stream(),
+            Self::Base64(body) => body.is_end_stream(),
         }
     }
 
@@ -152,6 +164,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Http1(body) => body.size_hint(),
             Self::Http2(body) => body.size_hint(),
+            Self::Base64(_) => SizeHint::default(),
         }
     }
 }
@@ -176,7 +189,7 @@ impl Content for RequestBody {
     fn splice(&mut self) -> Option<Spliced> {
         match self {
             Self::Http1(body) => body.splice(),
-            Self::Empty | Self::Full(_) | Self::Http2(_) => None,
+            Self::Empty | Self::Full(_) | Self::Http2(_) | Self::Base64(_) => None,
         }
     }
 }

@@ -104,6 +104,9 @@ pub enum ExchangeError {
     /// The response violates the protocol.
     #[error("invalid answer: {0}")]
     Protocol(&'static str),
+    /// The head of an HTTP/1.1 response cannot be parsed; the text names the line.
+    #[error("invalid answer: {0}")]
+    InvalidHead(Box<str>),
     /// The request body from the client failed; the endpoint is not the cause.
     #[error("request body: {0}")]
     Request(BodyError),

@@ -79,7 +79,7 @@ async fn the_cookies_of_http_2_count_as_one_field() {
 async fn a_target_that_is_too_long_is_414() {
     let upstream = Upstream::answers(200, "ok");
     let proxy = proxy(&to(&[upstream.address()])).await;
-    let target = format!("/{}", "a".repeat(20 * 1024));
+    let target = format!("/{}", "a".repeat(70 * 1024));
     get(proxy.web(), &target).await.is_refusal(414, "uri_too_long");
     assert_eq!(upstream.requests(), 0);
 }
@@ -374,11 +374,11 @@ async fn refusals_come_in_the_form_that_was_asked_for() {
 
 #[tokio::test]
 async fn streams_that_are_opened_to_be_reset_end_the_connection() {
-    // CVE-2023-44487: at most about a hundred reach the upstream.
+    // CVE-2023-44487: at most about a thousand reach the upstream, and hardly any that are reset at once.
     let upstream = Upstream::stalls();
     let proxy = proxy(&to(&[upstream.address()])).await;
     let mut client = H2::connect(proxy.web()).await;
-    for _ in 0..2000 {
+    for _ in 0..3000 {
         let request = http::Request::get(crate::support::h2::uri("/"))
             .body(())
             .expect("a request");

@@ -5,6 +5,7 @@ use http::{HeaderMap, HeaderValue, header};
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::compression::ContentCoding;
 use bellwether_message::forwarded::Scheme;
+use bellwether_message::grpc_web::WebCall;
 use bellwether_message::sticky::StickyEndpoint;
 use bellwether_message::{etag, grpc, list};
 use bellwether_snapshot::edge::EdgeRules;
@@ -48,6 +49,8 @@ pub(crate) struct ResponseEdits {
     pub(crate) proxy_challenges: Vec<HeaderValue>,
     /// True if the status of the response has an error page.
     pub(crate) depends_on_accept: bool,
+    /// Set if the request was translated from gRPC-Web.
+    pub(crate) web_call: Option<WebCall>,
 }
 
 impl EdgeRequest {

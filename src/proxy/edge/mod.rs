@@ -1,4 +1,4 @@
-//! Edge settings of a route, applied before and after its action: CORS, `allow`, error pages, cookies and compression.
+//! Edge settings of a route, applied before and after its action: CORS, `allow`, error pages, cookies, compression and gRPC-Web.
 //!
 //! The entry points are not inlined, so that other routes pay one branch for each.
 
@@ -8,6 +8,7 @@ pub(crate) mod compressed;
 pub(crate) mod edge_request;
 pub(crate) mod error_page;
 pub(crate) mod forward_auth;
+pub(crate) mod grpc_web;
 pub(crate) mod hashing;
 pub(crate) mod sticky;
 
@@ -118,7 +119,9 @@ impl PendingEdits<'_> {
         for cookie in self.edits.cookies.drain(..) {
             headers.append(header::SET_COOKIE, cookie);
         }
-        if let (Some(compression), None) = (&self.rules.compression, &reply.tunnel) {
+        if let Some(call) = &self.edits.web_call {
+            grpc_web::translate(call, reply);
+        } else if let (Some(compression), None) = (&self.rules.compression, &reply.tunnel) {
             self.compress(compression, reply);
         }
     }

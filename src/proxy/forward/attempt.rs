@@ -549,14 +549,34 @@ fn no_answer(
             Reason::UpstreamReset,
             Exposure::Maybe,
         ),
-        ExchangeError::Protocol(_) | ExchangeError::Unsupported => (
+        ExchangeError::Protocol(_) | ExchangeError::InvalidHead(_) | ExchangeError::Unsupported => (
             Ending::Malformed,
             CloseReason::Error,
             Reason::UpstreamProtocol,
             Exposure::Maybe,
         ),
     };
+    match error {
+        ExchangeError::Protocol(fault) => report_invalid(cx, cluster, endpoint, fault),
+        ExchangeError::InvalidHead(fault) => report_invalid(cx, cluster, endpoint, fault),
+        _ => {}
+    }
     exchange.abandon(close);
     guard.ended(ending);
     FailedAttempt::new(ending, reason, exposure).because(endpoint, error)
+}
+
+/// Tells operators what is wrong with a response, because the service's own log shows a success.
+#[cold]
+fn report_invalid(cx: &RequestCx, cluster: &Cluster, endpoint: &Endpoint, fault: &str) {
+    let now = cx.worker.tools.wheel.recent();
+    if endpoint.state.last_failure.record_invalid(fault, now) {
+        tracing::warn!(
+            cluster = &*cluster.name,
+            endpoint = &*endpoint.label,
+            request_id = cx.request_id.as_str(),
+            fault,
+            "an endpoint sent an invalid response"
+        );
+    }
 }

@@ -11,15 +11,17 @@ use bellwether_core::turn::TimeLimit;
 use bellwether_core::{Moment, Phase, Reason};
 use bellwether_net::splice::Spliced;
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, Version};
+use http::HeaderMap;
 use http_body::{Frame, SizeHint};
 
 use crate::edge::compressed::CompressedBody;
+use crate::edge::grpc_web::GrpcWebBody;
 use crate::forward::attempt_guard::AttemptGuard;
 use crate::request::cx::RequestCx;
 use bellwether_cluster::exchange::Exchange;
 use bellwether_core::blame::LEAST_PATIENCE;
 use bellwether_message::compression::BodyEncoder;
+use bellwether_message::grpc_web::WebEncoder;
 use bellwether_message::reply::ErrorReply;
 use bellwether_message::{grpc, hygiene};
 use bellwether_net::wheel::Timer;
@@ -41,6 +43,8 @@ enum BodyKind {
     Upstream(Box<Streaming>),
     /// The inner body has the context.
     Compressed(Box<CompressedBody<Body>>),
+    /// The inner body has the context.
+    GrpcWeb(Box<GrpcWebBody>),
 }
 
 /// Everything behind the head of an endpoint's response.
@@ -408,6 +412,12 @@ impl Body {
         self.kind = BodyKind::Compressed(Box::new(CompressedBody::new(inner, encoder)));
     }
 
+    /// Turns a body of gRPC into one of gRPC-Web while it is passed on.
+    pub(crate) fn encode_for_grpc_web(&mut self, encoder: WebEncoder) {
+        let inner = std::mem::replace(self, Self::none());
+        self.kind = BodyKind::GrpcWeb(Box::new(GrpcWebBody { inner, encoder }));
+    }
+
     /// Ends the request: everything has been passed on.
     fn complete(&mut self) {
         if let Some(mut cx) = self.cx.take() {
@@ -432,7 +442,7 @@ impl Body {
             {
                 route.metrics.retry_vetoed(cx.worker.id, RetryVeto::Committed);
             }
-            if cx.is_grpc && cx.version == Version::HTTP_2 {
+            if cx.is_grpc {
                 let trailers = ErrorReply::new(reason, &cx.request_id).trailers(cx.view.detail());
                 told = Ok(Frame::trailers(trailers));
             }
@@ -540,6 +550,7 @@ impl http_body::Body for Body {
             }
             BodyKind::Upstream(_) => this.poll_upstream(task),
             BodyKind::Compressed(compressed) => compressed.poll_frame(task),
+            BodyKind::GrpcWeb(web) => web.poll_frame(task),
         }
     }
 
@@ -552,7 +563,7 @@ impl http_body::Body for Body {
             BodyKind::Done => SizeHint::with_exact(0),
             BodyKind::Local(content) => SizeHint::with_exact(content.len() as u64),
             BodyKind::Upstream(streaming) => streaming.size_hint(),
-            BodyKind::Compressed(_) => SizeHint::default(),
+            BodyKind::Compressed(_) | BodyKind::GrpcWeb(_) => SizeHint::default(),
         }
     }
 }
@@ -587,6 +598,7 @@ impl Content for Body {
     fn poll_overdue(&mut self, task: &mut Context<'_>) -> Poll<()> {
         match (&mut self.kind, &mut self.cx) {
             (BodyKind::Compressed(compressed), _) => compressed.inner.poll_overdue(task),
+            (BodyKind::GrpcWeb(web), _) => web.inner.poll_overdue(task),
             (BodyKind::Upstream(streaming), Some(request)) if let Some((_, most)) = streaming.ends => {
                 streaming.stop_waiting(request);
                 let expired = request.time.timer.poll_expired(task);
@@ -597,8 +609,10 @@ impl Content for Body {
     }
 
     fn unread(&mut self) {
-        if let BodyKind::Compressed(compressed) = &mut self.kind {
-            compressed.inner.unread();
+        match &mut self.kind {
+            BodyKind::Compressed(compressed) => compressed.inner.unread(),
+            BodyKind::GrpcWeb(web) => web.inner.unread(),
+            BodyKind::Done | BodyKind::Local(_) | BodyKind::Upstream(_) => {}
         }
         if let Some(cx) = &self.cx
             && let Some(route) = cx.route()
@@ -621,7 +635,7 @@ impl Drop for Body {
         match &self.kind {
             // A response to HEAD has a body that is never read.
             BodyKind::Local(_) => self.complete(),
-            BodyKind::Done | BodyKind::Upstream(_) | BodyKind::Compressed(_) => {}
+            BodyKind::Done | BodyKind::Upstream(_) | BodyKind::Compressed(_) | BodyKind::GrpcWeb(_) => {}
         }
     }
 }

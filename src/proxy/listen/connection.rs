@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bellwether_core::limit::ClientLimit;
 use bellwether_core::{Moment, Prng};
 use bytes::BytesMut;
 
 use super::refusal::{ConnectionRefusal, ConnectionStep, RefusalCause};
-use super::{ConnectionPlace, capture};
+use super::{ConnectionPlace, ListenerCounts, capture};
 use crate::permit::ConnectionPermit;
 use crate::{Frontend, Worker, tcp};
 use bellwether_cluster::connect;
@@ -135,7 +136,7 @@ async fn begin(
     if let Some(settings) = &listener.capture
         && let Some((world, settings)) = capture::classify(settings, &source, &mut io, &mut peer)?
     {
-        take_place(&listener, &mut io, &peer, place)?;
+        take_place(&worker, &listener, &mut io, &peer, place)?;
         return Ok(Rest::Bytes(Box::pin(tcp::serve(
             worker, world, listener, settings, io, peer,
         ))));
@@ -146,7 +147,7 @@ async fn begin(
     if let Some(presence) = expected_proxy_header(&listener, &peer) {
         io = Box::pin(read_proxy_header(io, presence, &timer, &mut peer)).await?;
     }
-    take_place(&listener, &mut io, &peer, place)?;
+    take_place(&worker, &listener, &mut io, &peer, place)?;
     let mut chosen = None;
     if let Some(tls) = &listener.tls {
         (io, chosen) = Box::pin(secure(io, tls, &timer, &worker, &mut peer)).await?;
@@ -239,16 +240,18 @@ fn early_end(peer: &PeerInfo) -> Option<Duration> {
 /// Takes a place under the limit per client address. Trusted proxies are exempt, because they have connections for many
 /// clients.
 fn take_place(
+    worker: &Worker,
     listener: &Listener,
     io: &mut Io,
     peer: &PeerInfo,
     place: &mut ConnectionPlace,
 ) -> Result<(), ConnectionRefusal> {
     let has_room = match (listener.max_connections_per_ip, peer.client()) {
-        (Some(limit), Some(client)) => {
-            listener.trusts(Some(client.ip())) || place.for_client(client.ip(), limit)
+        (ClientLimit::Off, _) | (_, None) => true,
+        (limit, Some(client)) => {
+            let free = |counts: &ListenerCounts| counts.free(listener, worker.tools.connection_level());
+            listener.trusts(Some(client.ip())) || place.for_client(client.ip(), limit, free)
         }
-        _ => true,
     };
     if has_room {
         return Ok(());

@@ -16,9 +16,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bellwether_core::limit::ClientLimit;
+use bellwether_core::shed::OverloadLevel;
 use parking_lot::Mutex;
 
 use bellwether_net::address::network_of;
+use bellwether_net::tcp::descriptor_limit;
+use bellwether_snapshot::Listener;
 
 /// Counts of one listener over all workers.
 #[derive(Debug, Default)]
@@ -47,6 +51,17 @@ impl ListenerCounts {
         self.clients.lock().get(&network_of(client)).copied().unwrap_or(0)
     }
 
+    /// Number of connections that clients could still open without harm.
+    pub(crate) fn free(&self, listener: &Listener, level: OverloadLevel) -> u32 {
+        if level >= OverloadLevel::High {
+            return 0;
+        }
+        // A connection with a request needs a second descriptor for its endpoint.
+        let affordable = u32::try_from(descriptor_limit().current / 2).unwrap_or(u32::MAX);
+        let capacity = affordable.min(listener.max_connections.unwrap_or(u32::MAX));
+        capacity.saturating_sub(self.connections())
+    }
+
     /// Counts a new connection; `None` if `limit` are open.
     pub fn enter(self: &Arc<Self>, limit: Option<u32>) -> Option<ConnectionPlace> {
         // Ordering: the count itself is exact; nothing else is published through it.
@@ -68,12 +83,22 @@ impl ConnectionPlace {
         Arc::clone(&self.shared)
     }
 
-    /// Counts the connection for its client; false if the client already has `limit` connections.
-    pub fn for_client(&mut self, client: IpAddr, limit: u32) -> bool {
+    /// Counts the connection for its client; false if the client already has as many as `limit` allows.
+    pub fn for_client(
+        &mut self,
+        client: IpAddr,
+        limit: ClientLimit,
+        free: impl FnOnce(&ListenerCounts) -> u32,
+    ) -> bool {
         let client = network_of(client);
         let mut clients = self.shared.clients.lock();
         let count = clients.entry(client).or_insert(0);
-        if *count >= limit {
+        let free = || match *count < ClientLimit::ALWAYS {
+            // Spares most connections a system call.
+            true => 0,
+            false => free(&self.shared),
+        };
+        if limit.most(free).is_some_and(|most| *count >= most) {
             return false;
         }
         *count += 1;

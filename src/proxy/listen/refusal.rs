@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bellwether_core::Moment;
+use bellwether_core::limit::ClientLimit;
 use parking_lot::Mutex;
 
 use super::ListenerCounts;
@@ -176,11 +177,17 @@ impl RefusalCause {
                 "all {} connections are taken that `listeners.{name}.limits.max_connections` allows",
                 most(listener.max_connections)
             ),
+            Self::TooManyOfOne if listener.max_connections_per_ip == ClientLimit::Auto => format!(
+                "this address has more connections than are left for others, or the proxy is overloaded \
+                 (`listeners.{name}.limits.max_connections_per_ip: auto`). A balancer of yours belongs into \
+                 `listeners.{name}.trusted_proxies`, then it is not counted; otherwise raise `limits.max_connections` and the \
+                 limit of file descriptors, or write a number or `off`"
+            ),
             Self::TooManyOfOne => format!(
                 "this address has {} connections, as many as `listeners.{name}.limits.max_connections_per_ip` allows. A \
                  balancer of yours belongs into `listeners.{name}.trusted_proxies`, then it is not counted; for many clients \
                  behind one address (NAT) raise the limit or set it to `off`",
-                most(listener.max_connections_per_ip)
+                most(listener.max_connections_per_ip.most(|| 0))
             ),
             Self::ProxyHeader(error) => {
                 format!("{error}, and `listeners.{name}.proxy_protocol` expects one from `trusted_proxies`")
@@ -204,7 +211,10 @@ impl RefusalCause {
             Self::Late(ConnectionStep::Head) => {
                 format!("a request's head took longer than `listeners.{name}.timeouts.headers` allows")
             }
-            Self::Flood => "it opened HTTP/2 streams only to reset them; no key changes this".to_owned(),
+            Self::Flood => format!(
+                "it reset more HTTP/2 streams than `listeners.{name}.limits.max_cancelled_requests` allows, or twice \
+                 `max_concurrent_streams` in one burst, or sent thousands of frames without a request"
+            ),
             Self::NotCaptured => format!(
                 "it was not redirected by `bellwether capture install`, and `listeners.{name}.original_destination` takes \
                  no others. Clients that call the proxy by its address need another listener"

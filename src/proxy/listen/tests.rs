@@ -48,22 +48,22 @@ fn one_client_cannot_take_the_places_of_others() {
     let shared = Arc::new(ListenerCounts::default());
     let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
     let mut first = shared.enter(None).unwrap();
-    assert!(first.for_client(one, 1));
+    assert!(first.for_client(one, ClientLimit::Fixed(1), |_| 0));
     let mut second = shared.enter(None).unwrap();
-    assert!(!second.for_client(one, 1));
-    assert!(second.for_client(other, 1));
+    assert!(!second.for_client(one, ClientLimit::Fixed(1), |_| 0));
+    assert!(second.for_client(other, ClientLimit::Fixed(1), |_| 0));
     drop(first);
     let mut third = shared.enter(None).unwrap();
-    assert!(third.for_client(one, 1));
+    assert!(third.for_client(one, ClientLimit::Fixed(1), |_| 0));
 }
 
 #[test]
 fn addresses_of_one_ipv6_network_are_one_client() {
     let shared = Arc::new(ListenerCounts::default());
     let mut first = shared.enter(None).unwrap();
-    assert!(first.for_client("2001:db8::1".parse().unwrap(), 1));
+    assert!(first.for_client("2001:db8::1".parse().unwrap(), ClientLimit::Fixed(1), |_| 0));
     let mut second = shared.enter(None).unwrap();
-    assert!(!second.for_client("2001:db8::2".parse().unwrap(), 1));
+    assert!(!second.for_client("2001:db8::2".parse().unwrap(), ClientLimit::Fixed(1), |_| 0));
 }
 
 /// One route from a listener to a cluster.
@@ -280,6 +280,7 @@ fn of_http2() -> http2::server::Http2Settings {
         keep_alive: secs(3600),
         max_age: None,
         max_requests: None,
+        max_resets: Some(100),
     }
 }
 

@@ -15,6 +15,7 @@ use crate::request::view::{ConnectionView, OWN_ROUTE};
 use crate::request::{extras, spans};
 use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
 use bellwether_message::forwarded::Scheme;
+use bellwether_message::grpc_web::WebCall;
 use bellwether_message::path::{PathDifference, Spellings};
 use bellwether_message::redirect::RedirectedRequest;
 use bellwether_message::replay::Replay;
@@ -23,6 +24,7 @@ use bellwether_message::{etag, grpc, hygiene, path, readings, trace};
 use bellwether_route::RequestView;
 use bellwether_snapshot::Route;
 use bellwether_snapshot::edge::EdgeRules;
+use bellwether_wire::base64_body::Base64Body;
 use bellwether_wire::http1::target::WrittenTarget;
 use bellwether_wire::{ReceivedRequest, RequestBody};
 
@@ -144,7 +146,7 @@ pub(crate) fn enter(
     if let Some(settings) = &view.snapshot.tracing {
         spans::begin(cx, settings, request);
     }
-    let body = std::mem::take(&mut request.body);
+    let mut body = std::mem::take(&mut request.body);
     let (uri, version) = (std::mem::take(&mut request.uri), request.version);
     let (extended, written) = (request.protocol.take(), request.written.take());
     let headers = &mut request.headers;
@@ -190,13 +192,16 @@ pub(crate) fn enter(
     if seen.any(HeaderFlags::TRACE) {
         cx.record.trace = trace::take(headers);
     }
+    cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
     let route = cx.route_in(view).ok_or(Reason::NoRoute)?;
     if let Some(rules) = &route.edge {
         // Before the headers for this proxy are removed, and before the limit of the body: a 413 needs CORS too.
         begin_edge(cx, rules, &host, headers);
+        if rules.grpc_web {
+            translate_grpc_web(cx, headers, &mut body);
+        }
     }
     hygiene::clean_request(headers, view.hop.trust());
-    cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
     if !route.response_headers.is_empty() && route.response_headers.uses(TemplateField::Host) {
         cx.record.host = Some((*host).into());
     }
@@ -381,6 +386,23 @@ fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &str, headers: &mut H
     }
     if rules.error_page.is_some() {
         cx.record.host = Some(host.into());
+    }
+}
+
+/// Turns a gRPC-Web call into a gRPC call.
+#[cold]
+#[inline(never)]
+fn translate_grpc_web(cx: &mut RequestCx, headers: &mut Headers, body: &mut RequestBody) {
+    if cx.method == Method::POST
+        && let Some(edge) = &mut cx.edge
+        && let Some(call) = WebCall::translate_request(headers)
+    {
+        if call.is_request_text {
+            *body = Base64Body::decode(std::mem::take(body));
+        }
+        cx.is_grpc = true;
+        edge.wants_html = false;
+        edge.edits.web_call = Some(call);
     }
 }
 

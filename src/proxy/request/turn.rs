@@ -122,19 +122,20 @@ impl RequestCx {
 
     /// Load of the limits that this request counts for.
     fn places(&self) -> PlacesInUse {
+        let level = self.worker.tools.connection_level();
         let (of_listener, of_client) = match &self.view.source {
             RequestSource::Listener(listener, counts) => (
                 (counts.connections(), listener.max_connections),
                 (
                     counts.of_client(self.view.client),
-                    listener.max_connections_per_ip,
+                    (listener.max_connections_per_ip).most(|| counts.free(listener, level)),
                 ),
             ),
             RequestSource::Proxy(..) => ((0, None), (0, None)),
         };
         let cluster = self.cluster_in_use();
         PlacesInUse {
-            level: self.worker.tools.connection_level(),
+            level,
             of_listener,
             of_client,
             is_full: self.seats.route.as_ref().is_some_and(RouteSeat::is_last)

@@ -18,7 +18,7 @@ use http_body::{Frame, SizeHint};
 
 use super::head::{self, Framing, ResponseHead};
 use super::output::{BodyWriter, Filled, Output};
-use super::{BodyDecoder, HEAD_READ, encode, poll_fill};
+use super::{BodyDecoder, HEAD_READ, encode, fault, poll_fill};
 use crate::{BodyError, Content, ExchangeError, OutgoingRequest, ReceivedHead, ResponseParts, Tunnel};
 use bellwether_headers::Headers;
 use bellwether_net::{IdleState, Io};
@@ -161,7 +161,10 @@ impl<B: Content> Http1Exchange<B> {
                         return Poll::Ready(self.accept(response));
                     }
                     Ok(None) => {}
-                    Err(error) => return Poll::Ready(Err(ExchangeError::Protocol(error.name()))),
+                    Err(error) => {
+                        let fault = fault::describe(input, error, &RESPONSE_LIMITS);
+                        return Poll::Ready(Err(ExchangeError::InvalidHead(fault.into())));
+                    }
                 }
             }
             match ready!(poll_fill(cx, io, input, HEAD_READ)) {

@@ -6,6 +6,7 @@
 pub mod chunked;
 pub mod client;
 pub mod encode;
+mod fault;
 pub mod head;
 #[cfg(test)]
 mod laws;

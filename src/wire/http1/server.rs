@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
 use bytes::{Bytes, BytesMut};
 use http::{StatusCode, Version, header};
@@ -28,6 +27,7 @@ use super::head::{self, Framing, ParsedRequest};
 use super::output::{BodyWriter, Filled, Output};
 use super::spare::SpareBuffers;
 use super::{BodyDecoder, HEAD_READ, encode, poll_fill};
+use crate::linger::Linger;
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply,
     RequestBody as AnyBody, ResponseParts, Service, Stall, Toolbox, Tunnel, boxed,
@@ -56,11 +56,8 @@ pub struct Http1Settings {
 const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// Greatest number of unread request bytes that are discarded to keep a connection, or in an overload.
 const DRAIN_BYTES: usize = 256 * 1024;
-/// Time in which a client that has its last response must send [`LINGER_BYTES`] to be read on.
+/// Time that a client gets to finish an exchange that is over for the proxy.
 const LINGER: Duration = Duration::from_secs(2);
-const LINGER_BYTES: usize = 16 * 1024;
-/// Time for which it may go on sending. Many clients read the response only when they have sent all.
-const LINGER_AT_MOST: Duration = Duration::from_secs(30);
 /// Time for which an idle connection is kept after draining began: a client that was about to send its next request gets a
 /// response with `connection: close`, instead of a reset after which it may not be allowed to retry.
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
@@ -611,11 +608,8 @@ impl Http1ServerConnection {
         let Some(mut io) = shared.io.borrow_mut().take() else {
             return;
         };
-        let wheel = &self.tools.wheel;
-        let until = wheel.now().plus(LINGER_AT_MOST);
-        shared.timer.set(wheel.now().plus(LINGER));
+        let mut linger = Linger::begin(&self.tools, &shared.timer);
         let mut scratch = BytesMut::with_capacity(8 * 1024);
-        let mut swallowed = 0;
         let mut shut = false;
         poll_fn(|cx| {
             loop {
@@ -628,18 +622,8 @@ impl Http1ServerConnection {
                 }
                 match poll_fill(cx, &mut io, &mut scratch, 8 * 1024) {
                     Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(()),
-                    Poll::Ready(Ok(count)) => {
-                        swallowed += count;
-                        scratch.clear();
-                        let now = wheel.now();
-                        let is_overloaded = self.tools.connection_level() > OverloadLevel::Normal;
-                        if now >= until || (is_overloaded && swallowed > DRAIN_BYTES) {
-                            return Poll::Ready(());
-                        }
-                        if swallowed / LINGER_BYTES > (swallowed - count) / LINGER_BYTES {
-                            shared.timer.set(now.plus(LINGER));
-                        }
-                    }
+                    Poll::Ready(Ok(count)) if linger.goes_on_after(count) => scratch.clear(),
+                    Poll::Ready(Ok(_)) => return Poll::Ready(()),
                     Poll::Pending if shared.timer.poll_expired(cx).is_ready() => return Poll::Ready(()),
                     Poll::Pending => return Poll::Pending,
                 }

@@ -863,7 +863,13 @@ fn a_hostile_answer_is_an_error() {
             flood.as_str(),
         ] {
             let (result, connection) = against(Method::GET, answer).await;
-            assert!(matches!(result, Err(ExchangeError::Protocol(_))), "{answer:?}");
+            assert!(
+                matches!(
+                    result,
+                    Err(ExchangeError::Protocol(_) | ExchangeError::InvalidHead(_))
+                ),
+                "{answer:?}"
+            );
             assert!(connection.is_none());
         }
         for answer in [

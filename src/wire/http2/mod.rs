@@ -17,10 +17,9 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bellwether_headers::Headers;
 use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream};
-use http::{HeaderMap, StatusCode};
+use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
 use super::BodyError;
@@ -34,10 +33,6 @@ pub struct RecvBody {
     unreleased: usize,
     left: Option<u64>,
     data_done: bool,
-    /// Sender of the `100 Continue` that the client waits for; taken when the content is wanted (RFC 9110 §10.1.1).
-    owed: Option<server::Http2Interim>,
-    /// True if polling must not send the `100 Continue` yet.
-    withheld: bool,
 }
 
 impl RecvBody {
@@ -48,23 +43,7 @@ impl RecvBody {
             unreleased: 0,
             left: declared_length(headers),
             data_done: false,
-            owed: None,
-            withheld: false,
         }
-    }
-
-    /// Marks that the client waits for a `100 Continue` before it sends.
-    fn expected(mut self, interim: server::Http2Interim) -> Self {
-        self.owed = Some(interim);
-        self
-    }
-
-    pub(super) fn awaits_continue(&self) -> bool {
-        self.owed.is_some()
-    }
-
-    pub(super) fn withhold_continue(&mut self, withheld: bool) {
-        self.withheld = withheld;
     }
 
     pub(super) fn poll_frame(
@@ -75,7 +54,6 @@ impl RecvBody {
         if !self.data_done {
             match self.stream.poll_data(cx) {
                 Poll::Ready(Some(Ok(data))) => {
-                    self.owed = None;
                     self.unreleased = data.len();
                     if let Some(left) = self.left.as_mut() {
                         *left = left.saturating_sub(data.len() as u64);
@@ -84,14 +62,14 @@ impl RecvBody {
                 }
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(self.failed(error)),
                 Poll::Ready(None) => self.data_done = true,
-                Poll::Pending => return self.waiting(),
+                Poll::Pending => return Poll::Pending,
             }
         }
         match self.stream.poll_trailers(cx) {
             Poll::Ready(Ok(Some(trailers))) => Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
             Poll::Ready(Ok(None)) => Poll::Ready(None),
             Poll::Ready(Err(error)) => Poll::Ready(self.failed(error)),
-            Poll::Pending => self.waiting(),
+            Poll::Pending => Poll::Pending,
         }
     }
 
@@ -105,16 +83,6 @@ impl RecvBody {
         Some(Err(error.into()))
     }
 
-    fn waiting<T>(&mut self) -> Poll<T> {
-        if self.withheld && self.owed.is_some() {
-            return Poll::Pending;
-        }
-        if let Some(interim) = self.owed.take() {
-            interim.send(StatusCode::CONTINUE, &Headers::new());
-        }
-        Poll::Pending
-    }
-
     fn release(&mut self) {
         let count = std::mem::take(&mut self.unreleased);
         if count > 0 {
@@ -125,6 +93,11 @@ impl RecvBody {
 
     pub(super) fn is_end_stream(&self) -> bool {
         self.stream.is_end_stream()
+    }
+
+    /// True if the peer has yet to send content.
+    fn has_more(&self) -> bool {
+        !self.data_done && self.left != Some(0) && !self.is_end_stream()
     }
 
     pub(super) fn size_hint(&self) -> SizeHint {

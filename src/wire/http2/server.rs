@@ -6,6 +6,9 @@
 //! A client that opens streams only to reset them causes work without any use (CVE-2023-44487). Resets soon after the request are
 //! counted, and a connection on which they outweigh the other requests is ended with ENHANCE_YOUR_CALM. Clients that give up
 //! after waiting for a response are not counted. Frames without requests are limited as well, see `meter`.
+//!
+//! A response may end before its request does. The rest of the upload is then read and dropped as in HTTP/1.1, because some
+//! clients lose a response that a reset follows at once, although RFC 9113 §8.1 allows that.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -19,10 +22,12 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body::{Frame, SizeHint};
 
 use super::batch::{Batch, Batched};
 use super::meter::{FRAMES_PER_REQUEST, Meter, Metered};
 use super::{PumpError, RecvBody, SendPump, StreamTunnel};
+use crate::linger::Linger;
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Reply, RequestBody, Service,
     Stall, Toolbox, Tunnel, boxed,
@@ -48,6 +53,9 @@ pub struct Http2Settings {
     pub max_age: Option<Duration>,
     /// Number of requests after which a connection ends.
     pub max_requests: Option<u32>,
+    /// Number of early resets in [`RESET_WINDOW`] that are always allowed. Also the number of streams that may be reset for the
+    /// client's protocol errors, over the life of a connection (CVE-2025-8671).
+    pub max_resets: Option<u32>,
 }
 
 /// Greatest number of bytes buffered per stream for a client that does not read.
@@ -56,11 +64,8 @@ const STREAM_WINDOW: u32 = 256 * 1024;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
 /// Time after which a reset no longer counts towards a flood, because the client has waited for a response.
 const RESET_AT_ONCE: Duration = Duration::from_millis(500);
-/// Number of early resets per window of [`RESET_WINDOW`] that are always allowed.
-const RESETS_ALLOWED: u32 = 100;
-const RESET_WINDOW: Duration = Duration::from_secs(30);
-/// Number of streams that may be reset for the client's protocol errors, over the life of a connection (CVE-2025-8671).
-const ERROR_RESETS_ALLOWED: usize = 100;
+/// Time over which early resets are counted.
+pub const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. The crate's default would end the connection of a client
 /// that sends many small messages to a slow service, although windows limit the buffered bytes anyway.
 const SMALL_FRAMES: usize = 2 * 1024 * 1024;
@@ -114,7 +119,8 @@ impl Http2Shared {
             return;
         }
         self.resets.set(self.resets.get() + 1);
-        if self.resets.get() > RESETS_ALLOWED && self.resets.get() * 2 >= self.opened.get() {
+        let allowed = self.settings.max_resets.unwrap_or(u32::MAX);
+        if self.resets.get() > allowed && self.resets.get() * 2 >= self.opened.get() {
             self.flooded.set(true);
         }
     }
@@ -179,6 +185,8 @@ async fn handshake(
     settings: &Http2Settings,
     timer: &Timer,
 ) -> Result<h2::server::Connection<Metered, Bytes>, Http2End> {
+    // A client may cancel all its streams and their successors before a busy worker has seen one. Their heads are in memory until then.
+    let unseen_resets = (settings.max_streams as usize * 2).max(20);
     let mut builder = h2::server::Builder::new();
     builder
         .max_concurrent_streams(settings.max_streams)
@@ -186,8 +194,8 @@ async fn handshake(
         .max_send_buffer_size(SEND_BUFFER)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_pending_accept_reset_streams(20)
-        .max_local_error_reset_streams(Some(ERROR_RESETS_ALLOWED))
+        .max_pending_accept_reset_streams(unseen_resets)
+        .max_local_error_reset_streams(settings.max_resets.map(|most| most as usize))
         .data_frame_budget(SMALL_FRAMES)
         .enable_connect_protocol();
     let mut handshake = std::pin::pin!(builder.handshake::<_, Bytes>(io));
@@ -306,7 +314,10 @@ impl<S: Service> ServedConnection<S> {
             opened: now,
         };
         // Converted first and boxed, because spawning moves the future more than once.
-        let respond = Rc::new(RefCell::new(respond));
+        let respond = Rc::new(Responder {
+            send: RefCell::new(respond),
+            unread: Cell::new(None),
+        });
         let (request, tunnel_half) = received(request, &respond);
         tokio::task::spawn_local(Box::into_pin(boxed(|| task.run(request, respond, tunnel_half))));
         if is_last && matches!(self.course, Course::Serving) {
@@ -420,11 +431,11 @@ impl<S: Service> ServedStream<S> {
     async fn run(
         self,
         request: Box<ReceivedRequest<RequestBody>>,
-        respond: Rc<RefCell<SendResponse<Bytes>>>,
+        respond: Rc<Responder>,
         tunnel_half: Option<RecvStream>,
     ) {
         // A stream that was reset before this task ran costs nothing further, in particular no upstream request.
-        let reset = poll_fn(|cx| Poll::Ready(respond.borrow_mut().poll_reset(cx).is_ready())).await;
+        let reset = poll_fn(|cx| Poll::Ready(respond.send.borrow_mut().poll_reset(cx).is_ready())).await;
         if reset {
             self.shared.reset_unanswered(self.opened);
             return;
@@ -439,7 +450,11 @@ impl<S: Service> ServedStream<S> {
                 tunnel: None,
                 idle: None,
             };
-            Box::pin(self.answer(&respond, reply, None, head_only)).await;
+            drop(request);
+            Box::pin(self.answer(&respond.send, reply, None, head_only)).await;
+            if let Some(rest) = respond.unread.take() {
+                Box::pin(self.discard(rest)).await;
+            }
             return;
         }
         let inbound = Inbound {
@@ -453,7 +468,7 @@ impl<S: Service> ServedStream<S> {
             if let Poll::Ready(reply) = call.as_mut().poll(cx) {
                 return Poll::Ready(Some(reply));
             }
-            respond.borrow_mut().poll_reset(cx).map(|_| None)
+            respond.send.borrow_mut().poll_reset(cx).map(|_| None)
         })
         .await;
         drop(call);
@@ -461,7 +476,28 @@ impl<S: Service> ServedStream<S> {
             self.shared.reset_unanswered(self.opened);
             return;
         };
-        self.answer(&respond, reply, tunnel_half, head_only).await;
+        self.answer(&respond.send, reply, tunnel_half, head_only).await;
+        if let Some(rest) = respond.unread.take() {
+            Box::pin(self.discard(rest)).await;
+        }
+    }
+
+    /// Reads the rest of an upload whose response is complete. If that takes too long, dropping the stream resets it with NO_ERROR.
+    async fn discard(&self, mut rest: Box<RecvBody>) {
+        let tools = &self.shared.tools;
+        let timer = tools.wheel.timer();
+        let mut linger = Linger::begin(tools, &timer);
+        poll_fn(|cx| {
+            loop {
+                match rest.poll_frame(cx) {
+                    Poll::Ready(Some(Ok(frame)))
+                        if linger.goes_on_after(frame.data_ref().map_or(0, Bytes::len)) => {}
+                    Poll::Ready(_) => return Poll::Ready(()),
+                    Poll::Pending => return timer.poll_expired(cx),
+                }
+            }
+        })
+        .await;
     }
 
     async fn answer<B>(
@@ -543,7 +579,7 @@ impl<S: Service> ServedStream<S> {
 /// Converts a request of the h2 crate. The stream of an extended CONNECT is no body but half of a tunnel, and is returned apart.
 fn received(
     request: Request<RecvStream>,
-    respond: &Rc<RefCell<SendResponse<Bytes>>>,
+    respond: &Rc<Responder>,
 ) -> (Box<ReceivedRequest<RequestBody>>, Option<RecvStream>) {
     let (parts, recv) = request.into_parts();
     let mut tunnel_half = None;
@@ -553,13 +589,11 @@ fn received(
     } else if recv.is_end_stream() {
         RequestBody::Empty
     } else {
-        let body = RecvBody::new(recv, &parts.headers);
-        RequestBody::Http2(if expects_continue(&parts.headers) {
-            body.expected(Http2Interim {
-                respond: Rc::clone(respond),
-            })
-        } else {
-            body
+        RequestBody::Http2(Http2RequestBody {
+            body: Some(RecvBody::new(recv, &parts.headers)),
+            respond: Rc::clone(respond),
+            is_continue_owed: expects_continue(&parts.headers),
+            is_continue_withheld: false,
         })
     };
     (boxed(|| Request::from_parts(parts, body).into()), tunnel_half)
@@ -582,18 +616,92 @@ impl<S> Drop for ServedStream<S> {
     }
 }
 
-/// Sender of interim responses on one stream.
-#[derive(Debug, Clone)]
-pub struct Http2Interim {
-    respond: Rc<RefCell<SendResponse<Bytes>>>,
+/// The parts of a stream that its task shares with its request.
+struct Responder {
+    send: RefCell<SendResponse<Bytes>>,
+    /// The content, if the request was dropped before that had ended.
+    unread: Cell<Option<Box<RecvBody>>>,
 }
 
-impl Http2Interim {
-    pub fn send(&self, status: StatusCode, headers: &Headers) {
+impl Responder {
+    fn send_interim(&self, status: StatusCode, headers: &Headers) {
         let mut response = Response::new(());
         *response.status_mut() = status;
         *response.headers_mut() = headers.to_map();
         // Errors are ignored: it is too late for the response, or the stream has ended.
-        drop(self.respond.borrow_mut().send_informational(response));
+        drop(self.send.borrow_mut().send_informational(response));
+    }
+}
+
+impl std::fmt::Debug for Responder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.send.fmt(f)
+    }
+}
+
+/// Content of a request. Dropping it before its end gives the stream back to its task.
+#[derive(Debug)]
+pub struct Http2RequestBody {
+    /// None only while this is dropped.
+    body: Option<RecvBody>,
+    respond: Rc<Responder>,
+    /// True if the client waits for a `100 Continue`, which is sent when the content is wanted (RFC 9110 §10.1.1).
+    is_continue_owed: bool,
+    /// True if polling must not send the `100 Continue` yet.
+    is_continue_withheld: bool,
+}
+
+impl Http2RequestBody {
+    pub(crate) fn awaits_continue(&self) -> bool {
+        self.is_continue_owed
+    }
+
+    pub(crate) fn withhold_continue(&mut self, withheld: bool) {
+        self.is_continue_withheld = withheld;
+    }
+
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let Some(body) = &mut self.body else {
+            return Poll::Ready(None);
+        };
+        let polled = body.poll_frame(cx);
+        if self.is_continue_owed && (polled.is_ready() || !self.is_continue_withheld) {
+            self.is_continue_owed = false;
+            if polled.is_pending() {
+                self.respond.send_interim(StatusCode::CONTINUE, &Headers::new());
+            }
+        }
+        polled
+    }
+
+    pub(crate) fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(RecvBody::is_end_stream)
+    }
+
+    pub(crate) fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map(RecvBody::size_hint).unwrap_or_default()
+    }
+}
+
+impl Drop for Http2RequestBody {
+    fn drop(&mut self) {
+        if let Some(rest) = self.body.take().filter(RecvBody::has_more) {
+            self.respond.unread.set(Some(Box::new(rest)));
+        }
+    }
+}
+
+/// Sender of interim responses on one stream.
+#[derive(Debug, Clone)]
+pub struct Http2Interim {
+    respond: Rc<Responder>,
+}
+
+impl Http2Interim {
+    pub fn send(&self, status: StatusCode, headers: &Headers) {
+        self.respond.send_interim(status, headers);
     }
 }

@@ -29,6 +29,7 @@ fn settings() -> Http2Settings {
         keep_alive: secs(60),
         max_age: None,
         max_requests: None,
+        max_resets: Some(100),
     }
 }
 

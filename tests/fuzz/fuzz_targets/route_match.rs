@@ -136,6 +136,7 @@ fn settings(u: &mut Unstructured<'_>, regexes: bool) -> Result<MatchSettings> {
         wanted.grpc = Some(GrpcMatch {
             service: "a".into(),
             methods: if u.arbitrary()? { vec!["b".into()] } else { vec![] },
+            takes_web: u.arbitrary()?,
         });
     }
     if u.ratio(1, 16)? {

@@ -24,7 +24,7 @@ async fn a_request_has_so_many_bytes_and_headers() {
     ] {
         assert_eq!(ask(proxy.web(), "GET", "/", &fields, b"").await.status, status);
     }
-    for (length, status) in [(16_383, 200), (16_384, 414)] {
+    for (length, status) in [(60_000, 200), (65_536, 414)] {
         assert_eq!(
             get(proxy.web(), &format!("/{}", "a".repeat(length))).await.status,
             status

@@ -18,10 +18,22 @@ use bellwether_cluster::Cluster;
 use bellwether_message::grpc;
 use bellwether_telemetry::DeadlineStage;
 
+/// Greatest body of a refusal that is sent together with its head.
+const SHORT_REFUSAL: usize = 64 * 1024;
+
+/// True if head and body should reach the client together. On such a head curl ends its upload short of the announced length. That
+/// is a protocol error, which resets the stream, and a body that comes later is lost.
+fn refuses_http2_upload(cx: &RequestCx, response: &UpstreamResponse) -> bool {
+    cx.version == http::Version::HTTP_2 && response.head.status.as_u16() >= 300 && !cx.replay.is_complete()
+}
+
 impl Forwarding<'_> {
     /// True if the head of a response is not enough to judge it. Most responses need no further wait.
-    pub(super) fn needs_more(&self, response: &UpstreamResponse) -> bool {
-        self.group_request.is_some() || response.rest.attempt.is_probe() || self.awaits_grpc_status(response)
+    pub(super) fn needs_more(&self, cx: &RequestCx, response: &UpstreamResponse) -> bool {
+        self.group_request.is_some()
+            || response.rest.attempt.is_probe()
+            || self.awaits_grpc_status(response)
+            || refuses_http2_upload(cx, response)
     }
 
     fn awaits_grpc_status(&self, response: &UpstreamResponse) -> bool {
@@ -52,6 +64,9 @@ impl Forwarding<'_> {
         }
         if self.awaits_grpc_status(&response) {
             response.rest.peek(cx, &self.request.route.failure_when).await;
+        }
+        if refuses_http2_upload(cx, &response) {
+            response.rest.gather(cx, SHORT_REFUSAL).await;
         }
         self.count(cx, index, &response);
         match self.judge_by_group(cx, index, response).await {

@@ -105,7 +105,7 @@ pub(crate) async fn attempts(
         };
         cx.end_attempt();
         let next = match result {
-            Ok(response) if forwarding.needs_more(&response) => {
+            Ok(response) if forwarding.needs_more(cx, &response) => {
                 Box::pin(forwarding.judge_with_more(cx, index, response)).await
             }
             Ok(response) => {

@@ -1,0 +1,162 @@
+//! Connecting to an endpoint whose accept queue is full.
+//!
+//! A browser opens six connections to a server, but the requests of one HTTP/2 connection may need a hundred at once. The kernel
+//! of a server with a short queue drops the surplus silently, and ours tries again only after a second. That looks like a dead
+//! host, with one difference: the endpoint goes on accepting other connections.
+//!
+//! Invariant: an endpoint that has accepted nothing lately gets one try and `connect_timeout`, so a dead one is found as early.
+
+use std::future::pending;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bellwether_core::Moment;
+use bellwether_net::wheel::Wheel;
+use bellwether_net::{Io, tcp};
+use tokio::sync::Semaphore;
+
+use super::{Cluster, Endpoint};
+
+/// Number of waiting connections that try again at the same time. The others follow in the order of their arrival.
+const TURNS: usize = 6;
+/// Least time after which a try counts as dropped.
+const LEAST_PAUSE: Duration = Duration::from_millis(100);
+/// Time shortly before the kernel repeats a try. One that took longer does not tell the distance of the endpoint.
+const REPEATED: Duration = Duration::from_millis(900);
+/// Longest wait for the next accept of a cluster's only endpoint, which may accept only between slow requests.
+const WAIT_FOR_ONLY: Duration = Duration::from_secs(10);
+/// Longest wait in all.
+const WAIT_AT_MOST: Duration = Duration::from_secs(30);
+
+/// What is known about the accept queue of one endpoint, over all workers. Ordering: Relaxed; lone values.
+#[derive(Debug)]
+pub(super) struct AcceptQueue {
+    /// Time of the last accepted connection in nanoseconds; 0 for none.
+    accepted: AtomicU64,
+    /// Nanoseconds that a try takes if the queue has room.
+    round_trip: AtomicU64,
+    turns: Semaphore,
+}
+
+impl AcceptQueue {
+    pub(super) fn new() -> Self {
+        Self {
+            accepted: AtomicU64::new(0),
+            round_trip: AtomicU64::new(0),
+            turns: Semaphore::new(TURNS),
+        }
+    }
+
+    fn record_accept(&self, started: Moment, now: Moment) {
+        self.accepted.store(now.as_nanos().max(1), Ordering::Relaxed);
+        if now.since(started) < REPEATED {
+            let took = now.as_nanos().saturating_sub(started.as_nanos());
+            self.round_trip.store(took, Ordering::Relaxed);
+        }
+    }
+
+    fn pause(&self) -> Duration {
+        (Duration::from_nanos(self.round_trip.load(Ordering::Relaxed)) * 3).max(LEAST_PAUSE)
+    }
+}
+
+/// The TCP handshake of one connection.
+pub(super) struct Dial<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) endpoint: &'a Endpoint,
+    pub(super) options: tcp::ConnectOptions,
+    pub(super) wheel: &'a Wheel,
+    pub(super) started: Moment,
+}
+
+impl Dial<'_> {
+    /// Connects; none if that takes too long.
+    pub(super) async fn connect(&self) -> Option<io::Result<Io>> {
+        tokio::select! {
+            biased;
+            Some(connected) = self.try_first() => Some(connected),
+            () = self.time_out() => None,
+            connected = self.try_again() => Some(connected),
+        }
+    }
+
+    fn queue(&self) -> &AcceptQueue {
+        &self.endpoint.state.accept_queue
+    }
+
+    /// Time of the last accepted connection, unless that was long before this one began.
+    fn last_accept(&self) -> Option<Moment> {
+        let nanos = self.queue().accepted.load(Ordering::Relaxed);
+        let accepted = (nanos != 0).then(|| Moment::from_nanos(nanos))?;
+        (self.started.since(accepted) < self.cluster.settings.connect_timeout).then_some(accepted)
+    }
+
+    async fn try_once(&self) -> io::Result<Io> {
+        let started = self.wheel.now();
+        match tcp::connect(&self.endpoint.address, &self.options).await {
+            Ok(io) => {
+                self.queue().record_accept(started, self.wheel.now());
+                Ok(io)
+            }
+            // A Unix socket reports its full queue.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock && self.last_accept().is_some() => {
+                pending().await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The first try; none if it is left to [`Self::try_again`]. The kernel would repeat all tries of a burst at the same instant.
+    /// More of them then seem to succeed than the queue has room for, and their requests hang for many seconds.
+    async fn try_first(&self) -> Option<io::Result<Io>> {
+        let is_replaced = async {
+            self.wheel.sleep_until(self.started.plus(REPEATED)).await;
+            self.cluster.settings.waits_for_accept && self.last_accept().is_some()
+        };
+        tokio::select! {
+            biased;
+            connected = self.try_once() => Some(connected),
+            true = is_replaced => None,
+        }
+    }
+
+    /// Tries with further sockets, once the first try seems to be dropped by an endpoint that is alive.
+    async fn try_again(&self) -> io::Result<Io> {
+        let pause = || {
+            self.wheel
+                .sleep_until(self.wheel.now().plus(self.queue().pause()))
+        };
+        pause().await;
+        while self.last_accept().is_none() {
+            pause().await;
+        }
+        let _turn = self.queue().turns.acquire().await;
+        loop {
+            tokio::select! {
+                biased;
+                connected = self.try_once() => return connected,
+                () = pause() => {}
+            }
+        }
+    }
+
+    async fn time_out(&self) {
+        while self.wheel.now() < self.deadline() {
+            self.wheel.sleep_until(self.deadline()).await;
+        }
+    }
+
+    fn deadline(&self) -> Moment {
+        let settings = &self.cluster.settings;
+        let usual = self.started.plus(settings.connect_timeout);
+        let Some(accepted) = self.last_accept().filter(|_| settings.waits_for_accept) else {
+            return usual;
+        };
+        let patience = match self.cluster.endpoints.len() {
+            1 => WAIT_FOR_ONLY,
+            _ => settings.connect_timeout,
+        };
+        (accepted.plus(patience).max(usual)).min(self.started.plus(WAIT_AT_MOST))
+    }
+}

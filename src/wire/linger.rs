@@ -1,0 +1,53 @@
+//! Limits on reading the rest of an upload after its response, the same for HTTP/1.1 and HTTP/2.
+//!
+//! Many clients read a response only when they have sent all, and lose it if their upload is cut.
+
+use std::time::Duration;
+
+use bellwether_core::Moment;
+use bellwether_core::shed::OverloadLevel;
+use bellwether_net::wheel::Timer;
+
+use crate::Toolbox;
+
+/// Time in which a client must send [`STEP_BYTES`] to be read on.
+const STEP: Duration = Duration::from_secs(2);
+const STEP_BYTES: usize = 16 * 1024;
+/// Time for which it may go on sending.
+const AT_MOST: Duration = Duration::from_secs(30);
+/// Greatest number of bytes that are read in an overload.
+const IN_OVERLOAD: usize = 256 * 1024;
+
+/// Progress of an upload that is read only to be dropped.
+pub(crate) struct Linger<'a> {
+    tools: &'a Toolbox,
+    timer: &'a Timer,
+    until: Moment,
+    dropped: usize,
+}
+
+impl<'a> Linger<'a> {
+    /// Sets the timer, which expires when the client sends too slowly.
+    pub(crate) fn begin(tools: &'a Toolbox, timer: &'a Timer) -> Self {
+        let now = tools.wheel.now();
+        timer.set(now.plus(STEP));
+        Self {
+            tools,
+            timer,
+            until: now.plus(AT_MOST),
+            dropped: 0,
+        }
+    }
+
+    /// Counts bytes that were read; false if no more should be.
+    pub(crate) fn goes_on_after(&mut self, count: usize) -> bool {
+        let steps = self.dropped / STEP_BYTES;
+        self.dropped = self.dropped.saturating_add(count);
+        let now = self.tools.wheel.now();
+        if self.dropped / STEP_BYTES > steps {
+            self.timer.set(now.plus(STEP));
+        }
+        let is_overloaded = self.tools.connection_level() > OverloadLevel::Normal;
+        now < self.until && !(is_overloaded && self.dropped > IN_OVERLOAD)
+    }
+}

@@ -1,0 +1,250 @@
+//! What browsers and tools do must work with the defaults, although limits against abuse look for similar things.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use http::Request;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::support::client::{Client, get};
+use crate::support::frames::{
+    END_HEADERS, END_STREAM, Frames, GOAWAY, HEADERS, PING, RST_STREAM, block, frame,
+};
+use crate::support::h2::{H2, collect, uri, write};
+use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::upstream::Upstream;
+use crate::support::{background, eventually, eventually_async, soon};
+
+async fn with_limits(limits: &str, upstream: &Upstream) -> Proxy {
+    let listener = format!("web: {{ address: \"127.0.0.1:0\", limits: {{ {limits} }} }}");
+    proxy(&to(&[upstream.address()]).replace("web: 127.0.0.1:0", &listener)).await
+}
+
+/// Opens and cancels 64 streams in each round; true if the connection is still open afterwards.
+async fn survives_cancelling(proxy: &Proxy, rounds: u32) -> bool {
+    let mut client = Frames::connect(proxy.web()).await;
+    let head = block(&[
+        (b":method", b"GET"),
+        (b":scheme", b"http"),
+        (b":authority", b"test.example"),
+        (b":path", b"/tile"),
+    ]);
+    for round in 0..rounds {
+        let streams = (0..64).map(|tile| 2 * (64 * round + tile) + 1);
+        let opened =
+            (streams.clone()).flat_map(|stream| frame(HEADERS, END_HEADERS | END_STREAM, stream, &head));
+        let cancelled = streams.flat_map(|stream| frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
+        let bytes: Vec<u8> = opened
+            .chain(cancelled)
+            .chain(frame(PING, 0, 0, &[0; 8]))
+            .collect();
+        if client.try_send(&bytes).await.is_err() {
+            return false;
+        }
+        loop {
+            match client.next().await.map(|frame| frame.kind) {
+                Some(PING) => break,
+                None | Some(GOAWAY) => return false,
+                Some(_) => {}
+            }
+        }
+    }
+    true
+}
+
+#[tokio::test]
+async fn a_map_that_cancels_its_tiles_keeps_its_connection() {
+    let upstream = Upstream::stalls();
+    assert!(survives_cancelling(&with_limits("", &upstream).await, 15).await);
+    assert!(survives_cancelling(&with_limits("max_cancelled_requests: off", &upstream).await, 40).await);
+    assert!(!survives_cancelling(&with_limits("", &upstream).await, 200).await);
+    let strict = with_limits("max_cancelled_requests: 100", &upstream).await;
+    assert!(!survives_cancelling(&strict, 15).await);
+    eventually("the key in the log", || {
+        strict.stderr().contains("max_cancelled_requests")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_refused_upload_over_http_2_is_not_reset_while_its_client_sends() {
+    let upstream = Upstream::each(|mut peer| async move {
+        peer.head().await?;
+        peer.send(b"HTTP/1.1 401 No\r\ncontent-length: 6\r\n\r\nlog in")
+            .await?;
+        peer.reader.rest().await.map(drop)
+    });
+    // Several windows, so that the proxy has to read it.
+    let content = Bytes::from(vec![0; 2 << 20]);
+    for (route, status) in [("", 401), ("    max_body_size: 1KiB\n", 413)] {
+        let proxy = proxy(&with(route, "", &[upstream.address()])).await;
+        let mut client = H2::connect(proxy.web()).await;
+        let request = Request::put(uri("/")).header("content-length", content.len());
+        let (response, mut send) = client.start(request.body(()).expect("a request"), false).await;
+        let sent = soon("the upload", write(&mut send, content.clone(), true)).await;
+        sent.expect("the whole upload is taken");
+        assert_eq!(collect(response).await.expect("the refusal").status, status);
+    }
+}
+
+#[tokio::test]
+async fn the_head_of_a_refusal_waits_a_moment_for_its_body_but_not_for_ever() {
+    let upstream = Upstream::each(|mut peer| async move {
+        peer.head().await?;
+        peer.send(b"HTTP/1.1 401 No\r\ncontent-length: 6\r\n\r\n").await?;
+        peer.reader.rest().await.map(drop)
+    });
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let mut client = H2::connect(proxy.web()).await;
+    let request = Request::put(uri("/")).header("content-length", 5000);
+    let began = std::time::Instant::now();
+    let (response, _send) = client.start(request.body(()).expect("a request"), false).await;
+    assert_eq!(soon("the head", response).await.expect("a head").status(), 401);
+    assert!(began.elapsed() >= std::time::Duration::from_millis(200));
+}
+
+#[tokio::test]
+async fn a_refused_upload_that_stalls_is_reset_without_an_error() {
+    let upstream = Upstream::stalls();
+    let proxy = proxy(&with("    max_body_size: 1KiB\n", "", &[upstream.address()])).await;
+    let mut client = Frames::connect(proxy.web()).await;
+    let head = block(&[
+        (b":method", b"PUT"),
+        (b":scheme", b"http"),
+        (b":authority", b"test.example"),
+        (b":path", b"/"),
+        (b"content-length", b"5000"),
+    ]);
+    client
+        .try_send(&frame(HEADERS, END_HEADERS, 1, &head))
+        .await
+        .expect("the proxy reads");
+    assert_eq!(client.outcome(1).await, Some(413));
+    assert_eq!(client.first(RST_STREAM).await.expect("a reset").payload, [0; 4]);
+}
+
+/// A server with a queue of two, which accepts a connection every 50 ms and closes it after one response.
+fn with_short_queue() -> (SocketAddr, tokio::task::JoinHandle<std::io::Result<()>>) {
+    let _runtime = background().enter();
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket
+        .bind(SocketAddr::from(([127, 0, 0, 1], 0)))
+        .expect("a free port");
+    let listener = socket.listen(2).expect("it listens");
+    let address = listener.local_addr().expect("an address");
+    let serving = background().spawn(async move {
+        loop {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            let (mut stream, _) = listener.accept().await?;
+            tokio::spawn(async move {
+                if stream.read(&mut [0; 4096]).await? > 0 {
+                    stream
+                        .write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+                        .await?;
+                }
+                std::io::Result::Ok(())
+            });
+        }
+    });
+    (address, serving)
+}
+
+#[tokio::test]
+async fn a_page_with_many_images_loads_from_a_server_with_a_short_queue() {
+    // The control: a timeout that is written is a hard limit.
+    for (cluster, loads) in [("", true), ("    connect_timeout: 200ms\n", false)] {
+        let (address, serving) = with_short_queue();
+        let proxy = proxy(&with("    retry: off\n", cluster, &[address])).await;
+        let mut client = H2::connect(proxy.web()).await;
+        let mut images = Vec::new();
+        for _ in 0..50 {
+            let request = Request::get(uri("/image")).body(()).expect("a request");
+            images.push(client.start(request, true).await.0);
+        }
+        let mut statuses = Vec::new();
+        for image in images {
+            statuses.push(collect(image).await.expect("a response").status);
+        }
+        assert_eq!(
+            statuses.iter().all(|status| *status == 200),
+            loads,
+            "{statuses:?}"
+        );
+        serving.abort();
+    }
+}
+
+#[tokio::test]
+async fn log_and_status_name_the_line_that_makes_a_response_invalid() {
+    let upstream = Upstream::sends("HTTP/1.1 200 OK\r\nset-cookie: s3cr3t\r\nX Powered By: s3cr3t\r\n\r\n");
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    for _ in 0..3 {
+        let response = get(proxy.web(), "/").await;
+        response.is_refusal(502, "upstream_protocol");
+        assert!(!response.text().contains("Powered"));
+    }
+    let place = "line 3, header `X Powered By`";
+    eventually("the log line", || proxy.stderr().contains(place)).await;
+    eventually_async("the status", || async {
+        proxy.admin_get("/api/v1/overview").await.text().contains(place)
+    })
+    .await;
+    let log = proxy.stderr();
+    assert_eq!(log.matches("sent an invalid response").count(), 1, "{log}");
+    assert!(!log.contains("s3cr3t"), "{log}");
+}
+
+/// Opens connections from this address until one is refused, or `most` are open.
+async fn connections_of(source: [u8; 4], proxy: &Proxy, most: usize) -> Vec<tokio::net::TcpStream> {
+    let mut open = Vec::new();
+    while open.len() < most {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind(SocketAddr::from((source, 0))).expect("a free port");
+        let mut stream = soon("a connection", socket.connect(proxy.web()))
+            .await
+            .expect("the kernel accepts");
+        drop(stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await);
+        if soon("a response", stream.read_u8()).await.is_err() {
+            break;
+        }
+        open.push(stream);
+    }
+    open
+}
+
+#[tokio::test]
+async fn an_address_is_limited_only_when_it_would_crowd_out_others() {
+    let upstream = Upstream::answers(200, "ok");
+    let proxy = with_limits("max_connections: 600", &upstream).await;
+    let office = connections_of([127, 0, 0, 1], &proxy, 600).await;
+    assert_eq!(office.len(), 300);
+    assert_eq!(connections_of([127, 0, 0, 2], &proxy, 5).await.len(), 5);
+    eventually("the key in the log", || {
+        proxy.stderr().contains("max_connections_per_ip: auto")
+    })
+    .await;
+    drop(office);
+    let written = with_limits("max_connections_per_ip: 256", &upstream).await;
+    assert_eq!(connections_of([127, 0, 0, 1], &written, 300).await.len(), 256);
+}
+
+#[tokio::test]
+async fn a_long_target_is_served_over_both_protocols() {
+    let upstream = Upstream::answers(200, "ok");
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let target = format!("/?q={}", "a".repeat(30_000));
+    assert_eq!(get(proxy.web(), &target).await.status, 200);
+    assert_eq!(H2::connect(proxy.web()).await.get(&target).await.status, 200);
+}
+
+#[tokio::test]
+async fn a_websocket_that_is_offered_beside_h2c_is_served() {
+    let upstream = Upstream::sends("HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n");
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let mut client = Client::connect(proxy.web()).await;
+    client
+        .send("GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: h2c, websocket\r\n\r\n")
+        .await;
+    assert_eq!(client.answer_head().await.0, 101);
+    assert_eq!(upstream.only().fields.get("upgrade"), Some("websocket"));
+}
