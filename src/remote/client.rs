@@ -149,7 +149,11 @@ async fn whole(body: &mut Incoming, limit: usize) -> Result<Bytes, RemoteError> 
 async fn read_more(body: &mut Incoming, read: &mut BytesMut) -> Result<bool, RemoteError> {
     match body.frame().await {
         Some(Ok(frame)) => read.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
-        Some(Err(error)) => return Err(RemoteError::Broken(format!("reading the response: {error}"))),
+        Some(Err(error)) => {
+            // hyper's own text says only that reading has failed.
+            let cause = std::error::Error::source(&error).unwrap_or(&error);
+            return Err(RemoteError::Broken(format!("reading the response: {cause}")));
+        }
         None => return Ok(false),
     }
     Ok(true)

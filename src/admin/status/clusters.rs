@@ -225,6 +225,8 @@ fn trouble(
     let fails_tls = failure
         .as_ref()
         .is_some_and(|failure| failure.kind == UpstreamFailure::Tls);
+    let connects_late =
+        (failure.as_ref()).is_some_and(|failure| failure.kind == UpstreamFailure::ConnectTimeout);
     let failed_at = failure.as_ref().map(|failure| failure.at);
     let is_old = hang.is_none() && failed_at.is_none_or(|at| now.since(at) >= RECENT);
     // Only requests can confirm what requests have found. Checks and heartbeats go on without them.
@@ -270,6 +272,7 @@ fn trouble(
         address: endpoint.label.to_string(),
         trouble,
         fails_tls,
+        connects_late,
         hangs: hang.is_some(),
         is_unconfirmed,
         out_since,

@@ -115,6 +115,8 @@ pub struct EndpointFacts {
     pub trouble: String,
     /// True if the trouble is a failed TLS handshake.
     pub fails_tls: bool,
+    /// True if it is a connection that was not accepted in time.
+    pub connects_late: bool,
     /// True if it hangs.
     pub hangs: bool,
     /// True if the failures are old, and no attempt has confirmed or ended them.

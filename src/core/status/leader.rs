@@ -35,7 +35,7 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
         GroupPhase::NoLeader if leader.has_stale_claim => new("no_leader", format!("{name} has no leader"))
             .you(format!("A member claims an epoch that is over. Wait for an election. {accept}")),
         GroupPhase::NoLeader | GroupPhase::LeaderUnreachable => new("no_leader", format!("{name} has no leader"))
-            .you("Wait for the election. If it does not end, check that the members run and reach each other and this machine."),
+            .you("Wait for the election, if the service has one. Otherwise, or if it does not end, check that the members run and reach each other and this machine."),
         GroupPhase::Isolated => new("isolated", format!("The leader of {name} is unknown"))
             .you("Check that the members or the registry run, and can be reached from this machine."),
         GroupPhase::Conflict => new("leader_conflict", format!("{name} has more than one leader"))

@@ -402,6 +402,9 @@ fn advice(cluster: &ClusterFacts) -> String {
     };
     match cluster.troubled.iter().any(|endpoint| endpoint.fails_tls) {
         true => format!("Compare `tls` of the cluster with the certificate and the port of {subject}."),
+        false if cluster.troubled.iter().any(|endpoint| endpoint.connects_late) => {
+            advice_against(FailureKind::Lost(Loss::Ended(Reason::ConnectTimeout)), subject)
+        }
         false => format!("Check that {subject} runs, and look at its log. Traffic returns by itself."),
     }
 }

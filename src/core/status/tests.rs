@@ -151,6 +151,9 @@ fn the_advice_against_a_timeout_names_its_key() {
         let advice = &judge(&facts)[0].you;
         assert!(advice.contains(key), "{advice}");
     }
+    let mut down = app(2, 100);
+    down.clusters[0].troubled[0].connects_late = true;
+    assert!(judge(&down)[0].you.contains("raise `connect_timeout`"));
 }
 
 #[test]
