@@ -6,7 +6,7 @@
 //! reads the clock. The walk over frame headers (RFC 9113 §4.1) reads nine bytes per frame and skips the rest; it also detects an
 //! incomplete header block, for which there is a deadline.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -16,6 +16,7 @@ use bellwether_core::Moment;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::batch::Batched;
+use super::raw_target::RawTargets;
 use bellwether_net::wheel::Wheel;
 
 /// Frames that a request earns, for its priorities, window updates and reset.
@@ -47,6 +48,8 @@ pub(super) struct Meter {
     /// Number of header blocks that have begun; wraps.
     heads: Cell<u32>,
     in_head: Cell<bool>,
+    /// Here, because the stream that is read and the connection that accepts both need it.
+    pub(super) targets: RefCell<RawTargets>,
 }
 
 impl Meter {
@@ -59,6 +62,7 @@ impl Meter {
             exhausted: Cell::new(false),
             heads: Cell::new(0),
             in_head: Cell::new(false),
+            targets: RefCell::default(),
         }
     }
 
@@ -172,15 +176,24 @@ impl Metered {
 impl AsyncRead for Metered {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.meter.exhausted() {
-            // No more is read, because the connection is about to be closed.
-            return Poll::Pending;
+        loop {
+            if this.meter.exhausted() {
+                // No more is read, because the connection is about to be closed.
+                return Poll::Pending;
+            }
+            if this.meter.targets.borrow_mut().release(buf) {
+                return Poll::Ready(Ok(()));
+            }
+            let before = buf.filled().len();
+            ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
+            let read = &buf.filled()[before..];
+            this.walk(read);
+            let (is_end, passed) = (read.is_empty(), this.meter.targets.borrow_mut().screen(read));
+            buf.set_filled(before + passed);
+            if is_end || passed > 0 {
+                return Poll::Ready(Ok(()));
+            }
         }
-        let before = buf.filled().len();
-        ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
-        let read = &buf.filled()[before..];
-        this.walk(read);
-        Poll::Ready(Ok(()))
     }
 }
 

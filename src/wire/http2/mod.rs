@@ -8,7 +8,9 @@
 
 mod batch;
 pub mod client;
+mod huffman;
 mod meter;
+mod raw_target;
 pub mod server;
 #[cfg(test)]
 mod tests;

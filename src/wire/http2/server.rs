@@ -21,7 +21,8 @@ use bellwether_core::{Moment, Prng};
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body::{Frame, SizeHint};
 
 use super::batch::{Batch, Batched};
@@ -318,7 +319,11 @@ impl<S: Service> ServedConnection<S> {
             send: RefCell::new(respond),
             unread: Cell::new(None),
         });
-        let (request, tunnel_half) = received(request, &respond);
+        let (mut request, tunnel_half) = received(request, &respond);
+        let stand_in = || request.uri.path_and_query().map(PathAndQuery::as_str);
+        if let Some(path) = self.meter.targets.borrow_mut().original(stand_in) {
+            restore_target(&mut request, &path);
+        }
         tokio::task::spawn_local(Box::into_pin(boxed(|| task.run(request, respond, tunnel_half))));
         if is_last && matches!(self.course, Course::Serving) {
             self.leave(now);
@@ -597,6 +602,17 @@ fn received(
         })
     };
     (boxed(|| Request::from_parts(parts, body).into()), tunnel_half)
+}
+
+/// Puts back a path that the crate would have refused. If HTTP/1.1 refuses it too, the stand-in stays, and is answered with 400.
+#[cold]
+fn restore_target(request: &mut ReceivedRequest<RequestBody>, path: &[u8]) -> Option<()> {
+    let (encoded, written) = crate::http1::target::read(path)?;
+    let mut parts = request.uri.clone().into_parts();
+    parts.path_and_query = Some(encoded.try_into().ok()?);
+    request.uri = Uri::from_parts(parts).ok()?;
+    request.written = Some(written);
+    Some(())
 }
 
 /// True if a head has more fields than the limit. Browsers send each cookie as a field (RFC 9113 §8.2.3), and they count as one.

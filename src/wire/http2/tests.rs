@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 
 use super::client::{self, Http2Connection, Http2Exchange};
 use super::server::{self, Http2End, Http2Settings};
+use crate::http1::target::WrittenTarget;
 use crate::testing::{AnyBody, Raw, Script, Step, collect, reply, run, secs, service, sleep, text};
 use crate::{BodyError, Drain, ExchangeError, Inbound, ReceivedHead, RequestBody, Service, Toolbox};
 use bellwether_net::memory;
@@ -401,6 +402,59 @@ async fn hello(served: &mut Served) {
     served.raw.send(PREFACE).await;
     served.raw.send(frame(4, 0, 0, &[])).await;
     served.raw.receive().await;
+}
+
+#[test]
+fn targets_that_the_crate_refuses_arrive_as_sent_however_they_are_coded_and_cut() {
+    const QUOTED: &str = "/r?t=a(\"x|y\")";
+    // The codes are those of Python's `hpack`.
+    let paths: [(&[u8], &str); 8] = [
+        (
+            b"\x44\x8d\x62\xcf\xf1\x30\x0f\xfa\xfe\x7c\xff\xcf\x5f\xcf\xf7",
+            QUOTED,
+        ),
+        (b"\x44\x88\x60\x7f\xff\x23\xff\xbf\xff\xbf", "/a<b>`"),
+        (b"\x44\x88\x62\xba\x06\x6a\xbf\xcf\x30\x07", "/plain?x=1"),
+        // The client's table has all three.
+        (b"\xc0", QUOTED),
+        (b"\xbf", "/a<b>`"),
+        (b"\x04\x89\x63\xff\xf8\xff\xff\xf0\xff\x3f\x9f", "/ü?\""),
+        (b"\x10\x05:path\x04/?\">", "/?\">"),
+        // A space is refused in every protocol.
+        (b"\x04\x04/? \"", "?00c"),
+    ];
+    for piece in [1, 2, 7, 40, 4096] {
+        run(|tools| async move {
+            let targets = Rc::new(RefCell::new(Vec::new()));
+            let seen = Rc::clone(&targets);
+            let service = service(move |Inbound { request, .. }| {
+                let uri = request.uri.path_and_query().unwrap().as_str();
+                assert!(!uri.contains(['"', '<']));
+                let written = request.written.as_ref().map(WrittenTarget::as_str);
+                seen.borrow_mut().push(written.unwrap_or(uri).to_owned());
+                pending()
+            });
+            let mut served = serve(&tools, &service);
+            hello(&mut served).await;
+            let frames = paths
+                .iter()
+                .zip((1..).step_by(2))
+                .flat_map(|((path, _), stream)| {
+                    // With padding and a priority, and with content that looks like a head.
+                    let head = [&[2, 0, 0, 0, 0, 1, 0x82, 0x86][..], path, &[0x01, 1, b'x', 0, 0]].concat();
+                    [
+                        frame(1, 0x2c, stream, &head),
+                        frame(0, 0, stream, &frame(1, 0x2c, stream, &head)),
+                    ]
+                    .concat()
+                });
+            for bytes in frames.collect::<Vec<_>>().chunks(piece) {
+                served.raw.send(bytes).await;
+                sleep(Duration::from_millis(1)).await;
+            }
+            assert_eq!(*targets.borrow(), paths.map(|(_, target)| target), "{piece}");
+        });
+    }
 }
 
 fn counting(calls: &Rc<Cell<u32>>) -> Rc<impl Service> {
