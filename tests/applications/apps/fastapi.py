@@ -2,6 +2,8 @@
 
 import contextlib
 import http.client
+import json
+from urllib.parse import unquote
 
 import httpx
 from websockets.exceptions import ConnectionClosed, InvalidStatus
@@ -40,8 +42,9 @@ def odd_characters_in_queries(way: Way) -> object:
 
 @scenario
 def quotes_and_angle_brackets_in_queries(way: Way) -> object:
-    """Browsers escape these three characters; curl sends them as they are typed."""
-    return {query: way.local(way.curl(f"/echo/?{query}")) for query in ('target=alias(app.{a,b},"x|y")', "where=a<1&or=b>2")}
+    """curl sends them as typed. Towards HTTP/2 the proxy escapes them, as browsers do, so the decoded queries are compared."""
+    queries = ['target=alias(app.{a,b},"x|y")', "where=a<1&or=b>2"]
+    return {query: unquote(json.loads(way.curl(f"/echo/?{query}", "-w", "")[1])["query"]) for query in queries}
 
 
 @scenario
