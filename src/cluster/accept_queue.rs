@@ -5,9 +5,11 @@
 //! host, with one difference: the endpoint goes on accepting other connections.
 //!
 //! Invariant: an endpoint that has accepted nothing lately gets one try and `connect_timeout`, so a dead one is found as early.
+//! So does any endpoint while the request has another way.
 
 use std::future::pending;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -112,7 +114,7 @@ impl Dial<'_> {
     async fn try_first(&self) -> Option<io::Result<Io>> {
         let is_replaced = async {
             self.wheel.sleep_until(self.started.plus(REPEATED)).await;
-            self.cluster.settings.waits_for_accept && self.last_accept().is_some()
+            self.last_accept().is_some() && self.may_wait()
         };
         tokio::select! {
             biased;
@@ -147,10 +149,20 @@ impl Dial<'_> {
         }
     }
 
+    /// True unless the request is better off elsewhere: at a fallback, or at an endpoint for which nothing waits.
+    fn may_wait(&self) -> bool {
+        let has_room = |other: &Endpoint| {
+            !Arc::ptr_eq(&other.state, &self.endpoint.state)
+                && other.is_usable()
+                && other.state.accept_queue.turns.available_permits() == TURNS
+        };
+        self.cluster.settings.waits_for_accept && !self.cluster.endpoints.iter().any(has_room)
+    }
+
     fn deadline(&self) -> Moment {
         let settings = &self.cluster.settings;
         let usual = self.started.plus(settings.connect_timeout);
-        let Some(accepted) = self.last_accept().filter(|_| settings.waits_for_accept) else {
+        let Some(accepted) = self.last_accept().filter(|_| self.may_wait()) else {
             return usual;
         };
         let patience = match self.cluster.endpoints.len() {

@@ -112,7 +112,8 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
             WordOr::Word(_) => Duration::from_secs(1),
             WordOr::Value(timeout) => timeout,
         },
-        waits_for_accept: matches!(cluster.connect_timeout.value, WordOr::Word(_)),
+        waits_for_accept: matches!(cluster.connect_timeout.value, WordOr::Word(_))
+            && !cx.with_fallback.contains(name),
         tcp_keepalive: pool.tcp_keepalive.value,
         proxy_protocol: match cluster.proxy_protocol.value {
             written::ProxyProtocolOut::Off => None,
@@ -364,7 +365,7 @@ fn list_source(
                 "this address cannot be asked for endpoints",
                 at,
                 why.to_string(),
-            )
+            );
         })
         .ok()?;
     let owner = format!("cluster {name} (discovery)");

@@ -109,6 +109,8 @@ struct CompileContext<'a> {
     key_files: allow::KeyFiles,
     /// Clusters of login services.
     login_clusters: Vec<&'a bellwether_config::Sp<String>>,
+    /// Clusters whose failure some route has a fallback for.
+    with_fallback: std::collections::HashSet<&'a str>,
     /// True if the proxy has just started, so that endpoints get their full share at once.
     at_start: bool,
 }
@@ -144,6 +146,7 @@ impl<'a> CompileContext<'a> {
             user_files: allow::UserFiles::new(),
             key_files: allow::KeyFiles::new(),
             login_clusters: allow::login_clusters(document),
+            with_fallback: route::clusters_with_fallback(document).collect(),
             at_start: generation <= 1,
         }
     }

@@ -9,7 +9,6 @@ use bellwether_core::turn;
 
 use super::sharing::once;
 use super::{CompileContext, breaker, cluster, edge, operation, policy, session, transaction};
-use bellwether_config::Sp;
 use bellwether_config::check::empty_condition;
 use bellwether_config::diagnostic::{SourceFiles, Span};
 use bellwether_config::edge::StatusOr;
@@ -18,6 +17,7 @@ use bellwether_config::listener::Direction;
 use bellwether_config::policy::{Fallback as WrittenFallback, Policy};
 use bellwether_config::route as written;
 use bellwether_config::units::{Auto, UrlPath, WordOr};
+use bellwether_config::{Document, Sp};
 use bellwether_message::direct_response::{DirectContent, DirectResponse, DirectResponseError};
 use bellwether_message::edits::HeaderEdits;
 use bellwether_message::forwarded::Scheme;
@@ -78,6 +78,23 @@ fn to_login_service(
     let edge = Arc::get_mut(&mut made.route)?.edge.get_or_insert_default();
     edge.is_to_login_service = true;
     Some(made)
+}
+
+/// Clusters of the routes whose `fallback` is more than an error page.
+pub(super) fn clusters_with_fallback(document: &Document) -> impl Iterator<Item = &str> {
+    let routes = document.config.routes.iter().zip(&document.effective.policies);
+    let covered = routes.filter(|(_, policy)| {
+        let mut causes = policy
+            .fallback
+            .value
+            .iter()
+            .flat_map(|fallback| fallback.when.iter());
+        causes.any(|cause| matches!(cause.value, StatusOr::Word(_)))
+    });
+    covered.flat_map(|(route, _)| {
+        let weighted = route.weighted_clusters.iter().flat_map(|all| all.iter());
+        (route.cluster.iter().chain(weighted.map(|(name, _)| name))).map(|name| name.as_str())
+    })
 }
 
 /// True if the listener has this route. A route without `listeners` belongs to all inbound ones, and one with an empty

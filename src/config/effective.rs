@@ -5,7 +5,10 @@
 //! merged by name. Every value keeps its position in the file, so its origin is always known.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
+
+use http::HeaderName;
 
 use super::cluster::Cluster;
 use super::diagnostic::{Diagnostics, Span};
@@ -51,6 +54,7 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
             .and_then(|name| config.policies.get(name));
         let below = named.map(|policy| layered(policy, &base));
         let mut policy = layered(&route.policy, below.as_ref().unwrap_or(&base));
+        spare_identity(&mut policy, &route.policy);
         if route.transaction.is_some() {
             // An inherited fallback would hide the result of the transaction, or execute its request again.
             policy.fallback.value = None;
@@ -107,6 +111,41 @@ fn layered(own: &Policy, below: &Policy) -> Policy {
         }
     }
     policy
+}
+
+/// Takes the headers that `allow` sets out of an inherited `remove`. `allow` removes the client's own.
+fn spare_identity(policy: &mut Policy, own: &Policy) {
+    let Some(edits) = policy
+        .request_headers
+        .as_mut()
+        .and_then(|edits| edits.value.as_mut())
+    else {
+        return;
+    };
+    let is_set_by_allow = |name: &HeaderName| {
+        let tokens = policy
+            .allow
+            .0
+            .iter()
+            .filter_map(|entry| entry.jwt.as_ref()?.headers.as_ref());
+        (tokens.flat_map(|map| map.iter())).any(|(header, _)| header.eq_ignore_ascii_case(name.as_str()))
+            || (policy.allow.logins().flat_map(|login| login.copy.iter())).any(|header| header.value == name)
+    };
+    let own = own
+        .request_headers
+        .iter()
+        .filter_map(|edits| edits.value.as_ref()?.remove.as_ref());
+    let is_spared = |name: &Sp<HeaderName>| {
+        is_set_by_allow(name)
+            && !own
+                .clone()
+                .flat_map(|names| names.iter())
+                .any(|own| own.value == name.value)
+    };
+    if let Some(mut remove) = edits.remove.clone().filter(|names| names.iter().any(is_spared)) {
+        remove.value = Many::new(remove.iter().filter(|name| !is_spared(name)).cloned().collect());
+        Arc::make_mut(edits).remove = Some(remove).filter(|names| !names.is_empty());
+    }
 }
 
 /// Combines header edits by name, so that a route with one more header keeps the security headers of the defaults.

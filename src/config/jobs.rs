@@ -23,6 +23,8 @@ pub enum JobValue {
     Into(&'static str),
     /// An entry in which `@` stands for the words of the value, as a list.
     Words(&'static str),
+    /// Values, separated by spaces, each with its entry. `*` is any other value, for which `@` stands.
+    Choice(&'static [(&'static str, &'static str)]),
     /// The value is `on`, and the example says the same.
     Switch,
     /// The value cannot be translated, so the example must be adapted.
@@ -52,8 +54,8 @@ pub enum JobValue {
 }
 
 use JobValue::{
-    Certificate, Deny, Forward, Headers, Into, Layout, Location, NotBuilt, RateLimit, RetryCauses, Return,
-    Sample, Switch, Tries, Words,
+    Certificate, Choice, Deny, Forward, Headers, Into, Layout, Location, NotBuilt, RateLimit, RetryCauses,
+    Return, Sample, Switch, Tries, Words,
 };
 
 const fn job(home: &'static str, words: &'static str, example: &'static str, value: JobValue) -> KnownJob {
@@ -73,7 +75,7 @@ pub const JOBS: &[KnownJob] = &[
     job("root", "upstream", "clusters: { app: { endpoints: [127.0.0.1:9001] } }", Layout),
     job("root", "worker_processes nbthread concurrency", "runtime: { worker_threads: 4 }", Into("runtime: { worker_threads: @ }")),
     job("root", "access_log", "telemetry: { access_log: { output: access.log } }", Sample),
-    job("root", "log_format httplog", "telemetry: { access_log: { format: combined } }", Sample),
+    job("root", "log_format httplog", "telemetry: { access_log: { format: combined } }", Choice(&[("json", "telemetry: { access_log: { format: json } }")])),
     job("root", "error_log log_level", "telemetry: { log: { level: warn } }", Sample),
     job("root", "stub_status stats prometheus", "telemetry: { metrics: { address: 127.0.0.1:9901 } }", Sample),
     job("route", "location path prefix path_beg handle", "match: { path_prefix: /api }", Location),
@@ -121,8 +123,8 @@ pub const JOBS: &[KnownJob] = &[
     job("route", "root alias index try_files file_server autoindex", "cluster: app", NotBuilt("serving folders is not built; run a web server for them as a cluster")),
     job("route", "proxy_cache proxy_cache_path proxy_cache_valid cache", "cluster: app", NotBuilt("caching is not built; run a cache such as Varnish as a cluster")),
     job("route", "fastcgi_pass php_fastcgi uwsgi_pass", "cluster: app", NotBuilt("FastCGI and uwsgi are not built; run an HTTP server for the application as a cluster")),
-    job("route", "proxy_redirect proxy_cookie_path proxy_cookie_domain", "rewrite: { path_prefix: /, responses: all }", Sample),
-    job("route", "scheme ssl_fc", "match: { scheme: https }", Sample),
+    job("route", "proxy_redirect proxy_cookie_path proxy_cookie_domain", "rewrite: { responses: auto }", Choice(&[("off", "rewrite: { responses: off }")])),
+    job("route", "scheme ssl_fc", "match: { scheme: https }", Choice(&[("http false", "match: { scheme: http }"), ("https true", "match: { scheme: https }")])),
     job("cluster", "server", "endpoints: [127.0.0.1:9001]", Into("endpoints: @")),
     job("cluster", "least_conn", "load_balancing: least_request", Switch),
     job("cluster", "ip_hash", "load_balancing: { policy: ring_hash, hash_on: client_ip }", Switch),
@@ -143,7 +145,7 @@ pub const JOBS: &[KnownJob] = &[
     job("listener", "dns_challenge acme_dns", "tls: { acme: { email: ops@shop.example, dns: { rfc2136: { server: 192.0.2.53, key_name: acme-key, secret: bXktdHNpZy1rZXk= } } } }", Sample),
     job("listener", "mode stream tcp_proxy", "tcp: { cluster: app }", Sample),
     job("listener", "set_real_ip_from trusted_ips", "trusted_proxies: 10.0.0.0/8", Words("trusted_proxies: @")),
-    job("listener", "real_ip_header client_ip_headers", "client_ip_header: x-real-ip", Into("client_ip_header: @")),
+    job("listener", "real_ip_header client_ip_headers", "client_ip_header: x-real-ip", Choice(&[("proxy_protocol", "proxy_protocol: required"), ("*", "client_ip_header: @")])),
     job("listener", "keepalive_timeout timeout_http_keep_alive", "timeouts: { keep_alive: 75s }", Into("timeouts: { keep_alive: @ }")),
     job("listener", "client_header_timeout timeout_http_request", "timeouts: { headers: 10s }", Into("timeouts: { headers: @ }")),
     job("listener", "client_body_timeout timeout_client", "timeouts: { body_idle: 60s }", Into("timeouts: { body_idle: @ }")),

@@ -81,7 +81,7 @@ object! {
         /// share of requests that are logged; errors always are
         sample: Sp<Percent> = "100%";
         /// headers whose values `fields` shows as `***`
-        redact: Sp<Many<HeaderName>> = "[authorization, cookie, set-cookie]" as "authorization, cookie, set-cookie";
+        redact: Sp<Many<HeaderName>> = "[authorization, cookie, set-cookie, proxy-authorization]" as "authorization, cookie, set-cookie, proxy-authorization";
         /// extra fields: templates, also with `{query}`, `{scheme}`, `{header:NAME}` and `{response_header:NAME}`
         fields: Option<Sp<Map<String>>> = none;
     }

@@ -1729,6 +1729,16 @@ impl Scalar for Url {
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
         let refuse = |label: Advice| InvalidText::new("E0306", format!("`{text}` is not a URL"), label);
+        if text.starts_with(['/', '.'])
+            || text.starts_with("file:")
+            || text
+                .rsplit_once('.')
+                .is_some_and(|(name, ending)| ending == "json" && !name.contains('/'))
+        {
+            return Err(refuse(
+                "this key takes no file; for keys of tokens there is `jwks_file`".into(),
+            ));
+        }
         let Some((scheme, rest)) = text.split_once("://") else {
             return Err(refuse(advice!("write " Replace("http://{text}")).or_say("")));
         };

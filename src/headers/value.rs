@@ -79,8 +79,8 @@ impl<T: AsRef<[u8]>> PartialEq<T> for ValueRef<'_> {
 }
 
 /// Value that is read as text and written as a header, without another check.
-#[derive(Debug, Default)]
-pub struct TextValue(Box<str>);
+#[derive(Clone, Debug, Default)]
+pub struct TextValue(std::rc::Rc<str>);
 
 impl std::ops::Deref for TextValue {
     type Target = str;

@@ -28,6 +28,11 @@ impl ClaimName {
         matches!(self.0.trim_start_matches('/'), "scope" | "scp")
     }
 
+    /// True if the claim is known to change when the token is renewed.
+    pub fn is_renewed(&self) -> bool {
+        super::jwt::RENEWED.contains(&self.0.trim_start_matches('/'))
+    }
+
     /// The claim as the value of a header; none if the token lacks it.
     pub fn header_value(&self, token: &BearerToken<'_>) -> Option<HeaderValue> {
         let value = match self.find(token)? {

@@ -95,6 +95,11 @@ impl HeaderEdits {
             })
     }
 
+    /// True if the edits add a value to this header.
+    pub fn adds(&self, name: &HeaderName) -> bool {
+        self.add.iter().any(|(own, _)| own == name)
+    }
+
     /// Names of which the sender's values do not pass: those of `remove` and `set`.
     pub fn replaced(&self) -> impl Iterator<Item = &HeaderName> {
         self.remove.iter().chain(self.set.iter().map(|(name, _)| name))

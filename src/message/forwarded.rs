@@ -110,16 +110,19 @@ impl TrustedProxies {
     }
 
     /// Leaves services no false address where a field is configured. From other peers that field is removed. A trusted peer
-    /// may have passed on the client's own `X-Forwarded-For`, which is therefore replaced.
+    /// may have passed on the client's own `X-Forwarded-For` or `Forwarded`, which are therefore replaced.
     pub fn settle_own_header(&self, hop: &Hop, client: IpAddr, headers: &mut Headers) {
         let Some(name) = self.header.as_ref().filter(|name| **name != FOR) else {
             return;
         };
         headers.remove_other_spellings(name);
         headers.remove(FOR);
+        headers.remove(header::FORWARDED);
         if hop.trust == Trust::Untrusted {
             headers.remove(name);
-        } else if let Ok(client) = HeaderValue::try_from(client.to_string()) {
+        } else if client != hop.address
+            && let Ok(client) = HeaderValue::try_from(client.to_string())
+        {
             headers.append(FOR, client);
         }
     }

@@ -169,6 +169,12 @@ pub struct Audiences {
     pub is_optional: bool,
 }
 
+/// Claims that are known to change when a token is renewed.
+#[rustfmt::skip]
+pub(crate) const RENEWED: [&str; 12] = [
+    "exp", "iat", "nbf", "jti", "auth_time", "nonce", "at_hash", "sid", "session_state", "uti", "aio", "rh",
+];
+
 /// A parsed token, which has not been verified.
 pub struct BearerToken<'a> {
     header: Value,
@@ -202,20 +208,6 @@ impl<'a> BearerToken<'a> {
 
     /// The claims as JSON, without those that are known to change when the token is renewed.
     pub fn lasting_claims(&self) -> String {
-        const RENEWED: [&str; 12] = [
-            "exp",
-            "iat",
-            "nbf",
-            "jti",
-            "auth_time",
-            "nonce",
-            "at_hash",
-            "sid",
-            "session_state",
-            "uti",
-            "aio",
-            "rh",
-        ];
         let claims = self.claims.as_object().into_iter().flatten();
         let lasting: std::collections::BTreeMap<_, _> = claims
             .filter(|(name, _)| !RENEWED.contains(&name.as_str()))

@@ -114,7 +114,7 @@ impl LogTemplate {
         for part in &self.0 {
             match part {
                 LogPart::Common(template) if out.is_empty() => {
-                    out = template.render(&values.common).into_bytes()
+                    out = template.render(&values.common).into_bytes();
                 }
                 LogPart::Common(template) => out.extend(template.render(&values.common).bytes()),
                 LogPart::Query => out.extend(values.query.bytes()),

@@ -57,6 +57,14 @@ fn told_prefix(headers: &Headers) -> Option<&str> {
     Some(headers.get(FORWARDED_PREFIX)?.as_str()?.trim_end_matches('/'))
 }
 
+/// What the routes of a listener do with further requests of the client.
+pub trait SiteRoutes {
+    /// True if the rewritten route takes this path.
+    fn leads_back(&self, path: &str) -> bool;
+    /// True if the client can use this path as it is; with `and_below`, also if it can use one below it.
+    fn serves_elsewhere(&self, path: &str, and_below: bool) -> bool;
+}
+
 /// One rewritten request, whose response is to be changed.
 pub struct ReverseRewrite<'a> {
     /// Addresses that are changed.
@@ -75,8 +83,10 @@ pub struct ReverseRewrite<'a> {
     pub request: &'a Headers,
     /// True if a redirect to the same address would be followed by the same request.
     pub is_get: bool,
-    /// True for a path that the client can use as it is.
-    pub is_served_elsewhere: &'a dyn Fn(&str) -> bool,
+    /// True if the request came through a trusted proxy, which may have removed a prefix without saying so.
+    pub is_behind_proxy: bool,
+    /// The routes of the site.
+    pub site: &'a dyn SiteRoutes,
 }
 
 impl ReverseRewrite<'_> {
@@ -84,6 +94,11 @@ impl ReverseRewrite<'_> {
     pub fn apply(&self, response: &mut Headers) {
         replace_each(response, &header::LOCATION, |url| self.url(url));
         replace_each(response, &header::CONTENT_LOCATION, |url| self.url(url));
+        replace_each(response, &header::REFRESH, |refresh| {
+            let (delay, url) = refresh.split_at(refresh.to_ascii_lowercase().find("url=")? + 4);
+            // A quoted address stays, because its end would have to be found.
+            Some([delay, &self.url(url).filter(|_| !url.starts_with(['"', '\'']))?].concat())
+        });
         replace_each(response, &header::SET_COOKIE, |cookie| self.cookie(cookie));
     }
 
@@ -95,7 +110,7 @@ impl ReverseRewrite<'_> {
         }
         let path = if path.is_empty() { "/" } else { path };
         if origin.is_empty() || is_same_authority(authority, self.client_host) {
-            return Some([origin, &self.moved(path, self.only_changes_slash(path))?, tail].concat());
+            return Some([origin, &self.moved(path, false)?, tail].concat());
         }
         if !is_same_authority(authority, self.service_host?) {
             return None;
@@ -108,8 +123,8 @@ impl ReverseRewrite<'_> {
             true => path.to_owned(),
             false => self.below_public(path)?,
         };
-        // Without an origin, the client keeps its scheme and host. These two starts would name a host.
-        (!public.starts_with("//") && !public.starts_with("/\\")).then(|| public + tail)
+        // Without an origin, the client keeps its scheme and host.
+        (!names_host(&public) && self.site.leads_back(&public)).then(|| public + tail)
     }
 
     /// A relative path means the same on both sides, unless the rewrite has added the slash that `/shop` lacks.
@@ -128,14 +143,13 @@ impl ReverseRewrite<'_> {
         path.strip_suffix('/') == Some(asked) || asked.strip_suffix('/') == Some(path)
     }
 
-    /// The client's path for one in a response; none if it stays. `is_own` says that it is certainly one of the service.
-    fn moved(&self, path: &str, is_own: bool) -> Option<String> {
-        let is_kept = !is_own
+    /// The client's path for one in a response; none if it stays.
+    fn moved(&self, path: &str, is_cookie: bool) -> Option<String> {
+        let is_kept = (is_cookie || !self.only_changes_slash(path))
             && (self.has_public_prefix(path)
-                || (self.mode == ReverseMode::Auto && (self.is_served_elsewhere)(path)));
-        self.below_public(path).filter(|public| {
-            !is_kept && public != path && !public.starts_with("//") && !public.starts_with("/\\")
-        })
+                || (self.mode == ReverseMode::Auto && self.site.serves_elsewhere(path, is_cookie)));
+        self.below_public(path)
+            .filter(|public| !is_kept && public != path && !names_host(public))
     }
 
     fn below_public(&self, path: &str) -> Option<String> {
@@ -154,7 +168,7 @@ impl ReverseRewrite<'_> {
         is_below(public)
             || told_prefix(self.request).is_some_and(is_below)
             // A proxy in front may have removed a further prefix, which only the service's own settings know.
-            || (self.mode == ReverseMode::Auto
+            || (self.mode == ReverseMode::Auto && self.is_behind_proxy
                 && (path.match_indices(public)).any(|(at, _)| rest_below(&path[at..], public).is_some()))
     }
 
@@ -190,7 +204,7 @@ impl ReverseRewrite<'_> {
             return None;
         }
         // Without its slash, the root of the service includes the bare prefix.
-        let moved = self.moved(if path == "/" { "" } else { path }, false)?;
+        let moved = self.moved(if path == "/" { "" } else { path }, true)?;
         // A semicolon in the prefix would end the attribute.
         (!moved.contains(';')).then_some(moved)
     }
@@ -215,6 +229,11 @@ impl std::fmt::Debug for ReverseRewrite<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("ReverseRewrite")
     }
+}
+
+/// True for a path that browsers read as a host.
+fn names_host(path: &str) -> bool {
+    path.starts_with("//") || path.starts_with("/\\")
 }
 
 /// Rest of a path below a prefix of whole segments.
@@ -248,8 +267,9 @@ fn is_same_authority(one: &str, other: &str) -> bool {
 
 /// Replaces the lines of a header for which `change` has a new text. Their order stays.
 fn replace_each(headers: &mut Headers, name: &HeaderName, change: impl Fn(&str) -> Option<String>) {
-    let changed =
-        |line: ValueRef<'_>| HeaderValue::try_from(change(str::from_utf8(line.as_bytes()).ok()?)?).ok();
+    let changed = |line: ValueRef<'_>| {
+        HeaderValue::from_bytes(change(str::from_utf8(line.as_bytes()).ok()?)?.as_bytes()).ok()
+    };
     if !headers.get_all(name).any(|line| changed(line).is_some()) {
         return;
     }
@@ -268,6 +288,17 @@ mod tests {
     use super::ReverseMode::{All, Auto};
     use super::*;
 
+    struct Site;
+
+    impl SiteRoutes for Site {
+        fn leads_back(&self, path: &str) -> bool {
+            path != "/blobs"
+        }
+        fn serves_elsewhere(&self, path: &str, _: bool) -> bool {
+            path.starts_with("/login") || path.starts_with("/items")
+        }
+    }
+
     /// The header after a request for `public` + `/items` to `shop.example`. Another route serves `/login`.
     fn reversed(
         mode: ReverseMode,
@@ -277,7 +308,7 @@ mod tests {
     ) -> String {
         let prefix = ReplacedPrefix::new(public, private);
         let mut response = Headers::new();
-        response.append(name, HeaderValue::try_from(value).unwrap());
+        response.append(name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
         ReverseRewrite {
             mode,
             prefix,
@@ -287,7 +318,8 @@ mod tests {
             service_target: &format!("{}/items", prefix.private),
             request: &Headers::new(),
             is_get: true,
-            is_served_elsewhere: &|path| path.starts_with("/login") || path.starts_with("/items"),
+            is_behind_proxy: true,
+            site: &Site,
         }
         .apply(&mut response);
         String::from_utf8(response.get(name).unwrap().as_bytes().to_vec()).unwrap()
@@ -334,6 +366,7 @@ mod tests {
             (Auto, strip, "/outer/app/graph"),
             (All, strip, "/app/graph"),
             (All, strip, "graph"),
+            (All, ("", ""), "http://app.internal:9000/blobs"),
             (All, strip, "?page=2"),
             (All, strip, "mailto:a@shop.example"),
             (All, strip, "https://id.example/authorize"),

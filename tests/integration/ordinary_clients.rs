@@ -97,7 +97,7 @@ async fn the_head_of_a_refusal_waits_a_moment_for_its_body_but_not_for_ever() {
     let proxy = proxy(&to(&[upstream.address()])).await;
     let mut client = H2::connect(proxy.web()).await;
     let request = Request::put(uri("/")).header("content-length", 5000);
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     let (response, _send) = client.start(request.body(()).expect("a request"), false).await;
     assert_eq!(soon("the head", response).await.expect("a head").status(), 401);
     assert!(began.elapsed() >= std::time::Duration::from_millis(200));
@@ -172,6 +172,56 @@ async fn a_page_with_many_images_loads_from_a_server_with_a_short_queue() {
         );
         serving.abort();
     }
+}
+
+#[tokio::test]
+async fn requests_do_not_wait_in_a_full_queue_if_they_have_another_way() {
+    let idle = Upstream::named("idle");
+    for has_fallback in [false, true] {
+        let (address, serving) = with_short_queue();
+        let config = match has_fallback {
+            true => with(
+                "    fallback: { when: [retry_exhausted, no_endpoint, breaker_open], direct_response: { body: idle } }\n",
+                "",
+                &[address],
+            ),
+            false => with(
+                "",
+                "    load_balancing: round_robin\n    outlier_detection: off\n",
+                &[address, idle.address()],
+            ),
+        };
+        let proxy = proxy(&config).await;
+        // The short queue would need six seconds for its share.
+        let requests = (0..240).map(|_| crate::support::client::get(proxy.web(), "/"));
+        let answers = futures_util::future::join_all(requests).await;
+        assert!(answers.iter().all(|answer| answer.status == 200));
+        let elsewhere = answers.iter().filter(|answer| answer.text() == "idle").count();
+        assert!(elsewhere > 120, "{has_fallback}: {elsewhere}");
+        serving.abort();
+    }
+}
+
+#[tokio::test]
+async fn the_refused_upload_of_a_browser_is_reset_while_it_goes_on() {
+    let upstream = Upstream::stalls();
+    let proxy = proxy(&with("    max_body_size: 1KiB\n", "", &[upstream.address()])).await;
+    let mut client = Frames::connect(proxy.web()).await;
+    for (stream, last) in [(1, &b"x-tool"[..]), (3, b"sec-fetch-mode")] {
+        let head = block(&[
+            (b":method", b"PUT"),
+            (b":scheme", b"http"),
+            (b":authority", b"test.example"),
+            (b":path", b"/"),
+            (b"content-length", b"5000"),
+            (last, b"cors"),
+        ]);
+        let sent = client.try_send(&frame(HEADERS, END_HEADERS, stream, &head)).await;
+        sent.expect("the proxy reads");
+        assert_eq!(client.outcome(stream).await, Some(413));
+    }
+    // The control: the earlier upload of a tool is still being read.
+    assert_eq!(client.first(RST_STREAM).await.expect("a reset").stream, 3);
 }
 
 #[tokio::test]

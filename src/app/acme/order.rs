@@ -75,9 +75,14 @@ impl AcmeClient<'_> {
         let file = self.settings.challenge_file(name);
         let responders = dns.map(Responder::Dns).into_iter();
         let responders = responders.chain(by_listeners.map(|kind| Responder::Listeners(kind, &file)));
+        let mut responders: Vec<_> = responders.collect();
+        if self.settings.has_wildcard_for(name) {
+            // A record below a host that exists only by `*` takes that host out of DNS (RFC 4592 §2.2.1).
+            responders.sort_by_key(|responder| matches!(responder, Responder::Dns(_)));
+        }
         let mut failure = OrderFailure::Unavailable;
         let mut texts = Vec::new();
-        for responder in responders.collect::<Vec<_>>() {
+        for responder in responders {
             let mut order = self.new_order(&account, name, replaces).await?;
             let validated = self.validate(&mut order, &responder).await;
             responder.withdraw().await;

@@ -43,6 +43,11 @@ pub(super) fn job(place: &TreePlace<'_>) -> Option<TextEdit> {
             None => None,
         },
         JobValue::Sample => None,
+        JobValue::Choice(choices) => text.and_then(|text| {
+            let fits = |words: &str| words.split(' ').any(|word| word == "*" || word == text);
+            let (_, entry) = choices.iter().find(|(words, _)| fits(words))?;
+            Some(entry.replace('@', &scalar(text)))
+        }),
         JobValue::Switch => matches!(text, Some("on" | "true" | "yes")).then(|| job.example.to_owned()),
         JobValue::Into(entry) => {
             Some(entry.replace('@', &text.map_or_else(|| flow::line(place.node), scalar)))

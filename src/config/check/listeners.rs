@@ -93,6 +93,18 @@ fn client_ip_header(listener: &Listener, out: &mut Diagnostics) {
                 advice!("it is read without this key; remove " RemoveMarked("it")),
             ),
         );
+    } else if ["host", "proxy_protocol", "proxy-protocol"].contains(&name.as_str()) {
+        out.push(
+            Diagnostic::error(
+                "E0314",
+                format!("`{}` is no header with the client's address", name.value),
+            )
+            .at(
+                name.key,
+                advice!("any client could send it; remove " RemoveMarked("it")),
+            )
+            .help("for the PROXY protocol, write `proxy_protocol: required`"),
+        );
     } else if listener.trusted_proxies.is_none() {
         out.push(
             Diagnostic::error("E0209", "`client_ip_header` without `trusted_proxies`")

@@ -147,6 +147,8 @@ pub(super) fn jwt(jwt: &Sp<Jwt>, out: &mut Diagnostics) {
 fn claim_name(name: &Sp<String>, out: &mut Diagnostics) {
     let label = if name.trim().is_empty() {
         "write a name such as `sub`, or a JSON pointer such as `/realm_access/roles`"
+    } else if name.starts_with('{') || name.starts_with("$jwt_") {
+        "write the bare name of the claim, such as `sub`"
     } else if name.starts_with('/') && JsonPointer::parse(name).is_err() {
         "in a JSON pointer, a `~` in a name is written `~0`, a `/` is written `~1`"
     } else {

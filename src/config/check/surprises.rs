@@ -57,7 +57,7 @@ fn log_fields(log: &AccessLog, out: &mut Diagnostics) {
                 None => literal(
                     &variable,
                     value.span,
-                    advice!("the proxy has no such value; remove " RemoveMarked("the field")),
+                    advice!("remove " RemoveMarked("the field") "; times, sizes and the status are built in"),
                 )
                 .help("the log also has {query}, {scheme}, {header:NAME} and {response_header:NAME}"),
             });
@@ -65,7 +65,13 @@ fn log_fields(log: &AccessLog, out: &mut Diagnostics) {
     }
     let redacted = log.redact.iter().map(|name| name.value.written());
     // The output of `config show` has the default written out.
-    if !shows_headers && !redacted.eq(["authorization", "cookie", "set-cookie"]) {
+    if !shows_headers
+        && !redacted.filter(|name| name != "proxy-authorization").eq([
+            "authorization",
+            "cookie",
+            "set-cookie",
+        ])
+    {
         out.push(
             Diagnostic::notice("H0716", "`redact` has no effect")
                 .at(

@@ -108,6 +108,10 @@ pub struct ClusterFacts {
 
 /// State of an endpoint that is out of service, or fails all attempts.
 #[derive(Debug, Clone, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "facts, which no state machine connects"
+)]
 pub struct EndpointFacts {
     /// Address of the endpoint.
     pub address: String,

@@ -159,6 +159,11 @@ impl AcmeCertificates {
         issued.map_or_else(|| Arc::clone(&self.placeholder), |issued| Arc::clone(&issued.key))
     }
 
+    /// True for the self-signed certificate of a name that has none yet.
+    pub(super) fn is_placeholder(&self, key: &Arc<CertifiedKey>) -> bool {
+        Arc::ptr_eq(key, &self.placeholder)
+    }
+
     /// Certificate for clients that request no known name.
     pub(super) fn default_key(&self) -> Option<Arc<CertifiedKey>> {
         self.key(self.settings.names.first()?)
@@ -170,6 +175,12 @@ impl AcmeSettings {
     pub fn challenge_files(&self) -> impl Iterator<Item = (String, PathBuf)> {
         let names = self.names.iter().filter(|name| !name.starts_with('*'));
         names.map(|name| (name.clone(), self.challenge_file(name)))
+    }
+
+    /// True if a wildcard among the names covers this one.
+    pub fn has_wildcard_for(&self, name: &str) -> bool {
+        let parent = name.split_once('.').map(|(_, parent)| parent);
+        parent.is_some() && self.names.iter().any(|other| other.strip_prefix("*.") == parent)
     }
 
     /// File that holds the pause until the next order for a name.

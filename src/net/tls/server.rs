@@ -489,15 +489,15 @@ impl Served {
         }
     }
 
+    /// Certificates that cover a name, which rustls returns in lower case.
+    fn named(&self, name: &str) -> Option<&Vec<Arc<CertifiedKey>>> {
+        (self.exact.get(name)).or_else(|| self.wildcard.get(name.split_once('.')?.1))
+    }
+
     fn candidates(&self, server_name: Option<&str>) -> &[Arc<CertifiedKey>] {
-        // rustls returns the name in lower case.
-        let found = server_name.and_then(|name| {
-            self.exact.get(name).or_else(|| {
-                name.split_once('.')
-                    .and_then(|(_, parent)| self.wildcard.get(parent))
-            })
-        });
-        found.unwrap_or(&self.default)
+        server_name
+            .and_then(|name| self.named(name))
+            .unwrap_or(&self.default)
     }
 }
 
@@ -509,6 +509,10 @@ impl ResolvesServerCert for Served {
                 key => key,
             };
             match hello.server_name().and_then(key) {
+                // Until its certificate is issued, a name keeps that of a file.
+                Some(key)
+                    if acme.is_placeholder(&key)
+                        && hello.server_name().and_then(|name| self.named(name)).is_some() => {}
                 Some(key) => return Some(key),
                 None if self.default.is_empty() => return acme.default_key(),
                 None => {}

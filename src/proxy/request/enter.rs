@@ -20,7 +20,7 @@ use bellwether_message::path::{PathDifference, Spellings};
 use bellwether_message::redirect::RedirectedRequest;
 use bellwether_message::replay::Replay;
 use bellwether_message::template::TemplateField;
-use bellwether_message::{etag, grpc, hygiene, path, readings, trace};
+use bellwether_message::{etag, grpc, hygiene, path, readings, reverse, trace};
 use bellwether_route::RequestView;
 use bellwether_snapshot::Route;
 use bellwether_snapshot::edge::EdgeRules;
@@ -116,7 +116,9 @@ impl Entered {
     #[cold]
     pub(crate) fn announce_prefix(&self, route: &Route, headers: &mut Headers) {
         let matched = route.path.matched_prefix(self.path());
-        if let Some(prefix) = (route.rewrite.as_ref()).and_then(|rewrite| rewrite.replaced_prefix(matched)) {
+        if let Some(prefix) = (route.rewrite.as_ref()).and_then(|rewrite| rewrite.replaced_prefix(matched))
+            && !route.request_headers.adds(&reverse::FORWARDED_PREFIX)
+        {
             prefix.announce(headers);
         }
     }
@@ -332,11 +334,22 @@ fn host_of(
         // The parser has refused requests without a host, with two, or with an invalid one; only HTTP/1.0 may have none.
         uri.authority().map(Authority::as_str)
     };
-    let host = match named {
-        Some(named) => Some(ValueRef::new(named.as_bytes()).ok_or(Reason::ClientProtocol)?),
-        None => headers.of_kind(HeaderFlags::HOST).next(),
-    };
-    Ok(host.and_then(ValueRef::to_text).unwrap_or_default())
+    let sent = named.map_or_else(
+        || {
+            headers
+                .of_kind(HeaderFlags::HOST)
+                .next()
+                .map_or(&b""[..], ValueRef::as_bytes)
+        },
+        str::as_bytes,
+    );
+    match &mut *cx.view.last_host.borrow_mut() {
+        Some(last) if last.as_bytes() == sent => Ok(last.clone()),
+        last => {
+            let host = ValueRef::new(sent).ok_or(Reason::ClientProtocol)?;
+            Ok(last.insert(host.to_text().unwrap_or_default()).clone())
+        }
+    }
 }
 
 /// Normalised path, if it differs from the received one.

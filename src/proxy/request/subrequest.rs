@@ -73,6 +73,7 @@ impl Subrequest {
             hop: Hop::new(self.client, Scheme::Http, 0, Trust::Trusted),
             client: self.client,
             logins: self.logins,
+            last_host: std::cell::RefCell::default(),
             has_extras: super::extras::are_needed(snapshot, None),
         };
         let inbound = Inbound {

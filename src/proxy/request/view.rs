@@ -1,5 +1,6 @@
 //! Where requests come from, and the snapshot that they see.
 
+use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
@@ -7,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 use crate::forward::login::ConnectionLogins;
 use crate::listen::ListenerCounts;
 use crate::request::extras;
+use bellwether_headers::TextValue;
 use bellwether_message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
 use bellwether_message::reply::Detail;
 use bellwether_net::PeerInfo;
@@ -26,6 +28,8 @@ pub(crate) struct ConnectionView {
     pub(crate) logins: Rc<ConnectionLogins>,
     /// Result of [`extras::are_needed`].
     pub(crate) has_extras: bool,
+    /// Host of the last request. The next one usually has the same, and saves its check and its copy.
+    pub(crate) last_host: RefCell<Option<TextValue>>,
 }
 
 /// Sender of a request.
@@ -64,6 +68,7 @@ impl ConnectionView {
                 _ => Arc::clone(snapshot),
             },
             has_extras: extras::are_needed(snapshot, Some(&listener)),
+            last_host: RefCell::default(),
             hop: Hop::new(client, scheme, port, trust),
             source: RequestSource::Listener(listener, counts),
             client,

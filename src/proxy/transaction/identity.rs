@@ -131,11 +131,15 @@ impl<'a> RequestIdentity<'a> {
                 self.caller.verified.insert("(claims)".to_owned(), hash);
             }
         }
-        for name in edge
-            .identity
-            .keys()
-            .filter(|name| !changes_with_token(name.as_str()))
-        {
+        let claims = || {
+            rule.iter()
+                .filter_map(|rule| rule.jwt.as_ref())
+                .flat_map(|jwt| &jwt.headers)
+        };
+        for name in edge.identity.keys().filter(|name| {
+            !changes_with_token(name.as_str())
+                && !claims().any(|(header, claim)| header == *name && claim.is_renewed())
+        }) {
             let lines = edge.identity.get_all(name).iter();
             let hash = self.hash(lines.map(http::HeaderValue::as_bytes).collect());
             // A claim names no user, because two issuers can give one name to different people.

@@ -70,7 +70,14 @@ pub(super) fn is_host(bytes: &[u8]) -> bool {
     match &bytes[host..] {
         _ if host == 0 || host > 255 => false,
         [] => true,
-        [b':', port @ ..] => port.len() <= 5 && length(port).is_some_and(|port| port <= 65_535),
+        [b':', port @ ..] => {
+            let is_in_range = match *port {
+                [b'0'..=b'5', _, _, _, _] => true,
+                [_, _, _, _, _] => port <= b"65535".as_slice(),
+                _ => matches!(port.len(), 1..=4),
+            };
+            is_in_range && port.iter().all(u8::is_ascii_digit)
+        }
         _ => false,
     }
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body::{Frame, SizeHint};
 
 use super::batch::{Batch, Batched};
@@ -73,6 +73,9 @@ const SMALL_FRAMES: usize = 2 * 1024 * 1024;
 /// Time after the first GOAWAY for which new streams are still accepted, because they may have been under way (RFC 9113 §6.8).
 /// Also the time after which a connection without streams is dropped if the client does not close it.
 const GOAWAY_GRACE: Duration = Duration::from_secs(2);
+
+/// A header that all browsers send.
+const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
 /// Result of a connection.
 #[derive(Debug)]
@@ -594,8 +597,10 @@ fn received(
     } else if recv.is_end_stream() {
         RequestBody::Empty
     } else {
+        let body = RecvBody::new(recv, &parts.headers);
         RequestBody::Http2(Http2RequestBody {
-            body: Some(RecvBody::new(recv, &parts.headers)),
+            is_from_browser: body.left.is_some() && parts.headers.contains_key(FETCH_MODE),
+            body: Some(body),
             respond: Rc::clone(respond),
             is_continue_owed: expects_continue(&parts.headers),
             is_continue_withheld: false,
@@ -665,6 +670,8 @@ pub struct Http2RequestBody {
     is_continue_owed: bool,
     /// True if polling must not send the `100 Continue` yet.
     is_continue_withheld: bool,
+    /// Browsers show a response only when its upload has ended or was reset, and lose nothing by the reset.
+    is_from_browser: bool,
 }
 
 impl Http2RequestBody {
@@ -704,7 +711,11 @@ impl Http2RequestBody {
 
 impl Drop for Http2RequestBody {
     fn drop(&mut self) {
-        if let Some(rest) = self.body.take().filter(RecvBody::has_more) {
+        if let Some(rest) = self
+            .body
+            .take()
+            .filter(|rest| !self.is_from_browser && rest.has_more())
+        {
             self.respond.unread.set(Some(Box::new(rest)));
         }
     }

@@ -77,6 +77,32 @@ async fn the_host_of_an_endpoint_does_not_reach_clients() {
 }
 
 #[tokio::test]
+async fn addresses_that_work_as_they_are_stay() {
+    let app = redirecting();
+    let others = "{ match: { path: /admin/refresh, method: POST }, cluster: app }\n  \
+                  - { match: { path: /find, query: { v: '2' } }, cluster: app }\n  \
+                  - { match: { scheme: https }, cluster: app }\n  \
+                  - { match: { path_prefix: /files }, rewrite: { host: files.example }, cluster: app }\n  - { match: { path: /login }";
+    let proxy =
+        proxy(&below("/shop", "", "", app.address()).replace("{ match: { path: /login }", others)).await;
+    for (asked, sent, expected) in [
+        ("/shop/", "/find?v=2", "/find?v=2"),
+        ("/shop/", "/tags/shop", "/shop/tags/shop"),
+        (
+            "/files/a",
+            "https://HOST/blobs/1",
+            "https://files.example/blobs/1",
+        ),
+        ("/files/a", "https://HOST/login", "https://files.example/login"),
+        ("/files/a", "https://HOST/files/b", "/files/b"),
+    ] {
+        let answer = get(&proxy, asked, &format!("x-to: {sent}\r\n")).await;
+        assert_eq!(location(&answer), expected);
+        assert_eq!(answer.fields.all("set-cookie")[0], "a=1; Path=/admin");
+    }
+}
+
+#[tokio::test]
 async fn two_proxies_each_add_their_prefix_once() {
     let app = redirecting();
     let inner = proxy(&below("/b", "", "trusted_proxies: 127.0.0.1", app.address())).await;
@@ -122,6 +148,24 @@ async fn header_edits_of_all_levels_apply_together() {
         assert_eq!(names.map(|name| got.fields.get(name)), sent, "{path}");
         assert_eq!(answer.fields.get("x-frame-options"), frames, "{path}");
         assert_eq!(answer.fields.all("link").len(), links, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn an_inherited_remove_spares_the_verified_user() {
+    let app =
+        Upstream::sends("HTTP/1.1 200 OK\r\nx-user: ada\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+    let text = config("allow: { forward_auth: { cluster: app, copy: x-user } }", &app);
+    let service = Upstream::named("service");
+    let text = text
+        .replace("edge, cluster: app", "edge, cluster: service")
+        .replace("- cluster: app", "- cluster: service")
+        + &format!("  service: {{ endpoints: ['{}'] }}\n", service.address())
+        + "defaults: { route: { request_headers: { remove: x-user } } }\n";
+    let proxy = proxy(&text).await;
+    for (path, user) in [("/", Some("ada")), ("/plain", None)] {
+        assert_eq!(get(&proxy, path, "x-user: root\r\n").await.status, 200);
+        assert_eq!(service.last().fields.get("x-user"), user);
     }
 }
 
