@@ -114,7 +114,8 @@ impl Dial<'_> {
     async fn try_first(&self) -> Option<io::Result<Io>> {
         let is_replaced = async {
             self.wheel.sleep_until(self.started.plus(REPEATED)).await;
-            self.last_accept().is_some() && self.may_wait()
+            // A longer limit that is written may be meant for a distant endpoint, whose first try is still under way.
+            self.last_accept().is_some() && self.cluster.settings.connect_timeout <= Duration::from_secs(1)
         };
         tokio::select! {
             biased;
@@ -129,15 +130,19 @@ impl Dial<'_> {
             self.wheel
                 .sleep_until(self.wheel.now().plus(self.queue().pause()))
         };
+        if !self.cluster.settings.waits_for_accept {
+            return pending().await;
+        }
         pause().await;
         while self.last_accept().is_none() {
             pause().await;
         }
         let _turn = self.queue().turns.acquire().await;
         loop {
+            // Further tries keep the queue full, which only harms if the request has another way.
             tokio::select! {
                 biased;
-                connected = self.try_once() => return connected,
+                connected = self.try_once(), if self.may_wait() => return connected,
                 () = pause() => {}
             }
         }

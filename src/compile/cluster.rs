@@ -112,8 +112,10 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
             WordOr::Word(_) => Duration::from_secs(1),
             WordOr::Value(timeout) => timeout,
         },
+        // The caller of a sidecar knows other pods.
         waits_for_accept: matches!(cluster.connect_timeout.value, WordOr::Word(_))
-            && !cx.with_fallback.contains(name),
+            && !cx.with_fallback.contains(name)
+            && cx.document.config.profile.value != bellwether_config::Profile::Sidecar,
         tcp_keepalive: pool.tcp_keepalive.value,
         proxy_protocol: match cluster.proxy_protocol.value {
             written::ProxyProtocolOut::Off => None,

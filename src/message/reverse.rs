@@ -61,8 +61,8 @@ fn told_prefix(headers: &Headers) -> Option<&str> {
 pub trait SiteRoutes {
     /// True if the rewritten route takes this path.
     fn leads_back(&self, path: &str) -> bool;
-    /// True if the client can use this path as it is; with `and_below`, also if it can use one below it.
-    fn serves_elsewhere(&self, path: &str, and_below: bool) -> bool;
+    /// True if the client may be able to use this path as it is; for a cookie, also one below it.
+    fn serves_elsewhere(&self, path: &str, is_cookie: bool) -> bool;
 }
 
 /// One rewritten request, whose response is to be changed.
@@ -83,8 +83,6 @@ pub struct ReverseRewrite<'a> {
     pub request: &'a Headers,
     /// True if a redirect to the same address would be followed by the same request.
     pub is_get: bool,
-    /// True if the request came through a trusted proxy, which may have removed a prefix without saying so.
-    pub is_behind_proxy: bool,
     /// The routes of the site.
     pub site: &'a dyn SiteRoutes,
 }
@@ -168,7 +166,7 @@ impl ReverseRewrite<'_> {
         is_below(public)
             || told_prefix(self.request).is_some_and(is_below)
             // A proxy in front may have removed a further prefix, which only the service's own settings know.
-            || (self.mode == ReverseMode::Auto && self.is_behind_proxy
+            || (self.mode == ReverseMode::Auto
                 && (path.match_indices(public)).any(|(at, _)| rest_below(&path[at..], public).is_some()))
     }
 
@@ -199,7 +197,8 @@ impl ReverseRewrite<'_> {
     }
 
     fn cookie_path(&self, path: &str, may_narrow: bool) -> Option<String> {
-        let comes_back = rest_below(self.prefix.public, path.trim_end_matches('/')).is_some();
+        let mut prefixes = told_prefix(self.request).into_iter().chain([self.prefix.public]);
+        let comes_back = prefixes.any(|prefix| rest_below(prefix, path.trim_end_matches('/')).is_some());
         if !path.starts_with('/') || (comes_back && !may_narrow) {
             return None;
         }
@@ -318,7 +317,6 @@ mod tests {
             service_target: &format!("{}/items", prefix.private),
             request: &Headers::new(),
             is_get: true,
-            is_behind_proxy: true,
             site: &Site,
         }
         .apply(&mut response);

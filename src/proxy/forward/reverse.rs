@@ -7,10 +7,10 @@ use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::view::ConnectionView;
 use bellwether_headers::Headers;
-use bellwether_message::forwarded::Trust;
+use bellwether_message::path;
 use bellwether_message::reverse::{ReverseRewrite, SiteRoutes};
 use bellwether_message::rewrite::Rewrite;
-use bellwether_route::{Mismatch, PathMatch, RequestView};
+use bellwether_route::{PathMatch, RequestView};
 use bellwether_snapshot::{Action, Route};
 
 /// Changes the headers of the response to `sent`.
@@ -54,7 +54,6 @@ pub(crate) fn apply(
         service_target: sent.target,
         request: sent.headers,
         is_get: cx.method.is_safe(),
-        is_behind_proxy: view.hop.trust() == Trust::Trusted,
         site: &Site {
             view,
             route,
@@ -73,7 +72,7 @@ pub(crate) fn apply(
     .apply(response);
 }
 
-/// The routes of the client's listener.
+/// The routes of the site. In doubt a path counts as served, so that it stays as the service has written it.
 struct Site<'a> {
     view: &'a ConnectionView,
     route: &'a Route,
@@ -90,38 +89,48 @@ impl SiteRoutes for Site<'_> {
         found.is_some_and(|found| found.name == self.route.name)
     }
 
-    fn serves_elsewhere(&self, path: &str, and_below: bool) -> bool {
-        let Some(listener) = self.view.listener() else {
-            return false;
+    fn serves_elsewhere(&self, path: &str, is_cookie: bool) -> bool {
+        let written = path.split(';').next().filter(|path| !path.is_empty());
+        let Ok(path) = path::normalise(written.unwrap_or("/")) else {
+            return true;
         };
-        let next = RequestView { path, ..self.next };
-        let is_below = |own: &String| {
-            (own.strip_prefix(path.trim_end_matches('/')))
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
-        let mut routes = (0..).map_while(|index| {
-            Some((
-                listener.table.settings(index)?,
-                listener.route_at(&self.view.snapshot, Some(index))?,
-            ))
+        let snapshot = &self.view.snapshot;
+        let mut routes = snapshot.listeners.iter().flat_map(|listener| {
+            (0..).map_while(|index| {
+                Some((
+                    listener.table.settings(index)?,
+                    listener.route_at(snapshot, Some(index))?,
+                ))
+            })
         });
-        routes.any(|(conditions, other)| {
-            let has_path = match &conditions.path {
-                _ if other.name == self.route.name => {
-                    (other.path.matched_prefix(path)).is_some_and(|prefix| Some(prefix) != self.matched)
-                }
-                PathMatch::Exact(own) | PathMatch::Prefix(own) if and_below && own.iter().any(is_below) => {
-                    true
-                }
-                paths => paths.matches(path),
-            };
-            // A route that names its paths may be meant for another method or query. One for all paths must fit as a whole.
-            let rules_out = |mismatch: &Mismatch| {
-                matches!(mismatch, Mismatch::Host | Mismatch::Scheme) || conditions.path.matches("/")
-            };
-            has_path
-                && !matches!(&other.action, Action::Direct(direct) if direct.status().as_u16() >= 400)
-                && !conditions.mismatches(&next).iter().any(rules_out)
+        routes.any(|(conditions, other)| match &other.action {
+            _ if other.name == self.route.name => {
+                (other.path.matched_prefix(&path)).is_some_and(|prefix| Some(prefix) != self.matched)
+            }
+            Action::Direct(direct) if direct.status().as_u16() >= 400 => false,
+            // The usual redirect of a whole site to HTTPS keeps the path.
+            Action::Redirect(_) if conditions.path.matches("/") => false,
+            // `Domain` can give a cookie to other hosts.
+            _ if is_cookie => may_match_below(&conditions.path, &path),
+            // Only host and path are known of the next request.
+            _ => {
+                let hosts = &conditions.hosts;
+                conditions.path.matches(&path)
+                    && (hosts.is_empty() || hosts.iter().any(|host| host.matches(self.next.host)))
+            }
         })
+    }
+}
+
+/// False if a condition certainly takes neither this path nor one below it.
+fn may_match_below(condition: &PathMatch, path: &str) -> bool {
+    match condition {
+        PathMatch::Exact(own) | PathMatch::Prefix(own) => {
+            let mut rests = own
+                .iter()
+                .filter_map(|own| own.strip_prefix(path.trim_end_matches('/')));
+            condition.matches(path) || rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
+        }
+        PathMatch::Any | PathMatch::Regex(_) => true,
     }
 }

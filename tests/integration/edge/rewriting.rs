@@ -81,13 +81,15 @@ async fn addresses_that_work_as_they_are_stay() {
     let app = redirecting();
     let others = "{ match: { path: /admin/refresh, method: POST }, cluster: app }\n  \
                   - { match: { path: /find, query: { v: '2' } }, cluster: app }\n  \
-                  - { match: { scheme: https }, cluster: app }\n  \
+                  - { match: { scheme: https }, redirect: { host: www.example } }\n  \
                   - { match: { path_prefix: /files }, rewrite: { host: files.example }, cluster: app }\n  - { match: { path: /login }";
     let proxy =
         proxy(&below("/shop", "", "", app.address()).replace("{ match: { path: /login }", others)).await;
     for (asked, sent, expected) in [
         ("/shop/", "/find?v=2", "/find?v=2"),
-        ("/shop/", "/tags/shop", "/shop/tags/shop"),
+        ("/shop/", "/outer/shop/cart", "/outer/shop/cart"),
+        ("/shop/", "/./l%6Fgin;id=1", "/./l%6Fgin;id=1"),
+        ("/shop/", "/cart", "/shop/cart"),
         (
             "/files/a",
             "https://HOST/blobs/1",
