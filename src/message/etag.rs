@@ -10,10 +10,11 @@ use http::header::{self, HeaderName, HeaderValue};
 use super::compression::ContentCoding;
 use super::list;
 
+/// It does not end in the name of the coding, which Caddy in front would take for its own mark.
 const fn mark_of(coding: ContentCoding) -> &'static str {
     match coding {
-        ContentCoding::Gzip => "-bw-gzip",
-        ContentCoding::Zstd => "-bw-zstd",
+        ContentCoding::Gzip => "-gzip-bw",
+        ContentCoding::Zstd => "-zstd-bw",
     }
 }
 
@@ -49,7 +50,7 @@ pub fn restore(request: &mut Headers) {
         HeaderName::from_static("if"),
     ] {
         let lines = || request.get_all(&name).map(|line| line.as_bytes());
-        if !lines().any(|line| memchr::memmem::find(line, b"-bw-").is_some()) {
+        if !lines().any(|line| memchr::memmem::find(line, b"-bw").is_some()) {
             continue;
         }
         let list = lines().collect::<Vec<_>>().join(&b", "[..]);

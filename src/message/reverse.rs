@@ -83,6 +83,8 @@ pub struct ReverseRewrite<'a> {
     pub request: &'a Headers,
     /// True if a redirect to the same address would be followed by the same request.
     pub is_get: bool,
+    /// True if the service was asked over TLS.
+    pub is_over_tls: bool,
     /// The routes of the site.
     pub site: &'a dyn SiteRoutes,
 }
@@ -114,7 +116,10 @@ impl ReverseRewrite<'_> {
             return None;
         }
         // A service that asks for another scheme would be asked in the same way again, without end.
-        if self.is_get && [path, tail].concat() == self.service_target {
+        let wants_tls = origin
+            .get(..6)
+            .is_some_and(|scheme| scheme.eq_ignore_ascii_case("https:"));
+        if wants_tls && !self.is_over_tls || self.is_get && [path, tail].concat() == self.service_target {
             return None;
         }
         let public = match self.has_public_prefix(path) {
@@ -317,6 +322,7 @@ mod tests {
             service_target: &format!("{}/items", prefix.private),
             request: &Headers::new(),
             is_get: true,
+            is_over_tls: false,
             site: &Site,
         }
         .apply(&mut response);
@@ -364,6 +370,7 @@ mod tests {
             (Auto, strip, "/outer/app/graph"),
             (All, strip, "/app/graph"),
             (All, strip, "graph"),
+            (All, strip, "https://app.internal:9000/signin"),
             (All, ("", ""), "http://app.internal:9000/blobs"),
             (All, strip, "?page=2"),
             (All, strip, "mailto:a@shop.example"),

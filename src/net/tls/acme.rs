@@ -177,10 +177,10 @@ impl AcmeSettings {
         names.map(|name| (name.clone(), self.challenge_file(name)))
     }
 
-    /// True if a wildcard among the names covers this one.
+    /// True if a name lies below one of the wildcards, at any depth, as for a `*` record in DNS.
     pub fn has_wildcard_for(&self, name: &str) -> bool {
-        let parent = name.split_once('.').map(|(_, parent)| parent);
-        parent.is_some() && self.names.iter().any(|other| other.strip_prefix("*.") == parent)
+        let mut endings = self.names.iter().filter_map(|other| other.strip_prefix('*'));
+        endings.any(|ending| name.ends_with(ending))
     }
 
     /// File that holds the pause until the next order for a name.

@@ -54,6 +54,7 @@ pub(crate) fn apply(
         service_target: sent.target,
         request: sent.headers,
         is_get: cx.method.is_safe(),
+        is_over_tls: cx.cluster_in_use().is_some_and(|cluster| cluster.tls.is_some()),
         site: &Site {
             view,
             route,

@@ -24,6 +24,9 @@ use bellwether_net::address::network_of;
 use bellwether_net::tcp::descriptor_limit;
 use bellwether_snapshot::Listener;
 
+/// Open connections of all listeners, which share the descriptors of the process.
+static ALL_CONNECTIONS: AtomicU32 = AtomicU32::new(0);
+
 /// Counts of one listener over all workers.
 #[derive(Debug, Default)]
 pub struct ListenerCounts {
@@ -58,8 +61,8 @@ impl ListenerCounts {
         }
         // A connection with a request needs a second descriptor for its endpoint.
         let affordable = u32::try_from(descriptor_limit().current / 2).unwrap_or(u32::MAX);
-        let capacity = affordable.min(listener.max_connections.unwrap_or(u32::MAX));
-        capacity.saturating_sub(self.connections())
+        let in_listener = (listener.max_connections.unwrap_or(u32::MAX)).saturating_sub(self.connections());
+        in_listener.min(affordable.saturating_sub(ALL_CONNECTIONS.load(Ordering::Relaxed)))
     }
 
     /// Counts a new connection; `None` if `limit` are open.
@@ -70,6 +73,7 @@ impl ListenerCounts {
             self.connections.fetch_sub(1, Ordering::Relaxed);
             return None;
         }
+        ALL_CONNECTIONS.fetch_add(1, Ordering::Relaxed);
         Some(ConnectionPlace {
             shared: Arc::clone(self),
             client: None,
@@ -110,6 +114,7 @@ impl ConnectionPlace {
 impl Drop for ConnectionPlace {
     fn drop(&mut self) {
         self.shared.connections.fetch_sub(1, Ordering::Relaxed);
+        ALL_CONNECTIONS.fetch_sub(1, Ordering::Relaxed);
         let Some(client) = self.client else { return };
         let mut clients = self.shared.clients.lock();
         if let Some(count) = clients.get_mut(&client) {

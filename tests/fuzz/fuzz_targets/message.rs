@@ -31,6 +31,8 @@ pub mod redirect;
 pub mod reply;
 #[path = "../../../src/message/request_id.rs"]
 pub mod request_id;
+#[path = "../../../src/message/reverse.rs"]
+pub mod reverse;
 #[path = "../../../src/message/rewrite.rs"]
 pub mod rewrite;
 #[path = "../../../src/message/template.rs"]

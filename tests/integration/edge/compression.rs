@@ -82,7 +82,7 @@ async fn clients_get_the_same_bytes_in_the_coding_that_they_prefer() {
             assert_eq!(answer.body.len() < text().len() / 3, coding.is_some());
             assert_eq!(
                 answer.fields.get("etag"),
-                Some(&*coding.map_or("\"1\"".to_owned(), |coding| format!("\"1-bw-{coding}\"")))
+                Some(&*coding.map_or("\"1\"".to_owned(), |coding| format!("\"1-{coding}-bw\"")))
             );
             assert_eq!(answer.fields.get("vary"), Some("cookie, accept-encoding"));
         }

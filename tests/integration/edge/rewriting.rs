@@ -90,13 +90,9 @@ async fn addresses_that_work_as_they_are_stay() {
         ("/shop/", "/outer/shop/cart", "/outer/shop/cart"),
         ("/shop/", "/./l%6Fgin;id=1", "/./l%6Fgin;id=1"),
         ("/shop/", "/cart", "/shop/cart"),
-        (
-            "/files/a",
-            "https://HOST/blobs/1",
-            "https://files.example/blobs/1",
-        ),
-        ("/files/a", "https://HOST/login", "https://files.example/login"),
-        ("/files/a", "https://HOST/files/b", "/files/b"),
+        ("/files/a", "http://HOST/blobs/1", "http://files.example/blobs/1"),
+        ("/files/a", "http://HOST/login", "http://files.example/login"),
+        ("/files/a", "http://HOST/files/b", "/files/b"),
     ] {
         let answer = get(&proxy, asked, &format!("x-to: {sent}\r\n")).await;
         assert_eq!(location(&answer), expected);
