@@ -6,7 +6,11 @@
 //!
 //! Invariant: an endpoint that has accepted nothing lately gets one try and `connect_timeout`, so a dead one is found as early.
 //! So does any endpoint while the request has another way.
+//!
+//! The newest waiter goes first. A burst is served whole in either order. But in a lasting overload the oldest has almost no time
+//! left, so the server would work only for clients that are about to give up.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
@@ -16,11 +20,12 @@ use std::time::Duration;
 use bellwether_core::Moment;
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Io, tcp};
-use tokio::sync::Semaphore;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
 
 use super::{Cluster, Endpoint};
 
-/// Number of waiting connections that try again at the same time. The others follow in the order of their arrival.
+/// Number of waiting connections that try again at the same time.
 const TURNS: usize = 6;
 /// Least time after which a try counts as dropped.
 const LEAST_PAUSE: Duration = Duration::from_millis(100);
@@ -38,6 +43,7 @@ pub(super) struct AcceptQueue {
     accepted: AtomicU64,
     /// Nanoseconds that a try takes if the queue has room.
     round_trip: AtomicU64,
+    line: Line,
     turns: Semaphore,
 }
 
@@ -46,6 +52,7 @@ impl AcceptQueue {
         Self {
             accepted: AtomicU64::new(0),
             round_trip: AtomicU64::new(0),
+            line: Line::default(),
             turns: Semaphore::new(TURNS),
         }
     }
@@ -60,6 +67,54 @@ impl AcceptQueue {
 
     fn pause(&self) -> Duration {
         (Duration::from_nanos(self.round_trip.load(Ordering::Relaxed)) * 3).max(LEAST_PAUSE)
+    }
+}
+
+/// The connections that wait for room, by the number of their arrival.
+#[derive(Debug, Default)]
+struct Line(Mutex<BTreeMap<u64, Arc<Notify>>>);
+
+impl Line {
+    fn join(&self) -> Place<'_> {
+        let wake = Arc::new(Notify::new());
+        let mut waiting = self.0.lock();
+        let number = waiting.last_key_value().map_or(0, |(newest, _)| newest + 1);
+        waiting.insert(number, Arc::clone(&wake));
+        Place {
+            line: self,
+            number,
+            wake,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+}
+
+/// A place in the [`Line`], which is left on drop.
+struct Place<'a> {
+    line: &'a Line,
+    number: u64,
+    wake: Arc<Notify>,
+}
+
+impl Place<'_> {
+    /// Waits until this is one of the [`TURNS`] newest.
+    async fn reach_front(&self) {
+        while self.line.0.lock().range(self.number..).nth(TURNS).is_some() {
+            self.wake.notified().await;
+        }
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut waiting = self.line.0.lock();
+        waiting.remove(&self.number);
+        if let Some(wake) = waiting.values().nth_back(TURNS - 1) {
+            wake.notify_one();
+        }
     }
 }
 
@@ -137,8 +192,14 @@ impl Dial<'_> {
         while self.last_accept().is_none() {
             pause().await;
         }
-        let _turn = self.queue().turns.acquire().await;
+        let place = self.queue().line.join();
         loop {
+            place.reach_front().await;
+            // Each of a burst is the newest when it joins.
+            let Ok(_turn) = self.queue().turns.try_acquire() else {
+                pause().await;
+                continue;
+            };
             // Further tries keep the queue full, which only harms if the request has another way.
             tokio::select! {
                 biased;
@@ -159,7 +220,7 @@ impl Dial<'_> {
         let has_room = |other: &Endpoint| {
             !Arc::ptr_eq(&other.state, &self.endpoint.state)
                 && other.is_usable()
-                && other.state.accept_queue.turns.available_permits() == TURNS
+                && other.state.accept_queue.line.is_empty()
         };
         self.cluster.settings.waits_for_accept && !self.cluster.endpoints.iter().any(has_room)
     }
@@ -175,5 +236,39 @@ impl Dial<'_> {
             _ => settings.connect_timeout,
         };
         (accepted.plus(patience).max(usual)).min(self.started.plus(WAIT_AT_MOST))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    fn is_at_front(place: &Place<'_>) -> bool {
+        let mut context = Context::from_waker(Waker::noop());
+        pin!(place.reach_front()).poll(&mut context).is_ready()
+    }
+
+    #[test]
+    fn the_newest_waiters_try_and_older_ones_move_up() {
+        let line = Line::default();
+        let mut places: Vec<_> = (0..TURNS + 2).map(|_| line.join()).collect();
+        let behind = |places: &[Place<'_>]| places.iter().take_while(|place| !is_at_front(place)).count();
+        assert_eq!(behind(&places), 2);
+
+        let newest = places.pop();
+        {
+            let mut context = Context::from_waker(Waker::noop());
+            let mut waiting = pin!(places[1].reach_front());
+            assert!(waiting.as_mut().poll(&mut context).is_pending());
+            drop(newest);
+            assert!(waiting.poll(&mut context).is_ready());
+        }
+        assert_eq!(behind(&places), 1);
+
+        places.clear();
+        assert!(line.is_empty());
     }
 }
