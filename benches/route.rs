@@ -12,7 +12,9 @@ use std::net::IpAddr;
 use bellwether::message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
 use bellwether::message::request_id::RequestId;
 use bellwether::message::{hygiene, path};
-use bellwether::route::{HostPattern, MatchSettings, PathMatch, Pattern, RequestView, RouteTable};
+use bellwether::route::{
+    ConnectionFacts, HostPattern, MatchSettings, PathMatch, Pattern, RequestView, RouteTable,
+};
 use bellwether_headers::Headers;
 use http::{HeaderName, HeaderValue, Method};
 
@@ -138,6 +140,7 @@ fn request<'a>(host: &'a str, path: &'a str, headers: &'a Headers) -> RequestVie
         headers,
         client_ip: CLIENT,
         is_https: false,
+        connection: ConnectionFacts::UNKNOWN,
     }
 }
 

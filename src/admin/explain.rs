@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use bellwether_core::Moment;
+use bellwether_core::{Moment, spiffe};
 use http::{HeaderName, HeaderValue, Method, Uri, header};
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +46,9 @@ pub struct ExplainedRequest {
     /// Address of the client; this machine if absent.
     #[serde(default)]
     pub client_ip: Option<IpAddr>,
+    /// SPIFFE ID of the client; it has no certificate if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer: Option<String>,
     /// Name of the listener; if absent, the first that fits the address.
     #[serde(default)]
     pub listener: Option<String>,
@@ -92,6 +95,9 @@ pub enum QuestionError {
     /// A header is invalid.
     #[error("`{0}` is not a header")]
     Header(String),
+    /// The peer is invalid.
+    #[error("`{0}` is not a SPIFFE ID like spiffe://prod/ns/shop/sa/web")]
+    Peer(String),
     /// There is no listener with this name.
     #[error("there is no listener `{name}`; listeners: {known}")]
     Listener {
@@ -213,6 +219,14 @@ pub fn explain(
     }
     let headers = fields(&question.headers)?;
     let listener = listener(snapshot, question.listener.as_deref(), &uri)?;
+    if let Some(peer) = question
+        .peer
+        .as_ref()
+        .filter(|peer| !spiffe::is_workload_id(peer))
+    {
+        return Err(QuestionError::Peer(peer.clone()));
+    }
+    let connection = listener.described_facts(&uri, question.peer.as_deref());
     let host = match headers.get(header::HOST) {
         Some(host) => String::from_utf8_lossy(host.as_bytes()).into_owned(),
         None => uri.authority().ok_or(QuestionError::NoHost)?.to_string(),
@@ -243,6 +257,7 @@ pub fn explain(
         }
     };
     let view = RequestView {
+        connection: &connection,
         host: &host,
         path: &path,
         query: uri.query(),

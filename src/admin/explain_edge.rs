@@ -120,6 +120,10 @@ fn conditions(rule: &AccessRule) -> String {
             let networks: Vec<_> = networks.iter().map(ToString::to_string).collect();
             format!("an address in {}", networks.join(", "))
         }),
+        rule.peers.as_ref().map(|peers| {
+            let peers: Vec<_> = peers.iter().map(ToString::to_string).collect();
+            format!("a certificate for {}", peers.join(", "))
+        }),
         rule.users
             .as_ref()
             .map(|users| format!("a password in {}", users.name)),
@@ -168,17 +172,22 @@ pub(super) fn result(rules: &EdgeRules, view: &RequestView<'_>, body: &str, usua
             Err(why) => format!("would be refused with 403 cors_refused: {why}"),
         });
     }
-    let mut open: Vec<_> = rules
-        .allow
-        .as_ref()?
+    let entries = rules.allow.as_ref()?;
+    let peer = view.connection.peer.as_deref();
+    let mut open: Vec<_> = entries
         .iter()
-        .filter(|rule| rule.networks.admit(view.client_ip))
+        .filter(|rule| rule.admits_connection(view.client_ip, peer))
         .collect();
     if open.is_empty() {
-        return Some(format!(
-            "would be refused with 403 denied: {} is not allowed",
-            view.client_ip
-        ));
+        let who = match entries.iter().any(|rule| rule.peers.is_some()) {
+            true => format!(
+                "{} at {}",
+                peer.unwrap_or("a client without a SPIFFE ID"),
+                view.client_ip
+            ),
+            false => view.client_ip.to_string(),
+        };
+        return Some(format!("would be refused with 403 denied: {who} is not allowed"));
     }
     let has = |scheme| list::credentials(view.headers, scheme).is_some();
     open.retain(|rule| (rule.users.is_none() || has("basic")) && (rule.jwt.is_none() || has("bearer")));
@@ -186,6 +195,6 @@ pub(super) fn result(rules: &EdgeRules, view: &RequestView<'_>, body: &str, usua
         return Some("would be refused with 401 unauthenticated: it has no credentials".to_owned());
     }
     open.iter()
-        .all(|rule| rule.users.is_some() || rule.jwt.is_some() || rule.login.is_some())
+        .all(|rule| rule.needs_request())
         .then(|| format!("with a valid login, {usual}"))
 }

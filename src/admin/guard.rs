@@ -21,7 +21,7 @@ use http::{HeaderMap, HeaderValue, Method, Uri, header};
 
 use super::context::AdminContext;
 use super::page;
-use super::paths::{self, HEARTBEAT, LEADS, LIVEZ, READYZ};
+use super::paths::{self, HEARTBEAT, LEADS, LIVEZ, READYZ, STARTUPZ};
 use super::problem::Problem;
 use super::security::{Rights, Security, is_local};
 use bellwether_net::PeerInfo;
@@ -87,7 +87,7 @@ impl AccessRefusal {
 fn judge(security: &Security, metrics: &str, request: &Request) -> Result<(), AccessRefusal> {
     let (headers, method, path) = (request.headers(), request.method(), request.uri().path());
     let plain = matches!(*method, Method::GET | Method::HEAD);
-    if plain && (path == LIVEZ || path == READYZ) {
+    if plain && [LIVEZ, READYZ, STARTUPZ].contains(&path) {
         return Ok(());
     }
     let peer = request.extensions().get::<PeerInfo>();

@@ -27,6 +27,7 @@ use bellwether_snapshot::{Action, Direction, Listener, Route, Snapshot, Target};
 const PATHS: &[&str] = &[
     "GET /livez",
     "GET /readyz",
+    "GET /startupz",
     "GET /metrics",
     "POST /quitquitquit",
     "POST /v1/heartbeat",
@@ -341,6 +342,20 @@ fn wants(settings: &MatchSettings) -> Vec<String> {
     if !settings.client_ip.is_empty() {
         let networks = settings.client_ip.iter().map(ToString::to_string).collect();
         wants.push(format!("client_ip {}", or(networks)));
+    }
+    if let Some(connection) = &settings.connection {
+        if !connection.peers.is_empty() {
+            wants.push(format!(
+                "peer {}",
+                or(connection.peers.iter().map(ToString::to_string).collect())
+            ));
+        }
+        if !connection.ports.is_empty() {
+            wants.push(format!(
+                "port {}",
+                or(connection.ports.iter().map(ToString::to_string).collect())
+            ));
+        }
     }
     wants
 }

@@ -4,6 +4,8 @@
 pub(super) const LIVEZ: &str = "/livez";
 /// Path of the readiness probe.
 pub(super) const READYZ: &str = "/readyz";
+/// Path of the startup probe.
+pub(super) const STARTUPZ: &str = "/startupz";
 /// Path for heartbeats.
 pub(super) const HEARTBEAT: &str = "/v1/heartbeat";
 /// Beginning of the paths at which endpoints ask whether they lead.
@@ -14,7 +16,7 @@ pub(super) const DECISIONS: &str = "/v1/transactions/";
 /// Path of the metrics for this value of the configuration. A path that is already in use would cause a panic in the
 /// router, so it is replaced by the default; the check of the configuration refuses most of them.
 pub(super) fn metrics_path(written: &str) -> &str {
-    let taken = [LIVEZ, READYZ, "/", "/quitquitquit", HEARTBEAT].contains(&written)
+    let taken = [LIVEZ, READYZ, STARTUPZ, "/", "/quitquitquit", HEARTBEAT].contains(&written)
         || written.starts_with("/api/")
         || written.starts_with(LEADS)
         || written.starts_with(DECISIONS)

@@ -1,4 +1,4 @@
-//! Probes and metrics: `/livez`, `/readyz` and the scrape, under the paths that are usual for them.
+//! Probes and metrics: `/livez`, `/readyz`, `/startupz` and the scrape, under the paths that are usual for them.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 
 use super::context::AdminContext;
-use super::paths::{self, LIVEZ, READYZ};
+use super::paths::{self, LIVEZ, READYZ, STARTUPZ};
 use super::problem;
 use bellwether_message::fail;
 
@@ -19,6 +19,7 @@ pub(super) fn routes(metrics_path: &str) -> Router<Arc<AdminContext>> {
     Router::new()
         .route(LIVEZ, get(livez))
         .route(READYZ, get(readyz))
+        .route(STARTUPZ, get(startupz))
         .route(paths::metrics_path(metrics_path), get(metrics))
 }
 
@@ -53,6 +54,25 @@ async fn readyz(State(context): State<Arc<AdminContext>>) -> Response {
             .insert(fail::FAIL, HeaderValue::from_static("drain"));
     }
     answer
+}
+
+#[derive(Debug, Serialize)]
+struct StartView {
+    started: bool,
+    waiting_for: Vec<String>,
+}
+
+async fn startupz(State(context): State<Arc<AdminContext>>) -> Response {
+    let uptime = context.started.elapsed().unwrap_or_default();
+    let start = StartView {
+        started: context.readiness.has_started(uptime),
+        waiting_for: context.readiness.missing(),
+    };
+    let status = match start.started {
+        true => StatusCode::OK,
+        false => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    problem::json(status, "application/json", &start)
 }
 
 async fn metrics(State(context): State<Arc<AdminContext>>) -> Response {

@@ -2,11 +2,18 @@
 //!
 //! `app` reports missing conditions in words for operators, and `/readyz` repeats them. A process that is not ready is
 //! still alive: while it waits or drains, it must not be restarted.
+//!
+//! The start of a pod waits for `/startupz`. That gives up on other servers after a while, so that one broken service does not
+//! keep all its callers from starting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+
+/// Time after which a start no longer waits for conditions that are not required.
+const START_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Missing conditions, and the state of the drain. Ready at first, so conditions must be added before the proxy serves.
 #[derive(Debug, Default)]
@@ -18,6 +25,10 @@ pub struct Readiness {
 struct ReadinessState {
     /// Missing conditions, with the number of tasks that wait for each.
     waiting: BTreeMap<String, u32>,
+    /// Number of the missing conditions that a start cannot do without.
+    required: usize,
+    /// Never becomes false again.
+    has_started: bool,
     draining: bool,
 }
 
@@ -27,11 +38,14 @@ struct ReadinessState {
 pub struct Awaited {
     readiness: Arc<Readiness>,
     what: String,
+    is_required: bool,
 }
 
 impl Drop for Awaited {
     fn drop(&mut self) {
-        let waiting = &mut self.readiness.inner.lock().waiting;
+        let mut state = self.readiness.inner.lock();
+        state.required -= usize::from(self.is_required);
+        let waiting = &mut state.waiting;
         if let Some(count) = waiting.get_mut(&self.what) {
             *count -= 1;
             if *count == 0 {
@@ -43,14 +57,32 @@ impl Drop for Awaited {
 
 impl Readiness {
     /// Adds a condition, for example `cluster app: first discovery answer`. The proxy is not ready until the returned
-    /// value is dropped.
+    /// value is dropped. A start waits for it at most ten seconds.
     pub fn wait_for(this: &Arc<Self>, what: impl Into<String>) -> Awaited {
-        let what = what.into();
-        *this.inner.lock().waiting.entry(what.clone()).or_default() += 1;
+        Self::add(this, what.into(), false)
+    }
+
+    /// Adds a condition without which the proxy is neither ready nor started.
+    pub fn require(this: &Arc<Self>, what: impl Into<String>) -> Awaited {
+        Self::add(this, what.into(), true)
+    }
+
+    fn add(this: &Arc<Self>, what: String, is_required: bool) -> Awaited {
+        let mut state = this.inner.lock();
+        *state.waiting.entry(what.clone()).or_default() += 1;
+        state.required += usize::from(is_required);
         Awaited {
             readiness: Arc::clone(this),
             what,
+            is_required,
         }
+    }
+
+    /// True from the moment at which the application may start, in a proxy that has run for `uptime`.
+    pub fn has_started(&self, uptime: Duration) -> bool {
+        let mut state = self.inner.lock();
+        state.has_started |= state.waiting.is_empty() || (state.required == 0 && uptime >= START_PATIENCE);
+        state.has_started
     }
 
     /// Sets whether the proxy is draining.
@@ -65,7 +97,8 @@ impl Readiness {
 
     /// True if the proxy is ready for traffic.
     pub fn is_ready(&self) -> bool {
-        let inner = self.inner.lock();
+        let mut inner = self.inner.lock();
+        inner.has_started |= inner.waiting.is_empty();
         inner.waiting.is_empty() && !inner.draining
     }
 
@@ -78,6 +111,19 @@ impl Readiness {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_gives_up_on_discovery_but_not_on_the_identity() {
+        let readiness = Arc::new(Readiness::default());
+        let identity = Readiness::require(&readiness, "identity");
+        let _discovery = Readiness::wait_for(&readiness, "discovery");
+        assert!(!readiness.has_started(START_PATIENCE));
+        drop(identity);
+        assert!(!readiness.has_started(START_PATIENCE / 2));
+        assert!(readiness.has_started(START_PATIENCE) && !readiness.is_ready());
+        let _lost = Readiness::require(&readiness, "identity");
+        assert!(readiness.has_started(START_PATIENCE));
+    }
 
     #[test]
     fn ready_means_nothing_is_missing_and_we_stay() {

@@ -108,6 +108,8 @@ pub(super) struct Tasks {
     /// End of the pause after a change of members.
     pub(super) members_paused_until: Option<tokio::time::Instant>,
     pub(super) identity: Option<(Arc<WorkloadIdentity>, JoinSet<()>)>,
+    /// Conditions of readiness for certificate files that have expired.
+    pub(super) renewals: Vec<Awaited>,
     pub(super) probes: TaskSet<(Arc<str>, SocketAddress), (Arc<probe::CheckSettings>, probe::CheckTarget)>,
     /// Detectors of silent endpoints, with the health check that they ask.
     pub(super) heartbeats:
@@ -222,6 +224,7 @@ impl Supervisor {
                 Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
                 () = issued.notified() => self.publish_certificates(),
                 _ = second.tick() => {
+                    self.await_renewals();
                     self.send_status_line(&mut status_line);
                     let snapshot = self.cell.load();
                     let mut rng = self.rng.split();

@@ -13,8 +13,9 @@ use clap::{Args, ValueEnum};
 use super::check;
 use super::client::{self, AdminArgs, CommandFailure};
 use bellwether_admin::{ExplainedRequest, Explanation, HeaderValues, explain};
-use bellwether_compile as compile;
+use bellwether_compile::{self as compile, Workload};
 use bellwether_config::Mask;
+use bellwether_config::check::is_workload;
 
 /// Shows how a request would be handled.
 #[derive(Debug, Args)]
@@ -29,6 +30,12 @@ pub struct ExplainArgs {
     /// Address of the client; this machine by default
     #[arg(long, value_name = "IP")]
     client_ip: Option<IpAddr>,
+    /// SPIFFE ID of the client; by default it has no certificate
+    #[arg(long, value_name = "ID")]
+    peer: Option<String>,
+    /// Proxy that receives the request, if routes have `workloads`; by default the one that `run` would be
+    #[arg(long, value_name = "NAMESPACE/ACCOUNT", conflicts_with = "live", value_parser = workload)]
+    workload: Option<Workload>,
     /// Listener that receives the request; by default the first that fits the URL
     #[arg(long, value_name = "NAME")]
     listener: Option<String>,
@@ -89,8 +96,15 @@ pub fn run(args: &ExplainArgs) -> ExitCode {
         Ok(loaded) => loaded,
         Err(failure) => return failure.report(check::CheckFormat::Text, check::look(false)),
     };
+    let workload = args.workload.clone().unwrap_or_else(|| Workload::of(&document));
+    if workload.is_missing(&document) {
+        check::complain(
+            "error: the routes depend on the workload: name it with `--workload NAMESPACE/ACCOUNT`\n",
+        );
+        return ExitCode::from(2);
+    }
     let mut diagnostics = document.diagnostics.clone();
-    let Some(compiled) = compile::dry_run(&document, &mut diagnostics) else {
+    let Some(compiled) = compile::dry_run_as(&document, &workload, &mut diagnostics) else {
         let refused = check::RefusedConfig {
             diagnostics: Box::new(diagnostics),
             name,
@@ -105,6 +119,11 @@ pub fn run(args: &ExplainArgs) -> ExitCode {
             ExitCode::from(2)
         }
     }
+}
+
+fn workload(text: &str) -> Result<Workload, &'static str> {
+    let named = is_workload(text).then(|| Workload::Named(text.to_owned()));
+    named.ok_or("write a namespace and a service account, such as shop/orders")
 }
 
 fn question(args: &ExplainArgs) -> Result<ExplainedRequest, String> {
@@ -124,6 +143,7 @@ fn question(args: &ExplainArgs) -> Result<ExplainedRequest, String> {
             .map(|(name, values)| (name, HeaderValues::Many(values)))
             .collect(),
         client_ip: args.client_ip,
+        peer: args.peer.clone(),
         listener: args.listener.clone(),
         body: args.data.clone(),
     })

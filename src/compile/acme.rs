@@ -211,6 +211,7 @@ fn hosts_without_file<'a>(
     routes
         .filter(|route| {
             listener.tcp.is_none()
+                && cx.workload.has(route)
                 && route::is_attached(
                     route,
                     false,

@@ -5,6 +5,7 @@ use std::io::Read as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bellwether_core::spiffe::IdPattern;
 use http::{HeaderValue, Uri};
 
 use super::sharing::once;
@@ -51,6 +52,14 @@ pub(super) fn networks(written: Option<&Many<Cidr>>) -> AllowedNetworks {
     AllowedNetworks(written.map(|networks| networks.iter().map(|network| network.0).collect()))
 }
 
+/// Compiles patterns for SPIFFE IDs.
+pub(super) fn peers(written: &Many<String>) -> Vec<IdPattern> {
+    written
+        .iter()
+        .map(|pattern| IdPattern(pattern.as_str().into()))
+        .collect()
+}
+
 /// Compiles the entries of `allow`, once for all routes that inherit them.
 pub(super) fn rules(written: &Sp<AllowList<AllowEntry>>, cx: &mut CompileContext<'_>) -> Arc<[AccessRule]> {
     once(
@@ -74,6 +83,7 @@ fn rule(written: &AllowEntry, cx: &mut CompileContext<'_>) -> Option<AccessRule>
         .map(|auth| login(auth, cx).ok_or(()));
     Some(AccessRule {
         networks: networks(written.client_ip.as_deref()),
+        peers: written.peers.as_ref().map(|written| peers(written).into()),
         users: users.transpose().ok()?,
         jwt: jwt.transpose().ok()?,
         login: login.transpose().ok()?,
@@ -306,7 +316,12 @@ fn login(written: &ForwardAuth, cx: &mut CompileContext<'_>) -> Option<LoginServ
         .login_clusters
         .iter()
         .position(|name| name.value == written.cluster.value)?;
-    let route = u32::try_from(config.routes.len() + position).ok()?;
+    let written_routes = config
+        .routes
+        .iter()
+        .filter(|route| cx.workload.has(route))
+        .count();
+    let route = u32::try_from(written_routes + position).ok()?;
     let host = written.host.as_ref().map(|host| HeaderValue::from_str(host));
     Some(LoginService {
         host: host.transpose().ok()?,

@@ -32,7 +32,8 @@ pub(super) fn plans(cx: &CompileContext<'_>) -> BreakerPlans {
     let mut plans = BreakerPlans::new();
     let policies = document.effective.policies.iter();
     for (index, (route, policy)) in document.config.routes.iter().zip(policies).enumerate() {
-        let Some(plan) = plan(policy, &route::name(index, route), cx) else {
+        let Some(plan) = plan(policy, &route::name(index, route), cx).filter(|_| cx.workload.has(route))
+        else {
             continue;
         };
         let one = route.cluster.iter().map(|name| name.value.as_str());

@@ -2,10 +2,13 @@
 //!
 //! The tests run with every check and before every reload, so a file that fails its own tests is refused.
 
+use bellwether_core::spiffe::IdPattern;
 use http::{HeaderName, HeaderValue, Method, Uri};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use super::workload::{self, Workload};
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::process::{Expect, Test};
 use bellwether_config::table::Word as _;
@@ -17,15 +20,33 @@ use bellwether_message::path::{self, Spellings};
 use bellwether_message::redirect::RedirectedRequest;
 use bellwether_message::template::TemplateValues;
 use bellwether_route::RequestView;
+use bellwether_snapshot::edge::AccessRule;
 use bellwether_snapshot::{Action, Listener, Route, Snapshot};
 
 /// Client address in all tests.
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// Runs all tests.
-pub(super) fn all(document: &Document, snapshot: &Snapshot, out: &mut Diagnostics) {
+/// Runs the tests. `snapshot` is that of the workload `own`; if that is known, the tests of other workloads are left out.
+pub(super) fn all(document: &Document, snapshot: &Snapshot, own: &Workload, out: &mut Diagnostics) {
+    let has_variants = workload::first_use(document).is_some();
+    let mut others = BTreeMap::new();
     for test in document.config.tests.iter() {
-        run(test, snapshot, out);
+        let named = test
+            .workload
+            .as_ref()
+            .or(document.config.runtime.workload.as_ref());
+        let wanted = named.map_or(Workload::Other, |name| Workload::Named(name.value.clone()));
+        if !has_variants || wanted == *own {
+            run(test, snapshot, out);
+        } else if wanted == Workload::Other || *own == Workload::Unknown {
+            // Its routes are among those of `snapshot`, whose problems have been reported.
+            let variant = others.entry(wanted).or_insert_with_key(|wanted| {
+                super::untested(document, wanted, &mut document.diagnostics.clone())
+            });
+            if let Some(variant) = variant {
+                run(test, &variant.snapshot, out);
+            }
+        }
     }
 }
 
@@ -62,7 +83,9 @@ fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
     let Some(listener) = arrives(test, &uri, snapshot, out) else {
         return;
     };
+    let connection = listener.described_facts(&uri, test.peer.as_ref().map(|peer| peer.as_str()));
     let view = RequestView {
+        connection: &connection,
         host: asks.authority,
         path: &asks.path,
         query: asks.query,
@@ -94,6 +117,7 @@ fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
     let found = listener.route_at(snapshot, resolved.index);
     let mut report = ExpectationReport {
         request: &request.value,
+        refuses_peer: found.is_some_and(|route| refuses_peer(route, connection.peer.as_deref())),
         explain: explain(listener, snapshot, &view, found),
         out,
     };
@@ -106,6 +130,18 @@ fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
         },
     };
     compare(&test.expect, &asks, path, found, snapshot, &mut report);
+}
+
+/// True if every entry of the route's `allow` asks for another peer.
+fn refuses_peer(route: &Route, peer: Option<&str>) -> bool {
+    let entries = route.edge.as_ref().and_then(|edge| edge.allow.as_deref());
+    let wants_other = |entry: &AccessRule| {
+        entry
+            .peers
+            .as_ref()
+            .is_some_and(|peers| !IdPattern::any_matches(peers, peer))
+    };
+    entries.is_some_and(|entries| !entries.is_empty() && entries.iter().all(wants_other))
 }
 
 fn split(text: &str) -> Option<(Method, Uri)> {
@@ -200,6 +236,8 @@ fn explain(
 
 struct ExpectationReport<'a> {
     request: &'a str,
+    /// The route's `allow` refuses the client for its identity.
+    refuses_peer: bool,
     explain: String,
     out: &'a mut Diagnostics,
 }
@@ -250,6 +288,14 @@ fn compare(
     if let Some(name) = &expect.route {
         report.differs("route", name.span, &name.value, found.map(|route| &*route.name));
     }
+    if report.refuses_peer && expect.status.is_none() {
+        let message = format!("test `{}` fails: the request is refused with 403", report.request);
+        let problem =
+            Diagnostic::error("E0510", message).at(expect.span, "`allow` does not admit its `peer`");
+        report.out.push(problem.note(report.explain.clone()).help(advice!(
+            "name an allowed `peer` in the test, or expect " Set("status: 403")
+        )));
+    }
     if let Some(name) = &expect.cluster {
         let targets = found.map_or_else(Vec::new, |route| targets(route, snapshot));
         // A weighted split can lead to any of its clusters.
@@ -260,6 +306,7 @@ fn compare(
     if let Some(status) = &expect.status {
         let got = match found.map(|route| &route.action) {
             None => Some(404),
+            Some(_) if report.refuses_peer => Some(403),
             Some(Action::Redirect(redirect)) => Some(redirect.status().as_u16()),
             Some(Action::Direct(answer)) => Some(answer.response(&asks.headers, &values).status().as_u16()),
             Some(Action::Forward(_) | Action::Transaction(_) | Action::AcmeChallenge(_)) => None,

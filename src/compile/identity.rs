@@ -1,33 +1,76 @@
 //! Identities in mutual TLS: that of the workload, and the names that peers may have.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use super::CompileContext;
-use bellwether_config::diagnostic::Span;
+use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::tls::{ClusterTls, ListenerTls};
 use bellwether_config::{Advice, Many, Sp, advice};
-use bellwether_net::tls::{NamePattern, SpiffePeers, WorkloadIdentity};
+use bellwether_net::Address;
+use bellwether_net::tls::{IdentityFiles, IdentitySource, NamePattern, SpiffePeers, Svid, WorkloadIdentity};
 
-/// Identity from the Workload API; none if there is no such block, or an error in it.
+/// Identity of the proxy; none if there is no such block, or an error in it.
 pub(super) fn workload(cx: &mut CompileContext<'_>) -> Option<Arc<WorkloadIdentity>> {
-    let written = &cx.document.config.identity.as_ref()?.spiffe;
+    let written = cx.document.config.identity.as_ref()?;
+    if let Some(address) = &written.spiffe {
+        let source = IdentitySource::Agent(agent(address, cx)?);
+        return Some(cx.registry.identity(source));
+    }
+    let cert = written.cert.as_ref()?;
+    let key = written.value.key.as_ref().unwrap_or(cert);
+    let ca = written.ca.as_ref()?;
+    let files = IdentityFiles {
+        cert: cert.path.clone(),
+        key: key.path.clone(),
+        ca: ca.path.clone(),
+    };
+    // No error: the files may be issued after the start, or exist only in the pod.
+    if let Err(problem) = Svid::read(&files) {
+        let at = [key, ca]
+            .into_iter()
+            .find(|file| file.path == problem.file && file.path != cert.path);
+        cx.out.push(
+            Diagnostic::warning("W0602", "the files of `identity` cannot be used now")
+                .at(at.unwrap_or(cert).span, problem.kind.to_string())
+                .note("the proxy runs and watches them; it is not ready without a valid certificate"),
+        );
+    }
+    Some(cx.registry.identity(IdentitySource::Files(files)))
+}
+
+/// Address of the Workload API (SPIFFE Workload Endpoint §4).
+fn agent(written: &Sp<String>, cx: &mut CompileContext<'_>) -> Option<Address> {
     let text = written.value.as_str();
-    let path = text
-        .strip_prefix("unix://")
-        .or_else(|| text.strip_prefix("unix:"));
-    let path = Path::new(path.unwrap_or(text));
-    if !path.is_absolute() {
-        let message = format!("`{text}` is not the absolute path of a Unix socket");
+    let (address, expected, example) = if let Some(authority) = text.strip_prefix("tcp://") {
+        let address = authority
+            .parse::<SocketAddr>()
+            .ok()
+            .filter(|address| address.port() != 0);
+        (
+            address.map(Address::from),
+            "an IP address with a port",
+            "tcp://127.0.0.1:8000",
+        )
+    } else {
+        let path = text
+            .strip_prefix("unix://")
+            .or_else(|| text.strip_prefix("unix:"));
+        let path = Path::new(path.unwrap_or(text));
+        let address = path.is_absolute().then(|| Address::Unix(path.to_owned()));
+        (address, "the absolute path of a Unix socket", USUAL_SOCKET)
+    };
+    if address.is_none() {
+        let advice = advice!("write " Replace("{example}")).or_say("");
         cx.error(
             "E0306",
-            message,
+            format!("`{text}` is not {expected}"),
             written.span,
-            advice!("write " Replace("{USUAL_SOCKET}")).or_say(""),
+            advice,
         );
-        return None;
     }
-    Some(cx.registry.identity(path))
+    address
 }
 
 /// Clients of a listener with `tls.spiffe`.
@@ -77,7 +120,12 @@ fn peers(
     }
     if cx.document.config.identity.is_none() {
         let advice = advice!("add " Add("identity: {{ spiffe: \"{USUAL_SOCKET}\" }}") " at the top level");
-        cx.error("E0202", "`spiffe` needs the socket of an agent", ids.key, advice);
+        cx.error(
+            "E0202",
+            "`spiffe` needs the socket of an agent, or the files of an identity",
+            ids.key,
+            advice,
+        );
     }
     Some(SpiffePeers {
         allowed: patterns(ids, cx),

@@ -43,6 +43,7 @@ mod tests;
 mod tls;
 mod traces;
 mod transaction;
+mod workload;
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -56,6 +57,7 @@ pub use plan::{
 };
 pub use samples::sample_requests;
 pub use transaction::check_same_store;
+pub use workload::Workload;
 
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::units::{self, WordOr};
@@ -82,6 +84,8 @@ struct CompileContext<'a> {
     document: &'a Document,
     registry: &'a StateStore,
     out: &'a mut Diagnostics,
+    /// Proxy whose routes are compiled.
+    workload: Workload,
     /// Snapshot in force, whose unchanged routes and clusters are kept.
     running: Option<&'a Snapshot>,
     shared: sharing::SharedSettings,
@@ -95,7 +99,7 @@ struct CompileContext<'a> {
     guards: breaker::BreakerPlans,
     /// Store that proxies share.
     fleet: Option<Arc<FleetStore>>,
-    /// Identity from the Workload API.
+    /// Identity of the proxy.
     identity: Option<Arc<WorkloadIdentity>>,
     /// Client of the voters.
     raft: Option<Arc<RaftClient>>,
@@ -121,6 +125,7 @@ impl<'a> CompileContext<'a> {
         registry: &'a StateStore,
         running: Option<&'a Snapshot>,
         generation: u64,
+        workload: Workload,
         diagnostics: &'a mut Diagnostics,
     ) -> Self {
         let effective = &document.effective;
@@ -146,7 +151,8 @@ impl<'a> CompileContext<'a> {
             user_files: allow::UserFiles::new(),
             key_files: allow::KeyFiles::new(),
             login_clusters: allow::login_clusters(document),
-            with_fallback: route::clusters_with_fallback(document).collect(),
+            with_fallback: route::clusters_with_fallback(document, &workload).collect(),
+            workload,
             at_start: generation <= 1,
         }
     }
@@ -183,10 +189,7 @@ pub fn compile(
     generation: u64,
     diagnostics: &mut Diagnostics,
 ) -> Option<Compiled> {
-    build(
-        CompileContext::new(document, registry, None, generation, diagnostics),
-        generation,
-    )
+    for_serving(document, registry, None, generation, diagnostics)
 }
 
 /// Compiles the configuration that follows `running`, and keeps its routes and clusters where they are unchanged.
@@ -197,11 +200,28 @@ pub fn compile_next(
     running: &Snapshot,
     diagnostics: &mut Diagnostics,
 ) -> Option<Compiled> {
-    let generation = running.generation + 1;
-    build(
-        CompileContext::new(document, registry, Some(running), generation, diagnostics),
-        generation,
+    for_serving(
+        document,
+        registry,
+        Some(running),
+        running.generation + 1,
+        diagnostics,
     )
+}
+
+fn for_serving(
+    document: &Document,
+    registry: &StateStore,
+    running: Option<&Snapshot>,
+    generation: u64,
+    out: &mut Diagnostics,
+) -> Option<Compiled> {
+    let workload = Workload::of(document);
+    workload.require(document, out);
+    let cx = CompileContext::new(document, registry, running, generation, workload.clone(), out);
+    let compiled = build(cx, generation)?;
+    expectations::all(document, &compiled.snapshot, &workload, out);
+    (!out.has_errors()).then_some(compiled)
 }
 
 fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
@@ -285,22 +305,33 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             contents: cx.contents.finish(),
         },
     };
-    if cx.out.has_errors() {
-        return None;
-    }
-    expectations::all(document, &compiled.snapshot, cx.out);
     (!cx.out.has_errors()).then_some(compiled)
 }
 
 /// Compiles like [`compile`], but without links to running state: for `bellwether check`. **Blocks** on the files that it
 /// names.
 pub fn dry_run(document: &Document, diagnostics: &mut Diagnostics) -> Option<Compiled> {
+    dry_run_as(document, &Workload::of(document), diagnostics)
+}
+
+/// Like [`dry_run`], for the proxy of a certain workload.
+pub fn dry_run_as(
+    document: &Document,
+    workload: &Workload,
+    diagnostics: &mut Diagnostics,
+) -> Option<Compiled> {
+    let compiled = untested(document, workload, diagnostics)?;
+    expectations::all(document, &compiled.snapshot, workload, diagnostics);
+    (!diagnostics.has_errors()).then_some(compiled)
+}
+
+/// Compiles without links to running state, and without running the `tests:`.
+fn untested(document: &Document, workload: &Workload, out: &mut Diagnostics) -> Option<Compiled> {
     let recorder = Arc::new(Recorder::new(RecorderSettings::default()));
-    compile(
-        document,
-        &StateStore::new(recorder, Clock::start()),
+    let registry = StateStore::new(recorder, Clock::start());
+    build(
+        CompileContext::new(document, &registry, None, 1, workload.clone(), out),
         1,
-        diagnostics,
     )
 }
 

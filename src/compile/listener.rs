@@ -7,14 +7,16 @@ use bellwether_core::turn::BodyRate;
 
 use super::route::{CompiledRoute, is_attached};
 use super::{CompileContext, acme, address, capture, policy, tls};
-use bellwether_config::Sp;
 use bellwether_config::listener as written;
 use bellwether_config::units::WordOr;
+use bellwether_config::{Profile, Sp};
 use bellwether_message::forwarded::TrustedProxies;
 use bellwether_message::reply::Detail;
 use bellwether_net::proxy_protocol::Presence;
 use bellwether_net::tls::{AcmeSettings, Alpn};
 use bellwether_route::RouteTable;
+use bellwether_snapshot::passed::{PassedDemand, PassedRule};
+use bellwether_snapshot::resolve::refuses;
 use bellwether_snapshot::{Action, LeaderTerms, Listener, Tcp};
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::http2;
@@ -55,6 +57,9 @@ fn one(
     let owner = format!("listener {}", name.value);
     let tls = tls::server(&owner, &listener.tls, acme, &alpn, cx);
     let (table, indices) = route_table(name, listener, routes, cx)?;
+    let present: Vec<_> = routes.iter().flatten().collect();
+    let attached: Vec<_> = indices.iter().map(|index| present[*index as usize]).collect();
+    let is_inbound = listener.direction.value == written::Direction::Inbound;
     let (timeouts, limits) = (&listener.timeouts, &listener.limits);
     let networks = listener
         .trusted_proxies
@@ -97,12 +102,15 @@ fn one(
             written::ErrorDetail::Full => Detail::Full,
         },
         access_log: listener.access_log.value,
-        compresses: indices.iter().any(|index| {
-            let edge = routes[*index as usize]
-                .as_ref()
-                .and_then(|made| made.route.edge.as_ref());
+        compresses: attached.iter().any(|made| {
+            let edge = made.route.edge.as_ref();
             edge.is_some_and(|edge| edge.compression.is_some())
         }),
+        passed: match is_inbound && listener.original_destination.value.is_some() {
+            true => passed_rules(&attached),
+            false => Box::default(),
+        },
+        names_peer: is_inbound && cx.document.config.profile.value == Profile::Sidecar,
         table,
         routes: indices,
         metrics: cx.registry.recorder().listener(&name.value),
@@ -147,6 +155,31 @@ fn route_table(
             None
         }
     }
+}
+
+/// Effects of a listener's routes on connections that it passes on as bytes.
+fn passed_rules(routes: &[&CompiledRoute]) -> Box<[PassedRule]> {
+    if !routes.iter().any(|made| made.names_peer_or_port) {
+        return Box::default();
+    }
+    let of_requests: Vec<_> = routes.iter().map(|made| made.matches.of_request()).collect();
+    let rules = routes.iter().zip(&of_requests).map(|(made, own)| {
+        let allow = made.route.edge.as_ref().and_then(|edge| edge.allow.clone());
+        PassedRule {
+            route: Arc::clone(&made.route.name),
+            requests: of_requests
+                .iter()
+                .position(|other| other == own)
+                .filter(|_| own.is_some()),
+            demand: match (made.names_peer_or_port, refuses(&made.route), allow) {
+                (true, true, _) => PassedDemand::Refuse,
+                (false, true, _) => PassedDemand::RefuseOthers,
+                (true, false, Some(entries)) => PassedDemand::Allow(entries),
+                (_, false, _) => PassedDemand::Nothing,
+            },
+        }
+    });
+    rules.collect()
 }
 
 fn tcp(name: &Sp<String>, written: &written::ListenerTcp, cx: &mut CompileContext<'_>) -> Option<Tcp> {

@@ -24,7 +24,7 @@ pub struct Plan {
     pub probes: Vec<ProbePlan>,
     /// TLS contexts whose files are to be watched.
     pub certificates: Vec<Certificates>,
-    /// Identity that is to be fetched from a SPIFFE agent.
+    /// Identity that is to be fetched from a SPIFFE agent, or read from files.
     pub identity: Option<Arc<WorkloadIdentity>>,
     /// Settings of the admin listener; none if it is off.
     pub admin: Option<AdminSettings>,

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bellwether_core::turn;
 
 use super::sharing::once;
-use super::{CompileContext, breaker, cluster, edge, operation, policy, session, transaction};
+use super::workload::Workload;
+use super::{CompileContext, allow, breaker, cluster, edge, operation, policy, session, transaction};
 use bellwether_config::check::empty_condition;
 use bellwether_config::diagnostic::{SourceFiles, Span};
 use bellwether_config::edge::StatusOr;
@@ -26,7 +27,8 @@ use bellwether_message::reverse::ReverseMode;
 use bellwether_message::rewrite::{PathRewrite, Rewrite, RewriteError};
 use bellwether_message::{path, readings};
 use bellwether_route::{
-    GrpcMatch, HostPattern, MatchSettings, PathMatch, Pattern, PatternInput, ValueMatch, WeightedSplit,
+    ConnectionMatch, GrpcMatch, HostPattern, MatchSettings, PathMatch, Pattern, PatternInput, ValueMatch,
+    WeightedSplit,
 };
 use bellwether_snapshot::edge::EdgeRules;
 use bellwether_snapshot::unchanged::Unchanged as _;
@@ -39,11 +41,13 @@ const MAX_BODY_FILE: u64 = 1 << 20;
 pub(super) struct CompiledRoute {
     pub(super) route: Arc<Route>,
     pub(super) matches: MatchSettings,
+    /// True if `match` or `allow` is written with a peer or a port, even an empty one.
+    pub(super) names_peer_or_port: bool,
     /// Position in the file.
     pub(super) origin: Box<str>,
 }
 
-/// All routes, by index; none for those with errors.
+/// All routes, by index; none for those with errors, and for those of other workloads.
 pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<Option<CompiledRoute>> {
     let document = cx.document;
     let policies = document.effective.policies.iter();
@@ -52,6 +56,9 @@ pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<Option<CompiledRoute>> {
     let running: HashMap<&str, &Arc<Route>> = running.map(|route| (&*route.name, route)).collect();
     let mut all: Vec<_> = routes
         .map(|(index, (route, policy))| {
+            if !cx.workload.has(route) {
+                return None;
+            }
             let mut made = one(index, route, policy, cx)?;
             if let Some(before) = running.get(&*made.route.name)
                 && Route::is_unchanged(&made.route, before)
@@ -81,16 +88,21 @@ fn to_login_service(
 }
 
 /// Clusters of the routes whose `fallback` is more than an error page.
-pub(super) fn clusters_with_fallback(document: &Document) -> impl Iterator<Item = &str> {
+pub(super) fn clusters_with_fallback<'a>(
+    document: &'a Document,
+    workload: &Workload,
+) -> impl Iterator<Item = &'a str> {
     let routes = document.config.routes.iter().zip(&document.effective.policies);
-    let covered = routes.filter(|(_, policy)| {
-        let mut causes = policy
-            .fallback
-            .value
-            .iter()
-            .flat_map(|fallback| fallback.when.iter());
-        causes.any(|cause| matches!(cause.value, StatusOr::Word(_)))
-    });
+    let covered = routes
+        .filter(|(route, _)| workload.has(route))
+        .filter(|(_, policy)| {
+            let mut causes = policy
+                .fallback
+                .value
+                .iter()
+                .flat_map(|fallback| fallback.when.iter());
+            causes.any(|cause| matches!(cause.value, StatusOr::Word(_)))
+        });
     covered.flat_map(|(route, _)| {
         let weighted = route.weighted_clusters.iter().flat_map(|all| all.iter());
         (route.cluster.iter().chain(weighted.map(|(name, _)| name))).map(|name| name.as_str())
@@ -203,8 +215,13 @@ fn one(
             name,
         }),
         matches,
+        names_peer_or_port: names_peer_or_port(route, policy),
         origin: cx.out.sources.origin(route.span).into(),
     })
+}
+
+fn names_peer_or_port(route: &written::Route, policy: &Policy) -> bool {
+    route.matches.peer.is_some() || route.matches.port.is_some() || policy.allow.peers().next().is_some()
 }
 
 /// Edge settings, in which an `allow` admits nobody if the route has an empty condition.
@@ -313,7 +330,17 @@ fn matches(
     });
     let networks = written.client_ip.iter().flat_map(|networks| networks.iter());
     matches.client_ip = networks.map(|network| network.0).collect();
+    matches.connection = connection_match(written);
     fine.then_some(matches)
+}
+
+fn connection_match(written: &written::RouteMatch) -> Option<Box<ConnectionMatch>> {
+    let ports = written.port.iter().flat_map(|ports| ports.iter());
+    let wanted = ConnectionMatch {
+        peers: written.peer.as_deref().map(allow::peers).unwrap_or_default(),
+        ports: ports.filter_map(|port| u16::try_from(port.value).ok()).collect(),
+    };
+    (wanted != ConnectionMatch::default()).then(|| Box::new(wanted))
 }
 
 fn path_match(written: &written::RouteMatch, cx: &mut CompileContext<'_>) -> Option<PathMatch> {

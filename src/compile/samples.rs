@@ -9,7 +9,7 @@ use http::Method;
 use bellwether_config::Document;
 use bellwether_config::route::RouteMatch;
 use bellwether_headers::Headers;
-use bellwether_route::RequestView;
+use bellwether_route::{ConnectionFacts, RequestView};
 use bellwether_snapshot::Snapshot;
 
 /// One line for each route.
@@ -42,6 +42,21 @@ fn sample(name: &str, matched: &RouteMatch, snapshot: &Snapshot) -> Option<Strin
     let stem = written.map_or("", |path| path.0.trim_end_matches('/'));
     let (below, beside) = (format!("{stem}/x"), format!("/{}x", stem.trim_start_matches('/')));
     let path = exact.map_or(below.as_str(), |path| &path.0);
+    let peer = matched.peer.as_ref().and_then(|peers| peers.first());
+    let port = matched.port.as_ref().and_then(|ports| ports.first());
+    let connection = ConnectionFacts {
+        peer: peer.map(|peer| peer.replace('*', "x").into()),
+        port: port.and_then(|port| u16::try_from(port.value).ok()),
+    };
+    let from = connection
+        .peer
+        .as_ref()
+        .map(|peer| format!(" from {peer}"))
+        .unwrap_or_default();
+    let on = connection
+        .port
+        .map(|port| format!(" on port {port}"))
+        .unwrap_or_default();
     snapshot.listeners.iter().find_map(|listener| {
         let route_of = |(method, host, path): (&str, &str, &str)| {
             let view = RequestView {
@@ -51,6 +66,7 @@ fn sample(name: &str, matched: &RouteMatch, snapshot: &Snapshot) -> Option<Strin
                 method: &method.parse::<Method>().ok()?,
                 headers: &Headers::new(),
                 client_ip: Ipv4Addr::LOCALHOST.into(),
+                connection: &connection,
                 is_https: listener.tls.is_some(),
             };
             listener.find(snapshot, &view).map(|route| &*route.name)
@@ -71,6 +87,6 @@ fn sample(name: &str, matched: &RouteMatch, snapshot: &Snapshot) -> Option<Strin
                 route_of(request).map_or_else(|| "404".to_owned(), |other| format!("route `{other}`"));
             format!(", not {method} {host}{path} ({instead})")
         });
-        Some(format!("takes {method} {host}{path}{missed}"))
+        Some(format!("takes {method} {host}{path}{from}{on}{missed}"))
     })
 }

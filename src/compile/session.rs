@@ -41,7 +41,7 @@ pub(super) fn plans(cx: &mut CompileContext<'_>) -> SessionPlans {
             policy.consistency.policy.value,
             ConsistencyPolicy::ReadYourWrites | ConsistencyPolicy::Monotonic
         );
-        if !is_session {
+        if !is_session || !cx.workload.has(route) {
             continue;
         }
         let Some(terms) = terms(&policy.consistency, cx) else {

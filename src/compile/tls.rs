@@ -250,11 +250,13 @@ fn warn_of_end(facts: &CertificateFacts, at: Span, cx: &mut CompileContext<'_>) 
             1 => "in 1 day".to_owned(),
             days => format!("in {days} days"),
         };
-        cx.out.push(
-            Diagnostic::warning("W0601", format!("the certificate expires {when}"))
-                .at(at, format!("valid until {}", date(facts.not_after)))
-                .note(format!("it is for {}", facts.names.join(", "))),
-        );
+        let warning = Diagnostic::warning("W0601", format!("the certificate expires {when}"))
+            .at(at, format!("valid until {}", date(facts.not_after)));
+        let names: Vec<&str> = facts.id.iter().chain(&facts.names).map(String::as_str).collect();
+        cx.out.push(match names.is_empty() {
+            true => warning,
+            false => warning.note(format!("it is for {}", names.join(", "))),
+        });
     }
 }
 

@@ -126,6 +126,10 @@ pub const CODES: &[(&str, &str)] = &[
     ("E0620", "not a name or port that Kubernetes allows"),
     ("E0621", "names of peers that no certificate can match"),
     (
+        "E0622",
+        "a workload that is not `NAMESPACE/ACCOUNT`, or is needed and not known",
+    ),
+    (
         "E0625",
         "`original_destination` on a listener that cannot capture",
     ),
@@ -169,6 +173,7 @@ pub const CODES: &[(&str, &str)] = &[
     ),
     ("W0571", "a shared rate limit on a route without a name"),
     ("W0601", "a certificate that has expired or will soon"),
+    ("W0602", "files of the proxy's identity that cannot be used now"),
     ("W0625", "an address at which not all captured connections arrive"),
     ("W0626", "captured connections to other ports beside mutual TLS"),
     (
@@ -177,6 +182,10 @@ pub const CODES: &[(&str, &str)] = &[
     ),
     ("W0631", "a restriction that is empty, and so admits nobody"),
     ("W0632", "a file of users with hashes that are quick to crack"),
+    (
+        "W0633",
+        "a condition on peers where no client shows a certificate",
+    ),
     ("H0701", "several endpoints and no health check"),
     ("H0702", "a route without a name"),
     ("H0703", "an election whose result can be lost"),

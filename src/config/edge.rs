@@ -19,6 +19,11 @@ use crate::advice;
 pub struct AllowList<T>(pub Many<T>);
 
 impl AllowList<AllowEntry> {
+    /// Conditions on the identity of clients, of all entries.
+    pub fn peers(&self) -> impl Iterator<Item = &Sp<Many<String>>> {
+        self.0.iter().filter_map(|entry| entry.peers.as_ref())
+    }
+
     /// Login services of all entries.
     pub fn logins(&self) -> impl Iterator<Item = &Sp<ForwardAuth>> {
         self.0.iter().filter_map(|entry| entry.forward_auth.as_ref())
@@ -91,6 +96,8 @@ object! {
     AllowEntry = "allow", short client_ip {
         /// the client's address, as determined with `trusted_proxies`; others get 403
         client_ip: Option<Sp<Many<Cidr>>> = none;
+        /// SPIFFE IDs in the client's verified certificate, `spiffe://prod/ns/shop/sa/*`; others get 403
+        peers: Option<Sp<Many<String>>> = none;
         /// file of `htpasswd` (bcrypt, SHA-512, SHA-256 or apr1), for basic authentication; others get 401
         users: Option<Sp<FilePath>> = none;
         /// asks a login service about each request

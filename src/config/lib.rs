@@ -99,7 +99,7 @@ object! {
         policies: Sp<Map<Policy>> = "{}";
         /// settings for every route and cluster
         defaults: Sp<Defaults> = "{}";
-        /// SPIFFE agent that issues the certificate for `tls.spiffe`
+        /// SPIFFE agent or files with the proxy's own certificate, for `tls.spiffe`
         identity: Option<Sp<tls::IdentitySource>> = none;
         /// metrics, logs, traces
         telemetry: Sp<Telemetry> = "{}";

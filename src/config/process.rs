@@ -53,6 +53,8 @@ object! {
         reload: Sp<Reload> = "{}";
         /// the zone of this proxy, for `load_balancing.zone_aware`
         zone: Option<Sp<String>> = none as "$BELLWETHER_ZONE";
+        /// `NAMESPACE/ACCOUNT` of the application behind this proxy, for the `workloads` of routes
+        workload: Option<Sp<String>> = none as "$BELLWETHER_WORKLOAD";
         /// keys for session tokens, the same for all proxies of a service; the first one signs
         session_keys: Option<Sp<Many<Secret>>> = none as "random: tokens of other proxies are not believed";
         /// load shedding when the proxy is short of memory, descriptors or CPU
@@ -169,6 +171,10 @@ object! {
         request: Sp<String> = req;
         /// the listener that receives it
         listener: Option<Sp<String>> = none as "first that fits";
+        /// `NAMESPACE/ACCOUNT` of the proxy that receives it
+        workload: Option<Sp<String>> = none as "`runtime.workload` as written, else no route with `workloads`";
+        /// SPIFFE ID of the client
+        peer: Option<Sp<String>> = none as "no certificate";
         /// request headers
         headers: Option<Sp<Map<String>>> = none;
         /// request body, if `operation` depends on it
@@ -185,7 +191,7 @@ object! {
         route: Option<Sp<String>> = none;
         /// name of the cluster
         cluster: Option<Sp<String>> = none;
-        /// direct responses, redirects, 404
+        /// direct responses, redirects, 404, and the 403 of `allow.peers`
         status: Option<Sp<u32>> = none in (100, 599);
         /// target of a redirect
         location: Option<Sp<String>> = none;

@@ -27,6 +27,8 @@ object! {
         name: Option<Sp<String>> = none as "`route-N`";
         /// names of listeners
         listeners: Option<Sp<Many<String>>> = none as "all inbound";
+        /// `NAMESPACE/ACCOUNT`, with `*` for a part: only proxies with such a `runtime.workload` have the route
+        workloads: Option<Sp<Many<String>>> = none as "all";
         /// all keys must match; several values in one key = any of them
         matches @ "match": Sp<RouteMatch> = "{}" as "everything";
         /// exactly one of cluster, weighted_clusters, redirect, direct_response, transaction
@@ -76,6 +78,10 @@ object! {
         grpc: Option<Sp<GrpcMatch>> = none;
         /// the client's address, as determined with `trusted_proxies`
         client_ip: Option<Sp<Many<Cidr>>> = none;
+        /// SPIFFE ID in the client's verified certificate, `spiffe://prod/ns/shop/sa/*`
+        peer: Option<Sp<Many<String>>> = none;
+        /// port that the client has connected to; for a captured connection, that of its original destination
+        port: Option<Sp<Many<u32>>> = none as "any";
     }
 }
 

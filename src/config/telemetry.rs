@@ -50,7 +50,7 @@ object! {
 object! {
     /// Prometheus metrics.
     Metrics = "telemetry.metrics" {
-        /// additional read-only listener: `/metrics`, `/livez`, `/readyz`
+        /// additional read-only listener: `/metrics`, `/livez`, `/readyz`, `/startupz`
         address: Option<Sp<ConfigAddress>> = none;
         /// path of the scrape
         path: Sp<UrlPath> = "/metrics";

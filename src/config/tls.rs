@@ -123,10 +123,16 @@ object! {
 }
 
 object! {
-    /// Source of the proxy's own identity.
+    /// Source of the proxy's own identity: an agent, or files.
     IdentitySource = "identity" {
-        /// socket of the SPIFFE Workload API, `unix:/run/spire/sockets/agent.sock`
-        spiffe: Sp<String> = req;
+        /// address of the SPIFFE Workload API, `unix:/run/spire/sockets/agent.sock` or `tcp://127.0.0.1:8000`
+        spiffe: Option<Sp<String>> = none as "required without `cert`";
+        /// PEM chain of a certificate with a SPIFFE ID; the files are watched, and may appear after the start
+        cert: Option<Sp<OutputPath>> = none;
+        /// PEM key of that certificate
+        key: Option<Sp<OutputPath>> = none as "in the file of `cert`";
+        /// authorities of its trust domain, PEM
+        ca: Option<Sp<OutputPath>> = none as "required with `cert`";
     }
 }
 

@@ -66,6 +66,7 @@ pub mod rng;
 pub mod self_health;
 pub mod shed;
 pub mod slow_start;
+pub mod spiffe;
 pub mod status;
 mod sync;
 pub mod text;

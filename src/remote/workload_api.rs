@@ -2,8 +2,6 @@
 //!
 //! Invariants: a message has at most [`MAX_MESSAGE`] bytes; dropping the stream closes its connection.
 
-use std::path::Path;
-
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode;
 
@@ -48,7 +46,7 @@ pub struct SvidStream(GrpcStream);
 
 impl SvidStream {
     /// Connects to the agent and begins the call. The caller limits the time.
-    pub async fn open(socket: &Path) -> Result<Self, AgentError> {
+    pub async fn open(agent: &Address) -> Result<Self, AgentError> {
         let required = (
             HeaderName::from_static("workload.spiffe.io"),
             HeaderValue::from_static("true"),
@@ -59,7 +57,7 @@ impl SvidStream {
             message: &[],
             most: MAX_MESSAGE,
         };
-        let io = dial(&Address::Unix(socket.to_owned())).await?;
+        let io = dial(agent).await?;
         Ok(Self(call.stream(io, "localhost", false).await?))
     }
 

@@ -4,7 +4,7 @@
 //! by one would take time in proportion to their number; the table looks up the two conditions that distinguish most routes, host
 //! and path. Each lookup yields a `rows::RouteSet`, the set of routes that it does not exclude. The sets are
 //! intersected, and only the remaining routes are checked, lowest number first, for method, headers, query, gRPC and
-//! client address.
+//! the connection.
 //! `MatchSettings::mismatch` is the same rule without a table: tests compare the two, and `explain` prints its result.
 //!
 //! Invariant: `RouteTable::find` equals the first index whose `MatchSettings::mismatch` is `None`.
@@ -22,6 +22,7 @@ mod settings;
 mod split;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bellwether_headers::Headers;
 use http::Method;
@@ -30,7 +31,7 @@ pub use self::host::{HostPattern, HostPatternError};
 pub use self::key::{HashKey, HashKeyError, KeySource, bucket_hash, combined_hash, first_hash, key_parts};
 pub use self::path::{PathMatch, PathMatchError};
 pub use self::pattern::{Pattern, PatternError, PatternInput};
-pub use self::settings::{GrpcMatch, MatchSettings, Mismatch, ValueMatch};
+pub use self::settings::{ConnectionMatch, GrpcMatch, MatchSettings, Mismatch, ValueMatch};
 pub use self::split::{SplitError, WeightedSplit};
 
 /// Parts of a request that routes can match. Borrowed from the request; creating one costs nothing.
@@ -50,6 +51,25 @@ pub struct RequestView<'a> {
     pub client_ip: IpAddr,
     /// True if the client used `https`. It need only be right for a table that [reads it](RouteTable::reads_scheme).
     pub is_https: bool,
+    /// Peer and port of the client's connection.
+    pub connection: &'a ConnectionFacts,
+}
+
+/// What routes can match of a connection, besides the address of its client.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConnectionFacts {
+    /// SPIFFE ID in the client's verified certificate.
+    pub peer: Option<Arc<str>>,
+    /// Port that the client has connected to; none on a Unix socket.
+    pub port: Option<u16>,
+}
+
+impl ConnectionFacts {
+    /// A connection that meets no condition on peer or port.
+    pub const UNKNOWN: &'static Self = &Self {
+        peer: None,
+        port: None,
+    };
 }
 
 /// Compiled routes of one listener.
@@ -66,7 +86,7 @@ pub struct RouteTable {
 pub struct NearMiss {
     /// Index of the route in the list from which the table was made.
     pub index: usize,
-    /// All conditions that failed, in the order host, path, method, gRPC, headers, query, client address, scheme.
+    /// All conditions that failed, in the order host, path, method, gRPC, headers, query, client address, scheme, peer, port.
     pub failing: Vec<Mismatch>,
 }
 
@@ -106,6 +126,11 @@ impl RouteTable {
     /// True if a route has a condition on the scheme.
     pub const fn reads_scheme(&self) -> bool {
         self.reads_scheme
+    }
+
+    /// True if a route has a condition on the peer.
+    pub fn reads_peer(&self) -> bool {
+        self.settings.iter().any(MatchSettings::reads_peer)
     }
 
     /// Number of routes in the table.

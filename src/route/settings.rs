@@ -4,13 +4,16 @@
 //! once meets a condition when one of its values does, and `present: false` when there is none. Query names and values are
 //! compared decoded (`%20` and `+` are spaces); field values unchanged.
 
+use std::net::IpAddr;
+
+use bellwether_core::spiffe::IdPattern;
 use bellwether_headers::ValueRef;
 use bellwether_headers::spelling::is_alike;
 use http::{HeaderName, Method, header};
 use ipnet::IpNet;
 
 use super::key::query_values_where;
-use super::{HostPattern, PathMatch, Pattern, RequestView};
+use super::{ConnectionFacts, HostPattern, PathMatch, Pattern, RequestView};
 
 /// Conditions of one route. Empty lists are no condition.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,9 +34,20 @@ pub struct MatchSettings {
     pub client_ip: Vec<IpNet>,
     /// Scheme that the client must have used: `https` or not.
     pub is_https: Option<bool>,
+    /// Conditions for the peer and the port; none if there are neither.
+    pub connection: Option<Box<ConnectionMatch>>,
     /// True for a route that keeps requests out. It also takes what lenient services read alike: a method in lower case, a gRPC
     /// path with any content type, and other spellings of the names of headers and query parameters.
     pub is_guard: bool,
+}
+
+/// Conditions for a connection. Empty lists are no condition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConnectionMatch {
+    /// Patterns, one of which must match the ID of the peer.
+    pub peers: Vec<IdPattern>,
+    /// Ports, to one of which the client must have connected.
+    pub ports: Vec<u16>,
 }
 
 /// Condition for a gRPC call: content type `application/grpc`, path `/service/method`.
@@ -139,6 +153,10 @@ pub enum Mismatch {
     ClientIp,
     /// The client used the other scheme.
     Scheme,
+    /// The client has no ID, or another one.
+    Peer,
+    /// The client has connected to another port.
+    Port,
 }
 
 impl MatchSettings {
@@ -194,6 +212,21 @@ impl MatchSettings {
             }
             Mismatch::Scheme if view.is_https => "scheme is https, not http".to_owned(),
             Mismatch::Scheme => "scheme is http, not https".to_owned(),
+            Mismatch::Peer => {
+                let wanted = self.connection.iter().flat_map(|wanted| &wanted.peers);
+                let wanted: Vec<String> = wanted.map(ToString::to_string).collect();
+                let found = view.connection.peer.as_deref().unwrap_or("unknown");
+                format!("peer is {found}, not {}", wanted.join(" or "))
+            }
+            Mismatch::Port => {
+                let wanted = self.connection.iter().flat_map(|wanted| &wanted.ports);
+                let wanted: Vec<String> = wanted.map(ToString::to_string).collect();
+                let found = view
+                    .connection
+                    .port
+                    .map_or_else(|| "unknown".to_owned(), |port| port.to_string());
+                format!("port is {found}, not {}", wanted.join(" or "))
+            }
             Mismatch::ClientIp => {
                 let networks: Vec<String> = self.client_ip.iter().map(ToString::to_string).collect();
                 format!(
@@ -252,8 +285,44 @@ impl MatchSettings {
                 .query
                 .iter()
                 .all(|(name, wanted)| query_matches(view, name, wanted, is_guard))
-            && self.client_ip_matches(view)
+            && self.client_ip_matches(view.client_ip)
             && self.scheme_matches(view)
+            && (self.connection.is_none() || self.peer_and_port_match(view.connection))
+    }
+
+    #[cold]
+    fn peer_and_port_match(&self, connection: &ConnectionFacts) -> bool {
+        self.peer_matches(connection) && self.port_matches(connection)
+    }
+
+    /// True if there is a condition on the peer.
+    pub fn reads_peer(&self) -> bool {
+        self.connection
+            .as_ref()
+            .is_some_and(|wanted| !wanted.peers.is_empty())
+    }
+
+    /// The conditions that only a request can meet, and no connection by itself; none if there are none.
+    pub fn of_request(&self) -> Option<Self> {
+        let rest = Self {
+            client_ip: Vec::new(),
+            connection: None,
+            is_guard: false,
+            ..self.clone()
+        };
+        (rest != Self::default()).then_some(rest)
+    }
+
+    /// True if the condition on the peer holds.
+    pub fn peer_matches(&self, connection: &ConnectionFacts) -> bool {
+        let wanted = self.connection.as_ref().filter(|wanted| !wanted.peers.is_empty());
+        wanted.is_none_or(|wanted| IdPattern::any_matches(&wanted.peers, connection.peer.as_deref()))
+    }
+
+    /// True if the condition on the port holds.
+    pub fn port_matches(&self, connection: &ConnectionFacts) -> bool {
+        let wanted = self.connection.as_ref().filter(|wanted| !wanted.ports.is_empty());
+        wanted.is_none_or(|wanted| connection.port.is_some_and(|port| wanted.ports.contains(&port)))
     }
 
     fn rest(&self, view: &RequestView<'_>) -> impl Iterator<Item = Mismatch> {
@@ -283,8 +352,10 @@ impl MatchSettings {
             .chain(headers)
             .chain(query)
             .chain([
-                (!self.client_ip_matches(view), Mismatch::ClientIp),
+                (!self.client_ip_matches(view.client_ip), Mismatch::ClientIp),
                 (!self.scheme_matches(view), Mismatch::Scheme),
+                (!self.peer_matches(view.connection), Mismatch::Peer),
+                (!self.port_matches(view.connection), Mismatch::Port),
             ])
             .filter_map(|(fails, mismatch)| fails.then_some(mismatch))
     }
@@ -300,13 +371,15 @@ impl MatchSettings {
         self.is_https != Some(!view.is_https)
     }
 
-    fn client_ip_matches(&self, view: &RequestView<'_>) -> bool {
+    /// True if the condition on the client's address holds.
+    #[inline]
+    pub fn client_ip_matches(&self, client: IpAddr) -> bool {
         // IPv4 clients of a dual-stack socket count as IPv4.
         self.client_ip.is_empty()
             || self
                 .client_ip
                 .iter()
-                .any(|net| net.contains(&view.client_ip.to_canonical()))
+                .any(|net| net.contains(&client.to_canonical()))
     }
 }
 

@@ -63,6 +63,7 @@ fn settings() -> impl Strategy<Value = MatchSettings> {
                 grpc,
                 client_ip: net.into_iter().collect(),
                 is_https: None,
+                connection: None,
                 is_guard: false,
             },
         )
@@ -88,6 +89,7 @@ impl Asked {
             headers: &self.headers,
             client_ip: self.client_ip,
             is_https: false,
+            connection: super::ConnectionFacts::UNKNOWN,
         }
     }
 }
@@ -189,7 +191,7 @@ proptest! {
         let headers = Headers::new();
         let view = RequestView {
             host: &host, path: &path, query: Some(&query), method: &Method::GET, headers: &headers,
-            client_ip: [127, 0, 0, 1].into(), is_https: false,
+            client_ip: [127, 0, 0, 1].into(), is_https: false, connection: super::ConnectionFacts::UNKNOWN,
         };
         prop_assert_eq!(table.find(&view), routes.iter().position(|route| route.mismatch(&view).is_none()));
     }
@@ -204,6 +206,7 @@ fn get<'a>(host: &'a str, path: &'a str, headers: &'a Headers) -> RequestView<'a
         headers,
         client_ip: [127, 0, 0, 1].into(),
         is_https: false,
+        connection: super::ConnectionFacts::UNKNOWN,
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_core::spiffe::IdPattern;
 use http::{HeaderName, HeaderValue, Uri};
 use ipnet::IpNet;
 
@@ -42,6 +43,8 @@ pub struct EdgeRules {
 pub struct AccessRule {
     /// Allowed addresses.
     pub networks: AllowedNetworks,
+    /// Patterns, one of which must match the SPIFFE ID of the client; none if it needs no ID.
+    pub peers: Option<Box<[IdPattern]>>,
     /// Basic authentication.
     pub users: Option<PasswordRule>,
     /// Bearer tokens.
@@ -51,6 +54,20 @@ pub struct AccessRule {
 }
 
 impl AccessRule {
+    /// True if the conditions on the client's address and on its SPIFFE ID hold.
+    pub fn admits_connection(&self, client: IpAddr, peer: Option<&str>) -> bool {
+        self.networks.admit(client)
+            && self
+                .peers
+                .as_ref()
+                .is_none_or(|peers| IdPattern::any_matches(peers, peer))
+    }
+
+    /// True if there is a condition that only a request can meet.
+    pub const fn needs_request(&self) -> bool {
+        self.users.is_some() || self.jwt.is_some() || self.login.is_some()
+    }
+
     /// Headers in which this entry tells the service who the client is.
     pub fn identity_headers(&self) -> impl Iterator<Item = &HeaderName> {
         let claims = self.jwt.iter().flat_map(|jwt| &jwt.headers).map(|(name, _)| name);

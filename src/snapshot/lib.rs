@@ -11,6 +11,7 @@ pub mod edge;
 pub mod failure;
 pub mod guard;
 pub mod memory;
+pub mod passed;
 pub mod rate;
 pub mod registry;
 pub mod replication;
@@ -53,9 +54,9 @@ use bellwether_message::log_field::LogTemplate;
 use bellwether_message::reply::Detail;
 use bellwether_message::session::Keyring;
 use bellwether_net::tls::ServerTls;
-use bellwether_net::{Address, proxy_protocol};
+use bellwether_net::{Address, PeerInfo, proxy_protocol};
 use bellwether_remote::fleet::FleetStore;
-use bellwether_route::{RequestView, RouteTable};
+use bellwether_route::{ConnectionFacts, RequestView, RouteTable};
 use bellwether_telemetry::{AccessSettings, ListenerMetrics, RouteMetrics};
 use bellwether_wire::{http1, http2};
 
@@ -222,6 +223,11 @@ pub struct Listener {
     pub table: RouteTable,
     /// Index in [`Snapshot::routes`] for each index of the table.
     pub routes: Box<[u32]>,
+    /// Rules of the routes for captured connections that are passed on as bytes, one for each index of the table; empty if no
+    /// route restricts such connections.
+    pub passed: Box<[passed::PassedRule]>,
+    /// True if the application learns the client's SPIFFE ID from `x-forwarded-client-cert`, which no client may send.
+    pub names_peer: bool,
     /// Metrics of the listener.
     pub metrics: Arc<ListenerMetrics>,
 }
@@ -231,6 +237,33 @@ impl Listener {
     pub fn find<'a>(&self, snapshot: &'a Snapshot, view: &RequestView<'_>) -> Option<&'a Arc<Route>> {
         let index = self.table.find(view)?;
         snapshot.routes.get(*self.routes.get(index)? as usize)
+    }
+
+    /// What routes can match of a connection to this listener.
+    pub fn facts_of(&self, peer: &PeerInfo) -> ConnectionFacts {
+        // A PROXY header does not change where a captured connection goes.
+        let destination = match self.capture {
+            Some(_) => peer.local.ip(),
+            None => peer.destination(),
+        };
+        ConnectionFacts {
+            peer: peer.tls.as_ref().and_then(|tls| tls.spiffe_id()).cloned(),
+            port: destination.map(|address| address.port()),
+        }
+    }
+
+    /// The same for a request that is only described. Without a port in its URL, it has that of the listener, or under capture
+    /// that of its scheme.
+    pub fn described_facts(&self, url: &http::Uri, peer: Option<&str>) -> ConnectionFacts {
+        let usual = match self.capture {
+            Some(_) if url.scheme_str() == Some("https") => Some(443),
+            Some(_) => Some(80),
+            None => self.address.port(),
+        };
+        ConnectionFacts {
+            peer: peer.map(Arc::from),
+            port: url.port_u16().or(usual),
+        }
     }
 
     /// Scheme of a request that is only described: the one that a trusted peer reports, or that of its URL, or of the listener.

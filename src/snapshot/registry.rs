@@ -14,7 +14,6 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ use bellwether_message::session::Keyring;
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::{
-    ClientSettings, ClientTls, ServerSettings, ServerTls, TlsProblem, WorkloadIdentity,
+    ClientSettings, ClientTls, IdentitySource, ServerSettings, ServerTls, TlsProblem, WorkloadIdentity,
 };
 use bellwether_remote::fleet::{FleetSettings, FleetStore};
 use bellwether_remote::jwks::JwksCache;
@@ -286,14 +285,14 @@ impl StateStore {
         Ok(made)
     }
 
-    /// Identity from the agent at a socket: the existing one with its SVID, if there is one.
-    pub fn identity(&self, socket: &Path) -> Arc<WorkloadIdentity> {
+    /// Identity from a source: the existing one with its SVID, if there is one.
+    pub fn identity(&self, source: IdentitySource) -> Arc<WorkloadIdentity> {
         let now = self.now();
         let identities = &mut self.known.lock().identities;
-        if let Some(same) = identities.iter_mut().find(|kept| kept.value.socket() == socket) {
+        if let Some(same) = identities.iter_mut().find(|kept| *kept.value.source() == source) {
             return same.take(now);
         }
-        let made = Arc::new(WorkloadIdentity::new(socket.to_owned()));
+        let made = Arc::new(WorkloadIdentity::new(source));
         identities.push(KeptRecord::new(Arc::clone(&made), now));
         made
     }

@@ -305,7 +305,7 @@ fn has_lower_case(method: &Method) -> bool {
 }
 
 /// True if a route responds with an error.
-fn refuses(route: &Route) -> bool {
+pub fn refuses(route: &Route) -> bool {
     matches!(&route.action, Action::Direct(direct) if direct.status().as_u16() >= 400)
 }
 
@@ -313,14 +313,11 @@ fn has_allow(route: &Route) -> bool {
     route.edge.as_ref().is_some_and(|edge| edge.allow.is_some())
 }
 
-/// True if a route's `allow` asks this client for nothing but its address.
+/// True if a route's `allow` asks this client for nothing but its address and its certificate.
 fn admits_address(route: &Route, view: &RequestView<'_>) -> bool {
     let rules = route.edge.as_ref().and_then(|edge| edge.allow.as_deref());
     rules.unwrap_or_default().iter().any(|rule| {
-        rule.users.is_none()
-            && rule.jwt.is_none()
-            && rule.login.is_none()
-            && rule.networks.admit(view.client_ip)
+        !rule.needs_request() && rule.admits_connection(view.client_ip, view.connection.peer.as_deref())
     })
 }
 

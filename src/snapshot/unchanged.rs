@@ -64,14 +64,17 @@ compare!(Endpoint {
 
 impl Unchanged for AccessRule {
     fn is_unchanged(&self, before: &Self) -> bool {
-        let has_only_networks =
-            |Self {
-                 networks: _,
-                 users,
-                 jwt,
-                 login,
-             }: &Self| users.is_none() && jwt.is_none() && login.is_none();
-        has_only_networks(self) && has_only_networks(before) && self.networks == before.networks
+        let Self {
+            networks,
+            peers,
+            users: _,
+            jwt: _,
+            login: _,
+        } = self;
+        !self.needs_request()
+            && !before.needs_request()
+            && *networks == before.networks
+            && *peers == before.peers
     }
 }
 

@@ -37,6 +37,8 @@ pub struct ConnectionTunnel {
     io: Io,
     early: Bytes,
     pending: Bytes,
+    /// Error with which reading has ended.
+    read_error: Option<io::Error>,
 }
 
 impl Tunnel {
@@ -46,6 +48,7 @@ impl Tunnel {
             io,
             early,
             pending: Bytes::new(),
+            read_error: None,
         }))
     }
 
@@ -61,7 +64,8 @@ impl Tunnel {
                     Pin::new(&mut stream.io),
                     cx,
                     &mut buffer
-                ))?;
+                ))
+                .map_err(|error| stream.read_error.insert(error).kind())?;
                 Poll::Ready(Ok((count > 0).then(|| buffer.freeze())))
             }
             Self::Http2(stream) => stream.poll_read(cx),
@@ -122,6 +126,14 @@ impl Tunnel {
     /// True if the peer has closed its side, or if unread bytes could hide that.
     pub fn may_have_closed(&self) -> bool {
         matches!(self, Self::Stream(stream) if stream.io.may_have_closed())
+    }
+
+    /// Error with which reading from a whole connection has ended.
+    pub fn take_read_error(&mut self) -> Option<io::Error> {
+        match self {
+            Self::Stream(stream) => stream.read_error.take(),
+            Self::Http2(_) => None,
+        }
     }
 
     /// Makes the coming close a reset, so that the peer does not take the received part for the whole.

@@ -5,6 +5,7 @@
 """
 
 import argparse
+import contextlib
 import ctypes
 import glob
 import json
@@ -292,6 +293,38 @@ def postgresql_and_mariadb_work_through_two_sidecars(client: Pod, server: Pod) -
     assert client.run("psql", "-XAt", "-h", server.v4, "-U", "test", "-c", "select 6 * 7", "postgres").endswith("42\n")
     assert "42\n" in client.run("mariadb", "--no-defaults", "-Nh", server.v6, "-e", "select 6 * 7")
     eventually(lambda: all(pod.metric("tcp_connections_total") == 44 for pod in (client, server)))
+
+
+@scenario
+def rules_by_identity_hold_for_bytes_and_open_connections(client: Pod, server: Pod) -> None:
+    def restrict(match: str) -> None:
+        allow = "{ peers: 'spiffe://prod/ns/shop/sa/billing' }"
+        server.configure(more=f"routes: [{{ name: refunds, match: {match}, allow: {allow}, direct_response: {{}} }}]")
+        server.run(BINARY, "reload")
+
+    def switch(connection: socket.socket) -> None:
+        connection.recv(1000)
+        connection.sendall(b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n")
+        connection.recv(1)
+
+    for port in (25, 26):
+        server.serve((server.v4, port), greet)
+    server.serve((server.v4, 80), switch)
+    server.sidecar()
+    kept, ended, tunnel = (client.connect((server.v4, port)) for port in (25, 26, 80))
+    tunnel.sendall(b"GET /refund HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n")
+    assert kept.recv(5) == ended.recv(5) == b"hello" and b" 101 " in tunnel.recv(1000)
+
+    restrict("{ port: [26, 80], path: /refund }")
+    for connection in (ended, tunnel):
+        with contextlib.suppress(ConnectionResetError):
+            assert connection.recv(1) == b""
+    kept.sendall(b"x")
+    assert kept.recv(1) == b"x"
+    assert client.is_reset((server.v4, 26)) and not client.is_reset((server.v4, 25))
+    assert client.get((server.v4, 80), "/refund")[0] == 403
+    server.has_logged("route `refunds` does not admit a client without a SPIFFE ID to port 26")
+    server.has_logged("`match.port`")
 
 
 def in_child(function: Callable[..., None], *arguments: str) -> None:

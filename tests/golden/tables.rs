@@ -293,12 +293,12 @@ const UNSEEN: &[&str] = &[
     "leader.user", "operation.grpc.descriptor_set", "rewrite.regex.pattern", "route.split_key",
     "telemetry.access_log.include", "telemetry.access_log.redact", "replicate_etcd.password", "replicate_etcd.user",
     "listener.tls.spiffe", "route.conflicts", "route.transaction.answer", "tls.client_auth.crl", "transactions.postgres.url",
-    "acme.dns.command",
+    "acme.dns.command", "identity.ca", "identity.cert", "identity.key", "route.workloads", "runtime.workload",
     // Not in the description of a snapshot.
     "acme.dns.rfc2136.secret", "acme.external_account.hmac_key",
     "endpoint.labels", "runtime.session_keys",
     // Used while the file is read or tested.
-    "root.include", "root.version", "test.body", "test.headers", "test.listener",
+    "root.include", "root.version", "test.body", "test.headers", "test.listener", "test.peer", "test.workload",
 ];
 
 #[test]

@@ -75,7 +75,8 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
     }
 }
 
-/// Position of an `allow` in the defaults, or on a route of this inbound listener.
+/// Position of an `allow` in the defaults, or on a route of this inbound listener. One with `peers` on a route is left out: it is
+/// an exception among open requests, and applies to other ports too.
 fn restriction(listener: &str, config: &Config, effective: &Effective) -> Option<Span> {
     let attached = config
         .routes
@@ -89,6 +90,7 @@ fn restriction(listener: &str, config: &Config, effective: &Effective) -> Option
         });
     let mut policies = attached
         .map(|(_, policy)| policy)
+        .filter(|policy| policy.allow.peers().next().is_none())
         .chain(config.defaults.route.as_deref());
     policies
         .find(|policy| !policy.allow.0.is_empty())

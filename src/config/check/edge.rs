@@ -98,11 +98,18 @@ fn entry(config: &Config, entry: &Sp<AllowEntry>, out: &mut Diagnostics) {
         return;
     }
     let (message, label) = match (&entry.client_ip, &entry.users, &entry.forward_auth, &entry.jwt) {
-        (None, None, None, None) => {
+        _ if entry.peers.as_ref().is_some_and(|peers| peers.is_empty()) => {
+            ("`peers` is empty", "name at least one SPIFFE ID")
+        }
+        (None, None, None, None) if entry.peers.is_none() => {
             let problem = Diagnostic::error("E0630", "an entry of `allow` has no condition")
-                .at(clip(out, entry.span), "add client_ip, users, forward_auth or jwt")
+                .at(
+                    clip(out, entry.span),
+                    "add client_ip, peers, users, forward_auth or jwt",
+                )
                 .because(Cause::NeedsOneOf(vec![
                     "client_ip",
+                    "peers",
                     "users",
                     "forward_auth",
                     "jwt",

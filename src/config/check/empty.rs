@@ -98,6 +98,8 @@ pub fn empty_condition(written: &RouteMatch, sources: &SourceFiles) -> Option<(&
         ("method", empty(written.method.as_ref())),
         ("grpc.method", empty(calls)),
         ("client_ip", empty(written.client_ip.as_ref())),
+        ("peer", empty(written.peer.as_ref())),
+        ("port", empty(written.port.as_ref())),
     ];
     let mut values = written
         .headers

@@ -15,6 +15,7 @@ mod elections;
 mod empty;
 mod fleet;
 mod headers;
+mod identity;
 mod kubernetes;
 mod listeners;
 mod logins;
@@ -29,6 +30,7 @@ mod transactions;
 
 pub use agreement::same_registries;
 pub use empty::empty_condition;
+pub use identity::is_workload;
 pub use surprises::surprises;
 
 use super::Config;
@@ -56,6 +58,7 @@ pub fn all(config: &Config, effective: &Effective, written: &[std::rc::Rc<str>],
     replicate::check(config, effective, out);
     headers::check(config, out);
     edge::check(config, effective, out);
+    identity::check(config, effective, out);
     empty::check(config, out);
     transactions::check(config, effective, written, out);
     shadow::check(config, out);

@@ -1,9 +1,11 @@
 //! Routes that can never be used, because an earlier one matches all of their requests.
 //!
-//! Reported only if a single earlier route proves it: hosts, paths, methods, headers, query and addresses of the later
-//! route all lie within those of the earlier one. Combinations of several earlier routes are not checked.
+//! Reported only if a single earlier route proves it: hosts, paths, methods, headers, query, clients and workloads of the
+//! later route all lie within those of the earlier one. Combinations of several earlier routes are not checked.
 
 use std::collections::BTreeSet;
+
+use bellwether_core::spiffe;
 
 use super::super::Config;
 use super::super::diagnostic::{Diagnostic, Diagnostics};
@@ -51,12 +53,17 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
         known.add(index, &late.matches);
         let earlier = candidates.into_iter().find(|earlier| {
             let (early, listeners, sound) = &routes[*earlier];
-            *sound && covers(&early.matches, &late.matches) && late_listeners.is_subset(listeners)
+            *sound
+                && covers(&early.matches, &late.matches)
+                && covers_workloads(early, late)
+                && late_listeners.is_subset(listeners)
         });
         let Some(earlier) = earlier else { continue };
         let (early, early_listeners, _) = &routes[earlier];
         let names = (config.route_name(index), config.route_name(earlier));
-        let identical = early_listeners == late_listeners && covers(&late.matches, &early.matches);
+        let identical = early_listeners == late_listeners
+            && covers(&late.matches, &early.matches)
+            && covers_workloads(late, early);
         report((late, &names.0), (early, &names.1), identical, out);
     }
 }
@@ -115,7 +122,16 @@ static EVERYTHING: RouteMatch = RouteMatch {
     query: None,
     grpc: None,
     client_ip: None,
+    peer: None,
+    port: None,
 };
+
+/// True if every proxy that has `late` has `early` too.
+fn covers_workloads(early: &Route, late: &Route) -> bool {
+    subset(early.workloads.as_ref(), late.workloads.as_ref(), |a, b| {
+        spiffe::matches(a, b, b'/')
+    })
+}
 
 /// True if `early` matches every request that `late` matches.
 fn covers(early: &RouteMatch, late: &RouteMatch) -> bool {
@@ -132,6 +148,10 @@ fn covers(early: &RouteMatch, late: &RouteMatch) -> bool {
         && subset(early.client_ip.as_ref(), late.client_ip.as_ref(), |a, b| {
             a.0.contains(&b.0)
         })
+        && subset(early.peer.as_ref(), late.peer.as_ref(), |a, b| {
+            spiffe::matches(a, b, b'/')
+        })
+        && subset(early.port.as_ref(), late.port.as_ref(), |a, b| a == b)
         && match (&early.grpc, &late.grpc) {
             (None, _) => true,
             (Some(a), Some(b)) => {

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bellwether_core::text;
+use bellwether_core::{spiffe, text};
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
@@ -18,7 +18,7 @@ use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyD
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
+use x509_cert::ext::pkix::{AuthorityKeyIdentifier, BasicConstraints, KeyUsage, SubjectAltName};
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 use x509_cert::time::Time;
 
@@ -32,6 +32,8 @@ pub struct CertificateFacts {
     pub file: PathBuf,
     /// SNI names for which it is used; patterns such as `*.example.com` as written.
     pub names: Vec<String>,
+    /// SPIFFE ID, if it is an SVID.
+    pub id: Option<String>,
     /// Begin of its validity, in seconds since 1970.
     pub not_before: i64,
     /// End of its validity, in seconds since 1970.
@@ -43,9 +45,35 @@ pub struct CertificateFacts {
 pub(super) struct CertificateNames {
     pub(super) uris: Vec<String>,
     pub(super) dns: Vec<String>,
+    /// The certificate is no authority, but its key may sign certificates or revocation lists. Verifiers of chains refuse
+    /// authorities themselves.
+    pub(super) is_signing_leaf: bool,
+}
+
+/// Reason why a certificate is not the SVID of a workload (X509-SVID §5.2).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum NoSvid {
+    #[error("has no SPIFFE ID")]
+    NoId,
+    #[error("has more than one URI, so none of them is its identity")]
+    SeveralUris,
+    #[error("has a SPIFFE ID without a path, or with characters or segments that are not allowed")]
+    Malformed,
+    #[error("may sign certificates or revocation lists, which an SVID must not")]
+    MaySign,
 }
 
 impl CertificateNames {
+    pub(super) fn spiffe_id(&self) -> Result<&str, NoSvid> {
+        match self.uris.as_slice() {
+            [_, _, ..] => Err(NoSvid::SeveralUris),
+            [uri] if spiffe::is_workload_id(uri) && self.is_signing_leaf => Err(NoSvid::MaySign),
+            [uri] if spiffe::is_workload_id(uri) => Ok(uri),
+            [uri] if uri.starts_with(spiffe::SCHEME) => Err(NoSvid::Malformed),
+            _ => Err(NoSvid::NoId),
+        }
+    }
+
     pub(super) fn all(self) -> Arc<[Arc<str>]> {
         self.uris.into_iter().chain(self.dns).map(Arc::from).collect()
     }
@@ -108,7 +136,16 @@ fn names_of(certificate: &CertificateInner<Raw>) -> Result<CertificateNames, Str
         .tbs_certificate()
         .get_extension::<SubjectAltName>()
         .map_err(|error| error.to_string())?;
-    let mut names = CertificateNames::default();
+    let content = certificate.tbs_certificate();
+    let may_sign = content.get_extension::<KeyUsage>().map_or(true, |usage| {
+        usage.is_some_and(|(_, usage)| usage.key_cert_sign() || usage.crl_sign())
+    });
+    let is_authority =
+        matches!(content.get_extension::<BasicConstraints>(), Ok(Some((_, basic))) if basic.ca);
+    let mut names = CertificateNames {
+        is_signing_leaf: may_sign && !is_authority,
+        ..CertificateNames::default()
+    };
     for name in extension.into_iter().flat_map(|(_, names)| names.0) {
         match name {
             GeneralName::UniformResourceIdentifier(uri) => names.uris.push(uri.as_str().to_owned()),
@@ -117,6 +154,14 @@ fn names_of(certificate: &CertificateInner<Raw>) -> Result<CertificateNames, Str
         }
     }
     Ok(names)
+}
+
+/// False if the key usage of a certificate forbids it to sign others (RFC 5280 §6.1.4).
+pub(super) fn may_issue(certificate: &CertificateDer<'_>) -> bool {
+    parse(certificate).is_ok_and(|parsed| {
+        let usage = parsed.tbs_certificate().get_extension::<KeyUsage>();
+        usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()))
+    })
 }
 
 /// Files of one load, each of them read once.
@@ -298,6 +343,7 @@ impl CertificateFiles {
         if not_after < now && before.iter().any(is_better) {
             return Err(about(Kind::Expired(not_after)));
         }
+        let id = names.spiffe_id().ok().map(str::to_owned);
         let mut names = names.dns;
         if names.is_empty() {
             names.extend(sole_name(&chain[0]).map(|name| name.to_ascii_lowercase()));
@@ -305,6 +351,7 @@ impl CertificateFiles {
         Ok(Certified {
             key: Arc::new(CertifiedKey::new(chain, signer)),
             names,
+            id,
             not_before,
             not_after,
         })
@@ -389,6 +436,8 @@ pub(super) struct Certified {
     pub(super) key: Arc<CertifiedKey>,
     /// DNS names, or the common name where there are no others; lower case.
     pub(super) names: Vec<String>,
+    /// SPIFFE ID, if it is an SVID.
+    pub(super) id: Option<String>,
     pub(super) not_before: i64,
     pub(super) not_after: i64,
 }

@@ -1,6 +1,7 @@
 //! Certificates of a peer, kept so that its permission can end after the handshake: when one of them expires, or when the
 //! rules change under which they were accepted.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -21,6 +22,8 @@ pub(super) fn next_trust_version() -> u64 {
 #[derive(Debug)]
 pub struct PeerChain {
     certificates: Vec<CertificateDer<'static>>,
+    /// SPIFFE ID, if the peer's own certificate is an SVID.
+    pub(super) id: Option<Arc<str>>,
     /// Last second for which the verification holds, since 1970.
     not_after: AtomicU64,
     /// Version of the rules under which the chain was verified.
@@ -28,8 +31,13 @@ pub struct PeerChain {
 }
 
 impl PeerChain {
-    pub(super) fn new(certificates: &[CertificateDer<'static>], trust_version: u64) -> Self {
+    pub(super) fn new(
+        certificates: &[CertificateDer<'static>],
+        id: Option<Arc<str>>,
+        trust_version: u64,
+    ) -> Self {
         Self {
+            id,
             not_after: AtomicU64::new(next_expiry(certificates, UnixTime::now())),
             certificates: certificates.to_vec(),
             trust_version: AtomicU64::new(trust_version),

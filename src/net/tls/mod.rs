@@ -44,7 +44,7 @@ pub use names::NamePattern;
 pub use problem::{Material, TlsProblem, TlsProblemKind};
 pub use server::{CertificateSource, ClientAuth, ServerSettings, ServerTls, covers};
 pub use spiffe::SpiffePeers;
-pub use workload::{Svid, SvidUpdate, WorkloadIdentity};
+pub use workload::{IdentityFiles, IdentitySource, Svid, SvidUpdate, WorkloadIdentity};
 
 /// TLS session with a client, over any stream.
 pub(super) type ServerStream = tokio_rustls::server::TlsStream<Io>;
@@ -133,13 +133,19 @@ pub struct TlsInfo {
 }
 
 impl TlsInfo {
-    /// First SPIFFE id in the peer's certificate, if there is one.
+    /// SPIFFE ID of the peer, if its certificate is an SVID.
     pub fn spiffe_id(&self) -> Option<&Arc<str>> {
-        self.peer_names.iter().find(|name| name.starts_with("spiffe://"))
+        self.chain.as_ref()?.id.as_ref()
     }
 
     fn new(session: &CommonState, server_name: Option<&str>, trust_version: u64) -> Self {
         let peer = session.peer_certificates().and_then(|chain| chain.first());
+        // The certificate was verified already; if it cannot be parsed here, there are no names.
+        let names = peer.and_then(|certificate| certificate::names(certificate).ok());
+        let id = names
+            .as_ref()
+            .and_then(|names| names.spiffe_id().ok())
+            .map(Arc::from);
         Self {
             server_name: server_name.map(Arc::from),
             alpn: session.alpn_protocol().and_then(Alpn::from_wire),
@@ -152,14 +158,11 @@ impl TlsInfo {
                 .negotiated_cipher_suite()
                 .map_or("", |suite| iana_name(suite.suite())),
             resumed: session.handshake_kind() == Some(HandshakeKind::Resumed),
-            // The certificate was verified already; if it cannot be parsed here, there are no names.
-            peer_names: peer
-                .and_then(|certificate| certificate::names(certificate).ok())
-                .map_or_else(|| Arc::from([]), certificate::CertificateNames::all),
+            peer_names: names.map_or_else(|| Arc::from([]), certificate::CertificateNames::all),
             chain: session
                 .peer_certificates()
                 .filter(|chain| !chain.is_empty())
-                .map(|chain| Arc::new(PeerChain::new(chain, trust_version))),
+                .map(|chain| Arc::new(PeerChain::new(chain, id, trust_version))),
         }
     }
 }
@@ -252,13 +255,15 @@ impl HandshakeFailure {
                 "name the certificate itself in `tls.ca`; or make it anew, of version 3, with alternative names, and not as an authority"
             }
             Self::RefusedByPeer => {
-                "see its log; does it want a client certificate (`tls.cert`, `tls.key`) or another name (`tls.server_name`)?"
+                "see its log; does it want a client certificate (`tls.cert`, `tls.key`) or another name (`tls.server_name`)? Does it allow the name in this proxy's certificate?"
             }
             Self::NameNotAllowed => {
                 "if it is the right server, allow its name in `tls.peer_names` or `tls.spiffe`"
             }
             // Servers always have a certificate, so the missing one is that of this proxy.
-            Self::NoCertificate => "check the SPIFFE agent, and the registration of this workload",
+            Self::NoCertificate => {
+                "check the files of `identity`, or the SPIFFE agent and the registration of this workload"
+            }
             Self::Revoked => "replace its certificate",
             Self::Io | Self::Protocol => "see its log, and what is between it and us",
         }
@@ -326,7 +331,7 @@ pub struct HandshakeError {
 
 impl HandshakeError {
     /// Recognizes the refusal of this proxy's certificate that a peer sends after the handshake (TLS 1.3). Compares texts,
-    /// because HTTP/2 passes on nothing else.
+    /// because HTTP/2 passes on nothing else. Only alerts of handshakes count, so the peer has processed no request.
     pub fn late(error: &io::Error) -> Option<Self> {
         use rustls::AlertDescription as Alert;
         let said = error.to_string();
@@ -338,6 +343,10 @@ impl HandshakeError {
             Alert::CertificateExpired,
             Alert::CertificateUnknown,
             Alert::UnknownCA,
+            Alert::AccessDenied,
+            // For a signature that does not verify; damaged records have another alert.
+            Alert::DecryptError,
+            Alert::HandshakeFailure,
         ]
         .into_iter()
         .any(|alert| said == rustls::Error::AlertReceived(alert).to_string())

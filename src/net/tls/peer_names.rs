@@ -10,7 +10,7 @@ use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::{CertificateError, Error, OtherError, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::certificate;
+use super::certificate::{self, CertificateNames, NoSvid};
 use super::names::NamePattern;
 use super::signature;
 
@@ -27,11 +27,20 @@ pub(super) struct NamedServers {
 pub(super) enum UnexpectedPeer {
     #[error("the certificate has no allowed name; it is for {0:?}")]
     OtherNames(Arc<[Arc<str>]>),
-    #[error("the certificate has more than one URI, so none of them is its identity; it is for {0:?}")]
-    SeveralUris(Arc<[Arc<str>]>),
+    #[error("the certificate {0}; it is for {1:?}")]
+    NoSvid(NoSvid, Arc<[Arc<str>]>),
 }
 
 impl UnexpectedPeer {
+    /// Refusal of a certificate whose names are not allowed, or are no identity.
+    pub(super) fn error(names: CertificateNames) -> CertificateError {
+        let refusal = match names.spiffe_id().err() {
+            None | Some(NoSvid::NoId) => Self::OtherNames(names.all()),
+            Some(why) => Self::NoSvid(why, names.all()),
+        };
+        CertificateError::Other(OtherError(Arc::new(refusal)))
+    }
+
     /// Finds this refusal in the error of a handshake.
     pub(super) fn of(error: &io::Error) -> Option<&Self> {
         match error.get_ref()?.downcast_ref()? {
@@ -44,20 +53,15 @@ impl UnexpectedPeer {
 /// Checks that a certificate has an allowed name.
 pub(super) fn verify_names(shown: &CertificateDer<'_>, allowed: &[NamePattern]) -> Result<(), Error> {
     let names = certificate::names(shown).map_err(|_unparsable| CertificateError::BadEncoding)?;
-    // An X.509 SVID has exactly one URI.
-    let is_ambiguous = names.uris.len() > 1;
+    // Several URIs are no identity, whatever their scheme.
     let mut usable = names.clone();
-    if is_ambiguous {
+    if names.uris.len() > 1 {
         usable.uris.clear();
     }
     if allowed.iter().any(|pattern| pattern.allows(&usable)) {
         return Ok(());
     }
-    let refusal = match is_ambiguous {
-        true => UnexpectedPeer::SeveralUris(names.all()),
-        false => UnexpectedPeer::OtherNames(names.all()),
-    };
-    Err(CertificateError::Other(OtherError(Arc::new(refusal))).into())
+    Err(UnexpectedPeer::error(names).into())
 }
 
 impl ServerCertVerifier for NamedServers {

@@ -358,6 +358,7 @@ impl LoadedCertificates {
                     let facts = CertificateFacts {
                         file: source.cert.clone(),
                         names,
+                        id: certified.id,
                         not_before: certified.not_before,
                         not_after: certified.not_after,
                     };

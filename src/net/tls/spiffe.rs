@@ -17,7 +17,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::names::NamePattern;
 use super::peer_names::{NamedServers, verify_names};
 use super::workload::WorkloadIdentity;
-use super::{Alpn, MinVersion, alpn_on_the_wire, provider, signature};
+use super::{Alpn, MinVersion, alpn_on_the_wire, certificate, provider, signature};
 
 /// Identity to present, and the IDs that peers may have.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +77,12 @@ pub(super) struct SvidVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
+/// Certificates that may be part of a chain. The verifier of chains does not read their key usage.
+fn issuers<'a>(shown: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
+    let usable = shown.iter().filter(|issuer| certificate::may_issue(issuer));
+    usable.cloned().collect()
+}
+
 impl ServerCertVerifier for SvidVerifier {
     fn verify_server_cert(
         &self,
@@ -90,7 +96,13 @@ impl ServerCertVerifier for SvidVerifier {
             chain: self.peers.identity.domain_of(end_entity)?.servers,
             allowed: self.peers.allowed.clone(),
         };
-        named.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        named.verify_server_cert(
+            end_entity,
+            &issuers(intermediates),
+            server_name,
+            ocsp_response,
+            now,
+        )
     }
 
     signature::methods!(with algorithms);
@@ -112,7 +124,7 @@ impl ClientCertVerifier for SvidVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let chain = self.peers.identity.domain_of(end_entity)?.clients;
-        let verified = chain.verify_client_cert(end_entity, intermediates, now)?;
+        let verified = chain.verify_client_cert(end_entity, &issuers(intermediates), now)?;
         verify_names(end_entity, &self.peers.allowed)?;
         Ok(verified)
     }

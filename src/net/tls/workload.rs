@@ -3,12 +3,13 @@
 //! Invariants: an update is used whole or not at all; the bundle of a trust domain verifies only the IDs of that domain.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fmt, io};
 
 use arc_swap::ArcSwapOption;
+use bellwether_core::spiffe::SCHEME;
 use rustls::client::WebPkiServerVerifier;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -18,16 +19,50 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio::sync::watch;
 use x509_cert::der::{Reader as _, SliceReader};
 
+use super::certificate::{CertificateFiles, Fingerprint};
 use super::chain::next_trust_version;
-use super::{HandshakeError, HandshakeFailure, certificate, provider};
+use super::peer_names::UnexpectedPeer;
+use super::{HandshakeError, HandshakeFailure, Material, TlsProblem, TlsProblemKind, certificate, provider};
+use crate::Address;
 
-/// Identity that an agent issues through the Workload API. All listeners and clusters share it.
+/// Origin of an identity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IdentitySource {
+    /// The Workload API of an agent.
+    Agent(Address),
+    /// Files that another program renews.
+    Files(IdentityFiles),
+}
+
+/// PEM files of an identity. Several may be the same file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IdentityFiles {
+    /// Certificate of the workload, and intermediates.
+    pub cert: PathBuf,
+    /// Private key.
+    pub key: PathBuf,
+    /// Authorities of the workload's trust domain.
+    pub ca: PathBuf,
+}
+
+impl fmt::Display for IdentitySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Agent(Address::Unix(path)) | Self::Files(IdentityFiles { cert: path, .. }) => {
+                path.display().fmt(f)
+            }
+            Self::Agent(address) => address.fmt(f),
+        }
+    }
+}
+
+/// Identity from an agent or from files. All listeners and clusters share it.
 pub struct WorkloadIdentity {
-    socket: PathBuf,
+    source: IdentitySource,
     current: ArcSwapOption<Svid>,
     /// Changes whenever `current` does.
     version: AtomicU64,
-    /// True once the first call to the agent has succeeded or failed.
+    /// True once the source has been asked, with or without success.
     has_asked: watch::Sender<bool>,
 }
 
@@ -51,10 +86,14 @@ pub struct SvidUpdate<'a> {
 pub struct Svid {
     /// SPIFFE ID.
     pub id: String,
+    /// Begin of the validity, in seconds since 1970.
+    pub not_before: u64,
     /// End of the validity, in seconds since 1970.
     pub not_after: u64,
     pub(super) key: Arc<CertifiedKey>,
     domains: HashMap<String, TrustDomain>,
+    /// Empty for an SVID from an agent.
+    files: Fingerprint,
 }
 
 /// Verifiers for the chains of one trust domain.
@@ -66,18 +105,18 @@ pub(super) struct TrustDomain {
 
 impl WorkloadIdentity {
     /// Creates an identity that has no SVID yet.
-    pub fn new(socket: PathBuf) -> Self {
+    pub fn new(source: IdentitySource) -> Self {
         Self {
-            socket,
+            source,
             current: ArcSwapOption::empty(),
             version: AtomicU64::new(0),
             has_asked: watch::Sender::new(false),
         }
     }
 
-    /// Unix socket of the agent.
-    pub fn socket(&self) -> &Path {
-        &self.socket
+    /// Origin of the SVIDs.
+    pub const fn source(&self) -> &IdentitySource {
+        &self.source
     }
 
     /// Last SVID, which may have expired.
@@ -90,7 +129,7 @@ impl WorkloadIdentity {
         self.svid().is_some_and(|svid| !svid.has_expired())
     }
 
-    /// Sets the SVID for new handshakes, and releases those that wait for the first response of the agent.
+    /// Sets the SVID for new handshakes, and releases those that wait for the first result of the source.
     pub fn set(&self, svid: Option<Arc<Svid>>) {
         let new = svid.as_ref().map(Arc::as_ptr);
         if self.current.swap(svid).as_ref().map(Arc::as_ptr) != new {
@@ -105,7 +144,7 @@ impl WorkloadIdentity {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Checks that a handshake is possible. Waits for the first call to the agent, because a process that replaces another one
+    /// Checks that a handshake is possible. Waits for the first result of the source, because a process that replaces another one
     /// gets connections at once.
     pub(super) async fn require(&self) -> Result<(), HandshakeError> {
         if self.svid().is_none() {
@@ -116,19 +155,19 @@ impl WorkloadIdentity {
         }
         Err(HandshakeError {
             failure: HandshakeFailure::NoCertificate,
-            source: io::Error::other(format!(
-                "this proxy has no valid SVID from {}",
-                self.socket.display()
-            )),
+            source: io::Error::other(format!("this proxy has no valid SVID from {}", self.source)),
         })
     }
 
     /// Verifiers of the trust domain that the certificate of a peer claims.
     pub(super) fn domain_of(&self, shown: &CertificateDer<'_>) -> Result<TrustDomain, CertificateError> {
-        let id = spiffe_id(shown).ok_or(CertificateError::ApplicationVerificationFailure)?;
+        let names = certificate::names(shown).map_err(|_unparsable| CertificateError::BadEncoding)?;
+        let Ok(id) = names.spiffe_id() else {
+            return Err(UnexpectedPeer::error(names));
+        };
         let known = self
             .svid()
-            .and_then(|svid| svid.domains.get(domain_name(&id)).cloned());
+            .and_then(|svid| svid.domains.get(domain_name(id)).cloned());
         known.ok_or(CertificateError::UnknownIssuer)
     }
 }
@@ -144,7 +183,7 @@ impl Eq for WorkloadIdentity {}
 // Without the SVID, because connections are reused only while the text of their settings stays the same.
 impl fmt::Debug for WorkloadIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("WorkloadIdentity").field(&self.socket).finish()
+        f.debug_tuple("WorkloadIdentity").field(&self.source).finish()
     }
 }
 
@@ -155,40 +194,88 @@ impl Svid {
     /// Description of the part that cannot be used.
     pub fn new(update: &SvidUpdate<'_>) -> Result<Self, String> {
         let chain = certificates(update.chain)?;
-        let own = chain.first().ok_or("there is no certificate")?;
-        let id = spiffe_id(own).ok_or("the certificate does not have exactly one SPIFFE ID")?;
-        let not_after = certificate::validity(own)?.1.as_secs();
+        chain.first().ok_or("there is no certificate")?;
         let key = CertifiedKey::from_der(
             chain,
             PrivateKeyDer::Pkcs8(update.key.to_vec().into()),
             &provider(),
         );
-        let key = Arc::new(key.map_err(|error| format!("private key: {error}"))?);
-        let mut domains = HashMap::new();
+        let mut svid =
+            Self::without_authorities(Arc::new(key.map_err(|error| format!("private key: {error}"))?))?;
         // A federated domain may have no X.509 authorities. The own bundle is last, so that no other replaces it.
         let federated = update
             .federated
             .iter()
             .copied()
             .filter(|(_, bundle)| !bundle.is_empty());
-        for (name, bundle) in federated.chain([(&*id, update.bundle)]) {
+        for (name, bundle) in federated.chain([(&*svid.id, update.bundle)]) {
             let name = domain_name(name);
-            let domain = TrustDomain::new(bundle, &update.revocations);
-            domains.insert(
+            let domain =
+                certificates(bundle).and_then(|bundle| TrustDomain::new(bundle, &update.revocations));
+            svid.domains.insert(
                 name.to_owned(),
                 domain.map_err(|error| format!("bundle of {name:?}: {error}"))?,
             );
         }
+        Ok(svid)
+    }
+
+    /// Reads an SVID and its authorities. **Blocks** on the file system.
+    ///
+    /// # Errors
+    /// The first problem. Files that do not belong together are one, as they may be while they are replaced.
+    pub fn read(paths: &IdentityFiles) -> Result<Self, TlsProblem> {
+        let refused = |file: &PathBuf, material, why| TlsProblem {
+            file: file.clone(),
+            material,
+            kind: TlsProblemKind::Refused(why),
+        };
+        let of_own = |why| refused(&paths.cert, Material::Certificate, why);
+        let mut files = CertificateFiles::default();
+        let own = files.certified_key(&paths.cert, &paths.key, &provider(), &[])?;
+        let mut svid = Self::without_authorities(own.key).map_err(of_own)?;
+        // Read like a chain, in which a broken block is an error: half of a bundle would shut peers out.
+        let bundle = files.certificates(&paths.ca, Material::Certificate)?;
+        let domain =
+            TrustDomain::new(bundle, &[]).map_err(|why| refused(&paths.ca, Material::Authorities, why))?;
+        if let [own, issuers @ ..] = svid.key.cert.as_slice() {
+            let verified = domain.clients.verify_client_cert(own, issuers, UnixTime::now());
+            verified.map_err(|error| {
+                of_own(format!(
+                    "peers that trust {} would refuse it: {error}",
+                    paths.ca.display()
+                ))
+            })?;
+        }
+        svid.domains.insert(domain_name(&svid.id).to_owned(), domain);
+        svid.files = files.fingerprint();
+        Ok(svid)
+    }
+
+    fn without_authorities(key: Arc<CertifiedKey>) -> Result<Self, String> {
+        let own = key.cert.first().ok_or("there is no certificate")?;
+        let names = certificate::names(own)?;
+        let id = names
+            .spiffe_id()
+            .map_err(|why| format!("the certificate {why}"))?;
+        let (not_before, not_after) = certificate::validity(own)?;
         let svid = Self {
-            id,
-            not_after,
+            id: id.to_owned(),
+            not_before: not_before.as_secs(),
+            not_after: not_after.as_secs(),
             key,
-            domains,
+            domains: HashMap::new(),
+            files: Fingerprint::default(),
         };
         match svid.has_expired() {
             true => Err("the certificate has expired".to_owned()),
             false => Ok(svid),
         }
+    }
+
+    /// True if both were [read](Self::read) from files with the same content.
+    pub fn has_same_files(&self, other: &Self) -> bool {
+        self.files == other.files
     }
 
     fn has_expired(&self) -> bool {
@@ -197,9 +284,9 @@ impl Svid {
 }
 
 impl TrustDomain {
-    fn new(bundle: &[u8], revocations: &[&[u8]]) -> Result<Self, String> {
+    fn new(bundle: Vec<CertificateDer<'static>>, revocations: &[&[u8]]) -> Result<Self, String> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(bundle)?);
+        roots.add_parsable_certificates(bundle);
         let roots = Arc::new(roots);
         let lists = || revocations.iter().map(|list| list.to_vec().into());
         // Lists are optional, so an issuer without one has revoked nothing.
@@ -226,15 +313,8 @@ fn certificates(mut bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String
     Ok(found)
 }
 
-fn spiffe_id(shown: &CertificateDer<'_>) -> Option<String> {
-    let [uri] = <[String; 1]>::try_from(certificate::names(shown).ok()?.uris).ok()?;
-    uri.starts_with(SCHEME).then_some(uri)
-}
-
 /// Trust domain of an ID. Agents write the name of a federated domain with or without the scheme.
 fn domain_name(id: &str) -> &str {
     let rest = id.strip_prefix(SCHEME).unwrap_or(id);
     rest.split_once('/').map_or(rest, |(domain, _)| domain)
 }
-
-const SCHEME: &str = "spiffe://";

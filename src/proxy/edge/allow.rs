@@ -29,8 +29,10 @@ const PATH_OVERRIDES: [HeaderName; 2] = [
 
 /// Reason why a request is not admitted.
 pub(crate) enum AccessRefusal {
-    /// The client's address is not allowed.
+    /// The client's address is not allowed, or its certificate.
     Address,
+    /// The same on a route that asks for certificates.
+    Peer,
     /// Credentials are missing or wrong; with the values of `WWW-Authenticate`.
     Challenge(Vec<HeaderValue>),
     /// The login service has refused, with this response.
@@ -62,6 +64,17 @@ impl AccessRefusal {
     pub(crate) fn respond(self, cx: &mut RequestCx, request: &Headers) -> Result<Response<Bytes>, Reason> {
         match self {
             Self::Address => Err(Reason::Denied),
+            Self::Peer => {
+                let peer = cx
+                    .view
+                    .facts
+                    .peer
+                    .as_deref()
+                    .unwrap_or("a client without a SPIFFE ID");
+                cx.refusal.detail = Some(format!("{peer} is not allowed").into());
+                cx.refusal.is_about_request = true;
+                Err(Reason::Denied)
+            }
             Self::Challenge(values) => {
                 let headers = values.into_iter().map(|value| (header::WWW_AUTHENTICATE, value));
                 cx.refusal.headers = Some(Box::new(headers.collect()));
@@ -135,7 +148,10 @@ pub(crate) async fn check(
             (Err(next), _) => refusal = refusal.or(next),
         }
     }
-    Err(refusal)
+    Err(match refusal {
+        AccessRefusal::Address if rules.iter().any(|rule| rule.peers.is_some()) => AccessRefusal::Peer,
+        refusal => refusal,
+    })
 }
 
 /// What an entry has learned about the client.
@@ -152,7 +168,7 @@ async fn try_rule(
     rule: &AccessRule,
     headers: &Headers,
 ) -> Result<VerifiedClient, AccessRefusal> {
-    if !rule.networks.admit(cx.client_ip) {
+    if !rule.admits_connection(cx.client_ip, cx.view.facts.peer.as_deref()) {
         return Err(AccessRefusal::Address);
     }
     let mut verified = VerifiedClient::default();

@@ -12,8 +12,8 @@ use bellwether_wire::OutgoingRequest;
 use http::{HeaderValue, Method, header};
 
 use crate::request::Request;
-use crate::request::admit;
 use crate::request::cx::RequestCx;
+use crate::request::{admit, extras};
 use bellwether_cluster::Cluster;
 use bellwether_headers::Headers;
 use bellwether_message::{deadline, hygiene, reply};
@@ -85,6 +85,9 @@ impl<'a> RequestHead<'a> {
         cx.view
             .hop
             .write(headers, &mut added, &entered.host, cx.client_ip);
+        if let Some(caller) = &cx.view.client_cert {
+            added.append(extras::CLIENT_CERT, &**caller);
+        }
         if route.rewrite.is_some() {
             entered.announce_prefix(route, headers);
         }

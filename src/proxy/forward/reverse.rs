@@ -67,6 +67,7 @@ pub(crate) fn apply(
                 headers: sent.headers,
                 client_ip: cx.client_ip,
                 is_https: cx.is_secure(),
+                connection: &view.facts,
             },
         },
     }

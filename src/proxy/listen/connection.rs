@@ -15,7 +15,7 @@ use bytes::BytesMut;
 
 use super::refusal::{ConnectionRefusal, ConnectionStep, RefusalCause};
 use super::{ConnectionPlace, ListenerCounts, capture};
-use crate::permit::ConnectionPermit;
+use crate::permit::{ConnectionPermit, RouteRefusal};
 use crate::{Frontend, Worker, tcp};
 use bellwether_cluster::connect;
 use bellwether_net::proxy_protocol::{self, Header, Presence};
@@ -67,7 +67,11 @@ pub async fn serve(
     };
     match rest {
         Rest::Nothing => {}
-        Rest::Bytes(copying) => copying.await,
+        Rest::Bytes(copying) => {
+            if let Some(refusal) = copying.await {
+                record(ConnectionRefusal::by_route(refusal), &place);
+            }
+        }
         Rest::Requests(mut serving, mut permit) => {
             let ended = poll_fn(move |task| match permit.poll_withdrawn(task) {
                 Poll::Ready(why) => Poll::Ready(Err(ConnectionRefusal::new(
@@ -86,7 +90,7 @@ pub async fn serve(
 /// Work of a connection after its handshakes.
 enum Rest {
     Nothing,
-    Bytes(LocalFuture<()>),
+    Bytes(LocalFuture<Option<Box<RouteRefusal>>>),
     Requests(Serving, Box<ConnectionPermit>),
 }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::ListenerCounts;
 use crate::Worker;
-use crate::permit::Withdrawal;
+use crate::permit::{RouteRefusal, Withdrawal};
 use bellwether_net::PeerInfo;
 use bellwether_net::proxy_protocol::ReadError;
 use bellwether_net::tls::{HandshakeError, HandshakeFailure};
@@ -77,6 +77,11 @@ impl ConnectionRefusal {
         Self { cause, client }
     }
 
+    pub(super) fn by_route(refusal: Box<RouteRefusal>) -> Self {
+        let client = refusal.client;
+        Self::of(RefusalCause::Withdrawn(Withdrawal::Route(refusal)), client)
+    }
+
     /// Counts the refusal and logs it.
     pub(super) fn record(&self, listener: &Listener, shared: &ListenerCounts, worker: &Worker) {
         let reason = match &self.cause {
@@ -90,7 +95,9 @@ impl ConnectionRefusal {
             RefusalCause::Flood => ConnectionRejection::Flood,
             RefusalCause::NotCaptured => ConnectionRejection::NotCaptured,
             RefusalCause::ToProxy(_) | RefusalCause::FromProxy => ConnectionRejection::Loop,
-            RefusalCause::Port(_) | RefusalCause::Withdrawn(Withdrawal::Address) => ConnectionRejection::Port,
+            RefusalCause::Port(_) | RefusalCause::Withdrawn(Withdrawal::Address | Withdrawal::Route(_)) => {
+                ConnectionRejection::Port
+            }
         };
         if let RefusalCause::Tls(error) = &self.cause {
             listener
@@ -160,6 +167,7 @@ impl RefusalCause {
             Self::ToProxy(_) => "to proxy",
             Self::FromProxy => "from proxy",
             Self::Port(_) => "port",
+            Self::Withdrawn(Withdrawal::Route(_)) => "route",
             Self::Withdrawn(_) => "withdrawn",
         })
     }
@@ -231,6 +239,8 @@ impl RefusalCause {
             Self::Port(address) => format!(
                 "it was meant for {address}, and `listeners.{name}.original_destination.other_ports` is `refuse`"
             ),
+            // New connections are refused by the same check.
+            Self::Withdrawn(Withdrawal::Route(refusal)) => refusal.to_string(),
             Self::Withdrawn(why) => format!(
                 "it was open, and has lost its permission: {}",
                 withdrawal(why, name, uses_spiffe)
@@ -246,6 +256,7 @@ fn withdrawal(why: &Withdrawal, name: &str, uses_spiffe: bool) -> String {
         Withdrawal::ProxyHeader => {
             format!("the sender of its PROXY header is not in `listeners.{name}.trusted_proxies`")
         }
+        Withdrawal::Route(refusal) => refusal.to_string(),
         Withdrawal::Address => format!("its address is not in `listeners.{name}.tcp.allow`"),
     }
 }

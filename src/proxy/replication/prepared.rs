@@ -56,6 +56,9 @@ impl PreparedRequest {
         cx.view
             .hop
             .write(&mut headers, &mut added, &entered.host, cx.client_ip);
+        if let Some(caller) = &cx.view.client_cert {
+            added.append(crate::request::extras::CLIENT_CERT, &**caller);
+        }
         entered.announce_prefix(route, &mut headers);
         if let Some(edge) = &cx.edge {
             edge.write_identity(&mut headers);

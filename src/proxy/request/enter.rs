@@ -179,6 +179,7 @@ pub(crate) fn enter(
         headers,
         client_ip: cx.client_ip,
         is_https: cx.is_secure(),
+        connection: &view.facts,
     };
     cx.phase.set(Phase::Route);
     let simple = view.listener().filter(|_| is_simple);

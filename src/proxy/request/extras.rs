@@ -1,17 +1,32 @@
 //! Steps before routing that only some listeners need. All others pay one branch for them.
 
+use http::{HeaderName, HeaderValue};
+
 use crate::request::cx::RequestCx;
 use crate::request::view::ConnectionView;
-use bellwether_headers::Headers;
+use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::etag;
 use bellwether_message::log_field::{LogTemplate, LoggedHeaders};
+use bellwether_route::ConnectionFacts;
 use bellwether_snapshot::{Listener, Snapshot};
+
+/// Header in which a sidecar names the caller, in the format of Envoy.
+pub(crate) const CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
+
+/// Value of [`CLIENT_CERT`] for the requests of a connection. A SPIFFE ID has no character that would need quotes.
+pub(crate) fn client_cert(listener: &Listener, facts: &ConnectionFacts) -> Option<Box<HeaderValue>> {
+    let id = facts.peer.as_ref().filter(|_| listener.names_peer)?;
+    HeaderValue::try_from(format!("URI={id}")).ok().map(Box::new)
+}
 
 /// True if requests of this listener, or those of the proxy itself, need [`prepare`].
 pub(crate) fn are_needed(snapshot: &Snapshot, listener: Option<&Listener>) -> bool {
     !snapshot.access_fields.is_empty()
         || listener.is_some_and(|listener| {
-            listener.table.reads_scheme() || listener.trusted.has_own_header() || listener.compresses
+            listener.table.reads_scheme()
+                || listener.trusted.has_own_header()
+                || listener.compresses
+                || listener.names_peer
         })
 }
 
@@ -29,6 +44,10 @@ pub(crate) fn prepare(view: &ConnectionView, cx: &mut RequestCx, host: &str, hea
     let Some(listener) = view.listener() else {
         return;
     };
+    // Also from trusted proxies: the application takes it for what this proxy has verified.
+    if listener.names_peer && headers.has(HeaderFlags::FORWARDED) {
+        headers.remove(&CLIENT_CERT);
+    }
     listener
         .trusted
         .settle_own_header(&view.hop, cx.client_ip, headers);

@@ -72,6 +72,8 @@ impl Subrequest {
             source: RequestSource::Proxy(self.sender, self.route),
             hop: Hop::new(self.client, Scheme::Http, 0, Trust::Trusted),
             client: self.client,
+            facts: bellwether_route::ConnectionFacts::default(),
+            client_cert: None,
             logins: self.logins,
             last_host: std::cell::RefCell::default(),
             has_extras: super::extras::are_needed(snapshot, None),

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
+use http::HeaderValue;
+
 use crate::forward::login::ConnectionLogins;
 use crate::listen::ListenerCounts;
 use crate::request::extras;
@@ -12,6 +14,7 @@ use bellwether_headers::TextValue;
 use bellwether_message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
 use bellwether_message::reply::Detail;
 use bellwether_net::PeerInfo;
+use bellwether_route::ConnectionFacts;
 use bellwether_snapshot::{Listener, Route, Snapshot};
 
 /// Index that stands for the route of a subrequest.
@@ -24,6 +27,10 @@ pub(crate) struct ConnectionView {
     pub(crate) source: RequestSource,
     pub(crate) hop: Hop,
     pub(crate) client: IpAddr,
+    /// Peer and port, for routes.
+    pub(crate) facts: ConnectionFacts,
+    /// Value of [`extras::CLIENT_CERT`] for the application.
+    pub(crate) client_cert: Option<Box<HeaderValue>>,
     /// The same in all views of a connection.
     pub(crate) logins: Rc<ConnectionLogins>,
     /// Result of [`extras::are_needed`].
@@ -62,7 +69,10 @@ impl ConnectionView {
         } else {
             Trust::Untrusted
         };
+        let facts = listener.facts_of(peer);
         Self {
+            client_cert: extras::client_cert(&listener, &facts),
+            facts,
             snapshot: match (&listener.capture, peer.local.ip()) {
                 (Some(capture), Some(destination)) => capture.toward(destination, snapshot),
                 _ => Arc::clone(snapshot),

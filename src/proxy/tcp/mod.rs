@@ -33,10 +33,11 @@ use bytes::Bytes;
 
 use crate::admission::{Admission, check_overload};
 use crate::leader::lease::{LeaseGuard, while_leading};
-use crate::request::permit::ConnectionPermit;
+use crate::request::permit::{ConnectionPermit, RouteRefusal, Withdrawal};
 use crate::worker::Worker;
 use attempt::Attempt;
 
+use bellwether_cluster::exchange::refused_late;
 use bellwether_cluster::pool::Held;
 use bellwether_cluster::{Ask, AwaitingReturn, Cluster, ClusterSeat, NoPick, Picked, Tried};
 use bellwether_headers::Headers;
@@ -47,12 +48,13 @@ use bellwether_route::{HashKey, KeySource, combined_hash};
 use bellwether_snapshot::cell::World;
 use bellwether_snapshot::{Listener, Snapshot, Tcp};
 use bellwether_telemetry::{AccessRecord, Direction};
+use bellwether_wire::ExchangeError;
 use bellwether_wire::tunnel::{self, Carried, Side, Tunnel, TunnelDecision, TunnelEnd, TunnelObserver};
 
 /// Hash key of connections, unless the cluster is configured with one that connections have.
 const OF_CLIENT: &[HashKey] = &[HashKey::ClientIp];
 
-/// Serves a connection to its end.
+/// Serves a connection to its end. Returns the refusal, if that end is due to a route.
 pub async fn serve(
     worker: Rc<Worker>,
     world: World,
@@ -60,19 +62,23 @@ pub async fn serve(
     tcp: Arc<Tcp>,
     io: Io,
     peer: PeerInfo,
-) {
+) -> Option<Box<RouteRefusal>> {
     let mut client = Leg::new(io);
     let cut = worker.cut_off.join();
-    let mut permit = ConnectionPermit::new(&worker, Arc::clone(&listener), Rc::new(peer.clone()));
+    let mut permit = ConnectionPermit::for_bytes(&worker, Arc::clone(&listener), Rc::new(peer.clone()));
     let mut cx = ConnectionCx::new(worker, listener, tcp, peer);
     if !cx.tcp.allow.admit(cx.client_ip) {
         cx.reason = Some(Reason::Denied);
-        return;
+        return None;
     }
+    let mut refusal = None;
     let ended = {
         let mut work = pin!(cx.run(world, &mut client));
         poll_fn(|task| {
-            if permit.poll_withdrawn(task).is_ready() {
+            if let Poll::Ready(why) = permit.poll_withdrawn(task) {
+                if let Withdrawal::Route(by_route) = why {
+                    refusal = Some(by_route);
+                }
                 return Poll::Ready(Err(Reason::Denied));
             }
             match work.as_mut().poll(task) {
@@ -83,6 +89,8 @@ pub async fn serve(
         .await
     };
     cx.reason = ended.err();
+    cx.cause = refusal.as_ref().map(|refusal| refusal.to_string().into());
+    refusal
 }
 
 /// One side of a connection. Dropping it resets it, unless it is known to be whole.
@@ -138,6 +146,8 @@ struct ConnectionCx {
     /// Read where it is written, in the middle of the tunnel: a connection may be cut there.
     carried: Cell<Carried>,
     reason: Option<Reason>,
+    /// Details of the reason, for the log.
+    cause: Option<Box<str>>,
 }
 
 impl ConnectionCx {
@@ -154,6 +164,7 @@ impl ConnectionCx {
             carried: Cell::default(),
             // The reason if the connection is dropped before another one is known.
             reason: Some(Reason::Draining),
+            cause: None,
             worker,
             listener,
             tcp,
@@ -370,11 +381,26 @@ impl ConnectionCx {
             }
             TunnelEnd::Idle => Reason::StreamIdle,
             TunnelEnd::Broken(Side::Client) => Reason::ClientClosed,
-            TunnelEnd::Broken(Side::Endpoint) => Reason::UpstreamReset,
+            TunnelEnd::Broken(Side::Endpoint) => self.why_broken(&mut connected.leg.tunnel),
             TunnelEnd::Told => Reason::LeaderChanged,
         };
         connected.held.abort();
         Err(reason)
+    }
+
+    /// Reason for the failure of an endpoint's connection. Its refusal of this proxy's certificate arrives after the handshake.
+    fn why_broken(&self, tunnel: &mut Tunnel) -> Reason {
+        let now = self.worker.tools.wheel.recent();
+        let both = self.asked.as_ref().zip(tunnel.take_read_error());
+        let refused = both.and_then(|((cluster, index), error)| {
+            refused_late(
+                cluster,
+                &cluster.endpoints[*index],
+                &ExchangeError::Lost(error),
+                now,
+            )
+        });
+        refused.map_or(Reason::UpstreamReset, |error| error.reason())
     }
 
     /// The identity in the client's certificate.
@@ -431,6 +457,7 @@ impl ConnectionCx {
             endpoint,
             protocol: "TCP",
             reason: self.reason,
+            cause: self.cause.as_deref().unwrap_or(""),
             terminated_by: self.reason.map_or(TerminatedBy::None, Reason::fault),
             phase: self.phase,
             attempts: self.attempts,

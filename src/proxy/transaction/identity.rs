@@ -254,6 +254,7 @@ impl<'a> RequestIdentity<'a> {
             headers: self.headers,
             client_ip: cx.client_ip,
             is_https: cx.is_secure(),
+            connection: &cx.view.facts,
         };
         (0..listener.table.len()).any(|index| {
             let action = listener

@@ -179,6 +179,7 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
             headers: &headers,
             client_ip: *u.choose(&[IpAddr::from([10, 1, 2, 3]), IpAddr::from([192, 0, 2, 1])])?,
             is_https: u.arbitrary()?,
+            connection: bellwether_route::ConnectionFacts::UNKNOWN,
         };
         let scanned = routes.iter().position(|route| route.mismatch(&view).is_none());
         assert_eq!(table.find(&view), scanned, "{view:?} in {routes:?}");

@@ -7,4 +7,4 @@ mod connection;
 mod request;
 pub(crate) mod schedule;
 
-pub use connection::{ConnectionPermit, Withdrawal};
+pub use connection::{ConnectionPermit, RouteRefusal, Withdrawal};

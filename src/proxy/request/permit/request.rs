@@ -21,6 +21,7 @@ use bellwether_message::list;
 use bellwether_message::users::BasicLogin;
 use bellwether_route::RequestView;
 use bellwether_snapshot::edge::{AccessRule, TokenKeys};
+use bellwether_snapshot::resolve::refuses;
 use bellwether_snapshot::{Action, Listener, Route, Snapshot};
 
 /// Time for which a request outlives its token in any case, so that a short response is not cut.
@@ -88,9 +89,10 @@ impl RequestPermit {
         let passed = self.admitted_by.and_then(|index| rules_of(own)?.get(index));
         let admits = |route: &Route, client| {
             rules_of(route).is_none_or(|rules| {
-                rules
-                    .iter()
-                    .any(|rule| self.meets(rule, passed, client, since_epoch))
+                rules.iter().any(|rule| {
+                    rule.admits_connection(client, cx.view.facts.peer.as_deref())
+                        && self.meets(rule, passed, since_epoch)
+                })
             })
         };
         let Some(before) = cx.view.listener() else {
@@ -115,9 +117,13 @@ impl RequestPermit {
             Some((index, *listener.routes.get(index)?))
         };
         let index = find(before, &cx.view.snapshot, cx.client_ip);
+        let was_unrouted = index.is_none() && passed.is_none() && before.capture.is_some();
         let index = index.and_then(|(index, route)| (Some(route) == cx.route).then_some(index));
+        let by_request =
+            || find(listener, &world, client).and_then(|(_, route)| world.routes.get(route as usize));
         let route = match index {
-            Some(_) => find(listener, &world, client).and_then(|(_, route)| world.routes.get(route as usize)),
+            Some(_) => by_request(),
+            None if was_unrouted => by_request(),
             // The route was found by something that is not kept, such as a header of one hop.
             // An automatic name may belong to another route by now.
             None if *own.name == format!("route-{}", cx.route.map_or(0, |index| index + 1))
@@ -129,8 +135,9 @@ impl RequestPermit {
         };
         // A reload that merely removes an open route withdraws nothing.
         let conditions = index.and_then(|index| before.table.settings(index));
-        let was_open =
-            passed.is_none() && conditions.is_none_or(|conditions| conditions.client_ip.is_empty());
+        let was_open = passed.is_none()
+            && conditions
+                .is_none_or(|conditions| conditions.client_ip.is_empty() && !conditions.reads_peer());
         // An open route to another service, such as a catch-all, says nothing about this one.
         let names = |route: &Route, snapshot: &Snapshot| -> Vec<Arc<str>> {
             let clusters = route.action.clusters();
@@ -141,11 +148,16 @@ impl RequestPermit {
         };
         let takes_over = |route: &Route| {
             let served = names(own, &cx.view.snapshot);
+            let serves = names(route, &world);
+            // The destination of a captured connection is no cluster of the snapshot.
+            let keeps_destination = serves.is_empty() && listener.capture.is_some();
             matches!(route.action, Action::Forward(_))
                 && (rules_of(route).is_some()
-                    || names(route, &world).iter().any(|name| served.contains(name)))
+                    || keeps_destination
+                    || serves.iter().any(|name| served.contains(name)))
         };
-        route.is_none_or(|route| admits(route, client))
+        let shuts_out = |route: &Route| refuses(route) && listener.table.reads_peer();
+        route.is_none_or(|route| admits(route, client) && !shuts_out(route))
             && (was_open || route.is_some_and(|route| takes_over(route)))
     }
 
@@ -162,18 +174,13 @@ impl RequestPermit {
             },
             headers: &self.headers,
             client_ip,
+            connection: &cx.view.facts,
             is_https: cx.view.hop.client_scheme(&self.headers, client_ip) == Scheme::Https,
         }
     }
 
-    /// True if the request meets a rule, given what the rule that it has `passed` has verified.
-    fn meets(
-        &self,
-        rule: &AccessRule,
-        passed: Option<&AccessRule>,
-        client: IpAddr,
-        since_epoch: Duration,
-    ) -> bool {
+    /// True if the credentials of the request meet a rule, given what the rule that it has `passed` has verified.
+    fn meets(&self, rule: &AccessRule, passed: Option<&AccessRule>, since_epoch: Duration) -> bool {
         let has_password = rule.users.as_ref().is_none_or(|users| {
             let both = passed
                 .and_then(|passed| passed.users.as_ref())
@@ -196,7 +203,7 @@ impl RequestPermit {
             let before = passed.and_then(|passed| passed.login.as_ref());
             before.is_some_and(|before| login.cluster == before.cluster && login.target == before.target)
         });
-        rule.networks.admit(client) && has_password && has_token && is_approved
+        has_password && has_token && is_approved
     }
 }
 

@@ -1,0 +1,78 @@
+//! Routes that restrict callers by identity, applied to captured connections that are passed on as bytes.
+//!
+//! Such a connection may carry any request, so it has to satisfy every route that one of them could take.
+//!
+//! Invariant: a route counts only if it names a peer or a port, or refuses what is left by an earlier one that names a peer.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::Listener;
+use super::edge::AccessRule;
+use bellwether_route::ConnectionFacts;
+
+/// Effect of a route on passed connections that meet its conditions on port, peer and address.
+#[derive(Debug)]
+pub struct PassedRule {
+    /// Name of the route.
+    pub route: Arc<str>,
+    /// Number that routes share if they have the same conditions on requests; none without such conditions.
+    pub requests: Option<usize>,
+    /// Demand on the client.
+    pub demand: PassedDemand,
+}
+
+/// Demand of a route on the client of a passed connection.
+#[derive(Debug)]
+pub enum PassedDemand {
+    /// None.
+    Nothing,
+    /// One of these entries must admit it without a request.
+    Allow(Arc<[AccessRule]>),
+    /// The route responds with an error to the peer or on the port that it names.
+    Refuse,
+    /// The route responds with an error, and names neither. It refuses those whom an earlier route has not taken by their ID.
+    RefuseOthers,
+}
+
+impl Listener {
+    /// First route that refuses to pass on the bytes of a connection.
+    pub fn refuses_bytes(&self, connection: &ConnectionFacts, client: IpAddr) -> Option<&PassedRule> {
+        let mut is_selective = false;
+        let mut taken_by_peer = Vec::new();
+        for (index, rule) in self.passed.iter().enumerate() {
+            let Some(conditions) = self
+                .table
+                .settings(index)
+                .filter(|wanted| wanted.port_matches(connection))
+            else {
+                continue;
+            };
+            let selects_peers = conditions.reads_peer() && !matches!(rule.demand, PassedDemand::Refuse);
+            is_selective |= selects_peers;
+            if !conditions.peer_matches(connection) || !conditions.client_ip_matches(client) {
+                continue;
+            }
+            let admits = |entry: &AccessRule| {
+                !entry.needs_request() && entry.admits_connection(client, connection.peer.as_deref())
+            };
+            let is_refused = match &rule.demand {
+                // No request of this client would get as far as this route.
+                _ if taken_by_peer.contains(&rule.requests) => false,
+                PassedDemand::Nothing => false,
+                PassedDemand::Allow(entries) => !entries.iter().any(admits),
+                PassedDemand::Refuse => true,
+                PassedDemand::RefuseOthers => is_selective,
+            };
+            if is_refused {
+                return Some(rule);
+            }
+            // Every request would take a route without conditions on it.
+            rule.requests?;
+            if selects_peers {
+                taken_by_peer.push(rule.requests);
+            }
+        }
+        None
+    }
+}
