@@ -45,5 +45,6 @@ scenarios! {
     the_proxy_and_loopback_stay_private,
     open_connections_survive_changes_of_the_rules,
     an_invalid_packet_causes_no_reset,
+    rules_by_identity_hold_for_bytes_and_open_connections,
     postgresql_and_mariadb_work_through_two_sidecars,
 }

@@ -48,6 +48,7 @@ mod health_http2;
 mod hold;
 mod hostile;
 mod hygiene;
+mod identity;
 mod input_limits;
 mod kubernetes;
 mod leaders;

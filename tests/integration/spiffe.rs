@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io;
 use std::path::Path;
 
+use futures_util::stream::{Stream, poll_fn};
 use prost::Message;
 use rustls::pki_types::pem::{PemObject, SectionKind};
-use tokio::net::UnixListener;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
 use tower::service_fn;
 
@@ -62,7 +66,10 @@ fn svid(authority: &mut Authority, id: &str) -> SvidResponse {
 
 type Issue = Result<SvidResponse, Status>;
 
-async fn agent(socket: UnixListener, issues: watch::Receiver<Issue>) {
+async fn agent<Io>(incoming: impl Stream<Item = io::Result<Io>>, issues: watch::Receiver<Issue>)
+where
+    Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
     let fetch = service_fn(move |request: Request<()>| {
         assert_eq!(
             request.metadata().get("workload.spiffe.io").expect("required"),
@@ -86,8 +93,6 @@ async fn agent(socket: UnixListener, issues: watch::Receiver<Issue>) {
             Ok::<_, Infallible>(grpc.server_streaming(fetch, request).await)
         }
     });
-    let incoming =
-        futures_util::stream::poll_fn(move |cx| socket.poll_accept(cx).map_ok(|(io, _)| io).map(Some));
     tonic::transport::Server::builder()
         .serve_with_incoming(service, incoming)
         .await
@@ -111,10 +116,9 @@ impl Workload {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("agent.sock");
         let (issues, mut task) = (watch::Sender::new(first), JoinSet::new());
-        task.spawn(agent(
-            UnixListener::bind(&path).expect("a socket"),
-            issues.subscribe(),
-        ));
+        let socket = UnixListener::bind(&path).expect("a socket");
+        let incoming = poll_fn(move |cx| socket.poll_accept(cx).map_ok(|(io, _)| io).map(Some));
+        task.spawn(agent(incoming, issues.subscribe()));
         let proxy = proxy(&format!(
             "{config}identity: {{ spiffe: 'unix://{}' }}\n",
             path.display()
@@ -368,6 +372,14 @@ async fn mistakes_in_the_configuration_are_named() {
             "remove this, or `spiffe`",
         ),
         ("tls: off\nidentity: { spiffe: agent.sock }", "absolute path"),
+        (
+            "tls: off\nidentity: { spiffe: 'tcp://localhost:1' }",
+            "an IP address with a port",
+        ),
+        (
+            "tls: off\nidentity: { spiffe: 'tcp://127.0.0.1:1/a' }",
+            "an IP address with a port",
+        ),
     ] {
         let ended = Start::new(&with("", &format!("    {lines}\n"), &[server.address()]))
             .fail()
@@ -408,4 +420,19 @@ async fn a_message_past_the_limit_leaves_the_identity_in_force() {
     large.crl = vec![vec![0; 4 << 20]];
     caller.tell(Ok(large), "more than 4194304 bytes").await;
     assert!(caller.succeeds().await);
+}
+
+#[tokio::test]
+async fn an_agent_may_listen_on_tcp() {
+    let socket = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
+    let identity = format!(
+        "identity: {{ spiffe: 'tcp://{}' }}\n",
+        socket.local_addr().expect("an address")
+    );
+    let incoming = poll_fn(move |cx| socket.poll_accept(cx).map_ok(|(io, _)| io).map(Some));
+    let issues = watch::Sender::new(Ok(svid(&mut Authority::new("prod"), ID)));
+    let mut task = JoinSet::new();
+    task.spawn(agent(incoming, issues.subscribe()));
+    let proxy = proxy(&(with("", "", &[Upstream::refuses().address()]) + &identity)).await;
+    eventually("an SVID", || proxy.stderr().contains("SVID received")).await;
 }

@@ -86,6 +86,20 @@ impl Authority {
         wanted: Wanted<'_>,
         end: Option<std::time::SystemTime>,
     ) -> Issued {
+        self.issue_edited(file, wanted, |params| {
+            if let Some(end) = end {
+                params.not_after = end.into();
+            }
+        })
+    }
+
+    /// `edit` may change anything before the certificate is signed.
+    pub(crate) fn issue_edited(
+        &mut self,
+        file: &str,
+        wanted: Wanted<'_>,
+        edit: impl FnOnce(&mut CertificateParams),
+    ) -> Issued {
         let serial = self.next_serial;
         self.next_serial += 1;
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
@@ -94,13 +108,11 @@ impl Authority {
         params.serial_number = Some(SerialNumber::from(serial));
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(if wanted.expired { 2021 } else { 2120 }, 1, 1);
-        if let Some(end) = end {
-            params.not_after = end.into();
-        }
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
+        edit(&mut params);
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         self.write(file, serial, &certificate, &key)
