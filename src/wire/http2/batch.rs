@@ -43,6 +43,8 @@ struct BatchState {
     failed: Option<io::Error>,
     /// Gets the first byte that the peer sends.
     first_byte: Option<oneshot::Sender<u8>>,
+    /// True from [`Batch::prefer_first_read`] until the peer has sent something.
+    prefers_read: bool,
 }
 
 impl Batch {
@@ -53,6 +55,7 @@ impl Batch {
             unflushed: false,
             failed: None,
             first_byte: None,
+            prefers_read: false,
         };
         Rc::new(Self {
             inner: RefCell::new(inner),
@@ -80,6 +83,12 @@ impl Batch {
         receiver
     }
 
+    /// Leaves it to the reader to report a peer that closes before its first byte. A server that refuses the client's certificate
+    /// does so after a TLS alert, which a failed write would hide.
+    pub(super) fn prefer_first_read(&self) {
+        self.inner.borrow_mut().prefers_read = true;
+    }
+
     /// Frees the buffer of a connection without streams.
     pub(super) fn shrink(&self) {
         let mut inner = self.inner.borrow_mut();
@@ -90,16 +99,29 @@ impl Batch {
 }
 
 impl BatchState {
+    /// Ignores the error of a write if the next read is to report it. After these errors that read does not wait.
+    #[cold]
+    fn leave_to_reader(&self, error: io::Error) -> io::Result<()> {
+        match error.kind() {
+            io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset if self.prefers_read => Ok(()),
+            _ => Err(error),
+        }
+    }
+
     fn poll_send(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let io = Pin::new(&mut self.io);
         let sent = if self.gathered.is_empty() {
-            ready!(io.poll_write(cx, bytes))?
+            ready!(io.poll_write(cx, bytes))
         } else if bytes.is_empty() {
-            ready!(io.poll_write(cx, &self.gathered))?
+            ready!(io.poll_write(cx, &self.gathered))
         } else {
             let slices = [io::IoSlice::new(&self.gathered), io::IoSlice::new(bytes)];
-            ready!(io.poll_write_vectored(cx, &slices))?
+            ready!(io.poll_write_vectored(cx, &slices))
         };
+        let sent = sent.or_else(|error| {
+            self.leave_to_reader(error)
+                .map(|()| self.gathered.len() + bytes.len())
+        })?;
         if sent == 0 {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }
@@ -131,7 +153,7 @@ impl BatchState {
             ready!(self.poll_send(cx, &[]))?;
         }
         if self.unflushed {
-            ready!(Pin::new(&mut self.io).poll_flush(cx))?;
+            ready!(Pin::new(&mut self.io).poll_flush(cx)).or_else(|error| self.leave_to_reader(error))?;
             self.unflushed = false;
         }
         Poll::Ready(Ok(()))
@@ -149,6 +171,7 @@ impl AsyncRead for Batched {
             return Poll::Ready(Err(error));
         }
         let read = ready!(Pin::new(&mut inner.io).poll_read(cx, buf));
+        inner.prefers_read = false;
         if let Some(sender) = inner.first_byte.take()
             && let Some(byte) = buf.filled().first()
         {

@@ -85,6 +85,7 @@ pub async fn try_handshake(io: Io) -> PrefaceReply {
 }
 
 async fn start(batch: Rc<Batch>) -> Result<Http2Connection, h2::Error> {
+    batch.prefer_first_read();
     let (send, mut connection) = h2::client::Builder::new()
         .enable_push(false)
         .initial_window_size(STREAM_WINDOW)

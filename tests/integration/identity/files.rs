@@ -150,12 +150,14 @@ async fn a_caller_with_key_and_chain_in_one_file_learns_that_it_is_not_allowed()
     let server = proxy(&listening(&by_names(&own, &authority, BILLING), &app)).await;
     for (id, status) in [(BILLING, 200), (WEB, 502)] {
         let issued = authority.issue("caller", &[id]);
-        let cluster = format!("    tls: {{ spiffe: '{ORDERS}' }}\n    connect_timeout: 20s\n");
+        let cluster = format!(
+            "    tls: {{ spiffe: '{ORDERS}' }}\n    connect_timeout: 20s\n    outlier_detection: off\n"
+        );
         let identity = format!(
             "identity: {{ cert: both.pem, ca: {} }}\n",
             authority.ca().display()
         );
-        let start = Start::new(&(with("", &cluster, &[server.web()]) + &identity));
+        let start = Start::new(&(with("    circuit_breaker: off\n", &cluster, &[server.web()]) + &identity));
         let caller = start
             .file("both.pem", &(text(&issued.key) + &text(&issued.cert)))
             .start()
@@ -163,7 +165,11 @@ async fn a_caller_with_key_and_chain_in_one_file_learns_that_it_is_not_allowed()
         let answer = ask(caller.web(), "POST", "/", "", b"x").await;
         assert_eq!(answer.status, status, "{}", answer.text());
         if id == WEB {
-            assert_eq!(answer.fields.get("x-bellwether-outcome"), Some("not-executed"));
+            // The server closes while a large body is still being written.
+            for size in [1, 100_000, 100_000, 100_000, 100_000, 100_000] {
+                let answer = ask(caller.web(), "POST", "/", "", &vec![0; size]).await;
+                assert_eq!(answer.fields.get("x-bellwether-outcome"), Some("not-executed"));
+            }
             eventually("the alert", || caller.stderr().contains("AccessDenied")).await;
         }
     }

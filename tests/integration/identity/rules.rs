@@ -81,7 +81,7 @@ async fn only_the_named_peer_may_post_a_refund() {
 async fn a_route_can_be_for_one_port() {
     let config = |port: u16| {
         format!(
-            "listeners: {{ web: 127.0.0.1:0, other: 127.0.0.2:0 }}\n\
+            "listeners: {{ web: 127.0.0.1:0 }}\n\
              routes: [{{ match: {{ port: [1, {port}] }}, direct_response: {{}} }}]\n"
         )
     };
