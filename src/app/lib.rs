@@ -186,7 +186,7 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
     let mut diagnostics = options.document.diagnostics.clone();
     let shared = SharedState::new(&options.document);
     let handover_state = restore_state(&options, &shared);
-    let opened = match open(&mut options, &shared, &mut diagnostics) {
+    let mut opened = match open(&mut options, &shared, &mut diagnostics) {
         Ok(opened) => opened,
         Err(code) => {
             return Err(NotStarted {
@@ -201,7 +201,7 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
     let (outbox, inbox) = channels(opened.commands, options.signals);
     let mut supervisor = Supervisor {
         transactions: transactions::start(opened.store, &opened.parts.cell, &opened.workers).await,
-        spans: traces::SpanExportTask::start(&opened.parts.cell, &shared.recorder),
+        spans: traces::SpanExportTask::start(&opened.parts.cell, &shared.recorder, opened.rng.split()),
         load: options.source,
         registry: shared.registry,
         clock: shared.clock,

@@ -12,6 +12,7 @@ use bellwether_message::propagation::TraceFormats;
 use bellwether_net::tls::Alpn;
 use bellwether_remote::Server;
 use bellwether_remote::collector::{TraceCollector, collector_url};
+use bellwether_remote::otel_variables::OtelVariables;
 use bellwether_snapshot::TraceSettings;
 
 /// Headers that belong to the transport of an export.
@@ -45,22 +46,35 @@ pub(super) fn settings(cx: &mut CompileContext<'_>) -> Option<Arc<TraceSettings>
         );
     }
     let has = |format| written.propagation.iter().any(|known| known.value == format);
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let mut resource = vec![("service.name", written.service_name.value.clone())];
-    resource.extend(host.map(|host| ("host.name", host.trim().to_owned())));
+    let formats = TraceFormats {
+        w3c: has(Propagation::W3c),
+        b3: has(Propagation::B3),
+    };
+    let mut variables = OtelVariables::default();
+    let collector = collector(written, &mut variables, cx)?;
+    if OtelVariables::is_disabled() {
+        return None;
+    }
+    let name = &written.service_name;
     Some(Arc::new(TraceSettings {
-        sample: written.sample.fraction(),
-        formats: TraceFormats {
-            w3c: has(Propagation::W3c),
-            b3: has(Propagation::B3),
-        },
-        resource,
-        collector: collector(written, cx)?,
+        sample: unless_written(&written.sample, || variables.sample()).unwrap_or(written.sample.fraction()),
+        formats: unless_written(&written.propagation, || variables.formats()).unwrap_or(formats),
+        resource: variables.resource(name.is_written().then_some(name.value.as_str())),
+        collector,
+        ignored: variables.ignored,
     }))
 }
 
-fn collector(written: &Tracing, cx: &mut CompileContext<'_>) -> Option<TraceCollector> {
-    let headers = headers(written.headers.as_ref(), &RESERVED, cx);
+fn unless_written<K, T>(key: &Sp<K>, variable: impl FnOnce() -> Option<T>) -> Option<T> {
+    (!key.is_written()).then(variable).flatten()
+}
+
+fn collector(
+    written: &Tracing,
+    variables: &mut OtelVariables,
+    cx: &mut CompileContext<'_>,
+) -> Option<TraceCollector> {
+    let mut headers = headers(written.headers.as_ref(), &RESERVED, cx);
     let url = collector_url(&written.otlp.0)
         .map_err(|advice| {
             cx.error(
@@ -71,6 +85,9 @@ fn collector(written: &Tracing, cx: &mut CompileContext<'_>) -> Option<TraceColl
             );
         })
         .ok()?;
+    if written.headers.is_none() {
+        headers = variables.headers(&url, &RESERVED).unwrap_or_default();
+    }
     let alpn = if url.is_grpc { Alpn::Http2 } else { Alpn::Http1 };
     let tls = match url.is_tls {
         true => Some(tls::wanted(

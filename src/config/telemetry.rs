@@ -106,7 +106,7 @@ object! {
         sample: Sp<Percent> = "1%";
         /// headers that carry the context
         propagation: Sp<Many<Propagation>> = "[w3c]" as "w3c";
-        /// name of this service
+        /// name of this service; where this or another key is not written, its `OTEL_*` variable applies
         service_name: Sp<String> = "bellwether";
         /// headers of every export, such as an API key
         headers: Option<Sp<Map<Secret>>> = none;

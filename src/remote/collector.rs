@@ -6,13 +6,13 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Request};
+use http::header::{CONTENT_TYPE, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use http_body_util::Full;
 
-use crate::{Client, Server, Url, UrlError, grpc};
-use bellwether_message::grpc::{GRPC_MESSAGE, decode_message};
-use bellwether_message::protobuf::{self, ProtobufValue};
+use crate::{Client, RemoteError, Server, Url, UrlError, grpc};
+use bellwether_message::grpc::{GRPC_MESSAGE, decode_message, from_base64};
+use bellwether_message::protobuf::{self, ProtobufPart, ProtobufValue};
 use bellwether_message::pushback::{Pushback, pushback};
 use bellwether_message::trace::TRACEPARENT;
 use bellwether_net::Io;
@@ -25,6 +25,11 @@ const MAX_RESPONSE: usize = 64 * 1024;
 /// Parent that is not sampled. A collector can be behind a proxy, where each export would cause spans for the next one.
 const NOT_SAMPLED: HeaderValue =
     HeaderValue::from_static("00-00000000000000000000000000000001-0000000000000001-00");
+
+const AGENT: HeaderValue = HeaderValue::from_static(concat!(
+    "Bellwether-OTLP-Exporter-Rust/",
+    env!("CARGO_PKG_VERSION")
+));
 
 /// Parses the URL of a collector.
 ///
@@ -73,12 +78,13 @@ pub enum ExportError {
 }
 
 impl TraceCollector {
-    /// Sends an encoded `ExportTraceServiceRequest`.
+    /// Sends an encoded `ExportTraceServiceRequest`. Returns the warning of a collector that has accepted all spans.
     ///
     /// # Errors
     /// Some or all spans have not been accepted.
-    pub async fn export(&self, request: &Bytes) -> Result<(), ExportError> {
+    pub async fn export(&self, request: &Bytes) -> Result<Option<String>, ExportError> {
         let mut headers = self.headers.clone();
+        headers.entry(USER_AGENT).or_insert(AGENT);
         headers.insert(TRACEPARENT, NOT_SAMPLED);
         headers.insert("b3", HeaderValue::from_static("0"));
         let exchange = Box::pin(async {
@@ -104,21 +110,21 @@ impl TraceCollector {
             .await
             .map_err(unavailable)?;
         let response = client.fetch(request, MAX_RESPONSE).await;
-        let response =
-            response.map_err(|error| unavailable(format!("{error}; a port for gRPC needs `grpc://`")))?;
-        let detail = format!(
-            "status {} for {}",
-            response.status(),
-            self.server.url.target.split('?').next().unwrap_or("")
-        );
-        match response.status().as_u16() {
-            200..300 => Ok(response.into_body()),
-            429 | 502..=504 => Err(ExportError::Unavailable {
+        let response = response.map_err(|error| failed(&error, "a port for gRPC needs `grpc://`"))?;
+        if response.status().is_success() {
+            return Ok(response.into_body());
+        }
+        // The body is a `google.rpc.Status`.
+        let message = text(response.body(), "/2").map_or_else(String::new, |message| format!(": {message}"));
+        let path = self.server.url.target.split('?').next().unwrap_or("");
+        let detail = format!("status {} for {path}{message}", response.status());
+        Err(match is_transient(response.status()) {
+            true => ExportError::Unavailable {
                 detail,
                 retry_after: retry_after(response.headers()),
-            }),
-            _ => Err(ExportError::Rejected { detail, spans: None }),
-        }
+            },
+            false => ExportError::Rejected { detail, spans: None },
+        })
     }
 
     async fn call(&self, io: Io, fields: &HeaderMap, message: &[u8]) -> Result<Bytes, ExportError> {
@@ -131,40 +137,94 @@ impl TraceCollector {
         let reply = call
             .unary(io, self.server.url.authority.as_str(), self.server.url.is_tls)
             .await;
-        let reply =
-            reply.map_err(|error| unavailable(format!("{error}; a port for HTTP needs `http://`")))?;
+        let reply = reply.map_err(|error| failed(&error, "a port for HTTP needs `http://`"))?;
         let message = reply
             .fields
             .get(GRPC_MESSAGE)
             .map(decode_message)
             .unwrap_or_default();
         let detail = format!("{} {message}", reply.code.name());
-        match reply.code.name() {
-            "OK" => Ok(reply.message),
+        let delay = retry_info(&reply.fields);
+        let is_transient = match reply.code.name() {
+            "OK" => return Ok(reply.message),
             "CANCELLED" | "DEADLINE_EXCEEDED" | "ABORTED" | "OUT_OF_RANGE" | "UNAVAILABLE" | "DATA_LOSS" => {
-                Err(ExportError::Unavailable {
-                    detail,
-                    retry_after: retry_after(&reply.fields),
-                })
+                true
             }
-            _ => Err(ExportError::Rejected { detail, spans: None }),
+            // Without a delay it means that the message is too large.
+            "RESOURCE_EXHAUSTED" => delay.is_some(),
+            _ => false,
+        };
+        Err(match is_transient {
+            true => ExportError::Unavailable {
+                detail,
+                retry_after: delay.or_else(|| retry_after(&reply.fields)),
+            },
+            false => ExportError::Rejected { detail, spans: None },
+        })
+    }
+}
+
+fn is_transient(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 429 | 502..=504)
+}
+
+/// Result of an exchange without a usable response. `hint` names the likely mistake.
+fn failed(error: &RemoteError, hint: &str) -> ExportError {
+    let detail = format!("{error}; {hint}");
+    match error {
+        RemoteError::Status(status) if is_transient(*status) => unavailable(error),
+        RemoteError::Connect(_) | RemoteError::Tls(_) | RemoteError::Broken(_) => unavailable(detail),
+        // The collector has responded, and may have taken the spans.
+        RemoteError::TooLong(_) | RemoteError::Status(_) | RemoteError::NotGrpc(_) => {
+            ExportError::Rejected { detail, spans: None }
         }
     }
 }
 
 /// Reads `partial_success { rejected_spans, error_message }` from a successful response.
-fn partial_success(response: &[u8]) -> Result<(), ExportError> {
-    let Ok(Some(ProtobufValue::Number(spans @ 1..))) = protobuf::find(response, "/1/1") else {
-        return Ok(());
+fn partial_success(response: &[u8]) -> Result<Option<String>, ExportError> {
+    let message = text(response, "/1/2");
+    match number(response, "/1/1") {
+        0 => Ok(message),
+        spans => Err(ExportError::Rejected {
+            detail: message.unwrap_or_else(|| "rejected without a message".to_owned()),
+            spans: Some(spans),
+        }),
+    }
+}
+
+/// Reads the delay of a `google.rpc.RetryInfo` among the details of a gRPC status.
+fn retry_info(fields: &HeaderMap) -> Option<Duration> {
+    let status = from_base64(fields.get("grpc-status-details-bin")?.as_bytes())?;
+    let status = ProtobufPart {
+        bytes: &status,
+        at: 0,
     };
-    let detail = match protobuf::find(response, "/1/2") {
-        Ok(Some(ProtobufValue::Part(text))) => String::from_utf8_lossy(text.bytes).into_owned(),
-        _ => "rejected without a message".to_owned(),
+    let is_retry_info = |any: &ProtobufPart<'_>| {
+        text(any.bytes, "/1").is_some_and(|kind| kind.ends_with("/google.rpc.RetryInfo"))
     };
-    Err(ExportError::Rejected {
-        detail,
-        spans: Some(spans),
-    })
+    let mut details = status.fields().filter_map(|field| field.ok()?.message(3));
+    let info = details.find(is_retry_info)?.bytes;
+    let seconds = Duration::from_secs(number(info, "/2/1/1"));
+    Some(seconds.saturating_add(Duration::from_nanos(number(info, "/2/1/2"))))
+}
+
+/// Reads a text that is not empty.
+fn text(message: &[u8], path: &str) -> Option<String> {
+    match protobuf::find(message, path) {
+        Ok(Some(ProtobufValue::Part(text))) if !text.bytes.is_empty() => {
+            Some(String::from_utf8_lossy(text.bytes).into_owned())
+        }
+        _ => None,
+    }
+}
+
+/// Reads a signed number; 0 if it is missing or negative.
+fn number(message: &[u8], path: &str) -> u64 {
+    match protobuf::find(message, path) {
+        Ok(Some(ProtobufValue::Number(number))) if number.cast_signed() > 0 => number,
+        _ => 0,
+    }
 }
 
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {

@@ -11,6 +11,7 @@ pub mod grpc;
 pub mod http2;
 pub mod jwks;
 pub mod kubernetes;
+pub mod otel_variables;
 pub mod redis;
 mod server;
 mod url;

@@ -11,7 +11,9 @@ pub struct TraceSettings {
     /// Headers that carry the context.
     pub formats: TraceFormats,
     /// Attributes of this process.
-    pub resource: Vec<(&'static str, String)>,
+    pub resource: Vec<(String, String)>,
     /// Receiver of the spans.
     pub collector: TraceCollector,
+    /// Warnings about environment variables.
+    pub ignored: Vec<String>,
 }

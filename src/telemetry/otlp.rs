@@ -7,6 +7,11 @@ use std::time::Duration;
 /// Greatest length of a text in bytes; longer ones are cut.
 const MAX_TEXT: usize = 1024;
 
+/// Bits of `SpanFlags`.
+const SAMPLED: u32 = 0x1;
+const KNOWS_PARENT: u32 = 0x100;
+const REMOTE_PARENT: u32 = 0x200;
+
 /// Side of an exchange that a span describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpanKind {
@@ -31,6 +36,11 @@ impl OtlpSpan {
         }
         number(&mut out, 6, kind as u64);
         time(&mut out, 7, start);
+        // The parent of a server span is in another process.
+        let is_remote = kind == SpanKind::Server && parent.is_some();
+        let flags = SAMPLED | KNOWS_PARENT | if is_remote { REMOTE_PARENT } else { 0 };
+        varint(&mut out, 16 << 3 | 5);
+        out.extend(flags.to_le_bytes());
         Self(out)
     }
 
@@ -73,7 +83,7 @@ impl OtlpSpan {
 }
 
 /// Encodes an `ExportTraceServiceRequest` around encoded spans.
-pub(crate) fn export_request(resource: &[(&str, String)], spans: &[u8]) -> Vec<u8> {
+pub(crate) fn export_request(resource: &[(String, String)], spans: &[u8]) -> Vec<u8> {
     let mut request = Vec::with_capacity(spans.len() + 512);
     nested(&mut request, 1, |resource_spans| {
         nested(resource_spans, 1, |attributes| {

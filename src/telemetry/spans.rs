@@ -43,7 +43,7 @@ impl SpanBatch {
     }
 
     /// Encodes the request for a collector; `resource` has the attributes of this process.
-    pub fn into_request(self, resource: &[(&str, String)]) -> Vec<u8> {
+    pub fn into_request(self, resource: &[(String, String)]) -> Vec<u8> {
         otlp::export_request(resource, &self.spans)
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 
@@ -347,10 +347,15 @@ async fn two_spans_to(url: &str, more: &str) -> Proxy {
 }
 
 #[tokio::test]
-async fn a_dead_collector_is_counted_and_named() {
+async fn a_dead_collector_is_named_and_given_up_with_tracing() {
     let dead = Upstream::refuses();
     let proxy = two_spans_to(&format!("grpc://{}", dead.address()), "").await;
-    until_counted(&proxy, "failed", 2.0).await;
+    eventually("the outage is logged", || proxy.stderr().contains("spans wait")).await;
+    proxy.reload(&to(&[dead.address()])).await;
+    eventually_async("spans are given up", || async {
+        counted(&proxy, "failed").await > 0.0
+    })
+    .await;
     let log = stop(proxy).await;
     assert!(
         log.contains("spans are lost") && log.contains(&dead.address().to_string()),
@@ -360,11 +365,114 @@ async fn a_dead_collector_is_counted_and_named() {
 
 #[tokio::test]
 async fn an_export_is_repeated_only_if_the_collector_was_unavailable() {
-    for (statuses, result, sent) in [(&[503, 200][..], "exported", 4), (&[400], "rejected", 2)] {
+    for (statuses, result, sent) in [(&[503, 0, 429, 200][..], "exported", 8), (&[400], "rejected", 2)] {
         let collector = scripted(statuses);
         let proxy = two_spans_to(&format!("http://{}", collector.address()), "").await;
         until_counted(&proxy, result, 2.0).await;
         assert_eq!(received(&collector).len(), sent);
+    }
+}
+
+#[tokio::test]
+async fn a_grpc_collector_gets_the_pause_that_it_names() {
+    // A status with a `RetryInfo` of 2 s.
+    const DETAILS: &str = "CAgaMAoodHlwZS5nb29nbGVhcGlzLmNvbS9nb29nbGUucnBjLlJldHJ5SW5mbxIECgIIAg";
+    let arrivals = Arc::new(Mutex::new(Vec::new()));
+    let noted = Arc::clone(&arrivals);
+    let collector = H2Upstream::each(move |_, mut respond| {
+        let mut noted = noted.lock().unwrap();
+        noted.push(Instant::now());
+        let mut exhausted = http::Response::builder().header("grpc-status", 8);
+        if noted.len() == 1 {
+            exhausted = exhausted.header("grpc-status-details-bin", DETAILS);
+        }
+        respond.send_response(exhausted.body(()).unwrap(), true).unwrap();
+        async {}
+    });
+    let proxy = two_spans_to(&format!("grpc://{}", collector.address()), "").await;
+    until_counted(&proxy, "rejected", 2.0).await;
+    let arrivals = arrivals.lock().unwrap();
+    assert!(arrivals[1] - arrivals[0] >= Duration::from_secs(2));
+}
+
+#[tokio::test]
+async fn a_warning_of_the_collector_is_logged_and_loses_nothing() {
+    let collector = Upstream::answers(200, "\x0a\x0a\x12\x08use gzip");
+    let proxy = two_spans_to(&format!("http://{}", collector.address()), "").await;
+    until_counted(&proxy, "exported", 2.0).await;
+    assert!(stop(proxy).await.contains("use gzip"));
+}
+
+#[tokio::test]
+async fn a_client_span_has_the_url_that_was_sent_without_its_query() {
+    let (app, collector) = (Upstream::echo(), collector());
+    let route = "    match: { path_prefix: /old }\n    rewrite: { path_prefix: /new }\n";
+    let proxy = proxy(&(with(route, "", &[app.address()]) + &tracing(collector.address(), ALL))).await;
+    ask(proxy.web(), "GET", "/old/a?key=secret", "host: shop:81\r\n", b"").await;
+    let [request, attempt] = spans(&collector).await;
+    assert_eq!(attempt.get("url.full"), format!("http://{}/new/a", app.address()));
+    assert_eq!(attempt.get("network.peer.port"), app.address().port().to_string());
+    let keys = ["server.address", "server.port", "network.peer.address"];
+    assert_eq!(keys.map(|key| request.get(key)), ["shop", "81", "127.0.0.1"]);
+}
+
+/// Sends one request through a proxy with these variables, and ends it. Returns the collector and the log.
+async fn with_variables(more: &str, variables: &[(&str, &str)]) -> (Upstream, String) {
+    let (app, collector) = (Upstream::echo(), collector());
+    let mut start = Start::new(&(to(&[app.address()]) + &tracing(collector.address(), more)));
+    for (name, value) in variables {
+        start = start.variable(name, value);
+    }
+    let proxy = start.start().await;
+    get(proxy.web(), "/").await;
+    let log = stop(proxy).await;
+    (collector, log)
+}
+
+#[tokio::test]
+async fn standard_variables_fill_in_what_the_file_leaves_open() {
+    let variables = [
+        ("OTEL_SERVICE_NAME", "orders"),
+        ("OTEL_RESOURCE_ATTRIBUTES", "service.name=other, team = a%2Cb=c,"),
+        ("OTEL_TRACES_SAMPLER", "parentbased_traceidratio"),
+        ("OTEL_TRACES_SAMPLER_ARG", "1"),
+        ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=open%20sesame"),
+        ("BELLWETHER_WORKLOAD", "shop/account"),
+    ];
+    let keys = ["service.name", "team", "k8s.namespace.name"];
+    let (collector, _) = with_variables("", &variables).await;
+    assert_eq!(
+        keys.map(|key| received(&collector)[0].get(key)),
+        ["orders", "a,b=c", "shop"]
+    );
+    assert_eq!(collector.last().fields.get("x-key"), Some("open sesame"));
+
+    let (collector, _) = with_variables("service_name: own, headers: { a: b }", &variables).await;
+    assert_eq!(received(&collector)[0].get("service.name"), "own");
+    assert!(!collector.last().fields.has("x-key"));
+    let (collector, _) = with_variables("sample: 0%", &variables).await;
+    assert_eq!(collector.requests(), 0);
+    let (collector, _) = with_variables(ALL, &[("OTEL_SDK_DISABLED", "TRUE")]).await;
+    assert_eq!(collector.requests(), 0);
+}
+
+#[tokio::test]
+async fn variables_that_do_not_fit_are_ignored_with_a_warning() {
+    let variables = [
+        ("OTEL_SERVICE_NAME", ""),
+        ("OTEL_RESOURCE_ATTRIBUTES", "team=a,broken"),
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", "https://vendor.test"),
+        ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=sesame"),
+    ];
+    let (collector, log) = with_variables(ALL, &variables).await;
+    let keys = ["service.name", "team"];
+    assert_eq!(
+        keys.map(|key| received(&collector)[0].get(key)),
+        ["bellwether", ""]
+    );
+    assert!(!collector.last().fields.has("x-key") && !log.contains("sesame"));
+    for name in ["OTEL_RESOURCE_ATTRIBUTES", "OTEL_EXPORTER_OTLP_HEADERS"] {
+        assert!(log.contains(&format!("{name} is ignored")), "{log}");
     }
 }
 

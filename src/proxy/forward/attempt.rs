@@ -319,7 +319,8 @@ fn start_edited(
         false => *request,
     };
     let traced;
-    if let Some(span) = &rest.attempt.span {
+    if let Some(span) = &mut rest.attempt.span {
+        span.sent(request.target, checkout.is_http2());
         traced = span.headers(request.headers);
         request.headers = &traced;
     }
@@ -400,7 +401,7 @@ fn heard(
         && fail::said(&head.headers).is_some()
     {
         guard.wishes_to_leave(now);
-        if cx.view.hop.trust() == Trust::Untrusted {
+        if cx.view.hop.trust() != Trust::Trusted {
             fail::strip(&mut head.headers);
         }
     }

@@ -6,6 +6,7 @@
 //! Invariant: every span whose ID is written into a header is queued, also if its request is cancelled.
 
 use std::cell::Cell;
+use std::net::SocketAddr;
 
 use bellwether_core::Reason;
 use bellwether_core::blame::Ending;
@@ -76,6 +77,10 @@ fn describe_request(span: &mut OtlpSpan, cx: &RequestCx, headers: &Headers) {
     let host = || Authority::try_from(headers.get(header::HOST)?.as_bytes()).ok();
     if let Some(authority) = cx.uri.authority().cloned().or_else(host) {
         span.text("server.address", authority.host().trim_matches(['[', ']']));
+        span.number("server.port", authority.port_u16().unwrap_or(cx.scheme.port()));
+    }
+    if let Some(peer) = cx.peer.peer.ip() {
+        describe_peer(span, peer);
     }
     span.text("url.scheme", if cx.is_secure() { "https" } else { "http" });
     span.text("url.path", cx.uri.path());
@@ -92,6 +97,11 @@ fn describe_request(span: &mut OtlpSpan, cx: &RequestCx, headers: &Headers) {
     span.text("bellwether.listener", cx.view.source_name());
     span.text("bellwether.request_id", cx.request_id.as_str());
     span.text("bellwether.tls_peer", cx.tls_peer().unwrap_or(""));
+}
+
+fn describe_peer(span: &mut OtlpSpan, peer: SocketAddr) {
+    span.text("network.peer.address", &peer.ip().to_canonical().to_string());
+    span.number("network.peer.port", peer.port());
 }
 
 /// Ends the span of a request, if it has one.
@@ -124,6 +134,10 @@ pub(crate) struct AttemptSpan {
     ids: SpanIds,
     formats: TraceFormats,
     clock: TraceClock,
+    /// Scheme and authority of the endpoint.
+    origin: String,
+    /// Target without its query: that of the client until the request is sent.
+    target: String,
 }
 
 impl AttemptSpan {
@@ -141,7 +155,7 @@ impl AttemptSpan {
         span.text("server.address", &endpoint.host);
         if let Some(address) = endpoint.address.ip() {
             span.number("server.port", address.port());
-            span.text("network.peer.address", &address.ip().to_string());
+            describe_peer(&mut span, address);
         }
         span.text("bellwether.cluster", &cluster.name);
         span.text("bellwether.cause", cause(cx, trace));
@@ -154,12 +168,27 @@ impl AttemptSpan {
             let leads = routed_to.leader == u32::try_from(index).ok();
             span.text("bellwether.role", if leads { "leader" } else { "replica" });
         }
+        let scheme = if cluster.tls.is_some() { "https" } else { "http" };
         Box::new(Self {
+            origin: format!("{scheme}://{}", endpoint.authority.to_str().unwrap_or("")),
+            target: cx.uri.path().to_owned(),
             span,
             ids,
             formats: trace.formats,
             clock: trace.clock,
         })
+    }
+
+    /// Records how the request is sent.
+    #[cold]
+    pub(crate) fn sent(&mut self, target: &str, is_http2: bool) {
+        target
+            .split('?')
+            .next()
+            .unwrap_or(target)
+            .clone_into(&mut self.target);
+        let version = if is_http2 { "2" } else { "1.1" };
+        self.span.text("network.protocol.version", version);
     }
 
     /// Copies the headers, with this span as the parent. Trace headers that the route has removed stay away.
@@ -174,6 +203,12 @@ impl AttemptSpan {
     #[cold]
     pub(crate) fn end(mut self, worker: &Worker, ending: Ending, status: u16, grpc_status: Option<u8>) {
         let span = &mut self.span;
+        match &self.target {
+            path if path.starts_with('/') => span.text("url.full", &(self.origin + path)),
+            // The target for a forward proxy.
+            url if url.contains("://") => span.text("url.full", url),
+            _ => span.text("url.full", &self.origin),
+        }
         let reason = reason(ending);
         span.text("bellwether.reason", reason.unwrap_or_else(Reason::name));
         describe_response(span, status, grpc_status);
