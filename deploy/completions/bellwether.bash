@@ -174,7 +174,7 @@ _bellwether() {
             return 0
             ;;
         bellwether__subcmd__capture__subcmd__install)
-            opts="-h --inbound --outbound --except-user --except-port --except-outbound-port --except-network --help"
+            opts="-h --inbound --outbound --except-user --except-port --except-outbound-port --except-network --host-network --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

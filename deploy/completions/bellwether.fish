@@ -165,10 +165,11 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not _
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show" -f -a "show" -d 'List the capture rules with their packet counts; exit code 1 if there are none'
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l inbound -d 'Redirect connections from other hosts to the listener on this port' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l outbound -d 'Redirect connections of local processes to the listener on this port' -r
-complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-user -d 'Users whose connections are not captured; the proxy must run as one of them' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-user -d 'Users whose connections are not captured; the proxy must run as one of them [default: 64102]' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-port -d 'Local ports that other hosts reach directly, for probes and metrics' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-outbound-port -d 'Remote ports that local processes reach directly' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-network -d 'Addresses or networks that local processes reach directly' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l host-network -d 'Install the rules also in the network namespace of a host or node, where they capture all its processes'
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from remove" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from show" -s h -l help -d 'Print help'

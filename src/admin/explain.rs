@@ -24,7 +24,6 @@ use bellwether_cluster::{Cluster, Endpoint, health};
 use bellwether_headers::Headers;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::operation::Operation;
-use bellwether_message::path;
 use bellwether_route::RequestView;
 use bellwether_snapshot::{Listener, Route, Snapshot};
 
@@ -249,7 +248,7 @@ pub fn explain(
         edge: Vec::new(),
         result: String::new(),
     };
-    let path = match path::normalise(uri.path()) {
+    let path = match listener.path_to_match(uri.path()) {
         Ok(path) => path,
         Err(error) => {
             explanation.result = format!("would be refused with 400: {error}");

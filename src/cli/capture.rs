@@ -14,6 +14,9 @@ use bellwether_net::capture::{self, CaptureRules, InstalledRule};
 /// Greatest number of exceptions, so that all rules fit into one netlink message.
 const MAX_EXCEPTIONS: usize = 128;
 
+/// User of the proxy, unless another one is named.
+const PROXY_USER: u32 = 64102;
+
 /// Changes or shows the capture rules of this network namespace.
 #[derive(Debug, Args)]
 pub struct CaptureArgs {
@@ -40,25 +43,32 @@ struct InstallArgs {
     /// Redirect connections of local processes to the listener on this port
     #[arg(long, value_name = "PORT", value_parser = port)]
     outbound: Option<u16>,
-    /// Users whose connections are not captured; the proxy must run as one of them
-    #[arg(long, value_name = "UID", value_delimiter = ',', value_parser = user, default_value = "64102")]
-    except_user: Vec<u32>,
+    /// Users whose connections are not captured; the proxy must run as one of them [default: 64102]
+    #[arg(long, value_name = "UID,...", value_parser = list(user))]
+    except_user: Vec<CommaList<u32>>,
     /// Local ports that other hosts reach directly, for probes and metrics
-    #[arg(long, value_name = "PORT", value_delimiter = ',', value_parser = port, requires = "inbound")]
-    except_port: Vec<u16>,
+    #[arg(long, value_name = "PORT,...", value_parser = list(port))]
+    except_port: Vec<CommaList<u16>>,
     /// Remote ports that local processes reach directly
-    #[arg(long, value_name = "PORT", value_delimiter = ',', value_parser = port, requires = "outbound")]
-    except_outbound_port: Vec<u16>,
+    #[arg(long, value_name = "PORT,...", value_parser = list(port))]
+    except_outbound_port: Vec<CommaList<u16>>,
     /// Addresses or networks that local processes reach directly
-    #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network, requires = "outbound")]
-    except_network: Vec<IpNet>,
+    #[arg(long, value_name = "CIDR,...", value_parser = list(network))]
+    except_network: Vec<CommaList<IpNet>>,
+    /// Install the rules also in the network namespace of a host or node, where they capture all its processes
+    #[arg(long)]
+    host_network: bool,
 }
+
+/// Values of one argument. There may be none, so that a manifest can pass on an annotation that is not set.
+#[derive(Debug, Clone)]
+struct CommaList<T>(Vec<T>);
 
 /// Runs the command.
 #[must_use]
 pub fn run(args: &CaptureArgs) -> ExitCode {
     let (verb, done) = match &args.action {
-        CaptureAction::Install(args) => match args.rules() {
+        CaptureAction::Install(args) => match args.rules().and_then(refuse_host) {
             Ok(rules) => ("install", capture::install(&rules).and_then(|()| show())),
             Err(problem) => {
                 complain(&format!("error: {problem}\n"));
@@ -85,22 +95,74 @@ impl InstallArgs {
                 "--inbound and --outbound have the same port; each needs a listener of its own".to_owned(),
             );
         }
-        let ports = self.except_port.len() + self.except_outbound_port.len();
-        let count = ports + self.except_user.len() + self.except_network.len();
+        let mut rules = CaptureRules {
+            inbound: self.inbound,
+            outbound: self.outbound,
+            except_users: joined(&self.except_user),
+            except_inbound_ports: joined(&self.except_port),
+            except_outbound_ports: joined(&self.except_outbound_port),
+            except_networks: joined(&self.except_network),
+            is_host: self.host_network,
+        };
+        if rules.except_users.is_empty() {
+            rules.except_users.push(PROXY_USER);
+        }
+        if rules.inbound.is_none() && !rules.except_inbound_ports.is_empty() {
+            return Err(
+                "--except-port needs --inbound; for remote ports write --except-outbound-port".to_owned(),
+            );
+        }
+        let of_outbound = rules.except_outbound_ports.len() + rules.except_networks.len();
+        if rules.outbound.is_none() && of_outbound > 0 {
+            return Err("--except-outbound-port and --except-network need --outbound".to_owned());
+        }
+        let count = of_outbound + rules.except_inbound_ports.len() + rules.except_users.len();
         if count > MAX_EXCEPTIONS {
             return Err(format!(
                 "{count} exceptions are too many; at most {MAX_EXCEPTIONS} are possible"
             ));
         }
-        Ok(CaptureRules {
-            inbound: self.inbound,
-            outbound: self.outbound,
-            except_users: self.except_user.clone(),
-            except_inbound_ports: self.except_port.clone(),
-            except_outbound_ports: self.except_outbound_port.clone(),
-            except_networks: self.except_network.clone(),
-        })
+        Ok(rules)
     }
+}
+
+/// Refuses rules that would land on a host by mistake. They would outlive their pod, and cut the node off.
+fn refuse_host(rules: CaptureRules) -> Result<CaptureRules, String> {
+    if rules.is_host {
+        return Ok(rules);
+    }
+    let pod = addresses("BELLWETHER_POD_IP")?;
+    let node = addresses("BELLWETHER_NODE_IP")?;
+    match capture::host_evidence(&pod, &node) {
+        None => Ok(rules),
+        Some(evidence) => Err(format!(
+            "this is the network namespace of a host: {evidence}\n\
+             note: the rules would capture all its processes, and refuse their connections while no proxy runs\n\
+             help: leave a pod with `hostNetwork: true` without capture; to capture this host, add --host-network"
+        )),
+    }
+}
+
+fn addresses(variable: &str) -> Result<Vec<IpAddr>, String> {
+    let address = |text: &str| text.parse().or(Err("write IP addresses, separated by commas"));
+    let listed = list(address)(&std::env::var(variable).unwrap_or_default());
+    listed
+        .map(|list| list.0)
+        .map_err(|problem| format!("{variable}: {problem}"))
+}
+
+fn list<T>(
+    parse: fn(&str) -> Result<T, &'static str>,
+) -> impl Fn(&str) -> Result<CommaList<T>, String> + Clone {
+    move |text| {
+        let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+        let parsed = items.map(|item| parse(item).map_err(|advice| format!("{item:?}: {advice}")));
+        parsed.collect::<Result<_, _>>().map(CommaList)
+    }
+}
+
+fn joined<T: Copy>(lists: &[CommaList<T>]) -> Vec<T> {
+    lists.iter().flat_map(|list| &list.0).copied().collect()
 }
 
 fn show() -> io::Result<ExitCode> {
@@ -130,13 +192,10 @@ fn port(text: &str) -> Result<u16, &'static str> {
 }
 
 fn user(text: &str) -> Result<u32, &'static str> {
-    text.trim()
-        .parse()
-        .or(Err("write the number that `id -u NAME` prints"))
+    text.parse().or(Err("write the number that `id -u NAME` prints"))
 }
 
 fn network(text: &str) -> Result<IpNet, &'static str> {
-    let text = text.trim();
     let parsed = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     parsed.or(Err(
         "write an address or a network, such as 10.96.0.1 or fd00::/8",

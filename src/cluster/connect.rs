@@ -229,6 +229,7 @@ fn options(cluster: &Cluster) -> tcp::ConnectOptions {
             idle,
             ..tcp::Keepalive::default()
         }),
+        is_to_sidecar: cluster.settings.is_to_sidecars,
     }
 }
 

@@ -402,7 +402,8 @@ fn start_http2(
     body: ReplayUpload,
 ) -> Result<Box<http2::client::Http2Exchange<ReplayUpload>>, ExchangeError> {
     let connect = outgoing.upgrade.is_some();
-    if connect && !connection.takes_extended_connect() {
+    // The CONNECT for a forward proxy is passed on in HTTP/1.1 only.
+    if connect && (outgoing.method == Method::CONNECT || !connection.takes_extended_connect()) {
         return Err(ExchangeError::Unsupported);
     }
     let request = http2_request(outgoing, secure, connection.exchanges() == 0)?;
@@ -428,7 +429,7 @@ fn http2_request(
     let host = outgoing.headers.of_kind(HeaderFlags::HOST).next();
     let invalid = |_| ExchangeError::Protocol("invalid_target");
     // Some bytes that are passed on unchanged over HTTP/1.1 are not allowed in `:path`, so they are percent-encoded.
-    let target = PathAndQuery::try_from(&*encoded(outgoing.target))
+    let target = PathAndQuery::try_from(&*encoded(without_origin(outgoing.target)))
         .or(Err(ExchangeError::Protocol("invalid_target")))?;
     let mut uri = Uri::builder().scheme(if secure { Scheme::HTTPS } else { Scheme::HTTP });
     if let Some(host) = &host {
@@ -451,6 +452,16 @@ fn http2_request(
         None => *request.method_mut() = outgoing.method.clone(),
     }
     Ok(request)
+}
+
+/// Path and query of a target, also of one in absolute-form.
+#[inline]
+fn without_origin(target: &[u8]) -> &[u8] {
+    if matches!(target.first(), Some(b'/' | b'*')) {
+        return target;
+    }
+    let mut slashes = (0..target.len()).filter(|at| target[*at] == b'/');
+    slashes.nth(2).map_or(b"*", |at| &target[at..])
 }
 
 /// Headers with a new value in each request. In HPACK's table they would push out useful entries, and each would be compared with

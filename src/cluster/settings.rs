@@ -31,6 +31,8 @@ pub struct ClusterSettings {
     pub connect_timeout: Duration,
     /// True if a connection waits longer than that for an endpoint that accepts others.
     pub waits_for_accept: bool,
+    /// True if connections are meant for the sidecars of the endpoints, also where one is the proxy's own pod.
+    pub is_to_sidecars: bool,
     /// Interval of the kernel's TCP keep-alive probes.
     pub tcp_keepalive: Option<Duration>,
     /// Version of the PROXY header sent first on every connection.

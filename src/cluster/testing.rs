@@ -39,6 +39,7 @@ pub(super) fn settings() -> ClusterSettings {
         protocol: Protocol::Http1,
         connect_timeout: Duration::from_secs(5),
         waits_for_accept: false,
+        is_to_sidecars: false,
         tcp_keepalive: None,
         proxy_protocol: None,
         max_connections: None,

@@ -8,7 +8,7 @@ use bellwether_core::retry::RetryOn;
 
 use super::{CompileContext, address, policy};
 use bellwether_cluster::{ClusterSettings, Protocol};
-use bellwether_config::listener::{Listener, PassOrRefuse};
+use bellwether_config::listener::{Direction, Listener, PassOrRefuse};
 use bellwether_config::{Config, effective};
 use bellwether_net::Address;
 use bellwether_snapshot::capture::{Capture, PASSED};
@@ -49,6 +49,7 @@ pub(super) fn of_listener(
         other_ports: (written.other_ports.value == PassOrRefuse::Pass).then(|| Arc::new(tcp())),
         unrouted: (written.unrouted.value == PassOrRefuse::Pass).then_some(routes),
         routes: Default::default(),
+        is_inbound: listener.direction.value == Direction::Inbound,
         suspects_loop: false.into(),
         own_addresses: own_addresses(&cx.document.config),
         settings: cluster_settings(),
@@ -94,6 +95,7 @@ fn cluster_settings() -> ClusterSettings {
         protocol: Protocol::Http1,
         connect_timeout: Duration::from_secs(10),
         waits_for_accept: false,
+        is_to_sidecars: false,
         tcp_keepalive: Some(Duration::from_secs(60)),
         proxy_protocol: None,
         max_connections: None,

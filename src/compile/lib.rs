@@ -115,6 +115,8 @@ struct CompileContext<'a> {
     login_clusters: Vec<&'a bellwether_config::Sp<String>>,
     /// Clusters whose failure some route has a fallback for.
     with_fallback: std::collections::HashSet<&'a str>,
+    /// Clusters to which an inbound listener leads.
+    behind_inbound: std::collections::HashSet<&'a str>,
     /// True if the proxy has just started, so that endpoints get their full share at once.
     at_start: bool,
 }
@@ -151,6 +153,7 @@ impl<'a> CompileContext<'a> {
             user_files: allow::UserFiles::new(),
             key_files: allow::KeyFiles::new(),
             login_clusters: allow::login_clusters(document),
+            behind_inbound: route::clusters_behind_inbound(document, &workload).collect(),
             with_fallback: route::clusters_with_fallback(document, &workload).collect(),
             workload,
             at_start: generation <= 1,

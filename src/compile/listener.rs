@@ -65,6 +65,8 @@ fn one(
         .trusted_proxies
         .iter()
         .flat_map(|networks| networks.iter());
+    let is_sidecar = cx.document.config.profile.value == bellwether_config::Profile::Sidecar;
+    let trusts_nobody = (listener.trusted_proxies.as_ref()).is_some_and(|networks| networks.is_empty());
     Some(Listener {
         name: name.value.as_str().into(),
         address: address(&listener.address.value),
@@ -81,7 +83,8 @@ fn one(
             written::ProxyProtocolIn::Required => Some(Presence::Required),
         },
         trusted: TrustedProxies::new(networks.map(|network| network.0))
-            .with_header(listener.client_ip_header.as_ref().map(|name| name.value.clone())),
+            .with_header(listener.client_ip_header.as_ref().map(|name| name.value.clone()))
+            .with_sidecars(is_sidecar && !trusts_nobody),
         max_connections: limits.max_connections.value,
         max_connections_per_ip: match limits.max_connections_per_ip.value {
             None => ClientLimit::Off,

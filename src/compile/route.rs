@@ -103,10 +103,34 @@ pub(super) fn clusters_with_fallback<'a>(
                 .flat_map(|fallback| fallback.when.iter());
             causes.any(|cause| matches!(cause.value, StatusOr::Word(_)))
         });
-    covered.flat_map(|(route, _)| {
-        let weighted = route.weighted_clusters.iter().flat_map(|all| all.iter());
-        (route.cluster.iter().chain(weighted.map(|(name, _)| name))).map(|name| name.as_str())
-    })
+    covered.flat_map(|(route, _)| clusters_of(route))
+}
+
+/// Names of the clusters to which inbound listeners send their requests or bytes.
+pub(super) fn clusters_behind_inbound<'a>(
+    document: &'a Document,
+    workload: &Workload,
+) -> impl Iterator<Item = &'a str> {
+    let inbound = || {
+        let listeners = document.config.listeners.iter();
+        listeners.filter(|(_, listener)| listener.direction.value == Direction::Inbound)
+    };
+    let is_inbound = move |route: &written::Route| match &route.listeners {
+        Some(names) => inbound().any(|(own, _)| names.iter().any(|name| name.value == own.value)),
+        None => true,
+    };
+    let routes = document
+        .config
+        .routes
+        .iter()
+        .filter(move |route| workload.has(route) && is_inbound(route));
+    let of_tcp = inbound().filter_map(|(_, listener)| Some(listener.tcp.as_ref()?.cluster.as_str()));
+    routes.flat_map(|route| clusters_of(route)).chain(of_tcp)
+}
+
+fn clusters_of(route: &written::Route) -> impl Iterator<Item = &str> {
+    let weighted = route.weighted_clusters.iter().flat_map(|all| all.iter());
+    (route.cluster.iter().chain(weighted.map(|(name, _)| name))).map(|name| name.as_str())
 }
 
 /// True if the listener has this route. A route without `listeners` belongs to all inbound ones, and one with an empty

@@ -54,7 +54,7 @@ object! {
         tls: Sp<Option<ListenerTls>> = "off";
         /// v1/v2, only from `trusted_proxies`
         proxy_protocol: Sp<ProxyProtocolIn> = "off";
-        /// peers whose X-Forwarded-*, Forwarded, PROXY header and x-bellwether-* are believed
+        /// peers whose X-Forwarded-*, Forwarded, PROXY header and x-bellwether-* are believed; `[]` also ends the trust between sidecars
         trusted_proxies: Option<Sp<Many<Cidr>>> = none;
         /// header in which `trusted_proxies` name the client, such as `x-real-ip` or `cf-connecting-ip`
         client_ip_header: Option<Sp<HeaderName>> = none as "X-Forwarded-For, else Forwarded";

@@ -1,8 +1,8 @@
 //! Deadlines between hops: the time that a client is willing to wait, and the time that the next hop gets.
 //!
 //! Durations, never times of day, because clocks differ: `grpc-timeout`, `x-bellwether-deadline-ms`, and, from a mesh of Envoys,
-//! `x-envoy-upstream-rq-timeout-ms`. The last two are accepted from trusted peers only. Any client may send `grpc-timeout`, but
-//! not below a millisecond, which would only cause useless work.
+//! `x-envoy-upstream-rq-timeout-ms`. The last two are accepted from trusted peers and sidecars only. Any client may send
+//! `grpc-timeout`, but not below a millisecond, which would only cause useless work.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub fn take(headers: &mut Headers, trust: Trust) -> ClientDeadline {
             }
         }
     }
-    if trust == Trust::Trusted {
+    if trust != Trust::Untrusted {
         for name in [&DEADLINE, &ENVOY] {
             let said = headers.take(name).and_then(|value| millis(&value));
             asked.within = match (asked.within, said) {

@@ -5,6 +5,9 @@
 //! comes from an unknown source. Fields of an untrusted peer are replaced, not extended, so that no service behind this proxy
 //! gets a false address, host or scheme.
 //!
+//! A sidecar also passes on the fields of its own application and of an authenticated sidecar ([`Trust::Sidecar`]). No rule
+//! of the proxy reads those.
+//!
 //! `X-Forwarded-For/-Proto/-Host/-Port` are always written; together they are the address that the client requested. `Forwarded`
 //! (RFC 7239) is extended where a trusted peer uses it, but never added, because two fields with the same meaning can contradict
 //! each other. Where it is the only one that a trusted peer uses, the others are derived from it, because few services read it.
@@ -26,6 +29,9 @@ use super::hygiene;
 pub enum Trust {
     /// The address of the peer is among the trusted proxies.
     Trusted,
+    /// The application of this sidecar, or an authenticated sidecar. What it says about the first caller is passed on, and
+    /// its request ID and deadline hold. For routes, access rules and limits it is the client itself.
+    Sidecar,
     /// Any other peer.
     Untrusted,
 }
@@ -36,6 +42,8 @@ pub struct TrustedProxies {
     networks: Box<[IpNet]>,
     /// The only field in which they name the client, if that is configured.
     header: Option<HeaderName>,
+    /// True if peers can have [`Trust::Sidecar`].
+    has_sidecars: bool,
 }
 
 /// Scheme of a request.
@@ -89,12 +97,24 @@ const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 
+/// Fields that a peer with [`Trust::Sidecar`] may write: the first caller, and the address that it asked for.
+const RELAYED: [&str; 7] = [
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-prefix",
+    "x-real-ip",
+    "forwarded",
+];
+
 impl TrustedProxies {
     /// Trusts these networks.
     pub fn new(networks: impl IntoIterator<Item = IpNet>) -> Self {
         Self {
             networks: networks.into_iter().collect(),
             header: None,
+            has_sidecars: false,
         }
     }
 
@@ -102,6 +122,17 @@ impl TrustedProxies {
     #[must_use]
     pub fn with_header(self, header: Option<HeaderName>) -> Self {
         Self { header, ..self }
+    }
+
+    /// Lets the own application and authenticated peers have [`Trust::Sidecar`].
+    #[must_use]
+    pub fn with_sidecars(self, has_sidecars: bool) -> Self {
+        Self { has_sidecars, ..self }
+    }
+
+    /// True if peers can have [`Trust::Sidecar`].
+    pub const fn has_sidecars(&self) -> bool {
+        self.has_sidecars
     }
 
     /// True if a field for the client's address is configured.
@@ -118,7 +149,7 @@ impl TrustedProxies {
         headers.remove_other_spellings(name);
         headers.remove(FOR);
         headers.remove(header::FORWARDED);
-        if hop.trust == Trust::Untrusted {
+        if hop.trust != Trust::Trusted {
             headers.remove(name);
         } else if client != hop.address
             && let Ok(client) = HeaderValue::try_from(client.to_string())
@@ -377,6 +408,14 @@ impl Hop {
             .unwrap_or(self.scheme)
     }
 
+    /// Scheme that routes match: as [`Self::client_scheme`], but only a trusted proxy can report one.
+    pub fn verified_scheme(&self, headers: &Headers, client: IpAddr) -> Scheme {
+        match self.trust {
+            Trust::Trusted => self.client_scheme(headers, client),
+            Trust::Sidecar | Trust::Untrusted => self.scheme,
+        }
+    }
+
     /// Writes the forwarding fields of a request. `host` is the authority of the request and may be empty. `client` is the result
     /// of [`TrustedProxies::client_ip`].
     pub fn write(&self, headers: &mut Headers, added: &mut Headers, host: &impl AsValue, client: IpAddr) {
@@ -384,6 +423,37 @@ impl Hop {
         match self.trust {
             Trust::Untrusted => self.replace(headers, added, host),
             Trust::Trusted => self.extend(headers, added, host, client),
+            Trust::Sidecar => self.relay(headers, added, host, client),
+        }
+    }
+
+    #[inline(never)]
+    fn relay(&self, headers: &mut Headers, added: &mut Headers, host: ValueRef<'_>, client: IpAddr) {
+        if !headers.has(HeaderFlags::FORWARDED) {
+            return self.replace(headers, added, host);
+        }
+        // Others of the family, such as `x-forwarded-user`, claim an identity.
+        headers.retain(|line| {
+            !line.kind.any(HeaderFlags::FORWARDED) || RELAYED.iter().any(|name| line.is(name))
+        });
+        self.remove_own_application(headers);
+        self.extend(headers, added, host, client);
+    }
+
+    /// Removes the entry that the calling sidecar has written for its application. The peer's address follows in its place,
+    /// and a service could take a loopback address for one of its own host.
+    fn remove_own_application(&self, headers: &mut Headers) {
+        let mut lines = headers.get_all(FOR).map(ValueRef::as_bytes);
+        let (Some(list), None) = (lines.next(), lines.next()) else {
+            return;
+        };
+        drop(lines);
+        let comma = memchr::memrchr(b',', list);
+        let last = address(&list[comma.map_or(0, |at| at + 1)..]);
+        if last.is_some_and(|last| last == self.address || last.is_loopback())
+            && let Ok(before) = HeaderValue::from_bytes(list[..comma.unwrap_or(0)].trim_ascii())
+        {
+            headers.insert(FOR, before);
         }
     }
 

@@ -14,6 +14,7 @@ use http::uri::Authority;
 use http::{Method, Version};
 use smallvec::SmallVec;
 
+use super::deadline::DEADLINE;
 use super::forwarded::Trust;
 use super::grpc::GRPC_STATUS;
 use bellwether_headers::spelling::is_alike;
@@ -246,8 +247,21 @@ pub fn clean_request(headers: &mut Headers, peer: Trust) {
     }
     // Also from trusted peers, which pass such names on from their clients.
     headers.remove_kinds(HeaderFlags::DISGUISED);
-    if peer == Trust::Untrusted && headers.has(HeaderFlags::OURS) {
-        headers.retain(|line| !line.kind.any(HeaderFlags::OURS) || ANYBODYS.iter().any(|name| line.is(name)));
+    if peer != Trust::Trusted && headers.has(HeaderFlags::OURS) {
+        headers.retain(|line| {
+            !line.kind.any(HeaderFlags::OURS)
+                || ANYBODYS.iter().any(|name| line.is(name))
+                || (peer == Trust::Sidecar && line.is(DEADLINE))
+        });
+    }
+}
+
+/// Runs `clean`, and keeps the field `name`, which belongs to a forward proxy on the way and not to this one.
+pub fn clean_except(headers: &mut Headers, name: &HeaderName, clean: impl FnOnce(&mut Headers)) {
+    let kept: Vec<HeaderValue> = headers.get_all(name).map(ValueRef::to_value).collect();
+    clean(headers);
+    for value in kept {
+        headers.append(name, value);
     }
 }
 

@@ -286,6 +286,13 @@ pub(super) fn push_escape(out: &mut String, byte: u8) {
     }
 }
 
+/// Decodes all escapes, as often as any server does.
+pub fn fully_decoded(path: &str) -> String {
+    let once: Vec<u8> = percent_encoding::percent_decode_str(path).collect();
+    let twice = percent_encoding::percent_decode(&once);
+    twice.decode_utf8_lossy().into_owned()
+}
+
 /// Number of dot segments in a path, escaped or not.
 pub(super) fn dot_segments(path: &str) -> Result<usize, PathError> {
     let path = respell(path)?;

@@ -47,7 +47,7 @@ impl RequestId {
     ///
     /// `millis` is the wall clock in milliseconds since 1970.
     pub fn keep_or_make(headers: &Headers, peer: Trust, millis: u64, rng: &mut Prng) -> Self {
-        if peer == Trust::Trusted
+        if peer != Trust::Untrusted
             && let Some(value) = headers.get(&REQUEST_ID)
             && is_sane(value.as_bytes())
         {

@@ -20,7 +20,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
 use super::address::SocketAddress;
 use super::io::{Io, PeerInfo};
@@ -79,6 +79,9 @@ pub struct ConnectOptions {
     pub nodelay: bool,
     /// Keep-alive probes; `None` turns them off.
     pub keepalive: Option<Keepalive>,
+    /// True if the connection is meant for the sidecar in front of the address. Where that address is one of this pod, the
+    /// capture rules then lead it to the inbound listener, and not to the application.
+    pub is_to_sidecar: bool,
 }
 
 impl Default for ConnectOptions {
@@ -86,6 +89,7 @@ impl Default for ConnectOptions {
         Self {
             nodelay: true,
             keepalive: Some(Keepalive::default()),
+            is_to_sidecar: false,
         }
     }
 }
@@ -127,12 +131,28 @@ impl ConnectOptions {
 pub async fn connect(address: &SocketAddress, options: &ConnectOptions) -> io::Result<Io> {
     match address {
         SocketAddress::Ip(address) => {
-            let stream = TcpStream::connect(address).await?;
+            let stream = match options.is_to_sidecar {
+                true => connect_to_sidecar(*address).await?,
+                false => TcpStream::connect(address).await?,
+            };
             options.apply(&stream)?;
             Ok(stream.into())
         }
         SocketAddress::Unix(path) => Ok(UnixStream::connect(path).await?.into()),
     }
+}
+
+/// Connects with the priority that the capture rules look for. Only the opening packet needs it, and the others would be
+/// queued by it. A sandbox without priorities has no such rules either, so errors about it are ignored.
+async fn connect_to_sidecar(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    _ = SockRef::from(&socket).set_priority(super::capture::TO_SIDECAR);
+    let stream = socket.connect(address).await?;
+    _ = SockRef::from(&stream).set_priority(0);
+    Ok(stream)
 }
 
 /// True if [`connect`] failed because this process or its machine is out of descriptors, ports or memory, which says nothing

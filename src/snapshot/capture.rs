@@ -35,6 +35,8 @@ pub struct Capture {
     pub other_ports: Option<Arc<Tcp>>,
     /// Routes for requests that match no other, for HTTP/1.1 and HTTP/2; none if they are refused.
     pub unrouted: Option<[Arc<Route>; 2]>,
+    /// True for an inbound listener, which the proxy itself calls when its pod is an endpoint.
+    pub is_inbound: bool,
     /// The last connection from this host seemed to come from the proxy itself.
     pub suspects_loop: AtomicBool,
     /// Routes of the snapshot, followed by those of `unrouted`.

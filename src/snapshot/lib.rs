@@ -23,6 +23,7 @@ pub mod tcp;
 mod traces;
 pub mod transaction;
 pub mod unchanged;
+pub mod unrouted;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -102,6 +102,7 @@ impl Listener {
         }
         // Doubled slashes need no refusal, because merging them leaves fewer readings.
         let is_as_sent = match path::difference(sent) {
+            _ if self.passes_unrouted() && self.passes_as_sent(snapshot, view, sent, index)? => true,
             PathDifference::Escapes => true,
             PathDifference::Dots => false,
             PathDifference::Slashes(_) if self.merge_slashes => false,
@@ -204,7 +205,7 @@ impl Listener {
     }
 
     /// True if captured requests without a route go to their original destination.
-    fn passes_unrouted(&self) -> bool {
+    pub(super) fn passes_unrouted(&self) -> bool {
         self.capture
             .as_ref()
             .is_some_and(|capture| capture.unrouted.is_some())
@@ -294,7 +295,7 @@ fn forwards_alike(a: &Route, b: &Route) -> bool {
 }
 
 /// True if a route forwards every request, so that another spelling gains a client nothing.
-fn is_open(route: &Route) -> bool {
+pub(super) fn is_open(route: &Route) -> bool {
     matches!(route.action, Action::Forward(_)) && !has_limits(route) && !has_allow(route)
 }
 
@@ -338,7 +339,7 @@ fn has_own_limits(route: &Route) -> bool {
         || route.fault.is_some()
 }
 
-fn has_login(route: &Route) -> bool {
+pub(super) fn has_login(route: &Route) -> bool {
     let rules = route.edge.as_ref().and_then(|edge| edge.allow.as_ref());
     rules.is_some_and(|rules| rules.iter().any(|rule| rule.login.is_some()))
 }

@@ -38,7 +38,7 @@ def rules_are_replaced_shown_and_removed(pod: Pod, _: Pod) -> None:
     pod.run("nft", "add", "table", "inet", "other")
     assert "no capture rules" in pod.capture("show", code=1)
     most = ",".join(str(port) for port in range(1, 128))
-    assert pod.capture(f"install --inbound 15006 --except-port {most}").count("except port") == 255
+    assert pod.capture(f"install --inbound 15006 --except-port {most}").count("except port") == 3 * 127 + 1
     install = "install --inbound 15006 --outbound 15001 --except-port 9901 --except-network 10.17.0.0/12,fd00::1"
     assert pod.capture(install) == pod.capture(install) == pod.capture("show")
     listed = pod.run("nft", "list", "ruleset")
@@ -144,6 +144,192 @@ def only_exceptions_go_directly(client: Pod, server: Pod) -> None:
     assert client.echo((server.v4, 8080))["hops"] == 0
     client.run(*as_user(PROXY_USER), *CURL, f"http://{server.v4}/", code=1)
     server.has_refused("tls", 1)
+
+
+@scenario
+def lists_of_exceptions_may_be_empty(pod: Pod, _: Pod) -> None:
+    empty = ["--except-user", "", "--except-port", "", "--except-outbound-port", " ", "--except-network="]
+    assert pod.run(BINARY, "capture", "install", "--outbound", "1", *empty) == pod.capture("install --outbound 1")
+    listed = pod.run(BINARY, "capture", "install", "--inbound", "1", "--except-port", "9901,", "--except-port", "22, 23")
+    assert all(f"except port {port}\n" in listed for port in (9901, 22, 23)), listed
+    assert '"http"' in pod.capture("install --inbound 1 --except-port 22,http", code=2)
+
+
+@scenario
+def a_node_is_captured_only_on_request(node: Pod, other: Pod) -> None:
+    def install(*variables: str, code: int) -> str:
+        said = node.run("env", *variables, BINARY, "capture", "install", "--inbound", "15006", code=code)
+        node.capture("show", code=min(code, 1))
+        node.capture("remove")
+        return said
+
+    def is_refused(evidence: str, *variables: str) -> bool:
+        said = install(*variables, code=2)
+        return evidence in said and "--host-network" in said
+
+    of_pod = (f"BELLWETHER_POD_IP={node.v4},{node.v6}", f"BELLWETHER_NODE_IP={other.v4},{other.v6}")
+    install(code=0)
+    install("BELLWETHER_POD_IP=", "BELLWETHER_NODE_IP=", code=0)
+    assert "BELLWETHER_NODE_IP" in install("BELLWETHER_NODE_IP=node1", code=2)
+    assert is_refused(node.v6, f"BELLWETHER_NODE_IP={other.v4},{node.v6}")
+    assert is_refused(other.v4, f"BELLWETHER_POD_IP={other.v4}", f"BELLWETHER_NODE_IP={other.v4}")
+
+    node.run("nft", "table ip nat { chain KUBE-SERVICES {}; }")
+    assert is_refused("KUBE-SERVICES")
+    install(*of_pod, code=0)
+    node.run("nft", "delete table ip nat")
+
+    path = str(FOLDER / "kubelet.sock")
+    with node.entered(), socket.socket(socket.AF_UNIX) as kubelet:
+        kubelet.bind(path)
+        kubelet.listen()
+        assert is_refused(path)
+        with other.entered(), socket.socket(socket.AF_UNIX) as client:
+            client.connect(path)
+            with kubelet.accept()[0]:
+                other.capture("install --outbound 15001")
+                other.capture("remove")
+
+    # Stands in for the first namespace of a machine, which alone has this setting.
+    run("mount", "-t", "tmpfs", "tmpfs", "/proc/sys")
+    os.makedirs("/proc/sys/net/core")
+    run("touch", "/proc/sys/net/core/netdev_max_backlog")
+    assert is_refused("first one")
+
+    # A port that was published before stays so.
+    node.serve((node.v4, 25), greet)
+    node.run("nft", f"table ip nat {{ chain ports {{ type nat hook prerouting priority -100; tcp dport 26 dnat to {node.v4}:25; }}; }}")
+    node.capture("install --inbound 15006 --host-network")
+    assert other.connect((node.v4, 26)).recv(5) == b"hello"
+    assert node.packets("redirect to port") == 0
+
+
+@scenario
+def a_pod_that_is_its_own_endpoint_reaches_its_sidecar(pod: Pod, other: Pod) -> None:
+    inbound = tls("")
+    trust = "tls: { insecure_skip_verify: true }, health_check: { path: /, interval: 1s }"
+    clusters = {
+        "four": f"endpoints: ['{pod.v4}:8080'], {trust}, connection_pool: {{ max_requests_per_connection: 1 }}",
+        "six": f"endpoints: ['[{pod.v6}]:8080'], {trust}",
+        "plain": f"endpoints: ['{pod.v4}:8080']",
+    }
+    routes = "".join(f"  - {{ listeners: out, match: {{ host: {name} }}, cluster: {name} }}\n" for name in clusters)
+    more = f"routes:\n{routes}clusters:\n" + "".join(f"  {name}: {{ {keys} }}\n" for name, keys in clusters.items())
+    for ip in (pod.v4, pod.v6):
+        pod.serve((ip, 8080), echo_http)
+    pod.capture("install --inbound 15006 --outbound 15001")
+    pod.sidecar(inbound=inbound, more=more)
+    eventually(lambda: pod.metric("health_checks_total", 'result="pass"') >= 2)
+    for name, hops, local in [("four", 2, pod.v4), ("six", 2, pod.v6), ("plain", 1, pod.v4)] * 3:
+        status, body = pod.get((other.v4, 80), host=name)
+        assert status == 200, body
+        assert (json.loads(body)["hops"], json.loads(body)["local"]) == (hops, local)
+    pod.has_refused("loop", 0)
+
+
+@scenario
+def tls_from_the_inbound_listener_reaches_the_application(client: Pod, server: Pod) -> None:
+    secured = tls("")
+    (FOLDER / "app.yaml").write_text(
+        f"admin: off\nruntime: {{ overload: off }}\nlisteners: {{ app: {{ address: ':8080', {secured} }} }}\n"
+        "routes: [{ direct_response: { status: 200, body: own } }]"
+    )
+    server.start(BINARY, "run", "-c", "app.yaml")
+    eventually(lambda: server.connect((server.v4, 8080)))
+    cluster = f"{{ endpoints: ['{server.v4}:8080'], tls: {{ insecure_skip_verify: true }} }}"
+    server.sidecar(inbound=secured, more=f"routes: [{{ cluster: app }}]\nclusters: {{ app: {cluster} }}")
+    assert client.run(*CURL, "-k", f"https://{server.v4}:8080/") == "own"
+
+
+def read_head(connection: socket.socket) -> str:
+    head = b""
+    while not head.endswith(b"\r\n\r\n") and (byte := connection.recv(1)):
+        head += byte
+    return head.decode()
+
+
+def forward_proxy(connection: socket.socket) -> None:
+    """Wants a login for hosts named `private`, greets in tunnels, and names the request line and its own peer in each response."""
+    while head := read_head(connection):
+        seen = f"seen: {head.splitlines()[0]}\r\nport: {connection.getpeername()[1]}\r\n"
+        if "private" in head and "proxy-authorization: " not in head.lower():
+            connection.sendall(b"HTTP/1.1 407 No\r\nproxy-authenticate: Basic\r\ncontent-length: 0\r\n\r\n")
+        elif head.startswith("CONNECT") and "upgrade" not in head.lower():
+            connection.sendall(f"HTTP/1.0 200 Open\r\n{seen}\r\n".encode())
+            return greet(connection)
+        else:
+            connection.sendall(f"HTTP/1.1 200 OK\r\n{seen}content-length: 0\r\n\r\n".encode())
+
+
+def ask(connection: socket.socket, line: str, host: str = "store", more: str = "") -> str:
+    connection.sendall(f"{line}\r\nhost: {host}\r\n{more}\r\n".encode())
+    return read_head(connection)
+
+
+@scenario
+def a_forward_proxy_gets_its_requests_and_tunnels(client: Pod, server: Pod) -> None:
+    proxy = (server.v4, 8080)
+    server.serve(proxy, forward_proxy)
+    closing = "routes: [{ listeners: out, match: { host: closed }, direct_response: { status: 403 } }]"
+    client.sidecar(more=closing)
+    server.sidecar()
+    login = "proxy-authorization: Basic YTpi\r\n"
+    for version in ("1.1", "1.0"):
+        with client.connect(proxy) as connection:
+            line = f"CONNECT private:443 HTTP/{version}"
+            refusal = ask(connection, line, "private:443", "connection: keep-alive\r\n")
+            assert " 407 " in refusal and "proxy-authenticate: Basic" in refusal, refusal
+            opened = ask(connection, line, "private:443", login)
+            assert "seen: CONNECT private:443 " in opened, opened
+            assert not any(word in opened for word in ("content-length", "transfer-encoding", "close")), opened
+            connection.sendall(b"\x16\x03")
+            connection.shutdown(socket.SHUT_WR)
+            assert connection.makefile("rb").read() == b"hello\x16\x03"
+    for target in ("GET http://private/a/../b?c", "OPTIONS http://private", "PURGE https://private/%7e"):
+        assert f"seen: {target} HTTP/1.1" in ask(client.connect(proxy), f"{target} HTTP/1.1", "private", login)
+
+    def port(more: str) -> str:
+        return ask(client.connect(proxy), "GET http://store/ HTTP/1.1", more=more).split("port: ")[1].split()[0]
+
+    logged_in = port("proxy-authorization: NTLM YQ==\r\n")
+    assert logged_in not in {port("") for _ in range(10)}
+
+    assert " 403 " in ask(client.connect(proxy), "GET http://closed/ HTTP/1.1", "closed")
+    assert " 501 " in ask(client.connect(proxy), "CONNECT closed:80 HTTP/1.1", "closed")
+    # Requests in a tunnel would pass no route.
+    forwarding = "routes: [{ match: { host: a }, cluster: a }]\nclusters: { a: { endpoints: [127.0.0.1:1] } }"
+    for settings in ({"more": closing.replace("listeners: out,", "")}, {"capture": "{ unrouted: refuse }", "more": forwarding}):
+        server.configure(**settings)
+        server.run(BINARY, "reload")
+        assert " 501 " in ask(client.connect(proxy), "CONNECT store:443 HTTP/1.1", "store:443")
+
+
+@scenario
+def passed_paths_stay_as_sent_unless_a_route_closes_them(client: Pod, server: Pod) -> None:
+    def result(target: str, method: str = "GET", host: str = "store") -> str:
+        with client.connect((server.v4, 80)) as connection:
+            head = ask(connection, f"{method} {target} HTTP/1.1", host)
+        return head.split("seen: ")[1].split()[1] if "seen: " in head else head.split()[1]
+
+    server.serve((server.v4, 80), forward_proxy)
+    client.sidecar(more="routes: [{ listeners: out, match: { host: routed }, direct_response: { status: 418 } }]")
+    server.sidecar(more="routes: [{ match: { host: store, path_prefix: /admin }, direct_response: { status: 403 } }]")
+    for target in ("/a/../b", "/./a/.", "//a//b", "/a/%2e%2E/b", "/a/..%2fb", "/a/..;/b", "/a%00", "/100%", "/%zz", "/é?\"q\""):
+        assert result(target) == target, target
+    assert result("*", "OPTIONS") == "*" and result("/a/../b", "m-search") == "/a/../b"
+    assert result("/%u0061dmin", host="other") == "/%u0061dmin" and result("/admin/../b", host="other") == "/admin/../b"
+    for target, expected in [
+        ("/a/../admin", "403"),
+        ("/%61dmin/a", "403"),
+        ("/admin/../b", "/b"),
+        ("/a/../%61dmin//../b", "/b"),
+        ("/a/..%2fadmin", "400"),
+        ("/a/..;/admin", "400"),
+        ("/admin%00", "400"),
+        ("/%u0061dmin", "400"),
+    ]:
+        assert result(target) == expected, target
+    assert result("/a%00", host="routed") == "400"
 
 
 @scenario

@@ -75,6 +75,7 @@ mod routing;
 mod secrets;
 mod sessions;
 mod shortages;
+mod sidecar_trust;
 mod smuggling;
 mod spiffe;
 mod status;

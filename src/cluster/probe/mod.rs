@@ -43,6 +43,8 @@ pub struct CheckTarget {
     pub host: Option<Arc<str>>,
     /// Version of the PROXY header that the endpoint expects. Checks send it as `LOCAL`, because there is no client.
     pub proxy_protocol: Option<proxy_protocol::ProxyVersion>,
+    /// True if a sidecar in front of the endpoint ends TLS.
+    pub is_to_sidecar: bool,
 }
 
 impl CheckTarget {
@@ -52,13 +54,14 @@ impl CheckTarget {
             address: endpoint.address.clone(),
             host: Some(Arc::clone(&endpoint.host)),
             proxy_protocol: cluster.settings.proxy_protocol,
+            is_to_sidecar: cluster.settings.is_to_sidecars,
         }
     }
 }
 
 /// Tests whether a connection can be opened within `timeout`.
 pub async fn connect(target: &CheckTarget, timeout: Duration) -> CheckOutcome {
-    match tokio::time::timeout(timeout, open(target, None)).await {
+    match tokio::time::timeout(timeout, open(target, None, false)).await {
         Ok(Ok(_)) => CheckOutcome::Pass,
         Ok(Err(outcome)) => outcome,
         Err(_elapsed) => CheckOutcome::Timeout,
@@ -206,7 +209,7 @@ pub async fn call(
 }
 
 /// Opens a TCP connection and sends the PROXY header, where the endpoint expects one.
-async fn open(target: &CheckTarget, port: Option<u16>) -> Result<Io, CheckOutcome> {
+async fn open(target: &CheckTarget, port: Option<u16>, uses_tls: bool) -> Result<Io, CheckOutcome> {
     let address = target.at(port);
     let refused = |error: std::io::Error| match tcp::is_shortage(&error, &address) {
         true => CheckOutcome::Shortage(error.to_string().into()),
@@ -215,6 +218,7 @@ async fn open(target: &CheckTarget, port: Option<u16>) -> Result<Io, CheckOutcom
     let options = ConnectOptions {
         nodelay: true,
         keepalive: None,
+        is_to_sidecar: uses_tls && target.is_to_sidecar,
     };
     let mut io = tcp::connect(&address, &options).await.map_err(refused)?;
     // A separate port for checks gets no PROXY header; other load balancers do the same.
@@ -231,7 +235,7 @@ async fn dial(
     tls: Option<&Arc<ClientTls>>,
     alpn: &[Alpn],
 ) -> Result<(Io, String), CheckOutcome> {
-    let io = open(target, port).await?;
+    let io = open(target, port, tls.is_some()).await?;
     let (name, authority) = target.names(port);
     let Some(tls) = tls else {
         return Ok((io, authority));
@@ -388,6 +392,7 @@ mod tests {
             address: SocketAddress::Ip(listener.local_addr().unwrap()),
             host: None,
             proxy_protocol: None,
+            is_to_sidecar: false,
         };
         let (heads, received) = mpsc::unbounded_channel();
         tokio::spawn(async move {
@@ -497,6 +502,7 @@ mod tests {
             address: SocketAddress::Ip(closed),
             host: None,
             proxy_protocol: None,
+            is_to_sidecar: false,
         };
         assert!(matches!(
             outcome(&target, &settings()).await,
@@ -518,6 +524,7 @@ mod tests {
             address: SocketAddress::Ip(silent.local_addr().unwrap()),
             host: None,
             proxy_protocol: None,
+            is_to_sidecar: false,
         };
         let impatient = check(&target, &settings(), Duration::from_millis(20)).await;
         assert_eq!(impatient.outcome, CheckOutcome::Timeout);
@@ -532,6 +539,7 @@ mod tests {
             address: SocketAddress::Ip(([127, 0, 0, 1], 1).into()),
             host: None,
             proxy_protocol: None,
+            is_to_sidecar: false,
         };
         assert_eq!(
             outcome(
@@ -559,6 +567,7 @@ mod tests {
             address: SocketAddress::Unix(path.as_path().into()),
             host: None,
             proxy_protocol: None,
+            is_to_sidecar: false,
         };
         let connect_only = CheckSettings {
             kind: CheckKind::Tcp,
@@ -573,6 +582,7 @@ mod tests {
             address: SocketAddress::Ip(address.parse().unwrap()),
             host: host.map(Arc::from),
             proxy_protocol: None,
+            is_to_sidecar: false,
         };
         for (target, port, name, authority) in [
             (target("[::1]:80", None), None, "::1", "[::1]:80"),
@@ -591,6 +601,7 @@ mod tests {
             address: SocketAddress::Ip(listener.local_addr().unwrap()),
             host: None,
             proxy_protocol: Some(proxy_protocol::ProxyVersion::V2),
+            is_to_sidecar: false,
         };
         let said = |most: usize| {
             let accept = listener.accept();

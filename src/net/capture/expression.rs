@@ -26,6 +26,12 @@ impl RuleExpressions {
         self.meta(SKUID).equals(&user.to_ne_bytes())
     }
 
+    /// `meta priority PRIORITY`
+    pub(super) fn with_priority(self, priority: u32) -> Self {
+        const PRIORITY: u32 = 2;
+        self.meta(PRIORITY).equals(&priority.to_ne_bytes())
+    }
+
     /// `iif lo`; the loopback interface has index 1 in every namespace.
     pub(super) fn on_loopback(self) -> Self {
         const IIF: u32 = 4;

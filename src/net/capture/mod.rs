@@ -3,11 +3,14 @@
 //! Rules are set through netlink, because the container image has neither `nft` nor `iptables`.
 
 mod expression;
+mod host;
 mod netlink;
 mod nftables;
 mod rules;
 mod socket;
 
+pub use host::{HostEvidence, host_evidence};
 pub use nftables::{InstalledRule, install, installed, remove};
 pub use rules::CaptureRules;
+pub(crate) use rules::TO_SIDECAR;
 pub use socket::{is_from_own_user, is_local, original_destination, own_user};

@@ -63,7 +63,6 @@ pub fn remove() -> io::Result<()> {
 /// # Errors
 /// The error of the kernel.
 pub fn installed() -> io::Result<Vec<InstalledRule>> {
-    let text = |bytes| String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned();
     let listed = netlink::exchange(NETFILTER, &message(GET_RULE, DUMP, &table()))?;
     let rules = listed.iter().filter_map(|payload| {
         let value = |kind| values(payload.get(INET.len()..)?, kind).next();
@@ -78,6 +77,20 @@ pub fn installed() -> io::Result<Vec<InstalledRule>> {
     Ok(rules.collect())
 }
 
+/// Names of the chains of all programs, and of their tables.
+pub(super) fn names() -> io::Result<Vec<String>> {
+    let any_family = [0; 4];
+    let request = netlink::request(u16::from(SUBSYSTEM) << 8 | GET_CHAIN, DUMP, &any_family);
+    let listed = netlink::exchange(NETFILTER, &request)?;
+    let chains = listed.iter().filter_map(|payload| payload.get(INET.len()..));
+    let names = chains.flat_map(|chain| values(chain, TABLE_NAME).chain(values(chain, CHAIN_NAME)));
+    Ok(names.map(text).collect())
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned()
+}
+
 /// Type, flags and attributes of a message.
 type TableChange = (u16, u16, NetlinkAttributes);
 
@@ -86,9 +99,9 @@ fn removal() -> Vec<TableChange> {
     vec![(NEW_TABLE, CREATE, table()), (DELETE_TABLE, 0, table())]
 }
 
-/// The table's name, which is attribute 1 of tables, chains and rules.
+/// The table's name, which tables, chains and rules have in the same attribute.
 fn table() -> NetlinkAttributes {
-    attributes().text(1, "bellwether")
+    attributes().text(TABLE_NAME, "bellwether")
 }
 
 fn commit(changes: &[TableChange]) -> io::Result<()> {
@@ -120,9 +133,11 @@ const BATCH_END: u16 = 17;
 const NEW_TABLE: u16 = 0;
 const DELETE_TABLE: u16 = 2;
 const NEW_CHAIN: u16 = 3;
+const GET_CHAIN: u16 = 4;
 const NEW_RULE: u16 = 6;
 const GET_RULE: u16 = 7;
 
+const TABLE_NAME: u16 = 1;
 const CHAIN_NAME: u16 = 3;
 const CHAIN_HOOK: u16 = 4;
 const CHAIN_TYPE: u16 = 7;

@@ -9,6 +9,10 @@ use ipnet::IpNet;
 
 use super::expression::RuleExpressions;
 
+/// Socket priority of a connection that the proxy opens to a sidecar. Unlike a mark it needs no privilege, and no type of
+/// service implies it.
+pub(crate) const TO_SIDECAR: u32 = 5;
+
 /// Selection of the connections to capture.
 #[derive(Debug, Clone)]
 pub struct CaptureRules {
@@ -24,6 +28,8 @@ pub struct CaptureRules {
     pub except_outbound_ports: Vec<u16>,
     /// Networks that local processes reach directly.
     pub except_networks: Vec<IpNet>,
+    /// True on a host, where ports that other rules forward to containers are left to these.
+    pub is_host: bool,
 }
 
 /// A base chain of nftables.
@@ -50,9 +56,13 @@ impl CaptureRules {
         let outbound = self
             .outbound
             .map(|port| nat("outbound", OUTPUT, self.outbound_rules(port)));
-        let inbound = self
+        let inbound = self.inbound.map(|port| RuleChain {
+            priority: if self.is_host { AFTER_DSTNAT } else { DSTNAT },
+            ..nat("inbound", PREROUTING, self.inbound_rules(port))
+        });
+        let own_pod = self
             .inbound
-            .map(|port| nat("inbound", PREROUTING, self.inbound_rules(port)));
+            .map(|port| nat("own_pod", OUTPUT, self.own_pod_rules(port)));
         let guard = RuleChain {
             name: "guard",
             kind: "filter",
@@ -60,7 +70,10 @@ impl CaptureRules {
             priority: 0,
             rules: self.guard_rules(),
         };
-        outbound.into_iter().chain(inbound).chain([guard]).collect()
+        [outbound, inbound, own_pod, Some(guard)]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     fn outbound_rules(&self, port: u16) -> Vec<DescribedRule> {
@@ -78,6 +91,32 @@ impl CaptureRules {
         let mut rules = Vec::from(LOOPBACK.map(except_network));
         rules.extend(self.except_inbound_ports.iter().copied().map(except_port));
         rules.push(redirect(RuleExpressions::tcp().for_this_host(), port));
+        rules
+    }
+
+    /// Local packets do not pass the inbound chain. These rules do its work for the proxy's calls to the sidecar of an endpoint
+    /// that is its own pod. What the inbound listener passes on has no such priority, and reaches the application.
+    fn own_pod_rules(&self, port: u16) -> Vec<DescribedRule> {
+        let to_sidecar = || RuleExpressions::tcp().with_priority(TO_SIDECAR);
+        let mut rules = Vec::new();
+        for network in LOOPBACK {
+            let rule = to_sidecar().for_network(network).accept();
+            rules.push((format!("except network {}", network.trunc()), rule));
+        }
+        for port in &self.except_inbound_ports {
+            rules.push((
+                format!("except port {port}"),
+                to_sidecar().for_port(*port).accept(),
+            ));
+        }
+        for user in &self.except_users {
+            let rule = to_sidecar()
+                .of_user(*user)
+                .for_this_host()
+                .opening()
+                .redirect(port);
+            rules.push((format!("redirect calls of user {user} to port {port}"), rule));
+        }
         rules
     }
 
@@ -141,3 +180,5 @@ const INPUT: u32 = 1;
 const OUTPUT: u32 = 3;
 /// Usual priority of chains that change the destination.
 const DSTNAT: i32 = -100;
+/// Behind those of Docker and kube-proxy. Among chains of equal priority, the one that was added last would run first.
+const AFTER_DSTNAT: i32 = -90;

@@ -18,11 +18,12 @@ use bellwether_headers::{HeaderFlags, Headers};
 /// Beginnings of `Authorization` for these schemes. `Nego` also covers the `Nego2` of Windows.
 const SCHEMES: [&[u8]; 3] = [b"ntlm", b"nego", b"kerberos"];
 
+/// A login service and a forward proxy get `Proxy-Authorization` too.
+const CREDENTIALS: HeaderFlags = HeaderFlags::AUTHORIZATION.or(HeaderFlags::FOR_PROXY);
+
 /// True if a request logs its connection in.
 #[inline]
 pub(crate) fn logs_in(headers: &Headers) -> bool {
-    // A login service gets `Proxy-Authorization` too.
-    const CREDENTIALS: HeaderFlags = HeaderFlags::AUTHORIZATION.or(HeaderFlags::FOR_PROXY);
     headers.has(CREDENTIALS)
         && headers.of_kind(CREDENTIALS).any(|value| {
             let begins = |scheme: &[u8]| {
@@ -81,7 +82,7 @@ impl ConnectionLogins {
         index: usize,
         headers: &Headers,
     ) -> Option<Rc<PrivatePools>> {
-        if !headers.has(HeaderFlags::AUTHORIZATION) && self.0.borrow().is_empty() {
+        if !headers.has(CREDENTIALS) && self.0.borrow().is_empty() {
             return None;
         }
         self.find_or_begin(shared, client, cluster, index, headers)

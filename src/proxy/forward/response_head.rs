@@ -56,6 +56,8 @@ pub(crate) struct ResponseWriter<'a> {
     pub(crate) cluster: &'a Cluster,
     /// The client gets the debug headers.
     debug: bool,
+    /// The request is passed on, perhaps to a forward proxy.
+    is_passed: bool,
     /// Protocol that the client asked to upgrade to.
     upgrade: Option<&'a HeaderValue>,
 }
@@ -70,6 +72,7 @@ impl<'a> ResponseWriter<'a> {
             route,
             cluster,
             debug: view.detail() == Detail::Full || (view.hop.trust() == Trust::Trusted && is_asked),
+            is_passed: entered.is_passed,
             upgrade: entered.upgrade.as_ref(),
         }
     }
@@ -90,7 +93,15 @@ impl<'a> ResponseWriter<'a> {
         if cx.seats.route.is_some() || cx.upstream.seat.is_some() || self.cluster.is_limited() {
             admit::may_last(cx, &head.headers, &mut rest.attempt);
         }
-        hygiene::clean_response(&mut head.headers);
+        if self.is_passed {
+            hygiene::clean_except(
+                &mut head.headers,
+                &header::PROXY_AUTHENTICATE,
+                hygiene::clean_response,
+            );
+        } else {
+            hygiene::clean_response(&mut head.headers);
+        }
         reporter::pass_on(&mut head.headers, &cx.peer.local, || rest.attempt.address());
         if let Some(protocol) = protocol {
             head.headers.insert(header::UPGRADE, protocol);
@@ -170,7 +181,7 @@ fn advise_on_retry(cx: &RequestCx, cluster: &Cluster, head: &mut ResponseParts, 
                 }
             }
             Trust::Trusted => {}
-            Trust::Untrusted => {
+            Trust::Sidecar | Trust::Untrusted => {
                 head.headers.remove(NO_RETRY);
                 head.headers.remove(RETRY_ELSEWHERE);
             }

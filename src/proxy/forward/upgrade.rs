@@ -4,7 +4,7 @@
 //! the request is like any other. WebSocket is translated between the two protocols (RFC 8441).
 //!
 //! Invariant: a tunnel never leads to an endpoint that goes on reading HTTP, because those requests would pass no route. The
-//! exception is `Listener::passes_h2c`.
+//! exceptions are `Listener::passes_h2c` and `Listener::passes_connect`.
 
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -47,7 +47,7 @@ enum TranslationWay {
 /// anything else.
 pub(crate) fn may_ignore(request: &UpstreamRequest<'_>, checkout: &Checkout) -> bool {
     let is_offer = |protocol: &HeaderValue| !request.extended && protocol != WEBSOCKET;
-    checkout.is_http2() && request.upgrade.is_some_and(is_offer)
+    checkout.is_http2() && request.method != Method::CONNECT && request.upgrade.is_some_and(is_offer)
 }
 
 /// Translates the upgrade for an endpoint of the other protocol; none if it can be sent as it is.
@@ -107,9 +107,9 @@ impl Translated {
 
 /// True if the endpoint has accepted the upgrade, in the client's protocol.
 pub(crate) fn is_accepted(cx: &RequestCx, head: &ResponseParts) -> bool {
-    match cx.version {
-        Version::HTTP_2 => cx.method == Method::CONNECT && head.status.is_success(),
-        _ => head.status == StatusCode::SWITCHING_PROTOCOLS,
+    match cx.method {
+        Method::CONNECT => head.status.is_success(),
+        _ => cx.version != Version::HTTP_2 && head.status == StatusCode::SWITCHING_PROTOCOLS,
     }
 }
 

@@ -50,7 +50,8 @@ fn destination(settings: &Capture, io: &Io, peer: &PeerInfo) -> Result<SocketAdd
         return Err(RefusalCause::ToProxy(destination));
     }
     // Only connections of local processes are redirected to a loopback address.
-    if local.ip().is_loopback() && is_loop(settings, client, destination) {
+    let is_to_own_pod = || settings.is_inbound && capture::is_local(destination);
+    if local.ip().is_loopback() && !is_to_own_pod() && is_loop(settings, client, destination) {
         return Err(RefusalCause::FromProxy);
     }
     Ok(destination)

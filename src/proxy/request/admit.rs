@@ -101,7 +101,7 @@ fn priority(request: &Request<'_>, headers: &Headers) -> Priority {
                 .unwrap_or(route.priority)
                 .of_attempt(attempt)
         }
-        Trust::Trusted | Trust::Untrusted => route.priority,
+        Trust::Trusted | Trust::Sidecar | Trust::Untrusted => route.priority,
     }
 }
 

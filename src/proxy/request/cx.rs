@@ -276,7 +276,7 @@ impl RequestCx {
         );
         let client_ip = match view.hop.trust() {
             Trust::Trusted => view.trusted().client_ip(view.client, &head.headers),
-            Trust::Untrusted => view.client,
+            Trust::Sidecar | Trust::Untrusted => view.client,
         };
         let is_logged = view.snapshot.access_log.is_some() && view.is_logged();
         Self {

@@ -12,7 +12,7 @@ use http_body::Body as _;
 use crate::edge::edge_request::EdgeRequest;
 use crate::request::cx::RequestCx;
 use crate::request::view::{ConnectionView, OWN_ROUTE};
-use crate::request::{extras, spans};
+use crate::request::{extras, passed, spans};
 use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::grpc_web::WebCall;
@@ -35,11 +35,15 @@ pub(crate) struct Entered {
     pub(crate) host: TextValue,
     /// Normalised path, if it differs from the received one.
     path: Option<Rc<str>>,
-    uri: http::Uri,
+    pub(super) uri: http::Uri,
     /// Path and query as received, if the URI spells them differently.
     written: Option<WrittenTarget>,
     /// The service gets the path as received.
-    is_as_sent: bool,
+    pub(super) is_as_sent: bool,
+    /// The request was captured, and no written route matches it.
+    pub(crate) is_passed: bool,
+    /// It is passed on to a forward proxy, so its target keeps its authority.
+    pub(super) is_for_proxy: bool,
     /// Protocol that the client asks to upgrade to.
     pub(crate) upgrade: Option<HeaderValue>,
     /// The client uses extended CONNECT (RFC 8441).
@@ -61,8 +65,16 @@ impl Entered {
         self.uri.query()
     }
 
-    /// Path and query that are forwarded unless a rewrite changes them.
+    /// Target that is forwarded unless a rewrite changes it.
     pub(crate) fn target(&self) -> Cow<'_, str> {
+        match self.is_for_proxy {
+            true => Cow::Owned(passed::target_for_proxy(&self.uri, &self.path_and_query())),
+            false => self.path_and_query(),
+        }
+    }
+
+    #[inline]
+    fn path_and_query(&self) -> Cow<'_, str> {
         let sent = self.sent();
         if self.is_as_sent {
             return Cow::Borrowed(sent);
@@ -204,7 +216,11 @@ pub(crate) fn enter(
             translate_grpc_web(cx, headers, &mut body);
         }
     }
-    hygiene::clean_request(headers, view.hop.trust());
+    let is_passed = found.is_none() && view.listener().is_some();
+    match is_passed {
+        true => passed::clean_request(view, headers),
+        false => hygiene::clean_request(headers, view.hop.trust()),
+    }
     if !route.response_headers.is_empty() && route.response_headers.uses(TemplateField::Host) {
         cx.record.host = Some((*host).into());
     }
@@ -214,24 +230,36 @@ pub(crate) fn enter(
     if uri.authority().is_some() && !seen.any(HeaderFlags::HOST) {
         headers.append(header::HOST, &host);
     }
-    Ok(Entered {
+    let mut entered = Entered {
         host,
         path,
         uri,
         written,
         is_as_sent,
+        is_passed,
+        is_for_proxy: false,
         upgrade,
         extended: extended.is_some(),
         seen,
-    })
+    };
+    if is_passed {
+        passed::settle_target(cx, &mut entered)?;
+    }
+    Ok(entered)
 }
 
 /// Refuses targets that name no path.
 #[inline]
 fn check_form(cx: &mut RequestCx, uri: &http::Uri, is_extended: bool) -> Result<(), Reason> {
     if cx.method == Method::CONNECT && !is_extended {
-        // A gateway serves origins; it is no proxy to arbitrary hosts.
-        return Err(Reason::MethodUnsupported);
+        // A gateway serves origins; it is no proxy to arbitrary hosts. A captured request may be on its way to one.
+        let is_captured = cx
+            .view
+            .listener()
+            .is_some_and(|listener| listener.capture.is_some());
+        if !is_captured || cx.version == Version::HTTP_2 {
+            return Err(Reason::MethodUnsupported);
+        }
     }
     // `Uri` reads a `:path` of `?a` as `/?a`, but it would be forwarded as it is.
     if cx.version == Version::HTTP_2
@@ -275,6 +303,12 @@ fn resolve(
     };
     match listener.resolve(&view.snapshot, request, sent) {
         Ok(resolved) if resolved.is_denied => Err(Reason::Denied),
+        Ok(resolved)
+            if request.method == Method::CONNECT
+                && (resolved.index.is_some() || !listener.passes_connect(&view.snapshot, request)) =>
+        {
+            Err(Reason::MethodUnsupported)
+        }
         Ok(resolved) => Ok((resolved.index, resolved.is_as_sent)),
         Err(error) => Err(bad_request(cx, &error)),
     }
@@ -359,7 +393,11 @@ fn normal_path(cx: &mut RequestCx, uri: &http::Uri) -> Result<Option<Rc<str>>, R
     if uri.path() == "*" && cx.method == Method::OPTIONS {
         return Ok(None);
     }
-    match path::normalise(uri.path()) {
+    let normalised = match cx.view.listener() {
+        Some(listener) => listener.path_to_match(uri.path()),
+        None => path::normalise(uri.path()),
+    };
+    match normalised {
         Ok(Cow::Borrowed(_)) => Ok(None),
         Ok(Cow::Owned(path)) => {
             cx.normal_path = Some(path.into());

@@ -52,7 +52,7 @@ pub(crate) fn prepare(view: &ConnectionView, cx: &mut RequestCx, host: &str, hea
         .trusted
         .settle_own_header(&view.hop, cx.client_ip, headers);
     if is_logged || listener.table.reads_scheme() {
-        cx.scheme = view.hop.client_scheme(headers, cx.client_ip);
+        cx.scheme = view.hop.verified_scheme(headers, cx.client_ip);
     }
     // A write may take another route than the read that was compressed.
     if listener.compresses && !cx.method.is_safe() {

@@ -8,6 +8,7 @@ pub(crate) mod extras;
 pub(crate) mod fleet;
 pub(crate) mod lost;
 pub(crate) mod operation;
+mod passed;
 pub mod permit;
 pub(crate) mod record;
 pub(crate) mod refusal;

@@ -15,7 +15,7 @@ use bellwether_message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
 use bellwether_message::reply::Detail;
 use bellwether_net::PeerInfo;
 use bellwether_route::ConnectionFacts;
-use bellwether_snapshot::{Listener, Route, Snapshot};
+use bellwether_snapshot::{Direction, Listener, Route, Snapshot};
 
 /// Index that stands for the route of a subrequest.
 pub(crate) const OWN_ROUTE: u32 = u32::MAX;
@@ -58,7 +58,8 @@ impl ConnectionView {
         counts: Arc<ListenerCounts>,
         logins: Rc<ConnectionLogins>,
     ) -> Self {
-        let scheme = if peer.tls.is_some() {
+        // TLS that a listener for captured connections was not given is a layer between sidecars, and no choice of the caller.
+        let scheme = if peer.tls.is_some() && (listener.tls.is_some() || listener.capture.is_none()) {
             Scheme::Https
         } else {
             Scheme::Http
@@ -66,6 +67,8 @@ impl ConnectionView {
         let port = peer.destination().map_or(0, |address| address.port());
         let trust = if listener.trusts(Some(client)) {
             Trust::Trusted
+        } else if listener.trusted.has_sidecars() && is_application_or_sidecar(&listener, peer) {
+            Trust::Sidecar
         } else {
             Trust::Untrusted
         };
@@ -127,4 +130,13 @@ impl ConnectionView {
     pub(crate) fn is_logged(&self) -> bool {
         self.listener().is_none_or(|listener| listener.access_log)
     }
+}
+
+/// True for a peer with a verified certificate, and for a process of this pod that calls an outbound listener.
+fn is_application_or_sidecar(listener: &Listener, peer: &PeerInfo) -> bool {
+    let is_authenticated = peer.tls.as_ref().is_some_and(|tls| tls.chain.is_some());
+    // Only local processes are redirected to an outbound listener.
+    let is_local = listener.capture.is_some()
+        || (peer.client()).is_none_or(|client| client.ip().to_canonical().is_loopback());
+    is_authenticated || (listener.direction == Direction::Outbound && is_local && peer.proxied.is_none())
 }

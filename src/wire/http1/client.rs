@@ -88,6 +88,8 @@ impl<B: Content> Http1Exchange<B> {
             None if ended => Framing::None,
             None => Framing::Chunked,
         };
+        // A CONNECT asks for its tunnel by the method alone.
+        let upgrade = outgoing.upgrade.filter(|_| outgoing.method != Method::CONNECT);
         connection.output.written = 0;
         // The response then lands on the bytes of the last one, which may still be in the processor's cache.
         _ = connection.input.try_reclaim(HEAD_READ);
@@ -98,7 +100,7 @@ impl<B: Content> Http1Exchange<B> {
             outgoing.headers,
             outgoing.added,
             framing,
-            outgoing.upgrade.map_or(
+            upgrade.map_or(
                 encode::ConnectionField::KeepAlive,
                 encode::ConnectionField::Upgrade,
             ),
@@ -108,7 +110,7 @@ impl<B: Content> Http1Exchange<B> {
                 .then(|| (body, BodyWriter::of_request(framing, &connection.io))),
             connection,
             method: outgoing.method.clone(),
-            upgrade: outgoing.upgrade.cloned().map(Box::new),
+            upgrade: upgrade.cloned().map(Box::new),
             scanned: 0,
             interim: 0,
             decoder: BodyDecoder::Done,
@@ -187,7 +189,8 @@ impl<B: Content> Http1Exchange<B> {
         if status.is_informational() {
             return self.accept_informational(status, headers);
         }
-        self.keep_alive = response.keep_alive && response.framing != Framing::UntilClose;
+        let is_tunnel = self.method == Method::CONNECT && status.is_success();
+        self.keep_alive = response.keep_alive && response.framing != Framing::UntilClose && !is_tunnel;
         self.decoder = BodyDecoder::of_answer(response.framing);
         Ok(ReceivedHead::Final(ResponseParts { status, headers }))
     }
@@ -288,7 +291,7 @@ impl<B: Content> Http1Exchange<B> {
         Some(self.connection)
     }
 
-    /// Turns the connection into a tunnel, after a 101.
+    /// Turns the connection into a tunnel, after a 101 or an accepted CONNECT.
     pub fn into_tunnel(self) -> Tunnel {
         Tunnel::stream(self.connection.io, self.connection.input.freeze())
     }

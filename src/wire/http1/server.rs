@@ -416,14 +416,18 @@ impl Http1ServerConnection {
             idle,
         } = reply;
         let shared = &*self.shared;
-        let upgraded = tunnel.is_some() && head.status == StatusCode::SWITCHING_PROTOCOLS;
+        let upgraded = tunnel.is_some();
         if upgraded && !shared.input.borrow().decoder.is_done() {
             // The rest of the content would be taken for the other protocol (RFC 9110 §7.8).
             return Err(Http1End::AnswerFailed(BodyError::Malformed(
                 "upgraded inside a request",
             )));
         }
-        let (framing, bodiless) = answer_framing(exchange, head.status, &head.headers, body);
+        let (framing, bodiless) = match upgraded {
+            // Also the 2xx of a CONNECT (RFC 9110 §9.3.6).
+            true => (Framing::None, true),
+            false => answer_framing(exchange, head.status, &head.headers, body),
+        };
         let keep_alive = self.write_head(exchange, head, framing, upgraded);
         let sent = if bodiless { Framing::None } else { framing };
         let mut writer = BodyWriter::new(sent, shared.io.borrow().as_ref().is_some_and(Io::is_plain_tcp));
@@ -472,13 +476,13 @@ impl Http1ServerConnection {
     ) -> bool {
         let now = self.tools.wheel.recent();
         let keep_alive = exchange.keep_alive && framing != Framing::UntilClose && self.may_stay(head, now);
-        let protocol = upgraded
+        let protocol = (upgraded && head.status == StatusCode::SWITCHING_PROTOCOLS)
             .then(|| head.headers.get(header::UPGRADE))
             .flatten()
             .map(ValueRef::to_value);
         let connection = match &protocol {
             Some(protocol) => encode::ConnectionField::Upgrade(protocol),
-            _ if keep_alive => encode::ConnectionField::KeepAlive,
+            _ if keep_alive || upgraded => encode::ConnectionField::KeepAlive,
             _ => encode::ConnectionField::Close,
         };
         let date = (!head.headers.has(HeaderFlags::DATE)).then(|| self.tools.date.get(now));

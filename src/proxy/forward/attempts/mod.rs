@@ -36,6 +36,7 @@ use crate::forward::repeat::{is_replaced, may_repeat};
 use crate::forward::request_head::{RequestHead, time_limit};
 use crate::forward::response_head::{Forwarded, ResponseWriter};
 use crate::forward::retry_advice::retryable;
+use crate::forward::sidecar;
 use crate::leader::GroupRequest;
 use crate::leader::lease::{LeaseGuard, while_leading};
 use crate::request::Request;
@@ -416,7 +417,7 @@ impl<'a> Forwarding<'a> {
             self.lease =
                 group_request.lease(&cx.worker, self.cluster, self.request.entered.upgrade.is_some());
         }
-        let left = || cx.time.clock.borrow().left(cx.worker.tools.wheel.recent());
+        let left = || sidecar::time_to_divide(cx, self.request.route);
         cx.begin_attempt(self.retries.per_try_timeout(left));
         self.head.write_deadline(cx);
         cx.attempts += 1;

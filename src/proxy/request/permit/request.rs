@@ -175,7 +175,7 @@ impl RequestPermit {
             headers: &self.headers,
             client_ip,
             connection: &cx.view.facts,
-            is_https: cx.view.hop.client_scheme(&self.headers, client_ip) == Scheme::Https,
+            is_https: cx.view.hop.verified_scheme(&self.headers, client_ip) == Scheme::Https,
         }
     }
 
