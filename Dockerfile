@@ -16,9 +16,12 @@ WORKDIR /src
 COPY . .
 RUN if [ -n "${PGO_PROFILE}" ]; then binary=$(deploy/pgo/build.sh --profile "${PGO_PROFILE}"); \
     else binary="target/${PROFILE}/bellwether" && cargo build --profile "${PROFILE}" --locked --bin bellwether; fi \
- && mkdir -p /image/etc/bellwether /image/etc/ssl/certs /image/tmp \
+ # From here on tests/kubernetes/images.py runs these commands too.
+ && mkdir -p /image/etc/bellwether /image/etc/ssl/certs /image/tmp /image/usr/local/bin \
  && install -m 755 "$binary" /image/bellwether \
  && strip --strip-all /image/bellwether \
+ # In the search path, for `kubectl exec POD -- bellwether status`.
+ && ln -s ../../../bellwether /image/usr/local/bin/bellwether \
  # What the binary loads, at the places where it looks for it; the loader prints both.
  && ldd /image/bellwether | grep -o '/[^ ]*' | sort -u | while read -r library; do \
       install -D -m 755 "$(readlink -f "$library")" "/image$library"; done \

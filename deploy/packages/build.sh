@@ -73,7 +73,7 @@ build_deb() {
     local doc=$root/usr/share/doc/bellwether
     architecture=$(dpkg --print-architecture)
     install_files "$root/usr" vendor-completions
-    install -D -m 644 -t "$root/lib/systemd/system" deploy/systemd/bellwether.{service,socket}
+    install -D -m 644 -t "$root/lib/systemd/system" deploy/systemd/bellwether{.service,.socket,-capture.service}
     install -D -m 644 -t "$root/etc/bellwether" deploy/packages/debian/bellwether.yaml
     install -D -m 755 -t "$root/DEBIAN" deploy/packages/debian/{postinst,prerm,postrm}
     echo /etc/bellwether/bellwether.yaml >"$root/DEBIAN/conffiles"

@@ -1,34 +1,42 @@
-"""etcd, kube-apiserver and kube-controller-manager. They run in a private network namespace, so their addresses are fixed."""
+"""Commands, and the API server of the node. It runs in a private network namespace, so its address is fixed."""
 
 import http.client
 import json
 import os
-import secrets
 import shlex
+import signal
 import ssl
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-HOST, PORT = "10.244.0.1", 6443
+ROOT = Path(__file__).resolve().parents[2]
+HOST, PORT = "192.0.2.1", 6443
 SERVER = f"https://{HOST}:{PORT}"
-NAMESPACE = "bellwether-example"
+GATES = "PodCertificateRequest=true,ClusterTrustBundle=true,ClusterTrustBundleProjection=true"
 Json = dict[str, Any]
 
 
+def attempt(command: str, stdin: str = "") -> tuple[bool, str]:
+    """Whether a command succeeded, and its output; after a failure also its errors."""
+    done = subprocess.run(shlex.split(command), input=stdin, capture_output=True, text=True, timeout=600, check=False)
+    return done.returncode == 0, done.stdout + (done.stderr if done.returncode else "")
+
+
 def run(command: str, stdin: str = "") -> str:
-    done = subprocess.run(shlex.split(command), input=stdin, capture_output=True, text=True, timeout=300, check=False)
-    if done.returncode:
-        raise RuntimeError(f"{command}: {done.stdout}{done.stderr}")
-    return done.stdout
+    succeeded, output = attempt(command, stdin)
+    if not succeeded:
+        raise RuntimeError(f"{command}: {output}")
+    return output
 
 
-def start(name: str, command: str) -> subprocess.Popen[bytes]:
-    """Starts a program with its output in NAME.log. It ends with the PID namespace at the latest."""
-    with open(f"{name}.log", "ab") as log:
-        return subprocess.Popen(shlex.split(command), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+def start(name: str, command: str, folder: Path = Path()) -> subprocess.Popen[bytes]:
+    """Starts a program in `folder`, with its output in NAME.log. It ends with the PID namespace at the latest."""
+    with open(folder / f"{name}.log", "ab") as log:
+        return subprocess.Popen(shlex.split(command), cwd=folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
 
 
 def until(what: str, holds: Callable[[], Any], patience: float = 180) -> Any:
@@ -54,34 +62,29 @@ def get(address: str, path: str = "/") -> tuple[int, str]:
 
 
 class ControlPlane:
-    """Keeps its files in the current directory."""
+    """A client of the node that this process runs on. There is none outside node.py, so no other cluster can be reached."""
 
     def __init__(self) -> None:
-        run("ip -batch -", f"link add pods address 02:00:00:00:00:01 type bridge\naddr add {HOST}/24 dev pods\nlink set pods up\n")
-        run(f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName=IP:{HOST} -keyout api.key -out api.crt")
-        self.token, self.tls = secrets.token_hex(), ssl.create_default_context(cafile="api.crt")
-        Path("tokens.csv").write_text(f"{self.token},admin,admin,system:masters\n")
-        Path("kubeconfig").write_text(json.dumps({
-            "apiVersion": "v1", "kind": "Config", "current-context": "lab",
-            "clusters": [{"name": "lab", "cluster": {"server": SERVER, "certificate-authority": "api.crt"}}],
-            "users": [{"name": "lab", "user": {"token": self.token}}],
-            "contexts": [{"name": "lab", "context": {"cluster": "lab", "user": "lab", "namespace": NAMESPACE}}],
-        }))
-        os.environ["KUBECONFIG"] = str(Path("kubeconfig").resolve())
-        start("etcd", "etcd --data-dir etcd")
-        self.start_server()
-        # Small slices, so that three pods need several.
-        start("controllers", """kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0
-            --controllers deployment,replicaset,endpointslice,serviceaccount,root-ca-cert-publisher,garbagecollector
-            --root-ca-file api.crt --max-endpoints-per-slice 2""")
+        if "NODE_FOLDER" not in os.environ:
+            sys.exit(f"run this on the node: tests/kubernetes/node.py {sys.argv[0]}")
+        self.folder = Path(os.environ["NODE_FOLDER"])
+        self.token = (self.folder / "tokens.csv").read_text().split(",")[0]
+        self.tls = ssl.create_default_context(cafile=self.folder / "api.crt")
 
     def start_server(self) -> None:
-        self.server = start("api", f"""kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address {HOST}
-            --advertise-address {HOST} --secure-port {PORT} --tls-cert-file api.crt --tls-private-key-file api.key
-            --token-auth-file tokens.csv --authorization-mode RBAC --service-cluster-ip-range 10.96.0.0/24,fd00:96::/112
+        server = start("api", f"""kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address {HOST} --advertise-address {HOST}
+            --secure-port {PORT} --tls-cert-file api.crt --tls-private-key-file api.key --token-auth-file tokens.csv
+            --authorization-mode Node,RBAC --service-cluster-ip-range 10.96.0.0/16,fd00:96::/112 --allow-privileged
             --service-account-issuer {SERVER} --service-account-key-file api.key --service-account-signing-key-file api.key
-            --feature-gates PodTopologyLabelsAdmission=true""")
-        until("the API server", lambda: self.open("GET", "/readyz").status == 200)
+            --kubelet-preferred-address-types InternalIP --enable-admission-plugins NodeRestriction
+            --feature-gates {GATES},PodTopologyLabelsAdmission=true,MutatingAdmissionPolicy=true
+            --runtime-config admissionregistration.k8s.io/v1beta1=true,certificates.k8s.io/v1alpha1=true,certificates.k8s.io/v1beta1=true
+            """, self.folder)
+        (self.folder / "api.pid").write_text(str(server.pid))
+        until("the API server", lambda: self.open("GET", "/readyz").status == 200, 300)
+
+    def kill_server(self) -> None:
+        os.kill(int((self.folder / "api.pid").read_text()), signal.SIGKILL)
 
     def open(self, method: str, path: str, body: Json | None = None, token: str = "") -> http.client.HTTPResponse:
         connection = http.client.HTTPSConnection(HOST, PORT, context=self.tls, timeout=300)
@@ -96,5 +99,5 @@ class ControlPlane:
                 raise OSError(f"{method} {path}: {response.read().decode()}")
             return json.load(response)
 
-    def token_of(self, account: str) -> str:
-        return self.call("POST", f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/{account}/token", {"spec": {}})["status"]["token"]
+    def token_of(self, namespace: str, account: str) -> str:
+        return self.call("POST", f"/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token", {"spec": {}})["status"]["token"]

@@ -1,103 +1,197 @@
-"""A stand-in for scheduler and kubelet.
+#!/usr/bin/env python3
+"""Runs a command, or a shell, on a Kubernetes node with a real kubelet, containerd, kube-proxy and CoreDNS. See README.md.
 
-Containers are local programs in a network namespace per pod, with the arguments, variables, volumes, probes and order that the
-manifest gives them. Images, users, limits and restarts are not imitated.
+The node has its own network, mounts, processes and cgroup, and no route that leads out. Everything ends with the command.
 """
 
-import base64
+import argparse
 import contextlib
-import http.client
-import shlex
+import json
+import os
+import secrets
+import shutil
+import signal
 import subprocess
 import sys
-import threading
+import tempfile
 import time
 from pathlib import Path
 
-from control_plane import HOST, NAMESPACE, PORT, ControlPlane, Json, get, run, start, until
+import images
+import programs
+from control_plane import GATES, HOST, ROOT, SERVER, ControlPlane, Json, attempt, run, start, until
 
-OBJECTS = f"/api/v1/namespaces/{NAMESPACE}"
-ZONES = ["east", "west"]
+NAME, ZONE = "node1", "east"
+HOST6 = "2001:db8::1"
+PODS, PODS6 = "10.244.0.0/24", "fd00:244::/64"
+#: The kubelet insists on these settings of the whole machine, so it gets copies.
+KERNEL = {"vm/overcommit_memory": 1, "vm/panic_on_oom": 0, "kernel/panic": 10, "kernel/panic_on_oops": 1,
+          "kernel/keys/root_maxkeys": 1000000, "kernel/keys/root_maxbytes": 25000000}
 
 
-def run_pods(api: ControlPlane, binary: str) -> None:
-    for zone in ZONES:
-        api.call("POST", "/api/v1/nodes", {"metadata": {"name": f"node-{zone}", "labels": {"topology.kubernetes.io/zone": zone}}})
-    pods: dict[str, Pod] = {}
+def prepare_namespaces() -> None:
+    run("mount --make-rprivate /")
+    run(f"hostname {NAME}")
+    for folder in ["/run", "/var/lib", "/var/log"]:
+        run(f"mount -t tmpfs tmpfs {folder}")
+    run("umount -l /sys")
+    run("mount -t sysfs sysfs /sys")
+    run("mount -t cgroup2 cgroup2 /sys/fs/cgroup")
+    for setting, value in KERNEL.items():
+        copy = Path("/run", Path(setting).name)
+        copy.write_text(f"{value}\n")
+        run(f"mount --bind {copy} /proc/sys/{setting}")
+    run("mount --make-rshared /")
+    for setting, value in [("ipv4/ip_forward", 1), ("ipv6/conf/all/forwarding", 1), ("ipv6/conf/default/accept_dad", 0)]:
+        Path("/proc/sys/net", setting).write_text(str(value))
+    run("ip -batch -", f"""link set lo up
+        link add eth0 up type veth peer name nowhere
+        link set nowhere up
+        address add {HOST}/24 dev eth0
+        address add {HOST6}/64 dev eth0
+        route add default via 192.0.2.254
+        route add default via 2001:db8::fe\n""")
+
+
+def write_credentials(folder: Path) -> None:
+    names = f"IP:{HOST},IP:10.96.0.1,DNS:kubernetes.default.svc"
+    run(f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName={names} -keyout api.key -out api.crt")
+    # Only a node may ask for the certificates of its pods.
+    for file, user, group in [("kubeconfig", "admin", "system:masters"), ("kubelet.conf", f"system:node:{NAME}", "system:nodes")]:
+        token = secrets.token_hex()
+        with open("tokens.csv", "a") as tokens:
+            tokens.write(f"{token},{user},{user},{group}\n")
+        write(file, {
+            "apiVersion": "v1", "kind": "Config", "current-context": "lab",
+            "clusters": [{"name": "lab", "cluster": {"server": SERVER, "certificate-authority": str(folder / "api.crt")}}],
+            "users": [{"name": "lab", "user": {"token": token}}],
+            "contexts": [{"name": "lab", "context": {"cluster": "lab", "user": "lab"}}],
+        })
+
+
+def write(file: str, content: Json) -> None:
+    Path(file).write_text(json.dumps(content, indent=1))
+
+
+def write_settings(folder: Path, installed: Path) -> None:
+    Path("cni").mkdir()
+    addresses = {"type": "host-local", "ranges": [[{"subnet": PODS}], [{"subnet": PODS6}]], "routes": [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}]}
+    write("cni/10.conflist", {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": addresses}]})
+    Path("containerd.toml").write_text(f"""version = 2
+[plugins."io.containerd.internal.v1.opt"]
+path = "/var/lib/opt"
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "{images.PAUSE}"
+disable_cgroup = true
+disable_apparmor = true
+restrict_oom_score_adj = true
+cni = {{ bin_dir = "{installed}/debian/usr/lib/cni", conf_dir = "{folder}/cni" }}
+""")
+    Path("resolv.conf").touch()
+    write("kubelet.yaml", {
+        "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
+        "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}}, "authorization": {"mode": "AlwaysAllow"},
+        "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock", "volumePluginDir": "/var/lib/volume-plugins",
+        "cgroupsPerQOS": False, "enforceNodeAllocatable": [], "protectKernelDefaults": True, "failSwapOn": False, "oomScoreAdj": 0,
+        "evictionHard": {"memory.available": "0%"}, "imageGCHighThresholdPercent": 100, "localStorageCapacityIsolation": False,
+        "clusterDNS": [HOST], "clusterDomain": "cluster.local", "resolvConf": str(folder / "resolv.conf"), "syncFrequency": "10s",
+    })
+    Path("Corefile").write_text(f""". {{
+    bind {HOST}
+    kubernetes cluster.local {{
+        kubeconfig kubeconfig lab
+        ttl 1
+    }}
+}}
+""")
+
+
+def start_node(folder: Path, installed: Path, binary: Path) -> None:
+    prepare_namespaces()
+    write_credentials(folder)
+    write_settings(folder, installed)
+    start("etcd", "etcd --data-dir /var/lib/etcd")
+    start("containerd", "containerd -c containerd.toml")
+    api = ControlPlane()
+    api.start_server()
+    # Small slices, so that three pods need several.
+    start("controllers", """kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --root-ca-file api.crt
+        --max-endpoints-per-slice 2 --controllers deployment,replicaset,statefulset,daemonset,job,cronjob,endpointslice
+        --controllers serviceaccount,root-ca-cert-publisher,garbagecollector,namespace,validatingadmissionpolicy-status-controller""")
+    start("scheduler", "kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0")
+    start("kubelet", f"""kubelet --config kubelet.yaml --kubeconfig kubelet.conf --node-ip {HOST},{HOST6}
+        --node-labels topology.kubernetes.io/zone={ZONE} --feature-gates {GATES},KubeletInUserNamespace=true""")
+    start("kube-proxy", f"""kube-proxy --kubeconfig kubeconfig --cluster-cidr {PODS},{PODS6} --oom-score-adj 0
+        --conntrack-max-per-core 0 --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0""")
+    start("coredns", "coredns")
+    images.load_stand_ins(installed)
+    images.load_bellwether(binary)
+    until("the kubelet", lambda: attempt(f"kubectl wait --for condition=Ready node/{NAME}")[0])
+    run(f"kubectl taint node {NAME} node.kubernetes.io/not-ready-")
+    until("the controllers", lambda: api.call("GET", "/api/v1/namespaces/default/serviceaccounts/default"))
+
+
+def inside(options: argparse.Namespace) -> int:
+    """Is process 1, and so has to collect orphans."""
+    folder, began = Path(os.environ["NODE_FOLDER"]), time.monotonic()
+    with contextlib.chdir(folder):
+        start_node(folder, options.programs, options.binary)
+    print(f"the node is ready after {time.monotonic() - began:.0f} s; its logs are in {folder}", file=sys.stderr, flush=True)
+    command = subprocess.Popen(options.command or ["bash", "--norc"])
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     while True:
-        with contextlib.suppress(OSError, http.client.HTTPException):
-            for pod in api.call("GET", f"{OBJECTS}/pods")["items"]:
-                name = pod["metadata"]["name"]
-                if name not in pods:
-                    pods[name] = Pod(api, binary, name, len(pods) + 2)
-                    threading.Thread(target=pods[name].live, daemon=True).start()
-                if "deletionTimestamp" in pod["metadata"]:
-                    pods[name].deleted.set()
-        time.sleep(0.5)
+        child, status = os.wait()
+        if child == command.pid:
+            return os.waitstatus_to_exitcode(status)
 
 
-class Pod:
-    def __init__(self, api: ControlPlane, binary: str, name: str, number: int) -> None:
-        self.api, self.binary, self.name, self.number = api, binary, name, number
-        self.path, self.ip = f"{OBJECTS}/pods/{name}", f"10.244.0.{number}"
-        self.deleted = threading.Event()
+def outside(options: argparse.Namespace) -> int:
+    if os.geteuid() != 0:
+        sys.exit("the node needs root")
+    if not options.binary.is_file():
+        sys.exit(f"{options.binary} does not exist; build it, or name another with --binary")
+    programs.install(options.programs)
+    folder = Path(tempfile.mkdtemp(prefix="bellwether-node-"))
+    group = Path(run("findmnt -nt cgroup2 -o TARGET").splitlines()[0], folder.name)
+    # A copy, because a build may replace the file.
+    (folder / "bin").mkdir()
+    binary = shutil.copy(options.binary, folder / "bin/bellwether")
+    variables = {
+        "PATH": f"{folder}/bin:{programs.search_path(options.programs)}:{os.environ['PATH']}:/usr/sbin:/sbin",
+        "HOME": str(folder), "KUBECONFIG": str(folder / "kubeconfig"), "TERM": os.environ.get("TERM", "dumb"), "PS1": f"{NAME}# ",
+        "NODE_FOLDER": str(folder), "NODE_PROGRAMS": str(options.programs), "PYTHONDONTWRITEBYTECODE": "1",
+    }
+    unshare = "unshare --net --mount --pid --uts --ipc --cgroup --fork --kill-child --mount-proc"
+    again = [sys.executable, __file__, "--inside", "--binary", binary, "--programs", options.programs, "--", *options.command]
+    group.mkdir()
+    node = subprocess.Popen(["sh", "-c", f'echo $$ >"$0" && exec {unshare} "$@"', group / "cgroup.procs", *again], env=variables)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    for number in [signal.SIGTERM, signal.SIGHUP]:
+        signal.signal(number, lambda *_: node.kill())
+    code = node.wait()
+    until("the end of the node", lambda: "populated 0" in (group / "cgroup.events").read_text())
+    for each, _, _ in os.walk(group, topdown=False):
+        os.rmdir(each)
+    shutil.rmtree(folder if code == 0 else folder / "bin")
+    if code:
+        print(f"the logs are in {folder}", file=sys.stderr)
+    return code
 
-    def live(self) -> None:
-        node = f"node-{ZONES[self.number % len(ZONES)]}"
-        self.api.call("POST", f"{self.path}/binding", {"metadata": {"name": self.name}, "target": {"kind": "Node", "name": node}})
-        pod = self.api.call("GET", self.path)
-        spec, link = pod["spec"], f"pod{self.number}"
-        run("ip -batch -", f"netns add {link}\nlink add {link} type veth peer eth0 netns {link}\nlink set {link} master pods up\n")
-        run(f"ip -n {link} -batch -", f"link set lo up\naddr add {self.ip}/24 dev eth0\nlink set eth0 up\n")
-        for volume in spec["volumes"]:
-            folder = Path(self.name, volume["name"])
-            folder.mkdir(parents=True)
-            for file, text in self.files(volume, spec["serviceAccountName"]).items():
-                (folder / file).write_text(text)
-        self.report("False")
-        containers = [(each, self.start(each, pod["metadata"]["labels"])) for each in spec.get("initContainers", []) + spec["containers"]]
-        self.report("True")
-        self.deleted.wait()
-        for container, process in reversed(containers):
-            time.sleep(container.get("lifecycle", {}).get("preStop", {}).get("sleep", {}).get("seconds", 0))
-            process.terminate()
-            process.wait()
-        self.report("False")
-        run(f"ip link delete {link}")
-        self.api.call("DELETE", f"{self.path}?gracePeriodSeconds=0")
 
-    def files(self, source: Json, account: str) -> dict[str, str]:
-        match source:
-            case {"configMap": {"name": name}}:
-                return until(name, lambda: self.api.call("GET", f"{OBJECTS}/configmaps/{name}"))["data"]
-            case {"secret": {"secretName": name} | {"name": name}}:
-                data = self.api.call("GET", f"{OBJECTS}/secrets/{name}")["data"]
-                return {file: base64.b64decode(text).decode() for file, text in data.items()}
-            case {"projected": {"sources": parts}}:
-                return {file: text for part in parts or [] for file, text in self.files(part, account).items()}
-            case {"serviceAccountToken": {"path": file}}:
-                return {file: self.api.token_of(account)}
-            case {"downwardAPI": {"items": [{"path": "namespace"}]}}:
-                return {"namespace": NAMESPACE}
-        raise ValueError(f"unknown volume {source}")
+def main() -> int:
+    def absolute(path: str) -> Path:
+        return Path(path).resolve()
 
-    def start(self, container: Json, labels: dict[str, str]) -> subprocess.Popen[bytes]:
-        steps = [f"hostname {self.name}", "mount -n -t tmpfs none /run", "mount -n -t tmpfs none /etc"]
-        for mount in container["volumeMounts"]:
-            steps += [f"mkdir -p {mount['mountPath']}", f"mount -n --bind {self.name}/{mount['name']} {mount['mountPath']}"]
-        variables = [f"KUBERNETES_SERVICE_HOST={HOST}", f"KUBERNETES_SERVICE_PORT={PORT}"]
-        for variable in container.get("env", []):
-            value = variable.get("value") or labels.get(variable["valueFrom"]["fieldRef"]["fieldPath"].split("'")[1], "")
-            variables.append(f"{variable['name']}={value}")
-        command = [sys.executable if word == "python3" else word for word in container.get("command", [self.binary])]
-        script = " && ".join([*steps, shlex.join(["exec", "env", *variables, *command, *container.get("args", [])])])
-        inside = f"nsenter --net=/run/netns/pod{self.number} unshare --mount --uts"
-        process = start(f"{self.name}.{container['name']}", f"{inside} sh -c {shlex.quote(script)}")
-        if probe := container.get("startupProbe", container.get("readinessProbe", {})).get("httpGet"):
-            until(f"the probe of {self.name}", lambda: get(f"{self.ip}:{probe['port']}", probe["path"])[0] == 200)
-        return process
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--binary", type=absolute, default=ROOT / "target/debug/bellwether", help="becomes the image bellwether:0.1.0")
+    parser.add_argument("--programs", type=absolute, default=ROOT / "target/kubernetes", help="where programs are, or get, installed")
+    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("command", nargs=argparse.REMAINDER)
+    options = parser.parse_args()
+    if options.command[:1] == ["--"]:
+        del options.command[0]
+    return inside(options) if options.inside else outside(options)
 
-    def report(self, ready: str) -> None:
-        addresses = [{"ip": self.ip}, {"ip": f"fd00:244::{self.number}"}]
-        status = {"phase": "Running", "podIP": self.ip, "podIPs": addresses, "conditions": [{"type": "Ready", "status": ready}]}
-        self.api.call("PATCH", f"{self.path}/status", {"status": status})
+
+if __name__ == "__main__":
+    sys.exit(main())

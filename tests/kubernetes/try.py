@@ -1,4 +1,5 @@
-"""Runs the manifests and Kubernetes discovery against a real control plane. See README.md."""
+#!/usr/bin/env python3
+"""Sidecars by address, the Kustomize components, the chart and discovery on a real node: `node.py try.py`. See README.md."""
 
 import argparse
 import collections
@@ -7,20 +8,21 @@ import http.client
 import json
 import os
 import re
-import shlex
 import shutil
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from control_plane import NAMESPACE, SERVER, ControlPlane, Json, get, run, start, until
-from node import OBJECTS, run_pods
+import yaml
 
-HERE = Path(__file__).resolve().parent
+from control_plane import ROOT, SERVER, ControlPlane, Json, get, run, start, until
+from node import ZONE
+
+RECORDED = ROOT / "tests/kubernetes/recorded"
+NAMESPACE = "bellwether-example"
+OBJECTS = f"/api/v1/namespaces/{NAMESPACE}"
 SLICES = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
 ORDERS = f"{SLICES}?labelSelector=kubernetes.io/service-name%3Dorders"
 EXAMPLE = "deploy/kubernetes/example"
@@ -63,8 +65,12 @@ def members() -> list[Json]:
     return json.loads(get(ADMIN, "/api/v1/clusters/orders/endpoints")[1])["endpoints"]
 
 
-def logged(pattern: str, file: str = "proxy.log") -> re.Match[str]:
-    return until(f"`{pattern}` in {file}", lambda: re.search(pattern, "".join(log.read_text() for log in Path().glob(file))))
+def logged(pattern: str) -> re.Match[str]:
+    return until(f"`{pattern}` in proxy.log", lambda: re.search(pattern, Path("proxy.log").read_text()))
+
+
+def responses_of_shop() -> list[str]:
+    return run("kubectl logs deployment/shop -c app").splitlines()
 
 
 def own_slice(name: str, service: str, endpoints: list[Json]) -> Json:
@@ -73,10 +79,12 @@ def own_slice(name: str, service: str, endpoints: list[Json]) -> Json:
 
 
 class Trial:
-    def __init__(self, binary: str) -> None:
-        self.binary, self.api, self.failed = binary, ControlPlane(), 0
+    def __init__(self) -> None:
+        self.api, self.failed = ControlPlane(), 0
         self.recorded: dict[str, bytes] = {}
-        threading.Thread(target=run_pods, args=[self.api, binary], daemon=True).start()
+        os.chdir(self.api.folder)
+        shutil.copytree(ROOT / "deploy", "deploy")
+        run(f"kubectl config set-context --current --namespace {NAMESPACE}")
 
     def check(self, claim: str, holds: object) -> None:
         print("ok     " if holds else "FAILED ", claim, flush=True)
@@ -88,7 +96,7 @@ class Trial:
     @contextlib.contextmanager
     def proxy(self, service: str = "orders", account: str = "shop", port: str = "mesh") -> Iterator[None]:
         """A proxy outside the cluster, without retries and ejections, which would hide wrong endpoints."""
-        Path("token").write_text(self.api.token_of(account))
+        Path("token").write_text(self.api.token_of(NAMESPACE, account))
         source = {"service": service, "port": port, "namespace": NAMESPACE, "server": SERVER, "token": "token", "ca": "api.crt"}
         own = f"{EXAMPLE}/identity/shop.pem"
         tls = {"ca": f"{EXAMPLE}/identity/ca.crt", "cert": own, "key": own, "peer_names": "spiffe://example/ns/*/sa/orders"}
@@ -98,7 +106,7 @@ class Trial:
                                     "outlier_detection": False, "connect_timeout": "5s"}},
             "runtime": {"overload": False, "worker_threads": 1},
         }).replace("false", "off"))
-        process = start("proxy", f"{shlex.quote(self.binary)} run -c proxy.yaml")
+        process = start("proxy", "bellwether run -c proxy.yaml")
         until("the proxy", lambda: get(ADMIN, "/livez"), 30)
         yield
         process.kill()
@@ -108,35 +116,62 @@ class Trial:
         run(f"{EXAMPLE}/certificates.sh")
         run(f"kubectl apply -k {EXAMPLE}")
         run("kubectl rollout status deployment/orders deployment/shop")
-        self.check("shop calls orders through two sidecars, under Pod Security `restricted`", logged("hello from orders", "shop-*.app.log"))
+        greeted = until("a response", lambda: any(line.startswith("hello from orders") for line in responses_of_shop()))
+        self.check("shop calls orders through two sidecars, under Pod Security `restricted`", greeted)
+        self.check("the image has `bellwether` in its search path", "bellwether" in run("kubectl exec deployment/shop -c bellwether -- bellwether version"))
         self.check("pods get the zone of their node", all("topology.kubernetes.io/zone" in pod["metadata"]["labels"] for pod in self.pods()))
         self.check("the port for probes serves nothing else", get(f"{self.pods()[0]['status']['podIP']}:8081")[0] == 404)
 
     def components(self) -> None:
-        Path("deploy/job").mkdir()
-        pod = {"restartPolicy": "Never", "containers": [{"name": "app", "image": "app"}],
-               "initContainers": [{"name": "own", "image": "app"}],
-               "volumes": [{"name": "bellwether-config"}, {"name": "bellwether-identity"}]}
-        metadata = {"name": "job", "labels": {"bellwether/sidecar": "true", "bellwether/capture": "true"}}
-        job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": {"template": {"spec": pod}}}
-        Path("deploy/job/job.json").write_text(json.dumps(job))
-        Path("deploy/job/kustomization.yaml").write_text("resources: [job.json]\ncomponents: [../kubernetes/sidecar, ../kubernetes/capture]\n")
-        order = run("kubectl -n default apply --dry-run=server -k deploy/job -o jsonpath={..initContainers[*].name}")
-        self.check("capture and sidecar start before the init containers of a Job", order == "bellwether-capture bellwether own")
+        both, own = ["bellwether-capture", "bellwether", "own"], ["own"]
+        marks = {"bellwether/sidecar": "true", "bellwether/capture": "true"}
+        cases = {"workload": (marks, {}, both), "template": ({}, marks, both), "mesh": ({}, {"bellwether/mesh": "true"}, both),
+                 "mesh-on-workload": ({"bellwether/mesh": "true"}, {}, both), "sidecar": ({}, {"bellwether/sidecar": "true"}, both[1:]),
+                 "off": ({}, {"bellwether/mesh": "false"}, own), "unmarked": ({}, {}, own)}
+        workloads = []
+        for name, (outer, inner, _) in cases.items():
+            pod = {"containers": [{"name": "app", "image": "app"}], "initContainers": [{"name": "own", "image": "app"}],
+                   "volumes": [{"name": "bellwether-config"}, {"name": "bellwether-identity"}]}
+            job = {"template": {"metadata": {"labels": inner}, "spec": pod | {"restartPolicy": "Never"}}}
+            replicated = {"selector": {"matchLabels": {"app": name}}, "template": {"metadata": {"labels": inner | {"app": name}}, "spec": pod}}
+            kinds = [("batch/v1", "Job", job), ("batch/v1", "CronJob", {"schedule": "@daily", "jobTemplate": {"spec": job}}),
+                     *(("apps/v1", kind, replicated) for kind in ["Deployment", "StatefulSet", "DaemonSet"])]
+            workloads += [{"apiVersion": version, "kind": kind, "metadata": {"name": name, "labels": outer}, "spec": spec}
+                          for version, kind, spec in kinds]
+        Path("deploy/marked").mkdir()
+        Path("deploy/marked/workloads.yaml").write_text("\n---\n".join(map(json.dumps, workloads)))
+        Path("deploy/marked/kustomization.yaml").write_text("resources: [workloads.yaml]\ncomponents: [../kubernetes/sidecar, ../kubernetes/capture]\n")
+        made = json.loads(run("kubectl -n default create --dry-run=server -k deploy/marked -o jsonpath={@},").rstrip(",").join("[]"))
+        for name, (_, _, expected) in cases.items():
+            specs = [each["spec"].get("jobTemplate", each)["spec"] for each in made if each["metadata"]["name"] == name]
+            first, *others = (spec["template"]["spec"]["initContainers"] for spec in specs)
+            self.check(f"components, {name}: five kinds get {', '.join(expected)}", [each["name"] for each in first] == expected and others == [first] * 4)
 
     def chart(self) -> None:
         Path("edge.yaml").write_text(Path(EXAMPLE, "shop-proxy.yaml").read_text().replace("127.0.0.1:15001", '":8080"')
                                      .replace("match: { host: orders }, ", ""))
         run("helm lint --strict deploy/helm/bellwether")
+        values = {"replicas": 1, "service": {"annotations": {"a": "b"}}, "env": [{"name": "GREETING", "value": "hello"}],
+                  "podLabels": {"team": "edge"}, "tolerations": [{"key": "edge", "operator": "Exists"}],
+                  "nodeSelector": {"topology.kubernetes.io/zone": ZONE}, "podDisruptionBudget": {"maxUnavailable": 1},
+                  "config": """{ listeners: { web: ":8080" }, routes: [{ direct_response: { status: 200, body: "${GREETING}" } }],
+                                 telemetry: { metrics: { address: ":9901" } } }"""}
+        Path("values.yaml").write_text(yaml.safe_dump(values))
+        run("helm install tuned deploy/helm/bellwether --values values.yaml")
         run("helm install plain deploy/helm/bellwether --set replicas=1")
         run("helm install edge deploy/helm/bellwether --set replicas=1,files[0].secret.name=shop-identity --set-file config=edge.yaml")
-        run("kubectl rollout status deployment/plain deployment/edge")
+        run("kubectl rollout status deployment/plain deployment/edge deployment/tuned")
         address = self.pods("app.kubernetes.io/instance%3Dedge")[0]["status"]["podIP"]
         self.check("the Helm chart starts with its defaults, and serves with a configuration", get(f"{address}:8080")[0] == 200)
-        run("helm uninstall plain edge")
+        pod, service = self.pods("team%3Dedge")[0], self.api.call("GET", f"{OBJECTS}/services/tuned")
+        budgets = run("kubectl get poddisruptionbudgets -o name").split()
+        self.check("its values reach the pod", pod["spec"]["nodeSelector"] and values["tolerations"][0] in pod["spec"]["tolerations"])
+        self.check("and the configuration", get(f"{pod['status']['podIP']}:8080") == (200, "hello"))
+        self.check("and Service and budget", service["metadata"]["annotations"]["a"] == "b" and budgets == ["poddisruptionbudget.policy/tuned"])
+        run("helm uninstall plain edge tuned")
 
     def mistakes(self) -> None:
-        self.recorded["forbidden.json"] = self.api.open("GET", ORDERS, token=self.api.token_of("default")).read()
+        self.recorded["forbidden.json"] = self.api.open("GET", ORDERS, token=self.api.token_of(NAMESPACE, "default")).read()
         run("kubectl delete role bellwether-discovery")
         with self.proxy(account="default"):
             commands = logged("apply the Role: `(.*?)`")[1]
@@ -169,14 +204,14 @@ class Trial:
     def rolling_update(self) -> None:
         listed = self.recorded["list.json"] = self.api.open("GET", f"{ORDERS}&resourceVersion=0").read()
         with self.proxy():
-            before = len(logged("(?s).+", "shop-*.app.log")[0].splitlines())
+            before = len(responses_of_shop())
             results, rate = self.changes()
             self.check("a rolling update fails no request", set(results) == {"ok"})
             self.check(f"the machine was idle enough for {RATE} requests/s", rate > 0.97 * RATE)
-            lines = logged("(?s).+", "shop-*.app.log")[0].splitlines()[before:]
+            lines = responses_of_shop()[before:]
             self.check("the pod `shop` saw no failure", lines and all(line.startswith("hello") for line in lines))
-            expected = {(f"{pod['status']['podIP']}:8443", pod["spec"]["nodeName"]) for pod in self.pods()}
-            self.check("the members are the new pods, with zones", {(one["address"], f"node-{one['zone']}") for one in members()} == expected)
+            expected = {(f"{pod['status']['podIP']}:8443", ZONE) for pod in self.pods()}
+            self.check("the members are the new pods, with zones", {(one["address"], one["zone"]) for one in members()} == expected)
         watch = f"{ORDERS}&watch=1&allowWatchBookmarks=true&timeoutSeconds=5&resourceVersion="
         self.recorded["rolling-update.jsonl"] = self.api.open("GET", watch + json.loads(listed)["metadata"]["resourceVersion"]).read()
 
@@ -207,9 +242,8 @@ class Trial:
         with self.proxy():
             self.check("a dual-stack service has one member per pod", len(until("members", members)) == 3)
             with load(results):
-                self.api.server.kill()
-                self.api.server.wait()
-                logged("the last endpoints stay")
+                self.api.kill_server()
+                logged("the previous ones stay in use")
                 time.sleep(5)
             self.check("no request fails while the API server is away", set(results) == {"ok"})
             self.api.start_server()
@@ -220,38 +254,15 @@ class Trial:
         self.recorded["no-pods.json"] = self.api.open("GET", ORDERS).read()
 
 
-def isolated(binary: Path, record: bool) -> int:
-    """Runs this script again in namespaces of its own, with no route and no variable that leads to another cluster."""
-    path = f"{os.environ['PATH']}:/usr/sbin"
-    needed = ["etcd", "kube-apiserver", "kube-controller-manager", "kubectl", "helm", "openssl", "ip", str(binary)]
-    if missing := [name for name in needed if not shutil.which(name, path=path)]:
-        sys.exit(f"not found: {', '.join(missing)}; see {HERE / 'README.md'}")
-    folder = tempfile.mkdtemp(prefix="bellwether-kubernetes-")
-    shutil.copytree(HERE.parents[1] / "deploy", Path(folder, "deploy"))
-    command = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child", sys.executable, str(HERE / "try.py"),
-               "--inside", "--binary", shutil.copy(binary, folder), *(["--record"] if record else [])]
-    if code := subprocess.call(command, cwd=folder, env={"PATH": path, "HOME": folder}):
-        print(f"the logs are in {folder}")
-    else:
-        shutil.rmtree(folder)
-    return code
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=Path, default=HERE.parents[1] / "target/debug/bellwether")
     parser.add_argument("--record", action="store_true", help="write the responses of the API server to recorded/")
-    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if not options.inside:
-        return isolated(options.binary.resolve(), options.record)
-    run("mount -n -t tmpfs none /run")
-    run("ip link set lo up")
-    trial = Trial(str(options.binary))
+    trial = Trial()
     for part in [trial.example, trial.components, trial.chart, trial.mistakes, trial.rolling_update, trial.control, trial.outage]:
         part()
         for name, content in trial.recorded.items() if options.record else []:
-            (HERE / "recorded" / name).write_bytes(content)
+            (RECORDED / name).write_bytes(content)
     return int(trial.failed > 0)
 
 

@@ -2,6 +2,21 @@ image: bellwether:0.1.0
 imagePullSecrets: []
 replicas: 2
 podAnnotations: {}
+podLabels: {}
+
+# As in a container. The configuration reads variables with ${NAME}.
+env: []
+envFrom: []
+
+# As in a pod.
+nodeSelector: {}
+tolerations: []
+affinity: {}
+topologySpreadConstraints: []
+priorityClassName: ""
+
+# The fields of a PodDisruptionBudget without its selector, such as { maxUnavailable: 1 }. Empty means none.
+podDisruptionBudget: {}
 
 resources:
   requests: { cpu: 100m, memory: 64Mi }
@@ -9,6 +24,7 @@ resources:
 
 service:
   type: ClusterIP
+  annotations: {}
   ports:
     - { name: http, port: 80, targetPort: 8080 }
 

@@ -15,16 +15,30 @@ spec:
             - name: BELLWETHER_ZONE
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
+            - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            - { name: POD_ACCOUNT, valueFrom: { fieldRef: { fieldPath: spec.serviceAccountName } } }
+            - { name: BELLWETHER_WORKLOAD, value: $(POD_NAMESPACE)/$(POD_ACCOUNT) }
+            - { name: BELLWETHER_POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: BELLWETHER_NODE_IP, valueFrom: { fieldRef: { fieldPath: status.hostIPs } } }
           ports:
             - { name: proxy-metrics, containerPort: 9901 }
-          # /readyz waits for discovery. Use /livez for pods that must start while the API server is unreachable.
+          # The application starts after this. Unlike /readyz, it waits for discovery only for a while.
           startupProbe:
-            httpGet: { path: /readyz, port: 9901 }
+            httpGet: { path: /startupz, port: 9901 }
             periodSeconds: 1
             failureThreshold: 60
+          readinessProbe:
+            httpGet: { path: /readyz, port: 9901 }
+            periodSeconds: 2
+            timeoutSeconds: 5
           livenessProbe:
             httpGet: { path: /livez, port: 9901 }
             timeoutSeconds: 5
+          # Runs when the pod begins to terminate, and moves kept connections to other pods while the application still serves.
+          lifecycle:
+            preStop:
+              exec: { command: [/bellwether, drain] }
+          terminationMessagePolicy: FallbackToLogsOnError
           resources:
             requests: { cpu: 50m, memory: 32Mi }
             limits: { memory: 256Mi }

@@ -9,6 +9,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ quote .Release.Name }}
+  {{- with .Values.service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   type: {{ quote .Values.service.type }}
   ports: {{ toJson .Values.service.ports }}
@@ -32,7 +35,15 @@ spec:
       labels:
         app.kubernetes.io/name: bellwether
         app.kubernetes.io/instance: {{ quote .Release.Name }}
+        {{- range $name, $value := .Values.podLabels }}
+        {{ quote $name }}: {{ quote $value }}
+        {{- end }}
     spec:
+      {{- range $key, $value := pick .Values "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" }}
+      {{- if $value }}
+      {{ $key }}: {{ toJson $value }}
+      {{- end }}
+      {{- end }}
       serviceAccountName: {{ quote .Release.Name }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
@@ -51,6 +62,12 @@ spec:
             - name: BELLWETHER_ZONE
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
+            {{- range .Values.env }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
             - { name: proxy-metrics, containerPort: 9901 }
           readinessProbe:

@@ -1,0 +1,79 @@
+"""The images of the node, made without Docker or a registry."""
+
+import hashlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import tarfile
+import tempfile
+from pathlib import Path
+
+from control_plane import ROOT, Json, run
+
+PAUSE = "localhost/pause:1"
+BELLWETHER = "docker.io/library/bellwether:0.1.0"
+PYTHON = "docker.io/library/python:3.13-alpine"
+ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+
+
+def load(name: str, root: Path, config: Json) -> None:
+    """Gives containerd the files below `root` as an image with one layer, in the format of `docker save`."""
+    with tempfile.TemporaryDirectory(dir="/var/lib") as temporary:
+        folder = Path(temporary)
+        run(f"tar -C '{root}' -cf {folder}/layer.tar .")
+        with open(folder / "layer.tar", "rb") as layer:
+            layers = {"type": "layers", "diff_ids": [f"sha256:{hashlib.file_digest(layer, 'sha256').hexdigest()}"]}
+        image = {"architecture": ARCHITECTURES[os.uname().machine], "os": "linux", "config": config, "rootfs": layers}
+        (folder / "config.json").write_text(json.dumps(image))
+        (folder / "manifest.json").write_text(json.dumps([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]))
+        with tarfile.open(folder / "image.tar", "w") as archive:
+            for file in ["config.json", "manifest.json", "layer.tar"]:
+                archive.add(folder / file, file)
+        run(f"ctr -n k8s.io images import {folder}/image.tar")
+
+
+def load_bellwether(binary: Path, name: str = BELLWETHER) -> None:
+    """Runs the commands of the Dockerfile that follow the build."""
+    lines = [line for line in (ROOT / "Dockerfile").read_text().splitlines() if not line.lstrip().startswith("#")]
+    text = "\n".join(lines).replace("\\\n", " ")
+
+    def rest_of(beginning: str) -> str:
+        return re.findall(f"{beginning}(.*)", text)[0]
+
+    with tempfile.TemporaryDirectory(dir="/var/lib") as temporary:
+        root = Path(temporary, "image")
+        commands = rest_of("(?=mkdir -p /image)").replace("/image", str(root))
+        subprocess.run(["sh", "-c", commands], env={**os.environ, "binary": str(binary)}, check=True)
+        config = {"User": rest_of("\nUSER "), "Entrypoint": json.loads(rest_of("\nENTRYPOINT ")), "Cmd": json.loads(rest_of("\nCMD "))}
+        load(name, root, config)
+
+
+def load_stand_ins(programs: Path) -> None:
+    """The image for sandboxes, and Python with BusyBox in place of the public image. It also runs conda's programs from a volume."""
+    with tempfile.TemporaryDirectory(dir="/var/lib") as temporary:
+        root = Path(temporary, "image")
+        (root / "bin").mkdir(parents=True)
+        busybox = shutil.copy(next(programs.glob("debian/**/bin/busybox")), root / "bin")
+        for applet in set(run(f"{busybox} --list").split()) - {"busybox"}:
+            (root / "bin" / applet).symlink_to("busybox")
+        load(PAUSE, root, {"User": "65535", "Entrypoint": ["/bin/sleep", "2147483647"]})
+
+        conda, local = programs / "conda", root / "usr/local"
+        unused = shutil.ignore_patterns("site-packages", "test", "idlelib", "ensurepip", "tkinter", "_tkinter*", "config-*")
+        shutil.copytree(conda / "lib/python3.13", local / "lib/python3.13", ignore=unused)
+        (local / "bin").mkdir()
+        shutil.copy(conda / "bin/python3", local / "bin")
+        linked = [conda / "bin/python3", *conda.glob("lib/python3.13/lib-dynload/_[a-s]*.so"), *conda.glob("lib/python3.13/lib-dynload/z*")]
+        libraries = set(re.findall(r"(/\S+) \(0x", subprocess.check_output(["ldd", *linked], text=True)))
+        libraries |= set(re.findall(r"=> (/\S+/lib(?:resolv|rt|nss_dns|nss_files)\.so\.\d)$", run("ldconfig -p"), re.MULTILINE))
+        for library in map(Path, libraries):
+            copy = local / "lib" / library.name if library.is_relative_to(conda) else root / library.relative_to("/")
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(library, copy)
+        (root / "etc").mkdir()
+        (root / "etc/passwd").write_text("root:x:0:0::/:/bin/sh\napp:x:1000:1000::/tmp:/bin/sh\n")
+        (root / "tmp").mkdir()
+        (root / "tmp").chmod(0o1777)
+        load(PYTHON, root, {"Cmd": ["python3"]})
