@@ -290,6 +290,12 @@ impl ActionView {
                     share: 1.0,
                 }],
             },
+            Action::Forward(Target::Called) => Self::Forward {
+                clusters: vec![ClusterShare {
+                    cluster: bellwether_snapshot::capture::PASSED.to_owned(),
+                    share: 1.0,
+                }],
+            },
             Action::Forward(Target::Split { split, clusters, .. }) => Self::Forward {
                 clusters: clusters
                     .iter()

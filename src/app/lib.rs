@@ -16,6 +16,7 @@ mod heartbeats;
 mod identity;
 mod leaders;
 mod members;
+mod mesh;
 mod namespaces;
 mod pending_reload;
 mod pressure;

@@ -41,7 +41,10 @@ impl Supervisor {
             self.record_discovery(&event);
             if event.members.is_some() {
                 changes.insert(Arc::clone(&event.cluster), event);
-            } else if event.asked.is_success() {
+                continue;
+            }
+            self.release_callers(&event);
+            if event.asked.is_success() {
                 self.tasks.undiscovered.remove(&event.cluster);
             }
         }
@@ -91,6 +94,7 @@ impl Supervisor {
                 self.count_endpoints(after);
             }
             self.tasks.undiscovered.remove(name);
+            self.release_callers(event);
         }
     }
 

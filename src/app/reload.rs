@@ -22,7 +22,7 @@ use super::sockets::{Fresh, Sockets};
 use super::supervisor::{Supervisor, Watched, told};
 use super::watch::{FileWatch, WatchOptions};
 use super::worker::WorkerOrder;
-use super::{registry_move, replicas, report, scratch, systemd};
+use super::{mesh, registry_move, replicas, report, scratch, systemd};
 use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
 use bellwether_cluster::{Cluster, Endpoint, probe};
 use bellwether_compile::diff;
@@ -244,7 +244,11 @@ impl Supervisor {
     }
 
     fn apply(&mut self, compiled: Compiled, fresh: Vec<Fresh>) {
-        let Compiled { snapshot, plan } = compiled;
+        let Compiled {
+            mut snapshot,
+            mut plan,
+        } = compiled;
+        mesh::add_services(&mut snapshot, &mut plan, &self.cell.load(), &self.registry);
         report::mask_log(Arc::clone(&snapshot.mask));
         configure(self.registry.recorder(), &plan);
         if plan.log.level != self.plan.log.level {
@@ -296,6 +300,7 @@ impl Supervisor {
             worker.send(WorkerOrder::Review);
         }
         self.reconcile_identity();
+        self.reconcile_mesh();
         self.reconcile_discovery();
         self.remember_configured_members(&snapshot);
         self.reconcile_probes(&snapshot, &|_| true);
@@ -313,8 +318,9 @@ impl Supervisor {
         }
     }
 
-    fn reconcile_discovery(&mut self) {
+    pub(super) fn reconcile_discovery(&mut self) {
         let wanted = self.plan.discovery.clone();
+        let services = Arc::clone(&self.cell.load().services);
         self.tasks
             .namespaces
             .reconcile(&wanted, &self.registry, &self.outbox.discovery, &mut self.rng);
@@ -327,7 +333,8 @@ impl Supervisor {
             .retain(|cluster, _| self.tasks.discovery.contains(cluster));
         for task in &wanted {
             let cluster = &task.cluster;
-            if self.registry.members(cluster).is_none() {
+            // A broken Service of a mesh must not make its callers unready.
+            if self.registry.members(cluster).is_none() && !services.by_name.contains_key(cluster) {
                 let what = format!("cluster {cluster}: first discovery answer");
                 let awaited = Readiness::wait_for(&self.admin.readiness, what);
                 self.tasks.undiscovered.insert(Arc::clone(cluster), awaited);

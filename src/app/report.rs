@@ -134,6 +134,7 @@ fn route_line(route: &Route, snapshot: &Snapshot) -> String {
             .cluster(*id)
             .map_or("?", |cluster| &cluster.name)
             .to_owned(),
+        Action::Forward(Target::Called) => "what was called".to_owned(),
         Action::Forward(Target::Split { clusters, .. }) => {
             format!("{} clusters by weight", clusters.len())
         }

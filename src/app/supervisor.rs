@@ -105,6 +105,7 @@ pub struct Supervisor {
 pub(super) struct Tasks {
     pub(super) discovery: TaskSet<Arc<str>, DiscoverySource>,
     pub(super) namespaces: NamespaceTasks,
+    pub(super) mesh: super::mesh::MeshTasks,
     /// End of the pause after a change of members.
     pub(super) members_paused_until: Option<tokio::time::Instant>,
     pub(super) identity: Option<(Arc<WorkloadIdentity>, JoinSet<()>)>,
@@ -193,6 +194,7 @@ impl Supervisor {
         let mut sweep = tokio::time::interval_at(Instant::now() + SWEEP, SWEEP);
         let mut second = tokio::time::interval(Duration::from_secs(1));
         let mut status_line = String::new();
+        let mesh = self.registry.mesh();
         loop {
             tokio::select! {
                 Some(signal) = self.inbox.signals.recv() => match signal {
@@ -222,11 +224,13 @@ impl Supervisor {
                 }
                 () = pending_reload::is_due(&mut self.pending_reload) => self.resume_reload(),
                 Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
+                () = mesh.followed.changed.notified() => self.follow_services(),
                 () = issued.notified() => self.publish_certificates(),
                 _ = second.tick() => {
                     self.await_renewals();
                     self.send_status_line(&mut status_line);
                     let snapshot = self.cell.load();
+                    self.tend_mesh(&snapshot);
                     let mut rng = self.rng.split();
                     upkeep(&snapshot, self.event_cx(), &mut rng);
                     let control_cx = self.control_cx();

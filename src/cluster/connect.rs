@@ -1,4 +1,4 @@
-//! Opening a connection to an endpoint: TCP, PROXY header, TLS and protocol, within one timeout. A connection whose bytes are
+//! Opening a connection to an endpoint: TCP, the mesh, PROXY header, TLS and protocol, within one timeout. A connection whose bytes are
 //! only passed through has no protocol handshake.
 
 use std::io;
@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::accept_queue::Dial;
 use super::settings::Protocol;
-use super::{Cluster, Endpoint};
+use super::{Cluster, Endpoint, mesh};
 use bellwether_net::tls::{Alpn, ClientTls, HandshakeError, HandshakeFailure, TlsInfo};
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Io, PeerInfo, Proxied, proxy_protocol, tcp};
@@ -119,10 +119,18 @@ pub(super) async fn open(
     wheel: &Wheel,
     worker: WorkerId,
 ) -> Result<(Opened, Option<Box<EndpointTrust>>), ConnectError> {
-    let version = cluster.tls.as_ref().map_or(0, |tls| tls.trust_version());
+    let of_mesh = || cluster.mesh_hop(endpoint).map(|hop| Arc::clone(hop.tls.client()));
+    let tls = cluster.tls.clone().or_else(of_mesh);
+    let version = tls.as_ref().map_or(0, |tls| tls.trust_version());
     let opening = |io| handshakes(io, cluster, endpoint, speaks, worker);
-    let (opened, valid_for) = in_time(cluster, endpoint, client, wheel, opening).await?;
-    let trust = cluster.tls.clone().map(|tls| EndpointTrust {
+    let way = Way {
+        client,
+        is_http: cluster.tls.is_none() && cluster.settings.proxy_protocol.is_none(),
+        worker,
+    };
+    let ((opened, valid_for), sidecar) = in_time(cluster, endpoint, way, wheel, opening).await?;
+    let valid_for = valid_for.or_else(|| Some(sidecar?.chain?.time_left()));
+    let trust = tls.map(|tls| EndpointTrust {
         tls,
         version,
         until: valid_for.map(|left| wheel.now().plus(left)),
@@ -135,8 +143,13 @@ pub(super) async fn open(
 /// The reason why the connection failed.
 pub async fn test_connect(cluster: &Cluster, endpoint: &Endpoint) -> Result<(), ConnectError> {
     let is_test_connecting = async {
-        let connected = tcp::connect(&endpoint.address, &options(cluster)).await;
-        let io = introduce(connected, cluster, endpoint, None).await?;
+        let connected = tcp::connect(&endpoint.address, &options(cluster, endpoint)).await;
+        let way = Way {
+            client: None,
+            is_http: false,
+            worker: WorkerId::CONTROL,
+        };
+        let (io, _) = introduce(connected, cluster, endpoint, way).await?;
         if let Some(tls) = &cluster.tls {
             tls.connect(io, &endpoint.host).await.map_err(ConnectError::Tls)?;
         }
@@ -165,21 +178,36 @@ pub(super) async fn open_unnamed(
             }
         }
     };
-    in_time(cluster, endpoint, client, wheel, opening).await
+    let way = Way {
+        client,
+        is_http: false,
+        worker,
+    };
+    Ok(in_time(cluster, endpoint, way, wheel, opening).await?.0)
 }
 
-/// Connects, and does the further `handshakes`.
+/// What a new connection is for.
+#[derive(Clone, Copy)]
+struct Way<'a> {
+    /// Client that the PROXY header names.
+    client: Option<&'a PeerInfo>,
+    /// True if a sidecar will see HTTP.
+    is_http: bool,
+    worker: WorkerId,
+}
+
+/// Connects, and does the further `handshakes`. Also returns the result of the one with a sidecar.
 async fn in_time<T, F: Future<Output = Result<T, ConnectError>>>(
     cluster: &Cluster,
     endpoint: &Endpoint,
-    client: Option<&PeerInfo>,
+    way: Way<'_>,
     wheel: &Wheel,
     handshakes: impl FnOnce(Io) -> F,
-) -> Result<T, ConnectError> {
+) -> Result<(T, Option<TlsInfo>), ConnectError> {
     let dial = Dial {
         cluster,
         endpoint,
-        options: options(cluster),
+        options: options(cluster, endpoint),
         wheel,
         started: wheel.now(),
     };
@@ -189,8 +217,14 @@ async fn in_time<T, F: Future<Output = Result<T, ConnectError>>>(
         true => wheel.now(),
         false => dial.started,
     };
-    let deadline = since.plus(cluster.settings.connect_timeout);
-    let opening = async { handshakes(introduce(connected, cluster, endpoint, client).await?).await };
+    let least = cluster
+        .mesh_hop(endpoint)
+        .map_or(Duration::ZERO, |_| mesh::HANDSHAKE);
+    let deadline = since.plus(cluster.settings.connect_timeout.max(least));
+    let opening = async {
+        let (io, sidecar) = introduce(connected, cluster, endpoint, way).await?;
+        Ok((handshakes(io).await?, sidecar))
+    };
     let opened = tokio::select! {
         biased;
         opened = opening => opened,
@@ -212,43 +246,54 @@ pub(super) fn log_tls_failure(cluster: &Cluster, endpoint: &Endpoint, error: &Ha
     }
     *next = now.plus(LOG_INTERVAL);
     drop(next);
+    let hop = cluster.mesh_hop(endpoint).filter(|_| cluster.tls.is_none());
     tracing::warn!(
         cluster = &*cluster.name,
         endpoint = &*endpoint.label,
         cause = error.failure.as_str(),
         error = %error.source,
-        help = error.failure.advice(),
+        help = hop.map_or(error.failure.advice(), |hop| hop.advice(error.failure)),
         "TLS with an endpoint fails"
     );
 }
 
-fn options(cluster: &Cluster) -> tcp::ConnectOptions {
+fn options(cluster: &Cluster, endpoint: &Endpoint) -> tcp::ConnectOptions {
     tcp::ConnectOptions {
         nodelay: true,
         keepalive: cluster.settings.tcp_keepalive.map(|idle| tcp::Keepalive {
             idle,
             ..tcp::Keepalive::default()
         }),
-        is_to_sidecar: cluster.settings.is_to_sidecars,
+        is_to_sidecar: cluster.settings.is_to_sidecars || cluster.mesh_hop(endpoint).is_some(),
     }
 }
 
-/// Sends the PROXY header on a new TCP connection, if the cluster has one.
+/// On a new TCP connection, makes the handshake with the endpoint's sidecar and sends the PROXY header, if there are any.
 async fn introduce(
     connected: io::Result<Io>,
     cluster: &Cluster,
     endpoint: &Endpoint,
-    client: Option<&PeerInfo>,
-) -> Result<Io, ConnectError> {
+    way: Way<'_>,
+) -> Result<(Io, Option<TlsInfo>), ConnectError> {
     let failed = |error| match tcp::is_shortage(&error, &endpoint.address) {
         true => ConnectError::Shortage(error),
         false => ConnectError::Failed(error),
     };
     let mut io = connected.map_err(failed)?;
-    if let Some(version) = cluster.settings.proxy_protocol {
-        announce(&mut io, version, client).await.map_err(failed)?;
+    let mut sidecar = None;
+    if let Some(hop) = cluster.mesh_hop(endpoint) {
+        let entered = match Box::pin(hop.enter(io, way.is_http)).await {
+            Err(ConnectError::Tls(error)) => Err(error),
+            other => Ok(other?),
+        };
+        cluster.metrics.tls_handshake(way.worker, tls_result(&entered));
+        let (secured, info) = entered.map_err(ConnectError::Tls)?;
+        (io, sidecar) = (secured, Some(info));
     }
-    Ok(io)
+    if let Some(version) = cluster.settings.proxy_protocol {
+        announce(&mut io, version, way.client).await.map_err(failed)?;
+    }
+    Ok((io, sidecar))
 }
 
 /// Also returns the time for which the endpoint's certificate is valid.

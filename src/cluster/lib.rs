@@ -17,6 +17,7 @@ pub mod heartbeat;
 mod http2_support;
 pub mod last_failure;
 mod liveness;
+mod mesh;
 pub mod outliers;
 pub mod pool;
 pub mod probe;
@@ -49,6 +50,7 @@ use smallvec::SmallVec;
 
 pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
 use self::group::Leadership;
+pub use self::mesh::{MeshHop, MeshSettings};
 pub use self::seat::{ClusterPlaces, ClusterSeat};
 pub use self::settings::{AdaptiveLimit, ClusterSettings, Protocol};
 pub use self::state::{AwaitingReturn, ClusterState};

@@ -27,6 +27,10 @@ pub enum Protocol {
 pub struct ClusterSettings {
     /// Protocol towards endpoints.
     pub protocol: Protocol,
+    /// True if with `Protocol::Auto` a client that has chosen HTTP/2 by itself gets it from endpoints that speak it.
+    pub keeps_version: bool,
+    /// Settings for endpoints that may have sidecars; `None` outside a mesh.
+    pub mesh: Option<super::MeshSettings>,
     /// Time limit for the TCP, TLS and HTTP/2 handshakes together.
     pub connect_timeout: Duration,
     /// True if a connection waits longer than that for an endpoint that accepts others.

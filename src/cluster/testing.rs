@@ -40,6 +40,8 @@ pub(super) fn settings() -> ClusterSettings {
         connect_timeout: Duration::from_secs(5),
         waits_for_accept: false,
         is_to_sidecars: false,
+        keeps_version: false,
+        mesh: None,
         tcp_keepalive: None,
         proxy_protocol: None,
         max_connections: None,

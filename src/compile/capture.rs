@@ -7,9 +7,10 @@ use bellwether_core::group::Operation;
 use bellwether_core::retry::RetryOn;
 
 use super::{CompileContext, address, policy};
-use bellwether_cluster::{ClusterSettings, Protocol};
+use bellwether_cluster::{ClusterSettings, MeshSettings, Protocol};
 use bellwether_config::listener::{Direction, Listener, PassOrRefuse};
 use bellwether_config::{Config, effective};
+use bellwether_message::edits::HeaderEdits;
 use bellwether_net::Address;
 use bellwether_snapshot::capture::{Capture, PASSED};
 use bellwether_snapshot::edge::AllowedNetworks;
@@ -23,17 +24,16 @@ pub(super) fn of_listener(
     cx: &mut CompileContext<'_>,
 ) -> Option<Arc<Capture>> {
     let written = listener.original_destination.value.as_ref()?;
+    let unrouted = Arc::new(route(PASSED, cx));
     let recorder = cx.registry.recorder();
-    let first_cluster = cx.document.effective.clusters.len() as u32;
-    let routes = [first_cluster, first_cluster + 1].map(|id| Arc::new(route(ClusterId(id), cx)));
     let tcp = || Tcp {
-        cluster: ClusterId(first_cluster),
+        cluster: ClusterId::CALLED,
         allow: AllowedNetworks(None),
         idle_timeout: None,
         terms: LeaderTerms {
             operation: Operation::Write,
             policy: Default::default(),
-            on_leader_change: OnLeaderChange::Keep,
+            on_leader_change: OnLeaderChange::Close,
         },
         metrics: recorder.tcp(name),
     };
@@ -47,12 +47,12 @@ pub(super) fn of_listener(
             .filter_map(|port| u16::try_from(port.value).ok())
             .collect(),
         other_ports: (written.other_ports.value == PassOrRefuse::Pass).then(|| Arc::new(tcp())),
-        unrouted: (written.unrouted.value == PassOrRefuse::Pass).then_some(routes),
-        routes: Default::default(),
+        unrouted: (written.unrouted.value == PassOrRefuse::Pass).then_some(unrouted),
+        mesh: cx.mesh.clone(),
         is_inbound: listener.direction.value == Direction::Inbound,
         suspects_loop: false.into(),
         own_addresses: own_addresses(&cx.document.config),
-        settings: cluster_settings(),
+        settings: Arc::new(cluster_settings(cx)),
         cluster_metrics: recorder.cluster(PASSED),
         endpoint_metrics,
         destinations: Default::default(),
@@ -75,7 +75,17 @@ fn own_addresses(config: &Config) -> Box<[Address]> {
         .collect()
 }
 
-fn route(cluster: ClusterId, cx: &mut CompileContext<'_>) -> Route {
+/// Route of the kubelet's probes. The kubelet would follow a redirect with a request that is no probe, and takes one without a
+/// target for a success.
+pub(super) fn probe_route(cx: &mut CompileContext<'_>) -> Route {
+    let none = || std::iter::empty::<(&str, &str)>();
+    Route {
+        response_headers: HeaderEdits::compile(none(), none(), ["location"]).unwrap_or_default(),
+        ..route("(probes)", cx)
+    }
+}
+
+fn route(name: &str, cx: &mut CompileContext<'_>) -> Route {
     // Clients repeat an idempotent request whose connection was closed under it. They would not repeat it after a 502, so
     // the proxy does it for them.
     let closed = RetryOn {
@@ -83,16 +93,21 @@ fn route(cluster: ClusterId, cx: &mut CompileContext<'_>) -> Route {
         ..RetryOn::default()
     };
     let failure_when = policy::failure_when(&effective::defaults(&cx.document.config, cx.out));
-    let metrics = cx.registry.recorder().route(PASSED);
+    let metrics = cx.registry.recorder().route(name);
     Route {
         retry: Some(Arc::new(Retry::once(closed, RetryMethods::Idempotent, 64 * 1024))),
-        ..Route::forwarding(PASSED, Target::Cluster(cluster), failure_when, metrics)
+        ..Route::forwarding(name, Target::Called, failure_when, metrics)
     }
 }
 
-fn cluster_settings() -> ClusterSettings {
+fn cluster_settings(cx: &CompileContext<'_>) -> ClusterSettings {
     ClusterSettings {
-        protocol: Protocol::Http1,
+        protocol: Protocol::Auto,
+        keeps_version: true,
+        mesh: cx.mesh.as_ref().map(|mesh| MeshSettings {
+            tls: Arc::clone(&mesh.tls),
+            requires_sidecar: mesh.is_strict,
+        }),
         connect_timeout: Duration::from_secs(10),
         waits_for_accept: false,
         is_to_sidecars: false,

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bellwether_core::{Moment, adaptive, budget, ejection, health, outlier, panic, phi};
 use http::Uri;
 
-use super::{CompileContext, DiscoveryTask, ProbePlan, address, kubernetes, leader, policy, tls, traces};
+use super::{
+    CompileContext, DiscoveryTask, ProbePlan, address, kubernetes, leader, mesh, policy, tls, traces,
+};
 use bellwether_cluster::heartbeat::{self, SignsOfLife};
 use bellwether_cluster::probe::{self, CheckKind, HttpCheck};
 use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, Protocol};
@@ -42,7 +44,11 @@ pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<CompiledCluster> {
         .collect()
 }
 
-fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> CompiledCluster {
+pub(super) fn one(
+    name: &Sp<String>,
+    cluster: &written::Cluster,
+    cx: &mut CompileContext<'_>,
+) -> CompiledCluster {
     let label: Arc<str> = name.value.as_str().into();
     let owner = format!("cluster {label}");
     let settings = settings(name, cluster, cx);
@@ -102,7 +108,10 @@ fn one(name: &Sp<String>, cluster: &written::Cluster, cx: &mut CompileContext<'_
 
 fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> ClusterSettings {
     let pool = &cluster.connection_pool;
+    let mesh = mesh::of_cluster(cluster, cx);
     ClusterSettings {
+        keeps_version: mesh.is_some(),
+        mesh,
         protocol: match cluster.protocol.value {
             written::UpstreamProtocol::Auto => Protocol::Auto,
             written::UpstreamProtocol::Http1 => Protocol::Http1,
@@ -304,7 +313,11 @@ const fn alpn(protocol: Protocol) -> &'static [Alpn] {
 
 /// Hash of the settings on which connections depend. When it changes, existing connections are not reused.
 fn transport(settings: &ClusterSettings, tls: Option<&bellwether_net::tls::ClientSettings>) -> u64 {
-    let text = format!("{:?} {:?} {tls:?}", settings.protocol, settings.proxy_protocol);
+    let mesh = (settings.mesh.as_ref()).map(|mesh| (mesh.requires_sidecar, mesh.tls.client().settings()));
+    let text = format!(
+        "{:?} {:?} {tls:?} {mesh:?}",
+        settings.protocol, settings.proxy_protocol
+    );
     xxhash_rust::xxh3::xxh3_64(text.as_bytes())
 }
 
@@ -339,7 +352,7 @@ fn source(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -
             path: file.path.path.clone(),
         }))
     } else if let Some(written) = &discovery.kubernetes {
-        kubernetes::discovery(written, cx)
+        kubernetes::discovery(name, written, mesh::of_cluster(cluster, cx).is_some(), cx)
     } else if let Some(http) = &discovery.http {
         list_source(name, http, cx)
     } else {

@@ -14,7 +14,9 @@ use bellwether_config::units::{FilePath, Url};
 use bellwether_remote::kubernetes::KubernetesApi;
 
 pub(super) fn discovery(
+    cluster: &str,
     written: &DiscoveryKubernetes,
+    is_in_mesh: bool,
     cx: &mut CompileContext<'_>,
 ) -> Option<DiscoverySource> {
     let port = written.port.as_ref().map_or(ServicePort::Only, |port| {
@@ -42,6 +44,8 @@ pub(super) fn discovery(
             )?,
             // The API takes whole seconds.
             timeout: Duration::from_secs(written.watch_timeout.value.as_secs().max(1)),
+            reads_pods: is_in_mesh,
+            only_for: (!cx.document.config.clusters.declares(cluster)).then(|| cluster.into()),
         },
         service: KubernetesService {
             name: written.service.value.clone(),
@@ -71,7 +75,7 @@ pub(super) fn lease(written: &LeaderLease, cx: &mut CompileContext<'_>) -> Optio
     })
 }
 
-fn api(
+pub(super) fn api(
     namespace: Option<&Sp<String>>,
     server: Option<&Sp<Url>>,
     token: Option<&Sp<FilePath>>,

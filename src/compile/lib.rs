@@ -22,6 +22,7 @@ mod identity;
 mod kubernetes;
 mod leader;
 mod listener;
+mod mesh;
 mod operation;
 mod plan;
 mod policy;
@@ -51,6 +52,7 @@ use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use mesh::{MeshPlan, follow_services};
 pub use plan::{
     AdminSettings, Certificates, DiscoveryTask, LogSettings, MetricsSettings, Plan, ProbePlan,
     RuntimeSettings,
@@ -101,6 +103,8 @@ struct CompileContext<'a> {
     fleet: Option<Arc<FleetStore>>,
     /// Identity of the proxy.
     identity: Option<Arc<WorkloadIdentity>>,
+    /// Settings of the mesh.
+    mesh: Option<Arc<bellwether_snapshot::mesh::Mesh>>,
     /// Client of the voters.
     raft: Option<Arc<RaftClient>>,
     /// Clusters that the proxy replicates.
@@ -147,6 +151,7 @@ impl<'a> CompileContext<'a> {
             guards: breaker::BreakerPlans::new(),
             fleet: None,
             identity: None,
+            mesh: None,
             raft: None,
             replicated: Vec::new(),
             sessions: session::SessionPlans::default(),
@@ -232,6 +237,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let (document, registry) = (cx.document, cx.registry);
     document.recording.hash_contents(&mut cx.contents);
     cx.identity = identity::workload(&mut cx);
+    cx.mesh = mesh::settings(&mut cx);
     cx.guards = breaker::plans(&cx);
     cx.fleet = fleet::store(&mut cx);
     let voter = raft::voter(&mut cx);
@@ -246,6 +252,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let admin = admin(&mut cx);
     let session_keys = session::keys(&cx);
     let certificates = std::mem::take(&mut cx.certificates);
+    let mesh = mesh::plan(&cx);
     let compiled = Compiled {
         snapshot: Snapshot {
             generation,
@@ -268,6 +275,8 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             cluster_ids: bellwether_snapshot::ids_by_name(
                 clusters.iter().map(|made| Arc::clone(&made.cluster.name)),
             ),
+            services: Arc::default(),
+            called: None,
             overload: overload(document),
             fleet: cx.fleet,
             raft: cx.raft,
@@ -286,6 +295,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             probes: clusters.iter().filter_map(|made| made.probe.clone()).collect(),
             certificates,
             identity: cx.identity,
+            mesh,
             admin,
             voter,
             metrics: telemetry.metrics,

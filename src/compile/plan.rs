@@ -26,6 +26,8 @@ pub struct Plan {
     pub certificates: Vec<Certificates>,
     /// Identity that is to be fetched from a SPIFFE agent, or read from files.
     pub identity: Option<Arc<WorkloadIdentity>>,
+    /// The mesh; none if it is off.
+    pub mesh: Option<super::mesh::MeshPlan>,
     /// Settings of the admin listener; none if it is off.
     pub admin: Option<AdminSettings>,
     /// Settings of the Raft voter; none if this proxy does not vote.

@@ -462,7 +462,10 @@ fn action(
     if let Some(name) = &route.cluster {
         return cx.cluster(name).map(|id| Action::Forward(Target::Cluster(id)));
     }
-    // A route without an action is reported by the check of the configuration.
+    if cx.document.config.passes_on(route) {
+        return Some(Action::Forward(Target::Called));
+    }
+    // Any other route without an action is reported by the check of the configuration.
     let weighted = route.weighted_clusters.as_ref()?;
     let clusters: Vec<_> = weighted.iter().map(|(name, _)| cx.cluster(name)).collect();
     let clusters: Option<Box<[_]>> = clusters.into_iter().collect();

@@ -63,14 +63,17 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
             policy.timeout.value = None;
             policy.max_duration.value = None;
         }
-        if let Some(breaker) = &mut policy.circuit_breaker.value {
-            let mut completed = CircuitBreaker::clone(breaker);
-            complete(&mut completed);
-            // An unchanged block stays shared.
-            if completed != **breaker {
-                *breaker = completed.into();
-            }
+        if config.passes_on(route)
+            && route.matches.host.is_none()
+            && !route.policy.circuit_breaker.is_written()
+        {
+            // One breaker for all destinations would let a broken one refuse the calls to the others.
+            policy.circuit_breaker.value = None;
         }
+        if config.passes_on(route) {
+            keep_only_written_timeouts(&mut policy);
+        }
+        complete_breaker(&mut policy);
         policy
     });
     let policies = policies.collect();
@@ -86,6 +89,24 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
         policies,
         clusters,
         runtime: runtime(config),
+    }
+}
+
+pub(super) fn complete_breaker(policy: &mut Policy) {
+    if let Some(breaker) = &mut policy.circuit_breaker.value {
+        let mut completed = CircuitBreaker::clone(breaker);
+        complete(&mut completed);
+        // An unchanged block stays shared.
+        if completed != **breaker {
+            *breaker = completed.into();
+        }
+    }
+}
+
+/// Takes the default time limits off a route for captured calls: the application has its own, and the direct connection had none.
+pub(super) fn keep_only_written_timeouts(policy: &mut Policy) {
+    for limit in [&mut policy.timeout, &mut policy.idle_timeout] {
+        limit.value = limit.value.take().filter(|_| limit.is_written());
     }
 }
 

@@ -26,6 +26,7 @@ pub mod jobs;
 pub mod json;
 pub mod leader;
 pub mod listener;
+pub mod mesh;
 pub mod policy;
 pub mod process;
 pub mod read;
@@ -101,6 +102,8 @@ object! {
         defaults: Sp<Defaults> = "{}";
         /// SPIFFE agent or files with the proxy's own certificate, for `tls.spiffe`
         identity: Option<Sp<tls::IdentitySource>> = none;
+        /// balancing and mutual TLS for all captured calls in Kubernetes; `permissive` or `strict`
+        mesh: Sp<Option<mesh::Mesh>> = "off";
         /// metrics, logs, traces
         telemetry: Sp<Telemetry> = "{}";
         /// API and dashboard
@@ -132,6 +135,21 @@ impl Config {
         let own = self.routes.iter().map(|route| &route.policy);
         let bundles = self.policies.iter().map(|(_, policy)| &policy.value);
         own.chain(bundles).chain(self.defaults.route.as_deref())
+    }
+
+    /// True for a route without an action whose listeners all take captured connections: it passes requests on to their
+    /// original destination.
+    #[must_use]
+    pub fn passes_on(&self, route: &Route) -> bool {
+        let mut listeners = self
+            .listeners
+            .iter()
+            .filter(|(name, listener)| match &route.listeners {
+                Some(names) => names.iter().any(|named| named.value == name.value),
+                None => listener.tcp.is_none() && listener.direction.value == listener::Direction::Inbound,
+            });
+        let captures = |(_, listener): (_, &Sp<Listener>)| listener.original_destination.value.is_some();
+        !route.has_action() && listeners.next().is_some_and(captures) && listeners.all(captures)
     }
 
     /// Name of a route, or `route-N` counted from 1.

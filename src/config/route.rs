@@ -31,7 +31,7 @@ object! {
         workloads: Option<Sp<Many<String>>> = none as "all";
         /// all keys must match; several values in one key = any of them
         matches @ "match": Sp<RouteMatch> = "{}" as "everything";
-        /// exactly one of cluster, weighted_clusters, redirect, direct_response, transaction
+        /// exactly one of cluster, weighted_clusters, redirect, direct_response, transaction; none passes a captured request on to what was called
         cluster: Option<Sp<String>> = none;
         /// name → weight
         weighted_clusters: Option<Sp<Map<u32>>> = none;
@@ -52,6 +52,15 @@ object! {
         /// name in `policies`
         policy_name @ "policy": Option<Sp<String>> = none;
         ..policy: Policy;
+    }
+}
+
+impl Route {
+    /// True if it says where requests go, or what the response is.
+    #[must_use]
+    pub const fn has_action(&self) -> bool {
+        let forwards = self.cluster.is_some() || self.weighted_clusters.is_some();
+        forwards || self.redirect.is_some() || self.direct_response.is_some() || self.transaction.is_some()
     }
 }
 

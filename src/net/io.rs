@@ -121,6 +121,12 @@ impl Io {
         unread > MUCH || self.has_peer_closed()
     }
 
+    /// True if the kernel has bytes for a plain TCP connection, whether or not the runtime has seen their event.
+    pub fn has_unread(&self) -> bool {
+        self.as_tcp()
+            .is_some_and(|stream| rustix::io::ioctl_fionread(stream).is_ok_and(|unread| unread > 0))
+    }
+
     /// The socket of a plain TCP connection.
     pub(super) const fn as_tcp(&self) -> Option<&TcpStream> {
         match &self.0 {

@@ -150,6 +150,8 @@ async fn connect_to_sidecar(address: SocketAddr) -> io::Result<TcpStream> {
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
     _ = SockRef::from(&socket).set_priority(super::capture::TO_SIDECAR);
+    // The last packet of TCP's handshake then waits for the first of TLS, so a sidecar never sees this client silent.
+    _ = SockRef::from(&socket).set_tcp_quickack(false);
     let stream = socket.connect(address).await?;
     _ = SockRef::from(&stream).set_priority(0);
     Ok(stream)

@@ -1,22 +1,24 @@
 //! Settings of a listener for captured connections, and the way to their original destination.
 //!
-//! Such a connection gets a copy of the snapshot with additional routes and clusters, whose only endpoint is the
-//! destination. Passed traffic thereby takes the ordinary path, with connection pools, metrics, log and traces.
+//! Such a connection gets a copy of the snapshot with one more route and cluster, whose only endpoint is the
+//! destination, or in a mesh with those of its Service. Passed traffic thereby takes the ordinary path, with connection pools, metrics, log and traces.
 //!
 //! Invariant: clients choose the destinations, so no metric has one as a label, and only a limited number are kept.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 
 use bellwether_core::Moment;
 use bellwether_core::balance::{BalancePolicy, Balancer, MemberSpec};
 use http::HeaderValue;
 use parking_lot::Mutex;
 
+use super::mesh::{Mesh, MeshConnection};
 use super::{Route, Snapshot, Tcp};
-use bellwether_cluster::{Cluster, ClusterSettings, Endpoint, EndpointState, Protocol};
+use bellwether_cluster::{Cluster, ClusterSettings, Endpoint, EndpointState};
+use bellwether_net::tls::Sidecar;
 use bellwether_net::{Address, capture};
 use bellwether_telemetry::{ClusterMetrics, EndpointMetrics};
 
@@ -33,21 +35,30 @@ pub struct Capture {
     pub http_ports: Box<[u16]>,
     /// Settings for connections to other ports; none if they are refused.
     pub other_ports: Option<Arc<Tcp>>,
-    /// Routes for requests that match no other, for HTTP/1.1 and HTTP/2; none if they are refused.
-    pub unrouted: Option<[Arc<Route>; 2]>,
+    /// Route for requests that match no other; none if they are refused.
+    pub unrouted: Option<Arc<Route>>,
+    /// The mesh; none if it is off.
+    pub mesh: Option<Arc<Mesh>>,
     /// True for an inbound listener, which the proxy itself calls when its pod is an endpoint.
     pub is_inbound: bool,
     /// The last connection from this host seemed to come from the proxy itself.
     pub suspects_loop: AtomicBool,
-    /// Routes of the snapshot, followed by those of `unrouted`.
-    pub routes: OnceLock<Arc<[Arc<Route>]>>,
     /// Addresses on which this proxy listens.
     pub own_addresses: Box<[Address]>,
-    pub settings: ClusterSettings,
+    pub settings: Arc<ClusterSettings>,
     pub cluster_metrics: Arc<ClusterMetrics>,
     pub endpoint_metrics: Arc<EndpointMetrics>,
-    /// Clusters for HTTP/1.1 and HTTP/2. Locked once per connection and snapshot.
-    pub destinations: Mutex<HashMap<SocketAddr, [Arc<Cluster>; 2]>>,
+    /// Locked once per connection and snapshot.
+    pub destinations: Mutex<HashMap<(SocketAddr, Sidecar), Arc<Cluster>>>,
+}
+
+/// The way to the original destination of one connection.
+#[derive(Debug, Clone)]
+pub struct Called {
+    /// Cluster of the destination.
+    pub cluster: Arc<Cluster>,
+    /// Route of requests that match no written one; none if they are refused.
+    pub route: Option<Arc<Route>>,
 }
 
 impl Capture {
@@ -63,31 +74,49 @@ impl Capture {
         })
     }
 
-    /// Returns `snapshot`, which must be one with this listener, with the routes and clusters for a destination.
-    pub fn toward(&self, destination: SocketAddr, snapshot: &Snapshot) -> Arc<Snapshot> {
-        let mut extended = snapshot.clone();
-        let routes = snapshot.routes.iter().chain(self.unrouted.iter().flatten());
-        extended.routes = Arc::clone(self.routes.get_or_init(|| routes.cloned().collect()));
-        extended.clusters = extended
-            .clusters
-            .into_iter()
-            .chain(self.clusters(destination))
-            .collect();
-        Arc::new(extended)
+    /// Returns `snapshot`, which must be one with this listener, with the route and the cluster for a destination.
+    pub fn toward(
+        &self,
+        destination: SocketAddr,
+        role: Option<&MeshConnection>,
+        snapshot: &Snapshot,
+    ) -> Arc<Snapshot> {
+        let (service, sidecar) = match role {
+            Some(MeshConnection::ToService(service)) => {
+                (snapshot.services.by_name.get(&service.name), Sidecar::Unknown)
+            }
+            Some(MeshConnection::ToAddress(sidecar, _)) => (None, sidecar.clone()),
+            Some(MeshConnection::Plain(_) | MeshConnection::FromNode) | None => (None, Sidecar::NoPod),
+        };
+        let called = match service.and_then(|(route, id)| Some((route, snapshot.cluster(*id)?))) {
+            Some((route, cluster)) => Called {
+                cluster: Arc::clone(cluster),
+                route: self.unrouted.as_ref().map(|_| Arc::clone(route)),
+            },
+            None => Called {
+                cluster: self.known_cluster((destination, sidecar)),
+                route: self.unrouted.clone(),
+            },
+        };
+        Arc::new(Snapshot {
+            called: Some(called),
+            ..snapshot.clone()
+        })
     }
 
-    fn clusters(&self, destination: SocketAddr) -> [Arc<Cluster>; 2] {
+    fn known_cluster(&self, key: (SocketAddr, Sidecar)) -> Arc<Cluster> {
         let mut known = self.destinations.lock();
-        if known.len() >= MAX_DESTINATIONS && !known.contains_key(&destination) {
+        if known.len() >= MAX_DESTINATIONS && !known.contains_key(&key) {
             // Open connections keep their clusters; new ones only lose the idle connections of the pools.
             known.clear();
         }
-        let create =
-            || [Protocol::Http1, Protocol::Http2].map(|protocol| self.cluster(destination, protocol));
-        known.entry(destination).or_insert_with(create).clone()
+        let entry = known.entry(key);
+        Arc::clone(entry.or_insert_with_key(|(destination, sidecar)| self.cluster(*destination, sidecar)))
     }
 
-    fn cluster(&self, destination: SocketAddr, protocol: Protocol) -> Arc<Cluster> {
+    fn cluster(&self, destination: SocketAddr, sidecar: &Sidecar) -> Arc<Cluster> {
+        let mut labels = BTreeMap::new();
+        sidecar.label(&mut labels);
         let label: Arc<str> = destination.to_string().into();
         let member = MemberSpec {
             weight: 1,
@@ -101,7 +130,7 @@ impl Capture {
             authority: HeaderValue::from_str(&label).unwrap_or(HeaderValue::from_static("localhost")),
             label,
             name: None,
-            labels: Arc::default(),
+            labels: Arc::new(labels),
             weight: 1,
             priority: 0,
             zone: None,
@@ -112,10 +141,7 @@ impl Capture {
         };
         Arc::new(Cluster {
             name: PASSED.into(),
-            settings: Arc::new(ClusterSettings {
-                protocol,
-                ..self.settings.clone()
-            }),
+            settings: Arc::clone(&self.settings),
             tls: None,
             transport: 0,
             endpoints: [endpoint].into(),

@@ -11,6 +11,7 @@ pub mod edge;
 pub mod failure;
 pub mod guard;
 pub mod memory;
+pub mod mesh;
 pub mod passed;
 pub mod rate;
 pub mod registry;
@@ -80,6 +81,10 @@ pub struct Snapshot {
     pub clusters: Box<[Arc<Cluster>]>,
     /// Indices of the clusters, by name.
     pub cluster_ids: Arc<BTreeMap<Arc<str>, ClusterId>>,
+    /// Services that a mesh follows.
+    pub services: Arc<mesh::ServiceRoutes>,
+    /// The original destination, in the copy of the snapshot that a captured connection has.
+    pub called: Option<capture::Called>,
     /// Settings of the overload guard; none if it is off.
     pub overload: Option<OverloadSettings>,
     /// Store that the proxies of the fleet share; none if they share nothing.
@@ -115,10 +120,18 @@ pub struct OverloadSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClusterId(pub u32);
 
+impl ClusterId {
+    /// Stands for the cluster of [`Snapshot::called`].
+    pub const CALLED: Self = Self(u32::MAX - 1);
+}
+
 impl Snapshot {
     /// Cluster to which a route of this snapshot refers.
     pub fn cluster(&self, id: ClusterId) -> Option<&Arc<Cluster>> {
-        self.clusters.get(id.0 as usize)
+        match (self.clusters.get(id.0 as usize), &self.called) {
+            (None, Some(called)) if id == ClusterId::CALLED => Some(&called.cluster),
+            (found, _) => found,
+        }
     }
 
     /// Cluster with this name.
@@ -275,6 +288,12 @@ impl Listener {
         };
         let hop = Hop::new(peer, scheme, 0, self.trusted.trust(peer));
         hop.client_scheme(headers, self.trusted.client_ip(peer, headers))
+    }
+
+    /// The mesh, if this is its listener for calls to the application.
+    pub fn inbound_mesh(&self) -> Option<&mesh::Mesh> {
+        let mesh = self.capture.as_ref()?.mesh.as_deref();
+        mesh.filter(|_| self.direction == Direction::Inbound)
     }
 
     /// True if headers about other hosts are accepted from this peer.

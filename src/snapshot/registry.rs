@@ -21,6 +21,7 @@ use bellwether_core::Moment;
 use parking_lot::Mutex;
 
 use super::RouteState;
+use super::mesh::MeshState;
 use super::replication::CopyQueue;
 use bellwether_cluster::{ClusterState, EndpointState};
 use bellwether_discovery::DiscoveredEndpoint;
@@ -51,6 +52,7 @@ pub struct StateStore {
     /// Secret for signing session tokens if no key is configured.
     session_secret: OnceLock<Vec<u8>>,
     transactions: Arc<TransactionStore>,
+    mesh: Arc<MeshState>,
 }
 
 #[derive(Debug, Default)]
@@ -118,6 +120,7 @@ impl StateStore {
             seed: RandomState::new().hash_one(0_u8),
             known: Mutex::default(),
             session_secret: OnceLock::new(),
+            mesh: Arc::default(),
         }
     }
 
@@ -129,6 +132,11 @@ impl StateStore {
     /// The store of transactions, which only a running proxy opens.
     pub fn transactions(&self) -> Arc<TransactionStore> {
         Arc::clone(&self.transactions)
+    }
+
+    /// What a mesh has learned.
+    pub fn mesh(&self) -> Arc<MeshState> {
+        Arc::clone(&self.mesh)
     }
 
     /// Current time.

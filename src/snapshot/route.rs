@@ -114,6 +114,8 @@ pub enum Action {
 pub enum Target {
     /// A single cluster.
     Cluster(ClusterId),
+    /// The original destination of a captured connection.
+    Called,
     /// A cluster that the proxy replicates.
     Replicated(Arc<super::replication::ReplicatedRoute>),
     /// Some endpoints of such a cluster, for one request.
@@ -136,7 +138,11 @@ impl Action {
             Self::Forward(Target::Cluster(id) | Target::Among(id, _)) => std::slice::from_ref(id),
             Self::Forward(Target::Replicated(route)) => std::slice::from_ref(&route.cluster.id),
             Self::Forward(Target::Split { clusters, .. }) => clusters,
-            Self::Redirect(_) | Self::Direct(_) | Self::AcmeChallenge(_) | Self::Transaction(_) => &[],
+            Self::Forward(Target::Called)
+            | Self::Redirect(_)
+            | Self::Direct(_)
+            | Self::AcmeChallenge(_)
+            | Self::Transaction(_) => &[],
         }
     }
 }

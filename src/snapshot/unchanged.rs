@@ -99,6 +99,7 @@ impl Unchanged for Target {
     fn is_unchanged(&self, before: &Self) -> bool {
         match (self, before) {
             (Self::Cluster(new), Self::Cluster(old)) => new == old,
+            (Self::Called, Self::Called) => true,
             (
                 Self::Split {
                     split,

@@ -132,9 +132,10 @@ class Pod:
         with self.entered():
             return socket.create_connection(address, PATIENCE)
 
-    def is_reset(self, address: Address) -> bool:
+    def is_reset(self, address: Address, sent: bytes = b"") -> bool:
         try:
             with self.connect(address) as connection:
+                connection.sendall(sent)
                 connection.recv(100)
         except ConnectionResetError:
             return True

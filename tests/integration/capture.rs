@@ -54,3 +54,18 @@ scenarios! {
     rules_by_identity_hold_for_bytes_and_open_connections,
     postgresql_and_mariadb_work_through_two_sidecars,
 }
+
+mod mesh {
+    use super::run;
+
+    scenarios! {
+        a_service_is_balanced_with_mutual_tls_where_there_is_a_sidecar,
+        a_dead_application_fails_no_request_and_no_connection,
+        a_pod_must_show_the_identity_of_its_service_account,
+        plain_text_is_named_and_then_refused_on_every_port,
+        only_the_probes_of_the_node_pass_a_strict_sidecar,
+        a_probe_that_only_connects_keeps_the_sidecar_unready,
+        without_rights_a_strict_caller_starts_and_sends_no_plain_text,
+        written_routes_and_clusters_refine_the_mesh,
+    }
+}

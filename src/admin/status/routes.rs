@@ -83,7 +83,7 @@ fn sample_unrouted(snapshot: &Snapshot, state: &BoardState, facts: &mut StatusFa
     }
     let mut listeners = snapshot.listeners.iter();
     if let Some(passed) = listeners.find_map(|listener| listener.capture.as_ref()?.unrouted.as_ref()) {
-        passed[0].metrics.sample(&mut traffic);
+        passed.metrics.sample(&mut traffic);
     }
     traffic
 }

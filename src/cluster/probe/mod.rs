@@ -25,7 +25,7 @@ use http_body_util::Full;
 pub use self::outcome::{CheckOutcome, Checked};
 pub use self::settings::{CheckKind, CheckSettings, Http2Fallback, HttpCheck, MAX_BODY};
 use super::connect::announce;
-use super::{Cluster, Endpoint};
+use super::{Cluster, Endpoint, MeshHop};
 use bellwether_message::fail;
 use bellwether_net::tcp::{self, ConnectOptions};
 use bellwether_net::tls::{Alpn, ClientTls};
@@ -45,6 +45,8 @@ pub struct CheckTarget {
     pub proxy_protocol: Option<proxy_protocol::ProxyVersion>,
     /// True if a sidecar in front of the endpoint ends TLS.
     pub is_to_sidecar: bool,
+    /// The way through the endpoint's sidecar, if it is in a mesh.
+    pub mesh: Option<MeshHop>,
 }
 
 impl CheckTarget {
@@ -55,13 +57,14 @@ impl CheckTarget {
             host: Some(Arc::clone(&endpoint.host)),
             proxy_protocol: cluster.settings.proxy_protocol,
             is_to_sidecar: cluster.settings.is_to_sidecars,
+            mesh: cluster.mesh_hop(endpoint),
         }
     }
 }
 
 /// Tests whether a connection can be opened within `timeout`.
 pub async fn connect(target: &CheckTarget, timeout: Duration) -> CheckOutcome {
-    match tokio::time::timeout(timeout, open(target, None, false)).await {
+    match tokio::time::timeout(timeout, open(target, None, Payload::Nothing)).await {
         Ok(Ok(_)) => CheckOutcome::Pass,
         Ok(Err(outcome)) => outcome,
         Err(_elapsed) => CheckOutcome::Timeout,
@@ -208,8 +211,16 @@ pub async fn call(
         .unwrap_or(Err(CheckOutcome::Timeout))
 }
 
-/// Opens a TCP connection and sends the PROXY header, where the endpoint expects one.
-async fn open(target: &CheckTarget, port: Option<u16>, uses_tls: bool) -> Result<Io, CheckOutcome> {
+/// What a check sends first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Payload {
+    Nothing,
+    Http,
+    Tls,
+}
+
+/// Opens a TCP connection, through the endpoint's sidecar and with the PROXY header where it has these.
+async fn open(target: &CheckTarget, port: Option<u16>, payload: Payload) -> Result<Io, CheckOutcome> {
     let address = target.at(port);
     let refused = |error: std::io::Error| match tcp::is_shortage(&error, &address) {
         true => CheckOutcome::Shortage(error.to_string().into()),
@@ -218,11 +229,16 @@ async fn open(target: &CheckTarget, port: Option<u16>, uses_tls: bool) -> Result
     let options = ConnectOptions {
         nodelay: true,
         keepalive: None,
-        is_to_sidecar: uses_tls && target.is_to_sidecar,
+        is_to_sidecar: target.mesh.is_some() || (payload == Payload::Tls && target.is_to_sidecar),
     };
     let mut io = tcp::connect(&address, &options).await.map_err(refused)?;
     // A separate port for checks gets no PROXY header; other load balancers do the same.
-    if let Some(version) = target.proxy_protocol.filter(|_| target.is_own(port)) {
+    let header = target.proxy_protocol.filter(|_| target.is_own(port));
+    if let Some(hop) = &target.mesh {
+        let entered = Box::pin(hop.enter(io, payload == Payload::Http && header.is_none())).await;
+        (io, _) = entered.map_err(|error| CheckOutcome::Refused(error.to_string().into()))?;
+    }
+    if let Some(version) = header {
         announce(&mut io, version, None).await.map_err(refused)?;
     }
     Ok(io)
@@ -235,7 +251,12 @@ async fn dial(
     tls: Option<&Arc<ClientTls>>,
     alpn: &[Alpn],
 ) -> Result<(Io, String), CheckOutcome> {
-    let io = open(target, port, tls.is_some()).await?;
+    let payload = match (tls, alpn) {
+        (Some(_), _) => Payload::Tls,
+        (None, []) => Payload::Nothing,
+        (None, _) => Payload::Http,
+    };
+    let io = open(target, port, payload).await?;
     let (name, authority) = target.names(port);
     let Some(tls) = tls else {
         return Ok((io, authority));
@@ -393,6 +414,7 @@ mod tests {
             host: None,
             proxy_protocol: None,
             is_to_sidecar: false,
+            mesh: None,
         };
         let (heads, received) = mpsc::unbounded_channel();
         tokio::spawn(async move {
@@ -503,6 +525,7 @@ mod tests {
             host: None,
             proxy_protocol: None,
             is_to_sidecar: false,
+            mesh: None,
         };
         assert!(matches!(
             outcome(&target, &settings()).await,
@@ -525,6 +548,7 @@ mod tests {
             host: None,
             proxy_protocol: None,
             is_to_sidecar: false,
+            mesh: None,
         };
         let impatient = check(&target, &settings(), Duration::from_millis(20)).await;
         assert_eq!(impatient.outcome, CheckOutcome::Timeout);
@@ -540,6 +564,7 @@ mod tests {
             host: None,
             proxy_protocol: None,
             is_to_sidecar: false,
+            mesh: None,
         };
         assert_eq!(
             outcome(
@@ -568,6 +593,7 @@ mod tests {
             host: None,
             proxy_protocol: None,
             is_to_sidecar: false,
+            mesh: None,
         };
         let connect_only = CheckSettings {
             kind: CheckKind::Tcp,
@@ -583,6 +609,7 @@ mod tests {
             host: host.map(Arc::from),
             proxy_protocol: None,
             is_to_sidecar: false,
+            mesh: None,
         };
         for (target, port, name, authority) in [
             (target("[::1]:80", None), None, "::1", "[::1]:80"),
@@ -602,6 +629,7 @@ mod tests {
             host: None,
             proxy_protocol: Some(proxy_protocol::ProxyVersion::V2),
             is_to_sidecar: false,
+            mesh: None,
         };
         let said = |most: usize| {
             let accept = listener.accept();

@@ -82,6 +82,8 @@ fn restriction(listener: &str, config: &Config, effective: &Effective) -> Option
         .routes
         .iter()
         .zip(&effective.policies)
+        // A route that passes requests on is written for a listener that does, and its `allow` holds for other ports too.
+        .filter(|(route, _)| !config.passes_on(route))
         .filter(|(route, _)| {
             route
                 .listeners

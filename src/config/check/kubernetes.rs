@@ -24,7 +24,7 @@ pub(super) fn check(written: &DiscoveryKubernetes, out: &mut Diagnostics) {
     }
 }
 
-fn wrong_name(kind: &str, name: &Sp<String>) -> Option<Diagnostic> {
+pub(super) fn wrong_name(kind: &str, name: &Sp<String>) -> Option<Diagnostic> {
     (!is_label(&name.value)).then(|| {
         Diagnostic::error("E0620", format!("`{}` is not the name of a {kind}", name.value))
             .at(
@@ -66,7 +66,7 @@ fn separate_keys(text: &str) -> Option<String> {
 }
 
 /// True for a lower-case label of RFC 1123.
-fn is_label(text: &str) -> bool {
+pub(super) fn is_label(text: &str) -> bool {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
     (1..=63).contains(&text.len()) && text.bytes().all(is_allowed) && text.trim_matches('-') == text
 }

@@ -19,6 +19,7 @@ mod identity;
 mod kubernetes;
 mod listeners;
 mod logins;
+mod mesh;
 mod promises;
 mod raft;
 mod replicate;
@@ -51,6 +52,7 @@ pub fn all(config: &Config, effective: &Effective, written: &[std::rc::Rc<str>],
     listeners::check(config, out);
     acme::check(config, out);
     capture::check(config, effective, out);
+    mesh::check(config, out);
     routes::check(config, effective, out);
     clusters::check(config, effective, out);
     fleet::named_routes(config, effective, out);
@@ -175,14 +177,7 @@ fn cluster_exists(config: &Config, who: &str, verb: &str, name: &Sp<String>, out
 fn unused(config: &Config, out: &mut Diagnostics) {
     let mut clusters: std::collections::HashSet<&str> = std::collections::HashSet::new();
     let mut policies: std::collections::HashSet<&str> = std::collections::HashSet::new();
-    let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
-    let settings = config
-        .routes
-        .iter()
-        .map(|route| &route.policy)
-        .chain(bundles)
-        .chain(config.defaults.route.as_deref());
-    for policy in settings {
+    for policy in config.written_policies() {
         let fallback = policy
             .fallback
             .value
@@ -214,6 +209,13 @@ fn unused(config: &Config, out: &mut Diagnostics) {
             .filter_map(|(_, listener)| listener.tcp.as_ref())
             .map(|tcp| tcp.cluster.as_str()),
     );
+    if config.mesh.value.is_some() {
+        // Captured calls to their Services use them.
+        let of_services = config.clusters.iter().filter(|(_, cluster)| {
+            (cluster.discovery.as_ref()).is_some_and(|discovery| discovery.kubernetes.is_some())
+        });
+        clusters.extend(of_services.map(|(name, _)| name.as_str()));
+    }
     // A route that could not be read may be the one that uses the cluster.
     if !config.routes.is_written() || out.has_errors_within(config.routes.span) {
         return;

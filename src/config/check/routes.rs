@@ -39,14 +39,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             settings(&name, route, policy, out);
         }
     }
-    let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
-    let all = config
-        .routes
-        .iter()
-        .map(|route| &route.policy)
-        .chain(bundles)
-        .chain(config.defaults.route.as_deref());
-    for policy in all {
+    for policy in config.written_policies() {
         block(config, policy, out);
     }
 }
@@ -74,7 +67,7 @@ fn action(config: &Config, name: &str, route: &Sp<Route>, out: &mut Diagnostics)
         written: &written,
     };
     let at = route.name.as_ref().map_or(route.span, |name| name.span);
-    if out.has_errors_within(route.span) {
+    if out.has_errors_within(route.span) || config.passes_on(route) {
         choice.at_most_one(out);
     } else {
         choice.exactly_one(at, out);

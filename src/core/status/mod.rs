@@ -16,6 +16,7 @@ mod finding;
 mod journal;
 mod leader;
 mod loss;
+mod mesh;
 mod notice;
 mod rejected;
 mod service;
@@ -35,6 +36,7 @@ pub use facts::{
 pub use finding::{Finding, Impact};
 pub use journal::{JournalLine, OpenProblem, ProblemJournal};
 pub use loss::{Loss, is_failure, is_rejection};
+pub use mesh::MeshNotice;
 pub use notice::Notice;
 pub use rejected::{RejectedConnections, RejectedRequests};
 pub use silence::{Activity, Hang, SilenceWatch};

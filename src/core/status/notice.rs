@@ -6,6 +6,7 @@ use super::acme::DueCertificate;
 use super::dropped::Dropped;
 use super::facts::PRESENT;
 use super::finding::{Finding, Impact};
+use super::mesh::MeshNotice;
 use super::rejected::{RejectedConnections, RejectedRequests};
 use super::words::{counted, span};
 use crate::moment::Moment;
@@ -21,6 +22,8 @@ pub enum Notice {
     ReloadOverdue,
     /// The last query of a cluster's discovery gave no usable result.
     DiscoveryStale { cluster: String, error: String },
+    /// A condition of the mesh.
+    Mesh(MeshNotice),
     /// A certificate is in use; `left` is zero after its expiry.
     Certificate {
         file: String,
@@ -113,6 +116,7 @@ impl Notice {
                 lifetime,
                 left,
             } => Self::expires_soon(*lifetime, *left).then(|| certificate(file, owner, *left))?,
+            Self::Mesh(notice) => notice.finding(),
             Self::CertificateDue(due) => due.finding(),
             Self::CertificateRefused { owner, error } => certificate_refused(owner, error),
             Self::ConnectionLimit {

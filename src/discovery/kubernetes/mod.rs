@@ -6,10 +6,15 @@
 //! Invariants: members change only while the API server responds; every watch has a deadline; every failure is followed by a
 //! pause with jitter.
 
+mod directory;
+mod pods;
 mod requests;
 mod service;
+mod sidecars;
 mod slices;
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::Prng;
@@ -17,10 +22,13 @@ use bellwether_core::backoff::exponential;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::requests::{SliceEvent, SliceRequests, WatchFailure};
+pub use self::directory::{CalledPort, ServiceDirectory, follow_services};
+pub use self::pods::Pod;
+use self::requests::{ApiRequests, ObjectList, Resource, WatchEvent, WatchFailure};
 pub use self::service::{KubernetesService, ServiceFollower};
-use self::slices::EndpointSlices;
+use self::sidecars::PodSidecars;
 pub use self::slices::ServicePort;
+use self::slices::{EndpointSlice, EndpointSlices, SERVICE_LABEL};
 use super::event::DiscoveryEvent;
 use super::keep::jittered;
 use bellwether_remote::kubernetes::KubernetesApi;
@@ -32,6 +40,10 @@ pub struct NamespaceWatch {
     pub api: KubernetesApi,
     /// Time after which the server is to end each watch.
     pub timeout: Duration,
+    /// True if each pod is read, to learn about its sidecar.
+    pub reads_pods: bool,
+    /// Cluster that shares its watch with no other, because it comes and goes, which would restart a shared one.
+    pub only_for: Option<Arc<str>>,
 }
 
 /// Follows the services until the receiver of the events is closed.
@@ -43,6 +55,8 @@ pub async fn run(
 ) {
     let mut rng = Prng::new(seed);
     let mut follower = SliceFollower {
+        sidecars: settings.reads_pods.then(PodSidecars::default),
+        has_seen_state: clusters.iter().any(|cluster| cluster.has_members),
         settings,
         clusters,
         events,
@@ -62,10 +76,15 @@ pub async fn run(
             Ok(()) => {}
             Err(failure) => follower.fail(failure).await,
         }
-        let pause = exponential(FIRST_PAUSE, follower.failures, LONGEST_PAUSE);
-        follower.failures = follower.failures.saturating_add(1);
-        sleep(jittered(pause, 50, rng.next_u64())).await;
+        sleep(pause(&mut follower.failures, &mut rng)).await;
     }
+}
+
+/// Pause after one more failure.
+fn pause(failures: &mut u32, rng: &mut Prng) -> Duration {
+    let pause = exponential(FIRST_PAUSE, *failures, LONGEST_PAUSE);
+    *failures = failures.saturating_add(1);
+    jittered(pause, 50, rng.next_u64())
 }
 
 struct SliceFollower {
@@ -73,6 +92,9 @@ struct SliceFollower {
     clusters: Vec<ServiceFollower>,
     events: mpsc::Sender<DiscoveryEvent>,
     slices: EndpointSlices,
+    sidecars: Option<PodSidecars>,
+    /// True if members are known, so that a list must not be older than they are.
+    has_seen_state: bool,
     /// Version of `slices`; `None` if they have to be listed.
     version: Option<String>,
     /// Number of pauses since a watch last worked.
@@ -82,19 +104,23 @@ struct SliceFollower {
 impl SliceFollower {
     /// Lists the slices if necessary, and follows one watch to its end.
     async fn follow(&mut self) -> Result<(), WatchFailure> {
-        let services = self
+        let services: BTreeSet<_> = self
             .clusters
             .iter()
             .map(|cluster| &*cluster.service.name)
             .collect();
-        let requests = SliceRequests::new(&self.settings.api, services).await?;
+        let requests = ApiRequests::new(&self.settings.api, self.settings.reads_pods).await?;
+        let target = requests.slices(&format!(
+            "{SERVICE_LABEL} in ({})",
+            Vec::from_iter(services).join(",")
+        ));
         let (version, is_resumed) = match self.version.clone() {
             Some(version) => (version, true),
-            None => (self.list(&requests).await?, false),
+            None => (self.list(&requests, &target).await?, false),
         };
         let timeout = self.settings.timeout;
         let due = Instant::now() + timeout;
-        let mut lines = requests.watch(&version, timeout).await?;
+        let mut lines = requests.watch(&format!("{target}&"), &version, timeout).await?;
         let deadline = Instant::now() + timeout + GRACE.min(timeout);
         if is_resumed {
             // The service may have returned during the interruption, so `hold` begins again.
@@ -108,13 +134,16 @@ impl SliceFollower {
         let mut is_silent = true;
         loop {
             let holds = self.clusters.iter().filter_map(|cluster| cluster.held_until);
-            let wake = holds.fold(deadline, Instant::min);
+            let retry = self.next_read_of_pods();
+            let wake = holds.chain(retry).fold(deadline, Instant::min);
             match timeout_at(wake, lines.next()).await {
                 Ok(Ok(line)) => {
                     self.apply(&line, &requests).await?;
                     (is_silent, self.failures) = (false, 0);
                 }
-                Ok(Err(why)) if lines.is_too_long() => return Err(requests.malformed(&why)),
+                Ok(Err(why)) if lines.is_too_long() => {
+                    return Err(requests.malformed(Resource::EndpointSlices, &why));
+                }
                 // A server that was restored from a backup waits for a version from the future, and sends no bookmarks.
                 Ok(Err(_)) if is_silent && Instant::now() >= due => {
                     self.version = None;
@@ -127,16 +156,30 @@ impl SliceFollower {
                         .unavailable("the watch has outlived `watch_timeout`, so its connection is dead"));
                 }
                 Err(_) => {
-                    self.report(&requests, |cluster| cluster.held_until == Some(wake))
-                        .await;
+                    self.report(&requests, |cluster| {
+                        cluster.held_until == Some(wake) || retry == Some(wake)
+                    })
+                    .await;
                 }
             }
         }
     }
 
+    fn next_read_of_pods(&self) -> Option<Instant> {
+        self.sidecars.as_ref()?.failure.as_ref().map(|(_, next)| *next)
+    }
+
     /// Replaces all slices, and returns their version.
-    async fn list(&mut self, requests: &SliceRequests) -> Result<String, WatchFailure> {
-        let list = requests.list().await?;
+    async fn list(&mut self, requests: &ApiRequests, target: &str) -> Result<String, WatchFailure> {
+        // Version 0 is served from the cache of any API server, so many proxies do not overload etcd. But it may be old.
+        let any_version = if self.has_seen_state {
+            ""
+        } else {
+            "&resourceVersion=0"
+        };
+        let target = format!("{target}{any_version}");
+        let list: ObjectList<EndpointSlice> = requests.read(Resource::EndpointSlices, &target).await?;
+        self.has_seen_state = true;
         self.slices = EndpointSlices::default();
         for slice in list.items {
             self.slices.put(slice);
@@ -146,17 +189,18 @@ impl SliceFollower {
         Ok(self.version.insert(list.metadata.version).clone())
     }
 
-    async fn apply(&mut self, line: &[u8], requests: &SliceRequests) -> Result<(), WatchFailure> {
-        let event = serde_json::from_slice(line).map_err(|error| requests.malformed(&error))?;
+    async fn apply(&mut self, line: &[u8], requests: &ApiRequests) -> Result<(), WatchFailure> {
+        let event = serde_json::from_slice::<WatchEvent<EndpointSlice>>(line)
+            .map_err(|error| requests.malformed(Resource::EndpointSlices, &error))?;
         let (version, service, before) = match event {
-            SliceEvent::Error(status) => return Err(requests.failure(&status)),
-            SliceEvent::Bookmark(mark) => (mark.metadata.version, None, None),
-            SliceEvent::Modified(slice) => (
+            WatchEvent::Error(status) => return Err(requests.failure(&status)),
+            WatchEvent::Bookmark(mark) => (mark.metadata.version, None, None),
+            WatchEvent::Modified(slice) => (
                 slice.metadata.version.clone(),
                 Some(slice.service().to_owned()),
                 self.slices.put(slice),
             ),
-            SliceEvent::Deleted(slice) => (
+            WatchEvent::Deleted(slice) => (
                 slice.metadata.version.clone(),
                 Some(slice.service().to_owned()),
                 self.slices.remove(&slice),
@@ -174,10 +218,18 @@ impl SliceFollower {
         Ok(())
     }
 
-    async fn report(&mut self, requests: &SliceRequests, is_concerned: impl Fn(&ServiceFollower) -> bool) {
+    async fn report(&mut self, requests: &ApiRequests, is_concerned: impl Fn(&ServiceFollower) -> bool) {
+        if let Some(sidecars) = &mut self.sidecars {
+            sidecars.update(self.slices.pods(), requests).await;
+        }
         for cluster in &mut self.clusters {
             if is_concerned(cluster) {
-                let event = cluster.update(&self.slices, requests.namespace(), Instant::now());
+                let event = cluster.update(
+                    &self.slices,
+                    self.sidecars.as_ref(),
+                    requests.namespace(),
+                    Instant::now(),
+                );
                 drop(self.events.send(event).await);
             }
         }
@@ -187,7 +239,9 @@ impl SliceFollower {
         if !matches!(failure, WatchFailure::Unavailable(_)) {
             self.version = None;
         }
-        if let WatchFailure::Unavailable(why) | WatchFailure::Refused(why) = failure {
+        if let WatchFailure::Unavailable(why) | WatchFailure::Refused(why) | WatchFailure::NotFound(why) =
+            failure
+        {
             for cluster in &self.clusters {
                 drop(self.events.send(cluster.failed(&why, Instant::now())).await);
             }

@@ -1,13 +1,13 @@
-//! Requests for EndpointSlices: the list, the watch, and the meaning of their errors.
+//! Requests to the API server: lists, watches, and the meaning of their errors.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::StatusCode;
 use http_body_util::Full;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
-use super::slices::{EndpointSlice, ObjectMeta, SERVICE_LABEL};
 use bellwether_remote::kubernetes::{KubernetesApi, KubernetesClient, encoded};
 use bellwether_remote::{RemoteError, ResponseBody};
 
@@ -20,21 +20,44 @@ const MAX_STATUS: usize = 16 << 10;
 /// Time limit for a list, and for the head of a watch.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Kind of the objects of a request.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Resource {
+    EndpointSlices,
+    Services,
+    Pods,
+}
+
+/// Metadata of an object, a list or a bookmark.
+#[derive(Debug, Deserialize)]
+pub(super) struct ObjectMeta {
+    #[serde(default)]
+    pub(super) name: String,
+    #[serde(default)]
+    pub(super) namespace: String,
+    #[serde(rename = "resourceVersion")]
+    pub(super) version: String,
+    #[serde(default)]
+    pub(super) labels: BTreeMap<String, String>,
+    #[serde(default, rename = "continue")]
+    pub(super) next_page: String,
+}
+
 /// Response to a list.
 #[derive(Debug, Deserialize)]
-pub(super) struct SliceList {
+pub(super) struct ObjectList<T> {
     pub(super) metadata: ObjectMeta,
-    pub(super) items: Vec<EndpointSlice>,
+    pub(super) items: Vec<T>,
 }
 
 /// Line of a watch.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", content = "object", rename_all = "UPPERCASE")]
-pub(super) enum SliceEvent {
+pub(super) enum WatchEvent<T> {
     #[serde(alias = "ADDED")]
-    Modified(EndpointSlice),
-    Deleted(EndpointSlice),
-    Bookmark(EndpointSlice),
+    Modified(T),
+    Deleted(T),
+    Bookmark(T),
     Error(ApiStatus),
 }
 
@@ -46,7 +69,7 @@ pub(super) struct ApiStatus {
     message: String,
 }
 
-/// Reason why the slices are not followed at the moment.
+/// Reason why a request has failed.
 #[derive(Debug)]
 pub(super) enum WatchFailure {
     /// The server has forgotten the last version. This is routine, and needs a new list.
@@ -55,47 +78,72 @@ pub(super) enum WatchFailure {
     Unavailable(String),
     /// The request or the response was not accepted; only a new list helps.
     Refused(String),
+    /// There is no such object.
+    NotFound(String),
 }
 
-/// Requests for the slices of some services.
-pub(super) struct SliceRequests {
+impl WatchFailure {
+    pub(super) fn into_text(self) -> String {
+        match self {
+            Self::Expired => "the API server has forgotten the version".to_owned(),
+            Self::Unavailable(why) | Self::Refused(why) | Self::NotFound(why) => why,
+        }
+    }
+}
+
+/// Requests with the credentials of one moment.
+pub(super) struct ApiRequests {
     client: KubernetesClient,
-    target: String,
+    /// True if they are those of a mesh, whose rights come from another role.
+    is_for_mesh: bool,
 }
 
-impl SliceRequests {
-    pub(super) async fn new(api: &KubernetesApi, services: BTreeSet<&str>) -> Result<Self, WatchFailure> {
+impl ApiRequests {
+    pub(super) async fn new(api: &KubernetesApi, is_for_mesh: bool) -> Result<Self, WatchFailure> {
         let client = api.client().await.map_err(WatchFailure::Unavailable)?;
-        let selector = format!("{SERVICE_LABEL} in ({})", Vec::from_iter(services).join(","));
-        let path = client.collection("discovery.k8s.io", "endpointslices");
-        let target = format!("{path}?labelSelector={}", encoded(&selector));
-        Ok(Self { client, target })
+        Ok(Self { client, is_for_mesh })
     }
 
     pub(super) fn namespace(&self) -> &str {
         &self.client.namespace
     }
 
-    pub(super) async fn list(&self) -> Result<SliceList, WatchFailure> {
-        // Version 0 is served from the cache of the API server, so many proxies do not overload etcd.
-        let response = self.get("resourceVersion=0").await?;
-        let body = self.in_time(response.whole(MAX_LIST)).await?;
-        if memchr::memchr_iter(b',', &body).count() > MAX_VALUES {
-            return Err(self.malformed(&format!("the list has more than {MAX_VALUES} values")));
-        }
-        serde_json::from_slice(&body).map_err(|error| self.malformed(&error))
+    /// Target for the EndpointSlices in the namespace that have these labels.
+    pub(super) fn slices(&self, selector: &str) -> String {
+        let path = self.client.collection("discovery.k8s.io", "endpointslices");
+        format!("{path}?labelSelector={}", encoded(selector))
     }
 
-    pub(super) async fn watch(&self, version: &str, lasts: Duration) -> Result<ResponseBody, WatchFailure> {
+    /// Reads an object or a list.
+    pub(super) async fn read<T: DeserializeOwned>(
+        &self,
+        kind: Resource,
+        target: &str,
+    ) -> Result<T, WatchFailure> {
+        let response = self.get(target).await?;
+        let body = self.in_time(response.whole(MAX_LIST)).await?;
+        if memchr::memchr_iter(b',', &body).count() > MAX_VALUES {
+            return Err(self.malformed(kind, &format!("the list has more than {MAX_VALUES} values")));
+        }
+        serde_json::from_slice(&body).map_err(|error| self.malformed(kind, &error))
+    }
+
+    /// Begins a watch. `target` ends where a parameter can follow.
+    pub(super) async fn watch(
+        &self,
+        target: &str,
+        version: &str,
+        lasts: Duration,
+    ) -> Result<ResponseBody, WatchFailure> {
         let (version, seconds) = (encoded(version), lasts.as_secs());
         let query =
             format!("watch=1&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={version}");
-        self.get(&query).await
+        self.get(&format!("{target}{query}")).await
     }
 
-    async fn get(&self, query: &str) -> Result<ResponseBody, WatchFailure> {
+    async fn get(&self, target: &str) -> Result<ResponseBody, WatchFailure> {
         let sending = async {
-            let request = self.client.request(&format!("{}&{query}", self.target));
+            let request = self.client.request(target);
             let request = request.body(Full::default())?;
             self.client.server.open().await?.stream(request).await
         };
@@ -128,9 +176,9 @@ impl SliceRequests {
         WatchFailure::Unavailable(format!("API server {}: {why}", self.client.server))
     }
 
-    pub(super) fn malformed(&self, error: &dyn std::fmt::Display) -> WatchFailure {
+    pub(super) fn malformed(&self, kind: Resource, error: &dyn std::fmt::Display) -> WatchFailure {
         WatchFailure::Refused(format!(
-            "API server {} sent no valid EndpointSlices: {error}",
+            "API server {} sent no valid {kind:?}: {error}",
             self.client.server
         ))
     }
@@ -144,7 +192,11 @@ impl SliceRequests {
         match status.code {
             410 => WatchFailure::Expired,
             401 => WatchFailure::Unavailable(format!("{text}; check that `token` is valid for this server")),
-            403 => WatchFailure::Refused(format!("{text}; {}", grant(self.namespace(), &message))),
+            403 => WatchFailure::Refused(format!(
+                "{text}; {}",
+                grant(self.namespace(), &message, self.is_for_mesh)
+            )),
+            404 => WatchFailure::NotFound(text),
             429 | 502 | 503 => WatchFailure::Unavailable(text),
             _ => WatchFailure::Refused(text),
         }
@@ -152,7 +204,7 @@ impl SliceRequests {
 }
 
 /// Commands that grant the missing rights to the account that a refusal names.
-fn grant(namespace: &str, refusal: &str) -> String {
+fn grant(namespace: &str, refusal: &str, is_for_mesh: bool) -> String {
     // Only the characters of names, because the commands are meant to be pasted into a shell.
     let is_plain = |name: &&str| {
         name.bytes()
@@ -162,6 +214,12 @@ fn grant(namespace: &str, refusal: &str) -> String {
         .split('"')
         .find_map(|part| part.strip_prefix("system:serviceaccount:"));
     let account = account.filter(is_plain).unwrap_or("NAMESPACE:ACCOUNT");
+    if is_for_mesh {
+        return format!(
+            "bind the ClusterRole: `kubectl create clusterrolebinding bellwether-mesh:{account} \
+             --clusterrole=bellwether-mesh --serviceaccount={account}`"
+        );
+    }
     format!(
         "apply the Role: `kubectl -n {namespace} create role bellwether-discovery --verb=list,watch \
          --resource=endpointslices.discovery.k8s.io; kubectl -n {namespace} create rolebinding \

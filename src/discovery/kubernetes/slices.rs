@@ -10,7 +10,10 @@ use std::sync::Arc;
 use serde::Deserialize;
 
 use super::super::event::{DiscoveredEndpoint, MAX_MEMBERS};
+use super::requests::ObjectMeta;
+use super::sidecars::PodSidecars;
 use bellwether_net::SocketAddress;
+use bellwether_net::tls::Sidecar;
 
 /// Label that names the service of a slice.
 pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -27,6 +30,8 @@ pub enum ServicePort {
     Named(String),
     /// The port with this number in the pods.
     Target(u16),
+    /// This number, whatever the Service says.
+    Kept(u16),
 }
 
 /// The fields of an EndpointSlice that are used. The API writes empty lists as `null`.
@@ -35,17 +40,6 @@ pub(super) struct EndpointSlice {
     pub(super) metadata: ObjectMeta,
     endpoints: Option<Vec<SliceEndpoint>>,
     ports: Option<Vec<SlicePort>>,
-}
-
-/// Metadata of a slice, a list or a bookmark.
-#[derive(Debug, Deserialize)]
-pub(super) struct ObjectMeta {
-    #[serde(default)]
-    name: String,
-    #[serde(rename = "resourceVersion")]
-    pub(super) version: String,
-    #[serde(default)]
-    labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -66,10 +60,18 @@ struct SliceConditions {
     terminating: Option<bool>,
 }
 
-#[derive(Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-struct PodReference {
-    name: Option<String>,
-    uid: Option<String>,
+#[derive(Debug, Clone, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PodReference {
+    kind: Option<String>,
+    pub(super) namespace: Option<String>,
+    pub(super) name: Option<String>,
+    pub(super) uid: Option<String>,
+}
+
+impl PodReference {
+    pub(super) fn is_pod(&self) -> bool {
+        self.name.is_some() && self.kind.as_deref().is_none_or(|kind| kind == "Pod")
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -86,6 +88,8 @@ pub(super) enum ServiceState {
     Members(Vec<DiscoveredEndpoint>),
     /// The service has no slice.
     Missing,
+    /// The slices do not have the port; the text says which they have.
+    WrongPort(String),
     /// The slices cannot be used, for this reason.
     Unusable(String),
 }
@@ -127,10 +131,37 @@ impl EndpointSlices {
         }
     }
 
-    pub(super) fn state(&self, service: &str, port: &ServicePort) -> ServiceState {
+    /// The pods of all slices.
+    pub(super) fn pods(&self) -> BTreeSet<PodReference> {
+        let endpoints = self.by_name.values().flat_map(EndpointSlice::endpoints);
+        let references = endpoints.filter_map(|endpoint| endpoint.target_ref.as_ref());
+        references
+            .filter(|reference| reference.is_pod())
+            .cloned()
+            .collect()
+    }
+
+    fn of_service<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a EndpointSlice> {
         let names = self.by_service.range((service.to_owned(), String::new())..);
-        let names = names.take_while(|(known, _)| known == service);
-        let mut slices: Vec<_> = names.filter_map(|(_, name)| self.by_name.get(name)).collect();
+        let names = names.take_while(move |(known, _)| known == service);
+        names.filter_map(|(_, name)| self.by_name.get(name))
+    }
+
+    /// Name that the port with this number has in the Service, unless it has none.
+    pub(super) fn port_name(&self, service: &str, number: u16) -> Option<String> {
+        let mut ports = self.of_service(service).flat_map(EndpointSlice::tcp_ports);
+        let (name, _) = ports.find(|(name, known)| *known == number && !name.is_empty())?;
+        Some(name.to_owned())
+    }
+
+    /// With `sidecars`, each member has its own among its labels.
+    pub(super) fn state(
+        &self,
+        service: &str,
+        port: &ServicePort,
+        sidecars: Option<&PodSidecars>,
+    ) -> ServiceState {
+        let mut slices: Vec<_> = self.of_service(service).collect();
         if slices.is_empty() {
             return ServiceState::Missing;
         }
@@ -140,16 +171,20 @@ impl EndpointSlices {
             return ServiceState::Members(Vec::new());
         }
         if slices.iter().all(|slice| slice.port(port).is_none()) {
-            return ServiceState::Unusable(wrong_port(&slices, port));
+            return ServiceState::WrongPort(wrong_port(&slices, port));
         }
         // Oldest first: versions are decimal numbers of any length.
         slices.sort_by_key(|slice| (slice.metadata.version.len(), &slice.metadata.version));
-        union(&slices, port).map_or_else(ServiceState::Unusable, ServiceState::Members)
+        union(&slices, port, sidecars).map_or_else(ServiceState::Unusable, ServiceState::Members)
     }
 }
 
 /// Members of all slices, which are given oldest first.
-fn union(slices: &[&EndpointSlice], port: &ServicePort) -> Result<Vec<DiscoveredEndpoint>, String> {
+fn union(
+    slices: &[&EndpointSlice],
+    port: &ServicePort,
+    sidecars: Option<&PodSidecars>,
+) -> Result<Vec<DiscoveredEndpoint>, String> {
     // For the same pod, the newest slice decides.
     let mut pods = BTreeMap::new();
     for slice in slices {
@@ -181,7 +216,7 @@ fn union(slices: &[&EndpointSlice], port: &ServicePort) -> Result<Vec<Discovered
     }
     let members = serving.into_iter();
     Ok(members
-        .map(|(address, priority, endpoint)| endpoint.member(address, priority))
+        .map(|(address, priority, endpoint)| endpoint.member(address, priority, sidecars))
         .collect())
 }
 
@@ -197,7 +232,7 @@ fn wrong_port(slices: &[&EndpointSlice], wanted: &ServicePort) -> String {
         _ if ports.is_empty() => return "has no TCP port".to_owned(),
         ServicePort::Only => "has several ports".to_owned(),
         ServicePort::Named(name) => format!("has no port `{name}`"),
-        ServicePort::Target(number) => format!("has no target port {number}"),
+        ServicePort::Target(number) | ServicePort::Kept(number) => format!("has no target port {number}"),
     };
     let ports = Vec::from_iter(ports).join(", ");
     format!("{problem}; set `port` to the name in the Service or the number in the pod: {ports}")
@@ -225,6 +260,7 @@ impl EndpointSlice {
             ServicePort::Only => ports.next().filter(|_| ports.next().is_none()),
             ServicePort::Named(wanted) => ports.find(|(name, _)| name == wanted),
             ServicePort::Target(wanted) => ports.find(|(_, number)| number == wanted),
+            ServicePort::Kept(number) => return Some(*number),
         };
         found.map(|(_, number)| number)
     }
@@ -240,14 +276,25 @@ impl SliceEndpoint {
         }
     }
 
-    fn member(&self, address: SocketAddr, priority: u8) -> DiscoveredEndpoint {
+    fn member(
+        &self,
+        address: SocketAddr,
+        priority: u8,
+        sidecars: Option<&PodSidecars>,
+    ) -> DiscoveredEndpoint {
         let pod = self.target_ref.as_ref().and_then(|pod| pod.name.as_ref());
         // Leases name their holder by its pod, and registries find endpoints by the label `name`.
         let label = pod.map(|pod| ("name".to_owned(), pod.clone()));
+        let mut labels = label.into_iter().collect();
+        let sidecar = sidecars.map(|sidecars| sidecars.of(self.target_ref.as_ref()));
+        if let Some(sidecar) = &sidecar {
+            sidecar.label(&mut labels);
+        }
         DiscoveredEndpoint {
             zone: self.zone.as_deref().map(Arc::from),
-            priority,
-            labels: Arc::new(label.into_iter().collect()),
+            // A pod of which it is not known whether it has a sidecar comes after the others.
+            priority: priority + 2 * u8::from(sidecar == Some(Sidecar::Unknown)),
+            labels: Arc::new(labels),
             ..DiscoveredEndpoint::new(SocketAddress::Ip(address))
         }
     }

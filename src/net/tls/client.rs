@@ -201,6 +201,15 @@ impl ClientTls {
         self.shake_hands(io, host, Offer::Only(Alpn::Http2)).await
     }
 
+    /// As [`ClientTls::connect`] with the `server_name` of the settings, offering only this protocol.
+    pub(super) async fn connect_offering(
+        &self,
+        io: Io,
+        protocol: Alpn,
+    ) -> Result<(Io, TlsInfo), HandshakeError> {
+        self.shake_hands(io, "", Offer::Only(protocol)).await
+    }
+
     async fn shake_hands(&self, io: Io, host: &str, offer: Offer) -> Result<(Io, TlsInfo), HandshakeError> {
         if let Some(spiffe) = &self.settings.spiffe {
             Box::pin(spiffe.identity.require()).await?;

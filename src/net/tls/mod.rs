@@ -10,6 +10,7 @@ mod certificate;
 mod chain;
 mod challenge;
 mod client;
+mod mesh;
 mod names;
 mod peer_names;
 mod pinned;
@@ -40,6 +41,7 @@ pub use certificate::{CertificateFacts, names_in_file};
 pub use chain::PeerChain;
 pub use challenge::AcmeChallenges;
 pub use client::{ClientSettings, ClientTls, Identity, forget_system_roots};
+pub use mesh::{MESH_CONNECTED, MeshTls, Opening, Sidecar};
 pub use names::NamePattern;
 pub use problem::{Material, TlsProblem, TlsProblemKind};
 pub use server::{CertificateSource, ClientAuth, ServerSettings, ServerTls, covers};
@@ -58,19 +60,25 @@ pub enum Alpn {
     Http2,
     /// `http/1.1`
     Http1,
+    /// Between the sidecars of a mesh: either version of HTTP follows.
+    MeshHttp,
+    /// Between the sidecars of a mesh: the bytes of the applications follow.
+    MeshTcp,
 }
 
 impl Alpn {
-    /// Identifier on the wire, from the IANA registry.
+    /// Identifier on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Http2 => "h2",
             Self::Http1 => "http/1.1",
+            Self::MeshHttp => "bellwether-http/1",
+            Self::MeshTcp => "bellwether-tcp/1",
         }
     }
 
     fn from_wire(name: &[u8]) -> Option<Self> {
-        [Self::Http2, Self::Http1]
+        [Self::Http2, Self::Http1, Self::MeshHttp, Self::MeshTcp]
             .into_iter()
             .find(|protocol| protocol.as_str().as_bytes() == name)
     }

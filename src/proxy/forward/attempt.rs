@@ -225,10 +225,20 @@ fn idle_connection(
         return None;
     }
     let client = call.cluster.settings.proxy_protocol.map(|_| &*cx.peer);
-    match cx.is_grpc {
+    match prefers_http2(cx, call.cluster) {
         true => Checkout::idle_for_grpc(pools, call.cluster, index, client),
         false => Checkout::idle(pools, call.cluster, index, client),
     }
+}
+
+/// True for gRPC, and for a captured client that has chosen HTTP/2 for its destination. After ALPN it has only agreed on that
+/// with this proxy.
+#[inline]
+fn prefers_http2(cx: &RequestCx, cluster: &Cluster) -> bool {
+    cx.is_grpc
+        || (cluster.settings.keeps_version
+            && cx.version == http::Version::HTTP_2
+            && (cx.peer.tls.as_ref()).is_none_or(|tls| tls.alpn != Some(bellwether_net::tls::Alpn::Http2)))
 }
 
 /// Waits for a connection to the endpoint, unless a time limit is reached.
@@ -249,7 +259,7 @@ async fn check_out(
         .then(|| Rc::clone(&cx.peer));
     let checkout = async {
         match call.request.upgrade {
-            None if cx.is_grpc => {
+            None if prefers_http2(cx, cluster) => {
                 Box::pin(Checkout::for_grpc(
                     pools,
                     cluster,

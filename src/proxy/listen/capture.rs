@@ -1,41 +1,49 @@
 //! First step of a connection to a listener with `original_destination`: HTTP, bytes, or a refusal.
 //!
-//! The destination port alone decides. Nothing is read first, so a server that speaks before its client loses no time.
+//! Outside a mesh the destination port alone decides. Nothing is read first, so a server that speaks before its client loses no time.
 
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::sync::Once;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Once};
 
+use super::mesh::{Captured, Entered};
 use super::refusal::{ConnectionRefusal, RefusalCause};
+use crate::Worker;
 use bellwether_net::{Io, PeerInfo, capture};
-use bellwether_snapshot::cell::World;
-use bellwether_snapshot::{Capture, Tcp};
+use bellwether_snapshot::{Capture, Listener};
 
-/// Replaces the local address in `peer` by the original destination. Returns the snapshot and the settings with which
-/// the bytes are passed on; none for HTTP.
-pub(super) fn classify(
+/// Replaces the local address in `peer` by the original destination, and takes the steps of a mesh. None if the client has left.
+pub(super) async fn classify(
+    worker: &Worker,
+    listener: &Listener,
     settings: &Capture,
-    source: &World,
-    io: &mut Io,
+    mut io: Io,
     peer: &mut PeerInfo,
-) -> Result<Option<(World, Arc<Tcp>)>, ConnectionRefusal> {
-    let classified = destination(settings, io, peer).and_then(|destination| {
-        peer.local = destination.into();
-        if settings.http_ports.contains(&destination.port()) {
-            return Ok(None);
-        }
-        let tcp = settings
-            .other_ports
-            .clone()
-            .ok_or(RefusalCause::Port(destination))?;
-        Ok(Some((Rc::new(settings.toward(destination, source)), tcp)))
-    });
-    classified.map_err(|cause| {
-        // An orderly close would look like an empty response.
-        io.abort();
-        ConnectionRefusal::new(cause, peer)
-    })
+) -> Result<Option<Entered>, ConnectionRefusal> {
+    let destination = destination(settings, &io, peer).map_err(|cause| refuse(&mut io, cause, peer))?;
+    peer.local = destination.into();
+    let is_http_port = settings.http_ports.contains(&destination.port());
+    let Some(mesh) = &settings.mesh else {
+        return Ok(Some(Entered {
+            io,
+            is_http: is_http_port,
+            role: None,
+        }));
+    };
+    let captured = Captured {
+        worker,
+        listener,
+        mesh,
+        destination,
+        is_http_port,
+    };
+    captured.enter(io, peer).await
+}
+
+pub(super) fn refuse(io: &mut Io, cause: RefusalCause, peer: &PeerInfo) -> ConnectionRefusal {
+    // An orderly close would look like an empty response.
+    io.abort();
+    ConnectionRefusal::new(cause, peer)
 }
 
 fn destination(settings: &Capture, io: &Io, peer: &PeerInfo) -> Result<SocketAddr, RefusalCause> {

@@ -24,6 +24,7 @@ use bellwether_net::wheel::Timer;
 use bellwether_net::{Io, PeerInfo};
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::World;
+use bellwether_snapshot::mesh::MeshConnection;
 use bellwether_telemetry::{Side, TlsResult};
 use bellwether_wire::{Drain, LocalFuture, boxed, http1, http2};
 
@@ -130,20 +131,30 @@ impl Drop for CountedConnection {
 /// Does the handshakes, and chooses the protocol.
 async fn begin(
     worker: Rc<Worker>,
-    source: World,
-    listener: Arc<Listener>,
+    mut source: World,
+    mut listener: Arc<Listener>,
     accepted: Box<Accepted>,
     place: &mut ConnectionPlace,
     drain: &Rc<Drain>,
 ) -> Result<Rest, ConnectionRefusal> {
     let Accepted { mut io, mut peer } = *accepted;
-    if let Some(settings) = &listener.capture
-        && let Some((world, settings)) = capture::classify(settings, &source, &mut io, &mut peer)?
-    {
-        take_place(&worker, &listener, &mut io, &peer, place)?;
-        return Ok(Rest::Bytes(Box::pin(tcp::serve(
-            worker, world, listener, settings, io, peer,
-        ))));
+    let mut role = None;
+    if let Some(settings) = &listener.capture {
+        let classified = Box::pin(capture::classify(&worker, &listener, settings, io, &mut peer));
+        let Some(entered) = classified.await? else {
+            return Ok(Rest::Nothing);
+        };
+        (io, role) = (entered.io, entered.role.map(Rc::new));
+        // A mesh may have published the Service meanwhile.
+        let current = worker.reader.current();
+        if let Some(next) = current.successor(&listener).filter(|next| next.capture.is_some()) {
+            listener = Arc::clone(next);
+            source = current;
+        }
+        if !entered.is_http {
+            take_place(&worker, &listener, &mut io, &peer, place)?;
+            return bytes(io, worker, &source, listener, peer, role);
+        }
     }
     let wheel = worker.tools.wheel.clone();
     let timer = wheel.timer();
@@ -152,7 +163,7 @@ async fn begin(
         io = Box::pin(read_proxy_header(io, presence, &timer, &mut peer)).await?;
     }
     take_place(&worker, &listener, &mut io, &peer, place)?;
-    let mut chosen = None;
+    let mut chosen = peer.tls.as_ref().and_then(|tls| tls.alpn);
     if let Some(tls) = &listener.tls {
         (io, chosen) = Box::pin(secure(io, tls, &timer, &worker, &mut peer)).await?;
     }
@@ -166,7 +177,7 @@ async fn begin(
     let http2 = match (&listener.http1, &listener.http2, chosen) {
         (_, Some(_), Some(Alpn::Http2)) | (None, Some(_), _) => true,
         (_, None, _) | (Some(_), Some(_), Some(Alpn::Http1)) => false,
-        (Some(http1), Some(_), None) => {
+        (Some(http1), Some(_), None | Some(Alpn::MeshHttp | Alpn::MeshTcp)) => {
             // The client may be idle before its first byte, so the keep-alive timeout applies.
             timer.set(wheel.now().plus(http1.keep_alive));
             let sniffing = unless_evicted(drain, wheel.recent(), sniff(io));
@@ -187,10 +198,32 @@ async fn begin(
         http2,
         worker,
         (source, listener),
-        peer,
+        (peer, role),
         place,
         drain,
     ))
+}
+
+/// Work of a captured connection whose bytes are passed on.
+fn bytes(
+    mut io: Io,
+    worker: Rc<Worker>,
+    source: &World,
+    listener: Arc<Listener>,
+    peer: PeerInfo,
+    role: Option<Rc<MeshConnection>>,
+) -> Result<Rest, ConnectionRefusal> {
+    let Some((capture, destination)) = listener.capture.as_ref().zip(peer.local.ip()) else {
+        return Ok(Rest::Nothing);
+    };
+    let Some(settings) = capture.other_ports.clone() else {
+        return Err(capture::refuse(&mut io, RefusalCause::Port(destination), &peer));
+    };
+    let world = Rc::new(capture.toward(destination, role.as_deref(), source));
+    Ok(Rest::Bytes(Box::pin(async move {
+        let _role = role;
+        tcp::serve(worker, world, listener, settings, io, peer).await
+    })))
 }
 
 /// Work of a connection whose protocol is HTTP.
@@ -199,7 +232,7 @@ fn requests(
     is_http2: bool,
     worker: Rc<Worker>,
     (source, listener): (World, Arc<Listener>),
-    peer: PeerInfo,
+    (peer, role): (PeerInfo, Option<Rc<MeshConnection>>),
     place: &ConnectionPlace,
     drain: &Rc<Drain>,
 ) -> Rest {
@@ -208,7 +241,7 @@ fn requests(
     let settings = (listener.http1.clone(), listener.http2.clone());
     let client = peer.client();
     let early_end = early_end(&peer);
-    let (service, permit) = Frontend::new(worker, source, listener, peer, place.crowd());
+    let (service, permit) = Frontend::new(worker, source, listener, peer, role, place.crowd());
     let service = Rc::new(service);
     let serving = match (is_http2, settings) {
         (true, (_, Some(mut settings))) => {
@@ -304,7 +337,7 @@ async fn read_proxy_header(
 }
 
 /// Performs the TLS handshake. Returns the protocol that was negotiated, if any.
-async fn secure(
+pub(super) async fn secure(
     io: Io,
     tls: &ServerTls,
     timer: &Timer,
@@ -381,7 +414,7 @@ async fn unless_evicted<F: Future>(drain: &Rc<Drain>, idle_since: Moment, future
 }
 
 /// Result of the future, or `None` if the timer expired first.
-async fn within<F: Future>(timer: &Timer, future: F) -> Option<F::Output> {
+pub(super) async fn within<F: Future>(timer: &Timer, future: F) -> Option<F::Output> {
     let mut future = std::pin::pin!(future);
     poll_fn(|cx| {
         if let Poll::Ready(output) = future.as_mut().poll(cx) {

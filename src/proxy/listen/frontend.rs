@@ -19,6 +19,7 @@ use bellwether_message::forwarded::Trust;
 use bellwether_net::PeerInfo;
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::World;
+use bellwether_snapshot::mesh::MeshConnection;
 use bellwether_wire::{Inbound, LocalFuture, Refusal, Reply, Service};
 
 /// Service of one downstream connection.
@@ -39,13 +40,14 @@ impl Frontend {
         world: World,
         listener: Arc<Listener>,
         peer: PeerInfo,
+        role: Option<Rc<MeshConnection>>,
         counts: Arc<ListenerCounts>,
     ) -> (Self, Box<ConnectionPermit>) {
         let client = peer
             .client()
             .map_or(IpAddr::from([127, 0, 0, 1]), |address| address.ip());
         let peer = Rc::new(peer);
-        let permit = ConnectionPermit::new(&worker, Arc::clone(&listener), Rc::clone(&peer));
+        let permit = ConnectionPermit::new(&worker, Arc::clone(&listener), Rc::clone(&peer), false);
         let view = ConnectionView::new(
             &world,
             listener,
@@ -53,6 +55,7 @@ impl Frontend {
             client,
             Arc::clone(&counts),
             Rc::default(),
+            role,
         );
         let seen = RefCell::new((world, Rc::new(view)));
         (
@@ -80,6 +83,7 @@ impl Frontend {
                 view.client,
                 Arc::clone(&self.counts),
                 Rc::clone(&view.logins),
+                view.role.clone(),
             ));
             *world = current;
         }

@@ -7,6 +7,7 @@ mod capture;
 pub mod connection;
 pub(crate) mod frontend;
 pub mod listener;
+mod mesh;
 pub mod refusal;
 #[cfg(test)]
 mod tests;

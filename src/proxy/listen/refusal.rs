@@ -49,6 +49,8 @@ pub(super) enum RefusalCause {
     FromProxy,
     /// The captured connection was meant for a port that is refused.
     Port(SocketAddr),
+    /// The connection to this port is in plain text, and the mesh is strict.
+    PlainText(u16),
     /// The connection was open, and the listener would no longer accept it.
     Withdrawn(Withdrawal),
 }
@@ -90,7 +92,9 @@ impl ConnectionRefusal {
             RefusalCause::ProxyHeader(_)
             | RefusalCause::Stranger
             | RefusalCause::Withdrawn(Withdrawal::ProxyHeader) => ConnectionRejection::ProxyProtocol,
-            RefusalCause::Tls(_) | RefusalCause::Withdrawn(Withdrawal::Tls(_)) => ConnectionRejection::Tls,
+            RefusalCause::Tls(_)
+            | RefusalCause::PlainText(_)
+            | RefusalCause::Withdrawn(Withdrawal::Tls(_) | Withdrawal::PlainText) => ConnectionRejection::Tls,
             RefusalCause::Late(_) => ConnectionRejection::Timeout,
             RefusalCause::Flood => ConnectionRejection::Flood,
             RefusalCause::NotCaptured => ConnectionRejection::NotCaptured,
@@ -168,6 +172,7 @@ impl RefusalCause {
             Self::FromProxy => "from proxy",
             Self::Port(_) => "port",
             Self::Withdrawn(Withdrawal::Route(_)) => "route",
+            Self::PlainText(_) => "plain text",
             Self::Withdrawn(_) => "withdrawn",
         })
     }
@@ -204,6 +209,19 @@ impl RefusalCause {
                 "it begins with a PROXY header, which is only read with `listeners.{name}.proxy_protocol` and from addresses \
                  in `listeners.{name}.trusted_proxies`"
             ),
+            Self::PlainText(port) => format!(
+                "it came to port {port} without mutual TLS, and `mesh` is strict. Give the caller a sidecar, or except the port \
+                 from capture"
+            ),
+            Self::Tls(error) | Self::Withdrawn(Withdrawal::Tls(error))
+                if listener.inbound_mesh().is_some() =>
+            {
+                format!(
+                    "TLS of the mesh: {}. Callers need a certificate for `spiffe://DOMAIN/ns/NAMESPACE/sa/ACCOUNT` from an authority \
+                 of `identity`",
+                    error.source
+                )
+            }
             Self::Tls(error) if uses_spiffe && error.failure != HandshakeFailure::NotTls => {
                 format!("TLS handshake: {} (`listeners.{name}.tls.spiffe`)", error.source)
             }
@@ -257,6 +275,7 @@ fn withdrawal(why: &Withdrawal, name: &str, uses_spiffe: bool) -> String {
             format!("the sender of its PROXY header is not in `listeners.{name}.trusted_proxies`")
         }
         Withdrawal::Route(refusal) => refusal.to_string(),
+        Withdrawal::PlainText => "it is in plain text, and `mesh` has become strict".to_owned(),
         Withdrawal::Address => format!("its address is not in `listeners.{name}.tcp.allow`"),
     }
 }

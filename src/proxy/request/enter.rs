@@ -11,8 +11,8 @@ use http_body::Body as _;
 
 use crate::edge::edge_request::EdgeRequest;
 use crate::request::cx::RequestCx;
-use crate::request::view::{ConnectionView, OWN_ROUTE};
-use crate::request::{extras, passed, spans};
+use crate::request::view::{CALLED_ROUTE, ConnectionView, OWN_ROUTE};
+use crate::request::{extras, kubelet, passed, spans};
 use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::grpc_web::WebCall;
@@ -24,6 +24,7 @@ use bellwether_message::{etag, grpc, hygiene, path, readings, reverse, trace};
 use bellwether_route::RequestView;
 use bellwether_snapshot::Route;
 use bellwether_snapshot::edge::EdgeRules;
+use bellwether_snapshot::mesh::MeshConnection;
 use bellwether_wire::base64_body::Base64Body;
 use bellwether_wire::http1::target::WrittenTarget;
 use bellwether_wire::{ReceivedRequest, RequestBody};
@@ -199,7 +200,12 @@ pub(crate) fn enter(
         Some(resolved) => (resolved.index, true),
         None => resolve(view, cx, &request_view, uri.path())?,
     };
-    cx.enter_route(route_of(view, cx, found, headers).ok_or(Reason::NoRoute)?);
+    let index = match &view.role {
+        Some(role) if matches!(**role, MeshConnection::FromNode) => kubelet::route(view, cx, &uri, seen)?,
+        Some(_) | None => None,
+    };
+    let index = index.or_else(|| route_of(view, found)).ok_or(Reason::NoRoute)?;
+    cx.enter_route(index);
     let upgrade = match extended.is_some() || seen.any(HeaderFlags::UPGRADE) {
         true => upgrade_asked(cx, found, &request_view, extended.as_deref())?,
         false => None,
@@ -282,10 +288,10 @@ fn offer_as_upgrade(protocol: &str, headers: &mut Headers) {
 
 /// Index of the request's route in its snapshot.
 #[inline]
-fn route_of(view: &ConnectionView, cx: &RequestCx, found: Option<usize>, headers: &Headers) -> Option<u32> {
+fn route_of(view: &ConnectionView, found: Option<usize>) -> Option<u32> {
     match (view.listener(), found) {
         (Some(listener), Some(found)) => listener.routes.get(found).copied(),
-        (Some(_), None) => to_original_destination(view, cx, headers),
+        (Some(_), None) => view.route(CALLED_ROUTE).map(|_| CALLED_ROUTE),
         (None, _) => Some(OWN_ROUTE),
     }
 }
@@ -344,16 +350,6 @@ fn upgrade_asked(
             Err(Reason::UpgradeRefused)
         }
     }
-}
-
-/// Route of a captured request that matches no configured one. The destination gets the protocol that the client spoke,
-/// except after TLS: there HTTP/2 was agreed with this proxy, and only gRPC shows that the destination speaks it.
-#[cold]
-fn to_original_destination(view: &ConnectionView, cx: &RequestCx, headers: &Headers) -> Option<u32> {
-    let appended = view.listener()?.capture.as_ref()?.unrouted.as_ref()?;
-    let http1 = view.snapshot.routes.len().checked_sub(appended.len())?;
-    let is_http2 = cx.version == Version::HTTP_2 && (cx.peer.tls.is_none() || grpc::is_grpc(headers));
-    u32::try_from(http1 + usize::from(is_http2)).ok()
 }
 
 /// Host of a request, from its target or its `Host` header; empty if there is none.

@@ -6,6 +6,7 @@ pub(crate) mod cx;
 pub(crate) mod enter;
 pub(crate) mod extras;
 pub(crate) mod fleet;
+mod kubelet;
 pub(crate) mod lost;
 pub(crate) mod operation;
 mod passed;

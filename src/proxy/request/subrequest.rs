@@ -74,6 +74,7 @@ impl Subrequest {
             client: self.client,
             facts: bellwether_route::ConnectionFacts::default(),
             client_cert: None,
+            role: None,
             logins: self.logins,
             last_host: std::cell::RefCell::default(),
             has_extras: super::extras::are_needed(snapshot, None),

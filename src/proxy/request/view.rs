@@ -15,10 +15,15 @@ use bellwether_message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
 use bellwether_message::reply::Detail;
 use bellwether_net::PeerInfo;
 use bellwether_route::ConnectionFacts;
+use bellwether_snapshot::mesh::MeshConnection;
 use bellwether_snapshot::{Direction, Listener, Route, Snapshot};
 
 /// Index that stands for the route of a subrequest.
 pub(crate) const OWN_ROUTE: u32 = u32::MAX;
+/// Index that stands for the route to the original destination.
+pub(crate) const CALLED_ROUTE: u32 = u32::MAX - 1;
+/// Index that stands for the route of the kubelet's probes.
+pub(crate) const PROBE_ROUTE: u32 = u32::MAX - 2;
 
 /// A snapshot, as the requests of one connection or one subrequest use it.
 #[derive(Debug)]
@@ -33,6 +38,8 @@ pub(crate) struct ConnectionView {
     pub(crate) client_cert: Option<Box<HeaderValue>>,
     /// The same in all views of a connection.
     pub(crate) logins: Rc<ConnectionLogins>,
+    /// What the connection is to a mesh; the same in all its views.
+    pub(crate) role: Option<Rc<MeshConnection>>,
     /// Result of [`extras::are_needed`].
     pub(crate) has_extras: bool,
     /// Host of the last request. The next one usually has the same, and saves its check and its copy.
@@ -57,6 +64,7 @@ impl ConnectionView {
         client: IpAddr,
         counts: Arc<ListenerCounts>,
         logins: Rc<ConnectionLogins>,
+        role: Option<Rc<MeshConnection>>,
     ) -> Self {
         // TLS that a listener for captured connections was not given is a layer between sidecars, and no choice of the caller.
         let scheme = if peer.tls.is_some() && (listener.tls.is_some() || listener.capture.is_none()) {
@@ -77,7 +85,7 @@ impl ConnectionView {
             client_cert: extras::client_cert(&listener, &facts),
             facts,
             snapshot: match (&listener.capture, peer.local.ip()) {
-                (Some(capture), Some(destination)) => capture.toward(destination, snapshot),
+                (Some(capture), Some(destination)) => capture.toward(destination, role.as_deref(), snapshot),
                 _ => Arc::clone(snapshot),
             },
             has_extras: extras::are_needed(snapshot, Some(&listener)),
@@ -86,6 +94,7 @@ impl ConnectionView {
             source: RequestSource::Listener(listener, counts),
             client,
             logins,
+            role,
         }
     }
 
@@ -105,11 +114,21 @@ impl ConnectionView {
         }
     }
 
-    /// Route with this index in the snapshot, or [`OWN_ROUTE`].
+    /// Route with this index in the snapshot, or one that stands for another.
     pub(crate) fn route(&self, index: u32) -> Option<&Arc<Route>> {
         match (self.snapshot.routes.get(index as usize), &self.source) {
             (None, RequestSource::Proxy(_, route)) => Some(route),
+            (None, RequestSource::Listener(listener, _)) => self.route_of_capture(listener, index),
             (found, _) => found,
+        }
+    }
+
+    #[cold]
+    fn route_of_capture<'a>(&'a self, listener: &'a Listener, index: u32) -> Option<&'a Arc<Route>> {
+        match index {
+            CALLED_ROUTE => self.snapshot.called.as_ref()?.route.as_ref(),
+            PROBE_ROUTE => Some(&listener.inbound_mesh()?.probe_route),
+            _ => None,
         }
     }
 

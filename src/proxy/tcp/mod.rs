@@ -43,6 +43,7 @@ use bellwether_cluster::{Ask, AwaitingReturn, Cluster, ClusterSeat, NoPick, Pick
 use bellwether_headers::Headers;
 use bellwether_message::log_field::LogValues;
 use bellwether_message::template::TemplateValues;
+use bellwether_net::tls::{Alpn, MESH_CONNECTED};
 use bellwether_net::{Io, PeerInfo};
 use bellwether_route::{HashKey, KeySource, combined_hash};
 use bellwether_snapshot::cell::World;
@@ -63,9 +64,9 @@ pub async fn serve(
     io: Io,
     peer: PeerInfo,
 ) -> Option<Box<RouteRefusal>> {
-    let mut client = Leg::new(io);
+    let mut client = Leg::new(io, &[]);
     let cut = worker.cut_off.join();
-    let mut permit = ConnectionPermit::for_bytes(&worker, Arc::clone(&listener), Rc::new(peer.clone()));
+    let mut permit = ConnectionPermit::new(&worker, Arc::clone(&listener), Rc::new(peer.clone()), true);
     let mut cx = ConnectionCx::new(worker, listener, tcp, peer);
     if !cx.tcp.allow.admit(cx.client_ip) {
         cx.reason = Some(Reason::Denied);
@@ -101,9 +102,10 @@ struct Leg {
 }
 
 impl Leg {
-    fn new(io: Io) -> Self {
+    /// `first` goes to the other side before anything that this one sends.
+    fn new(io: Io, first: &'static [u8]) -> Self {
         Self {
-            tunnel: Tunnel::stream(io, Bytes::new()),
+            tunnel: Tunnel::stream(io, Bytes::from_static(first)),
             whole: false,
         }
     }
@@ -236,7 +238,14 @@ impl ConnectionCx {
             {
                 Ok((io, held, attempt)) => {
                     return Ok(Connected {
-                        leg: Leg::new(io),
+                        leg: Leg::new(
+                            io,
+                            if self.is_from_sidecar() {
+                                &[MESH_CONNECTED]
+                            } else {
+                                &[]
+                            },
+                        ),
                         cluster,
                         held,
                         lease,
@@ -266,9 +275,9 @@ impl ConnectionCx {
     ) -> Result<(), Reason> {
         self.phase = Phase::Connect;
         let wheel = &self.worker.tools.wheel;
-        let outage = cluster
-            .refusing_since()
-            .filter(|_| last == Reason::ConnectFailed && cluster.leadership.is_none());
+        let outage = cluster.refusing_since().filter(|_| {
+            last == Reason::ConnectFailed && cluster.leadership.is_none() && !self.is_from_sidecar()
+        });
         let pause = outage
             .and_then(|since| retries.wait_for_return(since, None, wheel.now()))
             .ok_or(last)?;
@@ -401,6 +410,14 @@ impl ConnectionCx {
             )
         });
         refused.map_or(Reason::UpstreamReset, |error| error.reason())
+    }
+
+    /// True if the client is the sidecar of a mesh, which waits for the result of connecting, and knows other pods.
+    fn is_from_sidecar(&self) -> bool {
+        self.peer
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.alpn == Some(Alpn::MeshTcp))
     }
 
     /// The identity in the client's certificate.

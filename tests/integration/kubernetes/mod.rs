@@ -169,7 +169,12 @@ async fn a_watch_continues_at_the_last_bookmark_and_only_an_expired_version_caus
     api.say(&recorded("expired.jsonl"));
     // Not four: the first slice was deleted without an event.
     members(&proxy, "orders", 3).await;
-    assert!(api.state.lock().lists[1].ends_with("&resourceVersion=0"));
+    let lists = api.state.lock().lists.clone();
+    assert!(lists[0].ends_with("&resourceVersion=0"));
+    assert!(
+        !lists[1].contains("resourceVersion"),
+        "a later list must not be older"
+    );
 }
 
 #[tokio::test]

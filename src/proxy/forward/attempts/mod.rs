@@ -563,6 +563,7 @@ fn choose_cluster(
 ) -> Result<ClusterId, Reason> {
     match target {
         Target::Cluster(id) | Target::Among(id, _) => Ok(*id),
+        Target::Called => Ok(ClusterId::CALLED),
         Target::Replicated(replicated) => Ok(replicated.cluster.id),
         Target::Split {
             split,

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use super::schedule::ReviewSchedule;
 use crate::worker::Worker;
 use bellwether_net::PeerInfo;
-use bellwether_net::tls::HandshakeError;
+use bellwether_net::tls::{HandshakeError, HandshakeFailure};
 use bellwether_route::ConnectionFacts;
 use bellwether_snapshot::Listener;
 
@@ -23,6 +23,8 @@ pub enum Withdrawal {
     ProxyHeader,
     /// Bytes from this address, or to this port, are no longer passed on.
     Address,
+    /// It is in plain text, and the mesh has become strict.
+    PlainText,
     /// A route keeps this client from the port.
     Route(Box<RouteRefusal>),
 }
@@ -65,28 +67,26 @@ pub struct ConnectionPermit {
     peer: Rc<PeerInfo>,
     /// True for a captured connection that is passed on without the listener's TLS.
     is_passed: bool,
-    /// True if its requests, if it has any, are not routed.
-    carries_bytes: bool,
+    /// True if a strict mesh has accepted it, which in plain text it does only for probes.
+    began_strict: bool,
     schedule: ReviewSchedule,
 }
 
 impl ConnectionPermit {
-    pub(crate) fn new(worker: &Rc<Worker>, listener: Arc<Listener>, peer: Rc<PeerInfo>) -> Box<Self> {
+    pub(crate) fn new(
+        worker: &Rc<Worker>,
+        listener: Arc<Listener>,
+        peer: Rc<PeerInfo>,
+        carries_bytes: bool,
+    ) -> Box<Self> {
         Box::new(Self {
             worker: Rc::clone(worker),
-            is_passed: listener.capture.is_some() && !is_http_port(&listener, &peer),
-            carries_bytes: false,
+            is_passed: listener.capture.is_some() && carries_bytes,
+            began_strict: listener.inbound_mesh().is_some_and(|mesh| mesh.is_strict),
             listener,
             peer,
             schedule: ReviewSchedule::default(),
         })
-    }
-
-    /// Permission of a connection whose bytes are passed on.
-    pub(crate) fn for_bytes(worker: &Rc<Worker>, listener: Arc<Listener>, peer: Rc<PeerInfo>) -> Box<Self> {
-        let mut permit = Self::new(worker, listener, peer);
-        permit.carries_bytes = true;
-        permit
     }
 
     /// Addresses and certificate of the client.
@@ -113,7 +113,18 @@ impl ConnectionPermit {
         }
         let listener = &*self.listener;
         let peer = &*self.peer;
-        if self.carries_bytes && !listener.passed.is_empty() {
+        match (listener.inbound_mesh(), &peer.tls) {
+            (Some(mesh), None) if mesh.is_strict && !self.began_strict => return Err(Withdrawal::PlainText),
+            (Some(mesh), Some(tls)) => match mesh.tls.server().check_client(Some(tls)) {
+                // Certificates of pods are renewed far more often than connections to a database.
+                Err(error) if error.failure != HandshakeFailure::Expired => {
+                    return Err(Withdrawal::Tls(error));
+                }
+                Ok(_) | Err(_) => {}
+            },
+            (Some(_) | None, _) => {}
+        }
+        if self.is_passed && !listener.passed.is_empty() && !may_be_probe(listener, peer) {
             check_routes(listener, peer)?;
         }
         if self.is_passed && !is_http_port(listener, peer) {
@@ -158,6 +169,14 @@ fn check_routes(listener: &Listener, peer: &PeerInfo) -> Result<(), Withdrawal> 
             client,
         }))),
     }
+}
+
+/// True for a connection from the node to a port that the kubelet probes with the application's own TLS.
+fn may_be_probe(listener: &Listener, peer: &PeerInfo) -> bool {
+    let ends = peer.peer.ip().zip(peer.local.ip()).filter(|_| peer.tls.is_none());
+    (listener.inbound_mesh().zip(ends)).is_some_and(|(mesh, (client, called))| {
+        mesh.state.probes.load().of_connection(client.ip(), called.port()).by_tls
+    })
 }
 
 fn is_http_port(listener: &Listener, peer: &PeerInfo) -> bool {

@@ -1,0 +1,139 @@
+//! Learns the probes of this pod and the addresses of its node, and stands in for probes that only connect.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use bellwether_admin::Readiness;
+use bellwether_discovery::kubernetes::Pod;
+use bellwether_remote::kubernetes::KubernetesApi;
+use bellwether_snapshot::mesh::{KubeletProbes, Mesh, MeshState};
+
+/// Time between two tests of a closed port, and between two questions for the own pod.
+const RETRY: Duration = Duration::from_secs(1);
+/// Time between two tests of an open port, and the time limit of a test.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Sets the probes at once if the environment has them, and returns the rest of the work.
+pub(super) fn start(mesh: &Mesh, readiness: Arc<Readiness>) -> impl Future<Output = ()> + use<> {
+    let (state, api) = (Arc::clone(&mesh.state), mesh.api.clone());
+    let told = std::env::var("BELLWETHER_PROBES").inspect(|words| set(&state, words));
+    async move {
+        if told.is_err() {
+            set(&state, &of_own_pod(&api).await);
+        }
+        test_ports(&state.probes.load_full(), &readiness).await;
+    }
+}
+
+fn set(state: &MeshState, words: &str) {
+    let (probes, wrong) = KubeletProbes::parse(node_addresses(), words);
+    for word in wrong {
+        tracing::warn!(
+            word,
+            help = "write `http:8080:/healthz`, `https:8443`, `grpc:9000` or `tcp:5432`",
+            "a word of BELLWETHER_PROBES is no probe"
+        );
+    }
+    state.probes.store(Arc::new(probes));
+}
+
+async fn of_own_pod(api: &KubernetesApi) -> String {
+    let name = std::env::var("BELLWETHER_POD").or_else(|_unset| std::env::var("HOSTNAME"));
+    let name = name.unwrap_or_default();
+    for attempt in (1..).take_while(|_| !name.is_empty()) {
+        match Pod::named(api, &name).await {
+            Ok(pod) => return pod.probes(),
+            Err(detail) if attempt == 1 => tracing::warn!(
+                %detail,
+                help = "set BELLWETHER_POD to the name of the pod, or list its probes in BELLWETHER_PROBES",
+                "the probes of this pod are not known, so a strict mesh refuses them"
+            ),
+            Err(_) => {}
+        }
+        sleep(RETRY * attempt.min(30)).await;
+    }
+    String::new()
+}
+
+/// Addresses from which the kubelet connects: that of the node, or with many networks the pod's gateway.
+fn node_addresses() -> Vec<IpAddr> {
+    let told = std::env::var("BELLWETHER_NODE_IP").unwrap_or_default();
+    let told = told.split(',').filter_map(|address| address.trim().parse().ok());
+    let table = |file| std::fs::read_to_string(file).unwrap_or_default();
+    told.chain(gateways(
+        &table("/proc/net/route"),
+        &table("/proc/net/ipv6_route"),
+    ))
+    .collect()
+}
+
+/// Gateways of the default routes in the kernel's two tables.
+fn gateways(v4: &str, v6: &str) -> Vec<IpAddr> {
+    let of_line = |line: &str| match *Vec::from_iter(line.split_whitespace()) {
+        [_, "00000000", gateway, ..] => {
+            Some(Ipv4Addr::from(u32::from_str_radix(gateway, 16).ok()?.to_ne_bytes()).into())
+        }
+        [_, "00", _, _, gateway, ..] => Some(Ipv6Addr::from(u128::from_str_radix(gateway, 16).ok()?).into()),
+        _ => None,
+    };
+    let all = v4.lines().chain(v6.lines()).filter_map(of_line);
+    all.filter(|gateway: &IpAddr| !gateway.is_unspecified()).collect()
+}
+
+/// Keeps the sidecar unready while the application does not accept connections on a port that the kubelet tests by connecting.
+/// With capture that test always passes.
+async fn test_ports(probes: &KubeletProbes, readiness: &Arc<Readiness>) {
+    let Some(own) = probes.sources.iter().find_map(|node| own_address(*node)) else {
+        return;
+    };
+    let mut ports: BTreeMap<_, _> = probes.connected_ports().map(|port| (port, None)).collect();
+    while !ports.is_empty() {
+        for (port, awaited) in &mut ports {
+            match timeout(INTERVAL, TcpStream::connect(SocketAddr::new(own, *port))).await {
+                Ok(Ok(_)) => *awaited = None,
+                Ok(Err(_)) | Err(_) => {
+                    awaited.get_or_insert_with(|| {
+                        Readiness::wait_for(readiness, format!("port {port} of the application"))
+                    });
+                }
+            }
+        }
+        sleep(if ports.values().any(Option::is_some) {
+            RETRY
+        } else {
+            INTERVAL
+        })
+        .await;
+    }
+}
+
+/// Address of this pod, as the node reaches it. Connecting a UDP socket sends nothing.
+fn own_address(node: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = match node {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((node, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_endian = "little")]
+    fn only_default_routes_name_the_node() {
+        let v4 = "Iface\tDestination\tGateway\tFlags\neth0\t00000000\t0100F40A\t0003\neth0\t0000F40A\t0200F40A\t0003\n";
+        let (zero, gateway) = ("0".repeat(32), format!("fd00{:028x}", 1));
+        let v6 = format!("{zero} 00 {zero} 00 {gateway} 00000400\n{zero} 00 {zero} 00 {zero} ffffffff\n");
+        let expected: [IpAddr; 2] = ["10.244.0.1", "fd00::1"].map(|text| text.parse().unwrap());
+        assert_eq!(gateways(v4, &v6), expected);
+    }
+}

@@ -1,0 +1,101 @@
+//! Checks of `mesh`, and of routes that pass requests on to their original destination.
+
+use super::super::diagnostic::{Diagnostic, Diagnostics};
+use super::super::policy::BreakerScope;
+use super::super::route::Route;
+use super::super::{Config, advice};
+use super::kubernetes::{is_label, wrong_name};
+
+pub(super) fn check(config: &Config, out: &mut Diagnostics) {
+    for route in config.routes.iter().filter(|route| config.passes_on(route)) {
+        needs_no_cluster(route, out);
+    }
+    let Some(mesh) = &config.mesh.value else {
+        return;
+    };
+    let at = config.mesh.key;
+    if config.identity.is_none() {
+        out.push(Diagnostic::error("E0202", "`mesh` needs the certificate of this pod").at(
+            at,
+            advice!("add " Add("identity: {{ spiffe: \"unix:/run/spire/sockets/agent.sock\" }}") " at the top level, or name its files there"),
+        ));
+    }
+    let mut captures = false;
+    for (name, listener) in config.listeners.iter() {
+        captures |= listener.original_destination.value.is_some();
+        if listener.original_destination.value.is_some() && listener.tls.value.is_some() {
+            let message = format!("listener `{}` has `tls`, and gets that of `mesh`", name.value);
+            out.push(
+                Diagnostic::error("E0205", message)
+                    .at(listener.tls.key, advice!("remove " Remove("tls")))
+                    .also(
+                        at,
+                        "`mesh: strict` requires certificates, and `allow.peers` limits the callers",
+                    ),
+            );
+        }
+    }
+    if !captures && !out.has_errors_within(config.listeners.span) {
+        out.push(
+            Diagnostic::error(
+                "E0209",
+                "`mesh` without a listener that has `original_destination`",
+            )
+            .at(at, "it applies only to captured connections")
+            .help(advice!("remove " Remove("mesh") ", or add the two listeners of docs/mesh.md")),
+        );
+    }
+    for pattern in mesh.plain_text.iter() {
+        let is_part = |part: &str| part == "*" || is_label(part);
+        let is_name = |name: &str| name == "*" || name.split('.').all(is_label);
+        if !(pattern.rsplit_once('.')).is_some_and(|(name, namespace)| is_name(name) && is_part(namespace))
+            || pattern.ends_with(".svc")
+            || pattern.ends_with(".svc.cluster.local")
+        {
+            let mut parts = pattern
+                .split(['.', ':'])
+                .map(str::to_ascii_lowercase)
+                .filter(|part| is_part(part));
+            let name = parts.next().unwrap_or_else(|| "*".to_owned());
+            let namespace = parts.next().unwrap_or_else(|| "default".to_owned());
+            let message = format!(
+                "`{}` is not the name of a Service with its namespace",
+                pattern.value
+            );
+            out.push(Diagnostic::error("E0620", message).at(
+                pattern.span,
+                advice!("write " Replace("{name}.{namespace}")).or_say(""),
+            ));
+        }
+    }
+    if let Some(error) = mesh
+        .namespace
+        .as_ref()
+        .and_then(|name| wrong_name("namespace", name))
+    {
+        out.push(error);
+    }
+}
+
+/// Reports settings that need a cluster whose name is known before the request.
+fn needs_no_cluster(route: &Route, out: &mut Diagnostics) {
+    let policy = &route.policy;
+    let scope = policy
+        .circuit_breaker
+        .value
+        .as_ref()
+        .map(|breaker| &breaker.scope);
+    let scope = scope.filter(|scope| scope.value != BreakerScope::Route);
+    let consistency = policy.consistency.is_written().then_some(policy.consistency.key);
+    for (key, at) in [
+        ("scope", scope.map(|scope| scope.key)),
+        ("consistency", consistency),
+    ] {
+        let Some(at) = at else { continue };
+        out.push(
+            Diagnostic::error("E0209", format!("`{key}` on a route without `cluster`"))
+                .at(at, "this route goes to whatever was called")
+                .help(advice!("remove " Remove("{key}") ", or name a cluster")),
+        );
+    }
+}

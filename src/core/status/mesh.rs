@@ -1,0 +1,89 @@
+//! Conditions of a mesh.
+
+use super::finding::{Finding, Impact};
+use super::words::counted;
+
+/// Number of peers that are named.
+const NAMED: usize = 20;
+
+/// A condition of the mesh.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the comment of each variant covers its fields")]
+pub enum MeshNotice {
+    /// These callers have come without mutual TLS lately.
+    PlainCallers { callers: Vec<String>, is_strict: bool },
+    /// These pods and Services without a sidecar have been called lately.
+    PlainCalls { called: Vec<String>, is_strict: bool },
+    /// The Services of the cluster are not followed; `is_listed` if they were once.
+    NoServices {
+        error: String,
+        is_listed: bool,
+        is_strict: bool,
+    },
+}
+
+impl MeshNotice {
+    pub(super) fn finding(&self) -> Finding {
+        let impact = |is_strict: bool| {
+            if is_strict {
+                Impact::Rejecting
+            } else {
+                Impact::Later
+            }
+        };
+        match self {
+            Self::PlainCallers { callers, is_strict } => {
+                let title = format!("{} without mutual TLS", counted(callers.len() as u64, "caller"));
+                Finding::new("plain_text_callers", "mesh", impact(*is_strict), title)
+                    .why(format!(
+                        "In the last minute, plain text came from {}.",
+                        list(callers)
+                    ))
+                    .does(match is_strict {
+                        true => "Refuses them, because `mesh` is strict.",
+                        false => "Serves them, until `mesh` is strict.",
+                    })
+                    .you("Give them a sidecar, or except the port from capture.")
+            }
+            Self::PlainCalls { called, is_strict } => {
+                let title = format!(
+                    "{} without mutual TLS",
+                    counted(called.len() as u64, "destination")
+                );
+                Finding::new("plain_text_calls", "mesh", impact(*is_strict), title)
+                    .why(format!("No sidecar is known for all pods of {}.", list(called)))
+                    .does(match is_strict {
+                        true => "Does not call these pods, because `mesh` is strict.",
+                        false => "Calls these pods in plain text, until `mesh` is strict.",
+                    })
+                    .you("Give them a sidecar, or name them in `mesh.plain_text`.")
+            }
+            Self::NoServices {
+                error,
+                is_listed,
+                is_strict,
+            } => Finding::new(
+                "services_stale",
+                "mesh",
+                Impact::Later,
+                "The Services of the cluster are not followed",
+            )
+            .why(format!("{error}."))
+            .does(match (is_listed, is_strict) {
+                (true, _) => "Keeps asking, and uses the Services that it knows.",
+                (false, false) => "Keeps asking, and leaves calls to kube-proxy, in plain text.",
+                (false, true) => {
+                    "Keeps asking, and leaves calls to kube-proxy, with mutual TLS to any pod of the mesh."
+                }
+            })
+            .you("Check that the API server can be reached, and the rights of the service account."),
+        }
+    }
+}
+
+fn list(names: &[String]) -> String {
+    match names.split_at_checked(NAMED) {
+        Some((first, rest)) if !rest.is_empty() => format!("{}, and {} more", first.join(", "), rest.len()),
+        Some(_) | None => names.join(", "),
+    }
+}

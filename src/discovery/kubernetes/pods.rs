@@ -1,0 +1,190 @@
+//! Pods, as far as a mesh needs them: whether they have a sidecar, their service account, and their probes.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::Deserialize;
+
+use super::requests::{ApiRequests, ObjectList, Resource, WatchFailure};
+use bellwether_net::tls::Sidecar;
+use bellwether_remote::kubernetes::{KubernetesApi, encoded};
+
+/// Label that asks for a sidecar.
+const MESH_LABEL: &str = "bellwether/mesh";
+/// Name of the sidecar's container.
+const CONTAINER: &str = "bellwether";
+
+/// The fields of a pod that are used.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Pod {
+    metadata: PodMeta,
+    spec: PodSpec,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct PodMeta {
+    name: String,
+    namespace: String,
+    uid: String,
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PodSpec {
+    service_account_name: Option<String>,
+    host_network: bool,
+    containers: Vec<Container>,
+    init_containers: Vec<Container>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Container {
+    name: String,
+    ports: Vec<ContainerPort>,
+    startup_probe: Option<Handler>,
+    readiness_probe: Option<Handler>,
+    liveness_probe: Option<Handler>,
+    lifecycle: Lifecycle,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Lifecycle {
+    post_start: Option<Handler>,
+    pre_stop: Option<Handler>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ContainerPort {
+    name: String,
+    container_port: u16,
+}
+
+/// A probe or a hook.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Handler {
+    http_get: Option<Action>,
+    tcp_socket: Option<Action>,
+    grpc: Option<Action>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Action {
+    port: PortReference,
+    path: Option<String>,
+    scheme: Option<String>,
+}
+
+/// A port of a container.
+#[derive(Debug, Deserialize)]
+#[serde(untagged)]
+pub(super) enum PortReference {
+    Number(u16),
+    Name(String),
+}
+
+impl Pod {
+    /// The pod that has this address now; none if there is none, or if the address is that of a node.
+    pub async fn at(api: &KubernetesApi, address: IpAddr) -> Result<Option<Self>, String> {
+        // Pods that have ended keep the address that they had.
+        let selector = format!("status.podIP={address},status.phase!=Succeeded,status.phase!=Failed");
+        let listing = async {
+            let requests = ApiRequests::new(api, true).await?;
+            let target = format!("/api/v1/pods?fieldSelector={}", encoded(&selector));
+            requests.read::<ObjectList<Self>>(Resource::Pods, &target).await
+        };
+        let list = listing.await.map_err(WatchFailure::into_text)?;
+        Ok(list.items.into_iter().find(|pod| !pod.spec.host_network))
+    }
+
+    /// The pod with this name in the namespace of `api`.
+    pub async fn named(api: &KubernetesApi, name: &str) -> Result<Self, String> {
+        let reading = async {
+            let requests = ApiRequests::new(api, true).await?;
+            Self::read(&requests, requests.namespace(), name).await
+        };
+        reading.await.map_err(WatchFailure::into_text)
+    }
+
+    pub(super) async fn read(
+        requests: &ApiRequests,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Self, WatchFailure> {
+        let target = format!("/api/v1/namespaces/{}/pods/{}", encoded(namespace), encoded(name));
+        requests.read(Resource::Pods, &target).await
+    }
+
+    pub(super) fn uid(&self) -> &str {
+        &self.metadata.uid
+    }
+
+    /// `NAME.NAMESPACE`
+    pub fn full_name(&self) -> String {
+        format!("{}.{}", self.metadata.name, self.metadata.namespace)
+    }
+
+    fn containers(&self) -> impl Iterator<Item = &Container> {
+        self.spec.init_containers.iter().chain(&self.spec.containers)
+    }
+
+    /// The sidecar of the pod. The label alone is not enough, because it can be added to a running pod.
+    pub fn sidecar(&self) -> Sidecar {
+        let is_marked = self
+            .metadata
+            .labels
+            .get(MESH_LABEL)
+            .is_some_and(|value| value == "true");
+        if !is_marked
+            || self.spec.host_network
+            || self.containers().all(|container| container.name != CONTAINER)
+        {
+            return Sidecar::Absent;
+        }
+        let account = self.spec.service_account_name.as_deref().unwrap_or("default");
+        Sidecar::Of(format!("{}/{account}", self.metadata.namespace).into())
+    }
+
+    /// What the kubelet sends to the application, in the words of `BELLWETHER_PROBES`.
+    pub fn probes(&self) -> String {
+        let others = self.containers().filter(|container| container.name != CONTAINER);
+        Vec::from_iter(others.flat_map(Container::probes)).join(" ")
+    }
+}
+
+impl Container {
+    fn probes(&self) -> impl Iterator<Item = String> {
+        let handlers = [
+            &self.startup_probe,
+            &self.readiness_probe,
+            &self.liveness_probe,
+            &self.lifecycle.post_start,
+            &self.lifecycle.pre_stop,
+        ];
+        handlers.into_iter().flatten().filter_map(|handler| {
+            let action = [&handler.http_get, &handler.tcp_socket, &handler.grpc];
+            let action = action.into_iter().flatten().next()?;
+            let port = match &action.port {
+                PortReference::Number(number) => *number,
+                PortReference::Name(name) => {
+                    self.ports.iter().find(|port| port.name == *name)?.container_port
+                }
+            };
+            Some(match action.scheme.as_deref() {
+                _ if handler.tcp_socket.is_some() => format!("tcp:{port}"),
+                _ if handler.grpc.is_some() => format!("grpc:{port}"),
+                Some("HTTPS") => format!("https:{port}"),
+                _ => format!(
+                    "http:{port}:{}",
+                    action.path.as_deref().unwrap_or("/").replace(' ', "%20")
+                ),
+            })
+        })
+    }
+}

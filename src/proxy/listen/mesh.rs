@@ -1,0 +1,187 @@
+//! First steps of a captured connection in a mesh: an outbound one finds its destination, an inbound one its caller.
+//!
+//! Every port takes both a sidecar's handshake and plain text, which the first bytes tell apart. A sidecar sends its handshake
+//! with the packet that completes the connection, so a client that is silent for a moment waits for a server that speaks first.
+
+use std::future::poll_fn;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::io::AsyncWriteExt as _;
+
+use super::connection::{secure, within};
+use super::refusal::{ConnectionRefusal, RefusalCause};
+use crate::Worker;
+use bellwether_net::tls::{Alpn, MESH_CONNECTED, Opening};
+use bellwether_net::wheel::Timer;
+use bellwether_net::{Io, PeerInfo};
+use bellwether_snapshot::mesh::{Mesh, MeshConnection, PlainText, ProbedPort};
+use bellwether_snapshot::{Direction, Listener};
+
+/// Silence after which a client is taken to wait for its server.
+const SILENCE: Duration = Duration::from_millis(50);
+/// Time in which the kubelet closes a connection that only tests the port.
+const PROBE: Duration = Duration::from_secs(1);
+
+/// A connection after the mesh's steps.
+pub(super) struct Entered {
+    pub(super) io: Io,
+    pub(super) is_http: bool,
+    /// None for a caller with a certificate.
+    pub(super) role: Option<MeshConnection>,
+}
+
+/// A captured connection and its circumstances.
+pub(super) struct Captured<'a> {
+    pub(super) worker: &'a Worker,
+    pub(super) listener: &'a Listener,
+    pub(super) mesh: &'a Mesh,
+    pub(super) destination: SocketAddr,
+    /// True if the port is one of `http_ports`.
+    pub(super) is_http_port: bool,
+}
+
+impl Captured<'_> {
+    /// Takes the steps; none if the client has left without a byte.
+    pub(super) async fn enter(
+        &self,
+        io: Io,
+        peer: &mut PeerInfo,
+    ) -> Result<Option<Entered>, ConnectionRefusal> {
+        if self.listener.direction == Direction::Inbound {
+            return self.inbound(io, peer).await;
+        }
+        let (role, is_http) = self.mesh.resolve(self.destination).await;
+        Ok(Some(Entered {
+            io,
+            is_http: is_http.unwrap_or(self.is_http_port),
+            role: Some(role),
+        }))
+    }
+
+    async fn inbound(&self, mut io: Io, peer: &mut PeerInfo) -> Result<Option<Entered>, ConnectionRefusal> {
+        let client = peer
+            .peer
+            .ip()
+            .map_or(IpAddr::from([127, 0, 0, 1]), |client| client.ip());
+        let port = self.destination.port();
+        let probed = self.mesh.state.probes.load().of_connection(client, port);
+        let wheel = &self.worker.tools.wheel;
+        let timer = wheel.timer();
+        timer.set(wheel.now().plus(self.longest_silence(probed)));
+        let mut seen = BytesMut::new();
+        let Some(opening) = self.read_opening(&mut io, &mut seen, &timer).await else {
+            return Ok(None);
+        };
+        let mut io = io.prefixed(seen.freeze());
+        let is_ours = match opening {
+            Opening::Mesh => true,
+            // Any other client with a certificate of the mesh, unless the TLS may be the application's own.
+            Opening::Tls => !probed.by_tls && (self.is_http_port || self.mesh.is_strict),
+            Opening::Plain => false,
+        };
+        if is_ours {
+            return self.secure(io, peer, &timer).await;
+        }
+        let is_probe = match opening {
+            Opening::Plain => probed.by_request,
+            Opening::Mesh | Opening::Tls => probed.by_tls,
+        };
+        if is_probe {
+            return Ok(Some(Entered {
+                io,
+                is_http: opening == Opening::Plain,
+                role: Some(MeshConnection::FromNode),
+            }));
+        }
+        let used = self.mesh.state.plain_text.record(PlainText::From(client, port));
+        // The mode may have changed during the wait.
+        let world = self.worker.reader.current();
+        let listener = world
+            .successor(self.listener)
+            .map_or(self.listener, |listener| listener);
+        if listener.inbound_mesh().is_some_and(|mesh| mesh.is_strict) {
+            return Err(super::capture::refuse(
+                &mut io,
+                RefusalCause::PlainText(port),
+                peer,
+            ));
+        }
+        Ok(Some(Entered {
+            io,
+            is_http: self.is_http_port,
+            role: Some(MeshConnection::Plain(used)),
+        }))
+    }
+
+    const fn longest_silence(&self, probed: ProbedPort) -> Duration {
+        if self.is_http_port || probed.by_request || probed.by_tls {
+            self.listener.handshake_timeout
+        } else if probed.by_connect || self.mesh.is_strict {
+            PROBE
+        } else {
+            SILENCE
+        }
+    }
+
+    /// Reads into `seen` until the kind of the connection is clear; none if it ends without a byte.
+    async fn read_opening(&self, io: &mut Io, seen: &mut BytesMut, timer: &Timer) -> Option<Opening> {
+        loop {
+            if let Some(opening) = Opening::of(seen) {
+                return Some(opening);
+            }
+            let is_first = seen.is_empty();
+            seen.reserve(2048);
+            let reading = poll_fn(|cx| tokio_util::io::poll_read_buf(Pin::new(&mut *io), cx, seen));
+            match within(timer, reading).await {
+                Some(Ok(1..)) if is_first => {
+                    timer.set(
+                        self.worker
+                            .tools
+                            .wheel
+                            .now()
+                            .plus(self.listener.handshake_timeout),
+                    );
+                }
+                Some(Ok(1..)) => {}
+                Some(Ok(0)) if !is_first => return Some(Opening::Plain),
+                Some(Ok(0) | Err(_)) => return None,
+                // A worker that was held up has not yet learned of what has arrived meanwhile.
+                None if is_first && io.has_unread() => {
+                    timer.set(
+                        self.worker
+                            .tools
+                            .wheel
+                            .now()
+                            .plus(self.listener.handshake_timeout),
+                    );
+                }
+                None => return Some(Opening::Plain),
+            }
+        }
+    }
+
+    async fn secure(
+        &self,
+        io: Io,
+        peer: &mut PeerInfo,
+        timer: &Timer,
+    ) -> Result<Option<Entered>, ConnectionRefusal> {
+        let (mut io, payload) = secure(io, self.mesh.tls.server(), timer, self.worker, peer).await?;
+        // A caller cannot evade the routes of a port by calling it TCP.
+        let is_http = self.is_http_port || payload == Some(Alpn::MeshHttp);
+        if is_http
+            && payload == Some(Alpn::MeshTcp)
+            && (io.write_u8(MESH_CONNECTED).await.is_err() || io.flush().await.is_err())
+        {
+            return Ok(None);
+        }
+        Ok(Some(Entered {
+            io,
+            is_http,
+            role: None,
+        }))
+    }
+}

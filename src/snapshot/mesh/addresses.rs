@@ -1,0 +1,121 @@
+//! Pods by their addresses, for calls to headless Services and for the names of callers.
+//!
+//! The API server searches all pods for each question, so an answer is kept, and the longer the longer it has been the same.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::PATIENCE;
+use bellwether_discovery::kubernetes::Pod;
+use bellwether_net::tls::Sidecar;
+use bellwether_remote::kubernetes::KubernetesApi;
+
+/// Number of addresses at which all are forgotten.
+const MAX_ADDRESSES: usize = 4096;
+/// Shortest time for which an answer is used.
+const KEPT_AT_LEAST: Duration = Duration::from_secs(2);
+/// Longest time for which a pod is taken to have its address.
+const POD_KEPT: Duration = Duration::from_secs(30);
+/// Longest time for which an address is taken to be outside the cluster.
+const OUTSIDE_KEPT: Duration = Duration::from_secs(300);
+/// Longest wait for a new answer if there is an old one.
+const PATIENCE_FOR_NEWS: Duration = Duration::from_millis(250);
+
+/// `NAME.NAMESPACE` of the pod at an address, if there is one, and its sidecar.
+type PodAnswer = (Option<Arc<str>>, Sidecar);
+
+/// Answers of the API server, by address.
+#[derive(Debug, Default)]
+pub struct PodAddresses {
+    known: Mutex<HashMap<IpAddr, watch::Sender<AddressState>>>,
+    /// Runtime on which questions are asked.
+    pub runtime: OnceLock<Handle>,
+}
+
+#[derive(Debug, Default)]
+struct AddressState {
+    /// The last answer, and since when it has been that.
+    answer: Option<(PodAnswer, Instant)>,
+    next_question: Option<Instant>,
+    is_asking: bool,
+}
+
+impl PodAddresses {
+    /// The pod at this address; none if the API server has never said.
+    pub(super) async fn find(&self, api: &KubernetesApi, address: IpAddr) -> Option<PodAnswer> {
+        let entry = self.entry(address);
+        self.ask_if_due(&entry, api, address);
+        let patience = match entry.borrow().answer {
+            Some(_) => PATIENCE_FOR_NEWS,
+            None => PATIENCE,
+        };
+        drop(timeout(patience, entry.subscribe().wait_for(|state| !state.is_asking)).await);
+        let state = entry.borrow();
+        state.answer.as_ref().map(|(answer, _)| answer.clone())
+    }
+
+    /// Name of the pod that last had this address. Asks in the background if there has been no answer.
+    pub fn name(&self, api: &KubernetesApi, address: IpAddr) -> Option<Arc<str>> {
+        let entry = self.entry(address);
+        let known = entry.borrow().answer.as_ref().map(|((name, _), _)| name.clone());
+        if known.is_none() {
+            self.ask_if_due(&entry, api, address);
+        }
+        known.flatten()
+    }
+
+    fn entry(&self, address: IpAddr) -> watch::Sender<AddressState> {
+        let mut known = self.known.lock();
+        if known.len() >= MAX_ADDRESSES && !known.contains_key(&address) {
+            known.clear();
+        }
+        known.entry(address).or_default().clone()
+    }
+
+    fn ask_if_due(&self, entry: &watch::Sender<AddressState>, api: &KubernetesApi, address: IpAddr) {
+        let Some(runtime) = self.runtime.get() else {
+            return;
+        };
+        let is_due = entry.send_if_modified(|state| {
+            let is_due = !state.is_asking && state.next_question.is_none_or(|next| next <= Instant::now());
+            state.is_asking |= is_due;
+            is_due
+        });
+        if is_due {
+            let (entry, api) = (entry.clone(), api.clone());
+            runtime.spawn(async move {
+                let found = Pod::at(&api, address).await;
+                entry.send_modify(|state| state.record(address, found));
+            });
+        }
+    }
+}
+
+impl AddressState {
+    fn record(&mut self, address: IpAddr, found: Result<Option<Pod>, String>) {
+        let now = Instant::now();
+        let (answer, longest) = match found {
+            Ok(Some(pod)) => ((Some(pod.full_name().into()), pod.sidecar()), POD_KEPT),
+            Ok(None) => ((None, Sidecar::NoPod), OUTSIDE_KEPT),
+            Err(detail) => {
+                tracing::warn!(%address, %detail, "the pod at an address cannot be looked up");
+                (self.next_question, self.is_asking) = (Some(now + POD_KEPT / 3), false);
+                return;
+            }
+        };
+        let before = self.answer.take().filter(|(before, _)| *before == answer);
+        let since = before.map_or(now, |(_, since)| since);
+        *self = Self {
+            answer: Some((answer, since)),
+            next_question: Some(now + ((now - since) / 4).clamp(KEPT_AT_LEAST, longest)),
+            is_asking: false,
+        };
+    }
+}

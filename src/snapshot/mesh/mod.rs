@@ -1,0 +1,165 @@
+//! The mesh: its settings, and what a captured connection is to it.
+//!
+//! A worker looks the destination of a new connection up in the directory of Services. It enters a Service that is not followed
+//! yet in [`MeshState`], and waits until the supervisor has published a route and a cluster for it. The connection keeps its
+//! [`MeshConnection`] for life, so no later snapshot can turn it into plain text.
+
+mod addresses;
+mod followed;
+mod plain_text;
+mod probes;
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use ipnet::IpNet;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+pub use self::addresses::PodAddresses;
+pub use self::followed::{FollowState, FollowedService, FollowedServices};
+pub use self::plain_text::{PlainText, PlainTextLog, PlainTextUse};
+pub use self::probes::{KubeletProbes, ProbedPort};
+use super::{ClusterId, Route};
+use bellwether_discovery::kubernetes::{CalledPort, ServiceDirectory};
+use bellwether_net::tls::{MeshTls, Sidecar};
+use bellwether_remote::kubernetes::KubernetesApi;
+
+/// Longest wait of a connection for each answer of the API server.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Settings of the mesh.
+#[derive(Debug)]
+pub struct Mesh {
+    /// True if plain text is refused.
+    pub is_strict: bool,
+    /// Patterns of `NAME.NAMESPACE` that may be called in plain text all the same.
+    pub plain_text: Box<[String]>,
+    /// Addresses that pods and Services can have.
+    pub networks: Box<[IpNet]>,
+    /// Time without a connection after which a Service is no longer followed.
+    pub idle_timeout: Duration,
+    /// The API server.
+    pub api: KubernetesApi,
+    /// TLS with other sidecars.
+    pub tls: Arc<MeshTls>,
+    /// Route of the kubelet's probes.
+    pub probe_route: Arc<Route>,
+    /// What is kept over reloads.
+    pub state: Arc<MeshState>,
+}
+
+/// What the mesh has learned.
+#[derive(Debug, Default)]
+pub struct MeshState {
+    /// All Services.
+    pub directory: watch::Sender<ServiceDirectory>,
+    /// Services that have been called lately.
+    pub followed: FollowedServices,
+    /// Pods that were called by their address.
+    pub addresses: PodAddresses,
+    /// Probes of this pod.
+    pub probes: ArcSwap<KubeletProbes>,
+    /// Recent connections without mutual TLS.
+    pub plain_text: PlainTextLog,
+}
+
+/// The routes and clusters of followed Services, which are the last ones of their snapshot.
+#[derive(Debug, Default)]
+pub struct ServiceRoutes {
+    /// Route and cluster, by the name of the route.
+    pub by_name: HashMap<Arc<str>, (Arc<Route>, ClusterId)>,
+}
+
+/// What a captured connection is to the mesh.
+#[derive(Debug)]
+pub enum MeshConnection {
+    /// Outbound to a Service, which is followed for as long as this is held.
+    ToService(Arc<FollowedService>),
+    /// Outbound to the address that was called.
+    ToAddress(Sidecar, Option<PlainTextUse>),
+    /// Inbound in plain text.
+    Plain(PlainTextUse),
+    /// Inbound in plain text from the node, to a port with probes.
+    FromNode,
+}
+
+impl Mesh {
+    /// Finds out what an outbound connection is for, and whether its Service says that it speaks HTTP.
+    pub async fn resolve(&self, destination: SocketAddr) -> (MeshConnection, Option<bool>) {
+        let mut directory = self.state.directory.subscribe();
+        drop(timeout(PATIENCE, directory.wait_for(ServiceDirectory::has_answered)).await);
+        let find = || directory.borrow().find(destination);
+        if let Some(port) = find() {
+            return self.to_service(port).await;
+        }
+        if !self
+            .networks
+            .iter()
+            .any(|network| network.contains(&destination.ip()))
+        {
+            return (MeshConnection::ToAddress(Sidecar::NoPod, None), None);
+        }
+        let is_listed = directory.borrow().is_listed();
+        let pod = match is_listed {
+            true => self.state.addresses.find(&self.api, destination.ip()).await,
+            false => None,
+        };
+        // A Service can be called before its event has arrived.
+        if let Some(port) = find() {
+            return self.to_service(port).await;
+        }
+        let (name, sidecar) = pod.unwrap_or((None, Sidecar::Unknown));
+        let name = name.unwrap_or_else(|| destination.ip().to_string().into());
+        (self.to_address(&name, destination.port(), sidecar), None)
+    }
+
+    async fn to_service(&self, port: CalledPort) -> (MeshConnection, Option<bool>) {
+        // Only kube-proxy knows the pods of this node.
+        if !port.is_node_local
+            && let Some(service) = self.state.followed.enter(&port)
+            && timeout(PATIENCE, service.is_ready()).await == Ok(true)
+        {
+            return (MeshConnection::ToService(service), port.is_http);
+        }
+        let name = format!("{}.{}", port.service, port.namespace);
+        (
+            self.to_address(&name, port.number, Sidecar::Unknown),
+            port.is_http,
+        )
+    }
+
+    fn to_address(&self, name: &str, port: u16, sidecar: Sidecar) -> MeshConnection {
+        match sidecar {
+            Sidecar::Of(_) | Sidecar::NoPod => MeshConnection::ToAddress(sidecar, None),
+            Sidecar::Absent | Sidecar::Unknown if self.admits_plain_text(name) => {
+                MeshConnection::ToAddress(Sidecar::NoPod, None)
+            }
+            Sidecar::Unknown if self.is_strict => MeshConnection::ToAddress(sidecar, None),
+            Sidecar::Absent | Sidecar::Unknown => {
+                let used = self
+                    .state
+                    .plain_text
+                    .record(PlainText::To(format!("{name}:{port}").into()));
+                MeshConnection::ToAddress(sidecar, Some(used))
+            }
+        }
+    }
+
+    /// True if `mesh.plain_text` names this `NAME.NAMESPACE`.
+    pub fn admits_plain_text(&self, full_name: &str) -> bool {
+        let Some((name, namespace)) = full_name.rsplit_once('.') else {
+            return false;
+        };
+        let is_address = full_name.parse::<std::net::IpAddr>().is_ok();
+        let mut patterns = self
+            .plain_text
+            .iter()
+            .filter_map(|pattern| pattern.rsplit_once('.'));
+        !is_address
+            && patterns.any(|(first, last)| [name, "*"].contains(&first) && [namespace, "*"].contains(&last))
+    }
+}

@@ -1,0 +1,278 @@
+"""Scenarios of `mesh`, with a stand-in for the API server. tests/kubernetes has those with a real node."""
+
+import http.server
+import json
+import os
+import socket
+import ssl
+from collections.abc import Callable
+
+from api_server import ApiServer
+from pods import BINARY, FOLDER, PROXY_USER, Pod, eventually, greet, run
+
+Scenario = Callable[[Pod, Pod], None]
+SCENARIOS: dict[str, Scenario] = {}
+ORDERS = "10.96.0.10"
+WEB, DB = 3000, 5432
+ID = "spiffe://test/ns/shop/sa/"
+
+
+def scenario(function: Scenario) -> Scenario:
+    SCENARIOS[function.__name__] = function
+    return function
+
+
+class App(http.server.BaseHTTPRequestHandler):
+    """Responds with its address, and with the caller that it was told."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self) -> None:
+        body = json.dumps([self.connection.getsockname()[0], self.headers.get("x-forwarded-client-cert")]).encode()
+        status = b"302 Found\r\nlocation: /login" if self.path == "/home" else b"200 OK"
+        self.wfile.write(b"HTTP/1.1 %s\r\ncontent-length: %d\r\n\r\n%s" % (status, len(body), body))
+
+
+def app(connection: socket.socket) -> None:
+    App(connection, connection.getpeername(), None)
+
+
+def neighbour(of: Pod, name: str, number: int) -> Pod:
+    """A further pod, which reaches only the peer of `of`."""
+    run("ip", "netns", "add", name)
+    of.run("ip", "link", "add", "link", "eth0", "name", name, "netns", name, "type", "macvlan")
+    run("ip", "-n", name, "link", "set", name, "name", "eth0")
+    return Pod(name, number)
+
+
+def issue(name: str, account: str) -> None:
+    key = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+    if not os.path.exists("ca.crt"):
+        run(*key, "-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.crt")
+    leaf = ["-addext", f"subjectAltName=URI:{ID}{account}", "-addext", "basicConstraints=CA:false"]
+    run(*key, "-subj", "/O=test", *leaf, "-CA", "ca.crt", "-CAkey", "ca.key", "-keyout", f"{name}.key", "-out", f"{name}.crt")
+    os.chown(f"{name}.key", PROXY_USER, PROXY_USER)
+
+
+class Mesh:
+    def __init__(self) -> None:
+        self.api = ApiServer()
+
+    @staticmethod
+    def file(pod: Pod, mode: str, keys: str = "", more: str = "") -> str:
+        return (
+            f"identity: {{ cert: {pod.name}.crt, key: {pod.name}.key, ca: ca.crt }}\n"
+            f"mesh: {{ mode: {mode}, server: 'http://127.0.0.1:8001', namespace: shop, networks: [10.96.0.0/16, 192.0.2.0/24], {keys} }}\n{more}"
+        )
+
+    def join(self, pod: Pod, account: str, mode: str = "permissive", keys: str = "", more: str = "") -> None:
+        if pod.name not in self.api.objects["pods"]:
+            self.api.pod(pod.name, pod.v4, account)
+        issue(pod.name, account)
+        pod.run("ip", "route", "add", "10.96.0.0/16", "dev", "eth0")
+        pod.serve(("127.0.0.1", 8001), self.api.handle)
+        pod.sidecar(more=self.file(pod, mode, keys, more))
+
+    def switch(self, pod: Pod, mode: str, keys: str = "", more: str = "") -> None:
+        pod.configure(more=self.file(pod, mode, keys, more))
+        pod.run(BINARY, "reload")
+
+    def orders(self, *pods: Pod, **spec: object) -> None:
+        self.api.service("orders", ORDERS, {"http": WEB, "db": DB}, [pod.name for pod in pods], **spec)
+
+
+def serve(pod: Pod) -> None:
+    pod.serve((pod.v4, WEB), app)
+    pod.serve((pod.v4, DB), greet)
+
+
+def call(pod: Pod, ip: str = ORDERS, path: str = "/") -> tuple[str, str | None]:
+    status, body = pod.get((ip, WEB), path)
+    assert status == 200, body
+    address, caller = json.loads(body)
+    return address, caller and caller.split("URI=" + ID)[1]
+
+
+def is_greeted(pod: Pod, ip: str = ORDERS) -> bool:
+    try:
+        with pod.connect((ip, DB)) as connection:
+            return connection.recv(5) == b"hello"
+    except ConnectionResetError:
+        return False
+
+
+def status_has(pod: Pod, text: str) -> None:
+    eventually(lambda: text in pod.get(("127.0.0.1", 9900), "/api/v1/overview")[1])
+
+
+@scenario
+def a_service_is_balanced_with_mutual_tls_where_there_is_a_sidecar(client: Pod, server: Pod) -> None:
+    mesh, plain = Mesh(), neighbour(server, "plain", 3)
+    for number in range(300):
+        mesh.api.service(f"other-{number}", f"10.96.{1 + number // 200}.{number % 200}", {"http": 80}, [])
+    mesh.api.pod("plain", plain.v4, None)
+    mesh.join(server, "orders")
+    mesh.orders(server, plain)
+    mesh.join(client, "web", keys="idle_timeout: 2s", more="defaults: { cluster: { load_balancing: round_robin, slow_start: off } }")
+    serve(server)
+    serve(plain)
+    assert not mesh.api.is_watched("orders")
+    with client.connect((ORDERS, DB)) as held:
+        assert held.recv(5) == b"hello"
+        with client.connect((ORDERS, WEB)):
+            assert {call(client) for _ in range(6)} == {(server.v4, "web"), (plain.v4, None)}
+            eventually(lambda: client.metric("requests_total", 'route="orders.shop:3000"') == 6)
+            status_has(client, "orders.shop:3000")
+            mesh.switch(client, "strict", "idle_timeout: 2s")
+            assert {call(client) for _ in range(10)} == {(server.v4, "web")}
+            client.has_logged("the pod has no sidecar")
+            mesh.switch(client, "strict", "idle_timeout: 2s, plain_text: orders.shop")
+            mesh.orders(plain)
+            eventually(lambda: client.get((ORDERS, WEB))[1] == json.dumps([plain.v4, None]))
+        assert mesh.api.is_watched("orders")
+    eventually(lambda: not mesh.api.is_watched("orders"))
+    assert call(client) == (plain.v4, None)
+
+
+@scenario
+def a_dead_application_fails_no_request_and_no_connection(client: Pod, server: Pod) -> None:
+    mesh, dead = Mesh(), neighbour(server, "dead", 3)
+    for pod in (server, dead):
+        mesh.join(pod, "orders", "strict")
+    mesh.orders(server, dead)
+    mesh.join(client, "web", "strict", more="defaults: { cluster: { load_balancing: round_robin } }")
+    serve(server)
+    assert {call(client) for _ in range(10)} == {(server.v4, "web")}
+    assert all(is_greeted(client) for _ in range(10))
+    mesh.orders(dead)
+    eventually(lambda: not is_greeted(client))
+
+
+@scenario
+def a_pod_must_show_the_identity_of_its_service_account(client: Pod, server: Pod) -> None:
+    mesh = Mesh()
+    mesh.api.pod("server", server.v4, "orders")
+    mesh.join(server, "billing")
+    mesh.orders(server)
+    mesh.join(client, "web")
+    serve(server)
+    assert client.get((ORDERS, WEB))[0] == 502
+    assert not is_greeted(client) and not is_greeted(client, server.v4)
+    client.has_logged(f"it shows {ID}billing, and its pod is {ID}orders")
+    issue("server", "orders")
+    eventually(lambda: is_greeted(client) and is_greeted(client, server.v4))
+
+
+@scenario
+def plain_text_is_named_and_then_refused_on_every_port(client: Pod, server: Pod) -> None:
+    mesh, old = Mesh(), neighbour(client, "old", 3)
+    mesh.api.pod("old", old.v4, None)
+    mesh.join(server, "orders")
+    mesh.orders(server)
+    mesh.join(client, "web")
+    serve(server)
+    server.serve((server.v4, 8080), app)
+    issue("own", "own")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain("own.crt", "own.key")
+    server.serve((server.v4, 443), lambda connection: app(context.wrap_socket(connection, server_side=True)))
+    curl = ["curl", "-sSk", "--noproxy", "*"]
+    # TLS of the application passes, inside that of the mesh or alone.
+    for pod in (client, old):
+        assert server.v4 in pod.run(*curl, f"https://{server.v4}/")
+    assert old.get((server.v4, 8080))[0] == 200
+    assert ID + "own" in old.run(*curl, "--cert", "own.crt", "--key", "own.key", f"https://{server.v4}:8080/")
+    with old.connect((server.v4, DB)) as plain, client.connect((ORDERS, DB)) as meshed:
+        assert plain.recv(5) == meshed.recv(5) == b"hello"
+        status_has(server, f"old.shop ({old.v4}) to port {DB}")
+        assert client.v4 not in server.get(("127.0.0.1", 9900), "/api/v1/overview")[1]
+        mesh.switch(server, "strict")
+        server.has_logged("`mesh` has become strict")
+        meshed.sendall(b"still")
+        assert meshed.recv(5) == b"still"
+    assert not is_greeted(old, server.v4)
+    old.run(*curl, f"http://{server.v4}:8080/", code=56)
+    assert call(client) == (server.v4, "web")
+    assert server.v4 in client.run(*curl, f"https://{server.v4}/")
+
+
+@scenario
+def only_the_probes_of_the_node_pass_a_strict_sidecar(node: Pod, server: Pod) -> None:
+    mesh, other = Mesh(), neighbour(node, "other", 3)
+    server.run("ip", "route", "add", "default", "via", node.v4)
+    probes = {
+        "ports": [{"name": "web", "containerPort": WEB}],
+        "readinessProbe": {"httpGet": {"port": "web", "path": "/healthz?full=1"}},
+        "startupProbe": {"httpGet": {"port": WEB, "path": "/home"}},
+        "livenessProbe": {"tcpSocket": {"port": DB}},
+    }
+    mesh.api.pod("server", server.v4, "orders", **probes)
+    os.environ["BELLWETHER_POD"] = "server"
+    serve(server)
+    mesh.join(server, "orders", "strict", more=f"routes: [{{ name: all, allow: {{ peers: {ID}web }} }}]")
+    eventually(lambda: not node.is_reset((server.v4, WEB), b"GET / HTTP/1.1\r\nhost: a\r\n\r\n"))
+    assert node.get((server.v4, WEB), "/healthz?full=1")[0] == 200
+    assert "location" not in node.run("curl", "-si", "--noproxy", "*", f"http://{server.v4}:{WEB}/home")
+    for path in ("/", "/healthz", "/healthz?full=1&x", "/healthz/../orders?full=1"):
+        assert node.get((server.v4, WEB), path)[0] == 403, path
+    assert other.is_reset((server.v4, WEB), b"GET /healthz?full=1 HTTP/1.1\r\nhost: a\r\n\r\n")
+    assert not is_greeted(node, server.v4)
+
+
+@scenario
+def a_probe_that_only_connects_keeps_the_sidecar_unready(node: Pod, server: Pod) -> None:
+    os.environ.update(BELLWETHER_PROBES=f"tcp:{DB}", BELLWETHER_NODE_IP=node.v4)
+    mesh = Mesh()
+    issue("server", "orders")
+    server.serve(("127.0.0.1", 8001), mesh.api.handle)
+    server.configure(more=mesh.file(server, "strict"))
+    server.start(BINARY, "run", "-c", str(server.config))
+    admin = ("127.0.0.1", 9900)
+    eventually(lambda: f"port {DB} of the application" in server.get(admin, "/readyz")[1])
+    eventually(lambda: server.get(admin, "/startupz")[0] == 200)
+    serve(server)
+    eventually(lambda: server.get(admin, "/readyz")[0] == 200)
+
+
+@scenario
+def without_rights_a_strict_caller_starts_and_sends_no_plain_text(client: Pod, server: Pod) -> None:
+    mesh = Mesh()
+    mesh.join(server, "orders")
+    mesh.orders(server)
+    mesh.api.forbidden = {"services"}
+    mesh.join(client, "web", "strict")
+    status_has(client, "--clusterrole=bellwether-mesh --serviceaccount=shop:web")
+    server.serve((server.v4, 8080), app)
+    assert ID + "web" in client.get((server.v4, 8080))[1]
+    mesh.switch(client, "permissive")
+    assert ID not in client.get((server.v4, 8080))[1]
+    mesh.api.forbidden = set()
+    eventually(lambda: ID + "web" in client.get((server.v4, 8080))[1])
+
+
+@scenario
+def written_routes_and_clusters_refine_the_mesh(client: Pod, server: Pod) -> None:
+    mesh, billing = Mesh(), neighbour(client, "billing", 3)
+    rules = (
+        f"routes:\n  - {{ name: refunds, match: {{ port: {WEB}, path: /refund }}, allow: {{ peers: {ID}billing }} }}\n"
+        f"  - {{ name: db, match: {{ port: {DB} }}, allow: {billing.v4}/32 }}\n"
+    )
+    mesh.join(server, "orders", more=rules)
+    mesh.orders(server)
+    mesh.join(billing, "billing")
+    written = (
+        "clusters: { mine: { health_check: /healthz, discovery: { kubernetes:\n"
+        "  { service: orders, namespace: shop, port: http, server: 'http://127.0.0.1:8001' } } } }\n"
+        "routes: [{ name: short, listeners: out, match: { path: /short }, timeout: 5s }]"
+    )
+    serve(server)
+    mesh.join(client, "web", more=written)
+    assert call(client) == call(client, path="/short") == (server.v4, "web")
+    eventually(lambda: client.metric("upstream_attempts_total", 'cluster="mine"') == 2)
+    assert client.get((ORDERS, WEB), "/refund")[0] == 403
+    assert call(billing, path="/refund") == (server.v4, "billing")
+    assert is_greeted(billing) and not is_greeted(client)
+    # Called by its address, the port is not known as HTTP, so the rule holds for the whole connection.
+    assert client.is_reset((server.v4, WEB), b"GET /refund HTTP/1.1\r\nhost: a\r\n\r\n")
+    (FOLDER / "check.yaml").write_text(client.config.read_text())
+    assert "W0505" not in run(BINARY, "check", "-c", "check.yaml")
