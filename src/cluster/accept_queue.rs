@@ -33,8 +33,6 @@ const LEAST_PAUSE: Duration = Duration::from_millis(100);
 const REPEATED: Duration = Duration::from_millis(900);
 /// Longest wait for the next accept of a cluster's only endpoint, which may accept only between slow requests.
 const WAIT_FOR_ONLY: Duration = Duration::from_secs(10);
-/// Longest wait in all.
-const WAIT_AT_MOST: Duration = Duration::from_secs(30);
 
 /// What is known about the accept queue of one endpoint, over all workers. Ordering: Relaxed; lone values.
 #[derive(Debug)]
@@ -185,7 +183,7 @@ impl Dial<'_> {
             self.wheel
                 .sleep_until(self.wheel.now().plus(self.queue().pause()))
         };
-        if !self.cluster.settings.waits_for_accept {
+        if self.cluster.settings.accept_wait.is_none() {
             return pending().await;
         }
         pause().await;
@@ -222,7 +220,17 @@ impl Dial<'_> {
                 && other.is_usable()
                 && other.state.accept_queue.line.is_empty()
         };
-        self.cluster.settings.waits_for_accept && !self.cluster.endpoints.iter().any(has_room)
+        self.cluster.settings.accept_wait.is_some()
+            && (self.is_to_leader() || !self.cluster.endpoints.iter().any(has_room))
+    }
+
+    /// True if no other endpoint could take a write.
+    fn is_to_leader(&self) -> bool {
+        self.cluster.leadership.as_ref().is_some_and(|leadership| {
+            let group = leadership.group.snapshot();
+            let leader = group.view.leader_at(self.wheel.now());
+            leader.and_then(|leader| group.id(leader.member)) == Some(self.endpoint.state.id)
+        })
     }
 
     fn deadline(&self) -> Moment {
@@ -235,7 +243,8 @@ impl Dial<'_> {
             1 => WAIT_FOR_ONLY,
             _ => settings.connect_timeout,
         };
-        (accepted.plus(patience).max(usual)).min(self.started.plus(WAIT_AT_MOST))
+        let latest = self.started.plus(settings.accept_wait.unwrap_or_default());
+        accepted.plus(patience).min(latest).max(usual)
     }
 }
 

@@ -213,9 +213,9 @@ async fn in_time<T, F: Future<Output = Result<T, ConnectError>>>(
     };
     let connected = dial.connect().await.ok_or(ConnectError::Timeout)?;
     // A wait for room in the accept queue must not use up the time of the handshakes.
-    let since = match cluster.settings.waits_for_accept {
-        true => wheel.now(),
-        false => dial.started,
+    let since = match cluster.settings.accept_wait {
+        Some(_) => wheel.now(),
+        None => dial.started,
     };
     let least = cluster
         .mesh_hop(endpoint)

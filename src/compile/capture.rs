@@ -109,7 +109,7 @@ fn cluster_settings(cx: &CompileContext<'_>) -> ClusterSettings {
             requires_sidecar: mesh.is_strict,
         }),
         connect_timeout: Duration::from_secs(10),
-        waits_for_accept: false,
+        accept_wait: None,
         is_to_sidecars: false,
         tcp_keepalive: Some(Duration::from_secs(60)),
         proxy_protocol: None,

@@ -117,8 +117,8 @@ struct CompileContext<'a> {
     key_files: allow::KeyFiles,
     /// Clusters of login services.
     login_clusters: Vec<&'a bellwether_config::Sp<String>>,
-    /// Clusters whose failure some route has a fallback for.
-    with_fallback: std::collections::HashSet<&'a str>,
+    /// Shortest time that a route waits for each cluster.
+    patience: HashMap<&'a str, std::time::Duration>,
     /// Clusters to which an inbound listener leads.
     behind_inbound: std::collections::HashSet<&'a str>,
     /// True if the proxy has just started, so that endpoints get their full share at once.
@@ -158,8 +158,8 @@ impl<'a> CompileContext<'a> {
             user_files: allow::UserFiles::new(),
             key_files: allow::KeyFiles::new(),
             login_clusters: allow::login_clusters(document),
+            patience: route::patience_by_cluster(document, &workload),
             behind_inbound: route::clusters_behind_inbound(document, &workload).collect(),
-            with_fallback: route::clusters_with_fallback(document, &workload).collect(),
             workload,
             at_start: generation <= 1,
         }

@@ -383,6 +383,33 @@ pub const STANDING: Duration = Duration::from_millis(100);
 /// Longest wait of a new request in a standing queue.
 pub const TARGET: Duration = Duration::from_millis(5);
 
+/// Limit on the connections of one client address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientLimit {
+    /// No limit.
+    Off,
+    /// An address is limited only when it would crowd out others.
+    Auto,
+    /// So many connections, however idle the listener is.
+    Fixed(u32),
+}
+
+impl ClientLimit {
+    /// Connections that `Auto` allows every address.
+    pub const ALWAYS: u32 = 256;
+
+    /// Number of connections from which on an address gets no further one. `free` is the number that all clients together could
+    /// still open: an address that takes no more than it leaves has half of a listener at most, and the next one a quarter.
+    #[must_use]
+    pub fn most(self, free: impl FnOnce() -> u32) -> Option<u32> {
+        match self {
+            Self::Off => None,
+            Self::Auto => Some(free().max(Self::ALWAYS)),
+            Self::Fixed(most) => Some(most),
+        }
+    }
+}
+
 #[cfg(test)]
 #[cfg(not(loom))]
 mod tests {
@@ -627,33 +654,6 @@ mod tests {
             queue.expire(Moment::FAR_FUTURE, |who| out.push(who));
             out.sort_unstable();
             prop_assert_eq!(out, (0..untils.len() as u32).collect::<Vec<_>>());
-        }
-    }
-}
-
-/// Limit on the connections of one client address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClientLimit {
-    /// No limit.
-    Off,
-    /// An address is limited only when it would crowd out others.
-    Auto,
-    /// So many connections, however idle the listener is.
-    Fixed(u32),
-}
-
-impl ClientLimit {
-    /// Connections that `Auto` allows every address.
-    pub const ALWAYS: u32 = 256;
-
-    /// Number of connections from which on an address gets no further one. `free` is the number that all clients together could
-    /// still open: an address that takes no more than it leaves has half of a listener at most, and the next one a quarter.
-    #[must_use]
-    pub fn most(self, free: impl FnOnce() -> u32) -> Option<u32> {
-        match self {
-            Self::Off => None,
-            Self::Auto => Some(free().max(Self::ALWAYS)),
-            Self::Fixed(most) => Some(most),
         }
     }
 }

@@ -170,6 +170,11 @@ impl Redirect {
         Some(location + &target)
     }
 
+    /// True if it changes only scheme or port.
+    pub const fn keeps_host_and_path(&self) -> bool {
+        self.host.is_none() && matches!(self.path, PathTo::Same)
+    }
+
     /// Status of the response.
     pub const fn status(&self) -> StatusCode {
         self.status

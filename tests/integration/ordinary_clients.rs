@@ -151,11 +151,13 @@ fn with_short_queue() -> (SocketAddr, tokio::task::JoinHandle<std::io::Result<()
 
 #[tokio::test]
 async fn a_page_with_many_images_loads_from_a_server_with_a_short_queue() {
-    // The control: a timeout that is written is a hard limit. A sidecar leaves the request to other pods.
+    // The control: a timeout that is written is a hard limit. A sidecar leaves the request to other pods. A short
+    // `timeout` is left to the service.
     for (cluster, loads) in [
         ("", true),
         ("    connect_timeout: 200ms\n", false),
         ("profile: sidecar\n", false),
+        ("defaults: { route: { timeout: 20s } }\n", false),
     ] {
         let (address, serving) = with_short_queue();
         let proxy = proxy(&with("    retry: off\n", cluster, &[address])).await;

@@ -111,7 +111,9 @@ impl SiteRoutes for Site<'_> {
             }
             Action::Direct(direct) if direct.status().as_u16() >= 400 => false,
             // The usual redirect of a whole site to HTTPS keeps the path.
-            Action::Redirect(_) if conditions.path.matches("/") => false,
+            Action::Redirect(redirect) if redirect.keeps_host_and_path() && conditions.path.matches("/") => {
+                false
+            }
             // `Domain` can give a cookie to other hosts.
             _ if is_cookie => may_match_below(&conditions.path, &path),
             // Only host and path are known of the next request.

@@ -17,6 +17,7 @@ use bellwether_net::PeerInfo;
 use bellwether_route::ConnectionFacts;
 use bellwether_snapshot::mesh::MeshConnection;
 use bellwether_snapshot::{Direction, Listener, Route, Snapshot};
+use bellwether_telemetry::AccessFormat;
 
 /// Index that stands for the route of a subrequest.
 pub(crate) const OWN_ROUTE: u32 = u32::MAX;
@@ -147,7 +148,13 @@ impl ConnectionView {
 
     /// True if requests go to the access log, provided that there is one.
     pub(crate) fn is_logged(&self) -> bool {
-        self.listener().is_none_or(|listener| listener.access_log)
+        match self.listener() {
+            Some(listener) => listener.access_log,
+            // Readers of the combined format take each line for a visit.
+            None => {
+                (self.snapshot.access_log.as_ref()).is_some_and(|log| log.format != AccessFormat::Combined)
+            }
+        }
     }
 }
 

@@ -81,7 +81,8 @@ async fn addresses_that_work_as_they_are_stay() {
     let app = redirecting();
     let others = "{ match: { path: /admin/refresh, method: POST }, cluster: app }\n  \
                   - { match: { path: /find, query: { v: '2' } }, cluster: app }\n  \
-                  - { match: { scheme: https }, redirect: { host: www.example } }\n  \
+                  - { match: { scheme: https }, redirect: { port: 8443 } }\n  \
+                  - { match: { path: / }, redirect: { path: /app/ } }\n  \
                   - { match: { path_prefix: /files }, rewrite: { host: files.example }, cluster: app }\n  - { match: { path: /login }";
     let proxy =
         proxy(&below("/shop", "", "", app.address()).replace("{ match: { path: /login }", others)).await;
@@ -90,6 +91,7 @@ async fn addresses_that_work_as_they_are_stay() {
         ("/shop/", "/outer/shop/cart", "/outer/shop/cart"),
         ("/shop/", "/./l%6Fgin;id=1", "/./l%6Fgin;id=1"),
         ("/shop/", "/cart", "/shop/cart"),
+        ("/shop/out", "/", "/"),
         ("/files/a", "http://HOST/blobs/1", "http://files.example/blobs/1"),
         ("/files/a", "http://HOST/login", "http://files.example/login"),
         ("/files/a", "http://HOST/files/b", "/files/b"),
