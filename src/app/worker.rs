@@ -91,6 +91,8 @@ pub enum WorkerOrder {
     Review,
     /// Close up to this many idle connections, because descriptors are short.
     CloseIdle(usize),
+    /// Close the idle connections to the application of a mesh whose drain has been announced.
+    CloseIdleInbound,
     /// Continue a transaction from the store.
     Resume(Box<OwnedTransaction>),
     /// Deliver the copied writes of a cluster.
@@ -329,6 +331,7 @@ impl Orders {
                 WorkerOrder::Sweep => self.sweep(),
                 WorkerOrder::Review => self.worker.reviews.begin(),
                 WorkerOrder::CloseIdle(count) => self.close_idle(count),
+                WorkerOrder::CloseIdleInbound => self.close_idle_inbound(),
                 WorkerOrder::Stop { done } => {
                     self.cut_off().await;
                     self.worker.log.flush();
@@ -413,6 +416,15 @@ impl Orders {
         let listeners = self.listeners.values();
         let listeners: Vec<&Drain> = listeners.map(|running| &*running.accepting.drain).collect();
         Drain::evict_idle(&listeners, left, self.worker.tools.wheel.now());
+    }
+
+    /// Without a sidecar the application would close them when it stops, and its callers would go to another pod.
+    fn close_idle_inbound(&self) {
+        let all = self.listeners.values().map(|running| &running.accepting);
+        let leaving = all
+            .filter(|listener| listener.drain.is_announced() && listener.look().1.inbound_mesh().is_some());
+        let leaving: Vec<&Drain> = leaving.map(|listener| &*listener.drain).collect();
+        Drain::evict_idle(&leaving, usize::MAX, self.worker.tools.wheel.now());
     }
 
     /// Connects to the store of the current snapshot, before the first request needs it.

@@ -41,7 +41,7 @@ impl Cluster {
         let sidecar = Sidecar::in_labels(&endpoint.labels);
         let is_plain = match sidecar {
             Sidecar::Of(_) => false,
-            Sidecar::NoPod => true,
+            Sidecar::Outside => true,
             Sidecar::Absent | Sidecar::Unknown => !settings.requires_sidecar,
         };
         (!is_plain).then(|| MeshHop {
@@ -57,7 +57,7 @@ impl MeshHop {
         let account = match &self.sidecar {
             Sidecar::Of(account) => Some(&**account),
             Sidecar::Unknown => None,
-            Sidecar::Absent | Sidecar::NoPod => {
+            Sidecar::Absent | Sidecar::Outside => {
                 return Err(ConnectError::Tls(HandshakeError {
                     failure: HandshakeFailure::NotTls,
                     source: io::Error::other("the pod has no sidecar, and `mesh` is strict"),

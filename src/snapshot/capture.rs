@@ -86,7 +86,7 @@ impl Capture {
                 (snapshot.services.by_name.get(&service.name), Sidecar::Unknown)
             }
             Some(MeshConnection::ToAddress(sidecar, _)) => (None, sidecar.clone()),
-            Some(MeshConnection::Plain(_) | MeshConnection::FromNode) | None => (None, Sidecar::NoPod),
+            Some(MeshConnection::Plain(_) | MeshConnection::FromNode) | None => (None, Sidecar::Outside),
         };
         let called = match service.and_then(|(route, id)| Some((route, snapshot.cluster(*id)?))) {
             Some((route, cluster)) => Called {

@@ -297,6 +297,11 @@ pub trait Service: 'static {
     fn is_shared(&self) -> bool {
         false
     }
+
+    /// True if an HTTP/2 connection ends as soon as a drain is announced, because its service is about to stop.
+    fn leaves_when_announced(&self) -> bool {
+        false
+    }
 }
 
 /// Creates a box with its content in place. `Box::new` builds the content on the stack and copies it, 4 KiB for the future of a
@@ -422,6 +427,11 @@ impl Drain {
         self.stage.get() == DrainStage::Ending
     }
 
+    /// True from [`Self::announce`] on.
+    pub fn is_announced(&self) -> bool {
+        self.stage.get() != DrainStage::Serving
+    }
+
     /// Number of connections that have joined and not ended.
     pub fn members(&self) -> usize {
         let members = self.members.borrow();
@@ -542,7 +552,7 @@ impl DrainMember {
     /// True if the next response should be the last one of its connection, for protocols that cannot announce the end in another
     /// way.
     pub fn is_leaving(&self) -> bool {
-        self.drain.stage.get() != DrainStage::Serving
+        self.drain.is_announced()
     }
 }
 

@@ -276,3 +276,29 @@ def written_routes_and_clusters_refine_the_mesh(client: Pod, server: Pod) -> Non
     assert client.is_reset((server.v4, WEB), b"GET /refund HTTP/1.1\r\nhost: a\r\n\r\n")
     (FOLDER / "check.yaml").write_text(client.config.read_text())
     assert "W0505" not in run(BINARY, "check", "-c", "check.yaml")
+
+
+@scenario
+def an_excepted_port_stays_plain_and_a_drain_sends_callers_away(client: Pod, server: Pod) -> None:
+    mesh = Mesh()
+    mesh.join(server, "orders")
+    server.capture(f"install --inbound 15006 --outbound 15001 --except-port {DB}")
+    mesh.api.objects["pods"]["server"]["metadata"]["annotations"] = {"bellwether/except-ports": f"1, {DB}"}
+    mesh.orders(server)
+    serve(server)
+    server.serve((server.v4, 8080), app)
+    with client.connect((server.v4, 8080)) as idle, client.connect((server.v4, 8080)) as busy:
+        idle.sendall(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+        busy.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex("000000 04 00 00000000"))
+        assert b" 200 " in idle.recv(4096)
+        server.run(BINARY, "drain")
+        assert not idle.recv(4096)
+        received = b""
+        # The header of GOAWAY.
+        while bytes.fromhex("000008 07 00 00000000") not in received:
+            received += (more := busy.recv(4096))
+            assert more
+    server.run(BINARY, "undrain")
+    mesh.join(client, "web", "strict")
+    assert is_greeted(client) and is_greeted(client, server.v4)
+    assert call(client) == (server.v4, "web")

@@ -123,7 +123,7 @@ impl Supervisor {
         }
     }
 
-    /// Drops idle Services, and reports the conditions of the mesh. To be called every second.
+    /// Drops idle Services and the idle connections of a drain, and reports the conditions of the mesh. To be called every second.
     pub(super) fn tend_mesh(&mut self, snapshot: &Snapshot) {
         let idle_timeout = self.plan.mesh.as_ref().map(|plan| plan.settings.idle_timeout);
         let dropped = self
@@ -138,6 +138,11 @@ impl Supervisor {
                 .retain(|task| !dropped.contains(&task.cluster));
             self.reconcile_discovery();
             self.follow_services();
+        }
+        if self.plan.mesh.is_some() && self.admin.readiness.is_draining() {
+            for worker in &self.workers {
+                worker.send(WorkerOrder::CloseIdleInbound);
+            }
         }
         let status = &self.admin.kept.status;
         let notices = self

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::directory::{CalledPort, ServiceDirectory, follow_services};
-pub use self::pods::Pod;
+pub use self::pods::{Pod, PodSidecar};
 use self::requests::{ApiRequests, ObjectList, Resource, WatchEvent, WatchFailure};
 pub use self::service::{KubernetesService, ServiceFollower};
 use self::sidecars::PodSidecars;

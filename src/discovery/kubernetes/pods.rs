@@ -11,6 +11,8 @@ use bellwether_remote::kubernetes::{KubernetesApi, encoded};
 
 /// Label that asks for a sidecar.
 const MESH_LABEL: &str = "bellwether/mesh";
+/// Annotation with the ports that are not captured.
+const EXCEPT_PORTS: &str = "bellwether/except-ports";
 /// Name of the sidecar's container.
 const CONTAINER: &str = "bellwether";
 
@@ -29,6 +31,7 @@ struct PodMeta {
     namespace: String,
     uid: String,
     labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -79,6 +82,32 @@ struct Action {
     port: PortReference,
     path: Option<String>,
     scheme: Option<String>,
+}
+
+/// The sidecar of a pod, and the ports that go past it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PodSidecar {
+    sidecar: Sidecar,
+    excepted: Box<[u16]>,
+}
+
+impl PodSidecar {
+    /// What a connection to this port meets.
+    pub fn at(&self, port: u16) -> Sidecar {
+        match self.excepted.contains(&port) {
+            true => Sidecar::Outside,
+            false => self.sidecar.clone(),
+        }
+    }
+}
+
+impl From<Sidecar> for PodSidecar {
+    fn from(sidecar: Sidecar) -> Self {
+        Self {
+            sidecar,
+            excepted: Box::default(),
+        }
+    }
 }
 
 /// A port of a container.
@@ -135,20 +164,29 @@ impl Pod {
     }
 
     /// The sidecar of the pod. The label alone is not enough, because it can be added to a running pod.
-    pub fn sidecar(&self) -> Sidecar {
+    pub fn sidecar(&self) -> PodSidecar {
         let is_marked = self
             .metadata
             .labels
             .get(MESH_LABEL)
             .is_some_and(|value| value == "true");
-        if !is_marked
-            || self.spec.host_network
-            || self.containers().all(|container| container.name != CONTAINER)
-        {
-            return Sidecar::Absent;
-        }
+        let container = self.containers().find(|container| container.name == CONTAINER);
+        let Some(container) = container.filter(|_| is_marked && !self.spec.host_network) else {
+            return Sidecar::Absent.into();
+        };
         let account = self.spec.service_account_name.as_deref().unwrap_or("default");
-        Sidecar::Of(format!("{}/{account}", self.metadata.namespace).into())
+        let annotated = self
+            .metadata
+            .annotations
+            .get(EXCEPT_PORTS)
+            .map_or("", String::as_str);
+        let annotated = annotated.split([',', ' ']).filter_map(|port| port.parse().ok());
+        PodSidecar {
+            sidecar: Sidecar::Of(format!("{}/{account}", self.metadata.namespace).into()),
+            excepted: annotated
+                .chain(container.ports.iter().map(|port| port.container_port))
+                .collect(),
+        }
     }
 
     /// What the kubelet sends to the application, in the words of `BELLWETHER_PROBES`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::pods::Pod;
+use super::pods::{Pod, PodSidecar};
 use super::requests::{ApiRequests, WatchFailure};
 use super::slices::PodReference;
 use bellwether_net::tls::Sidecar;
@@ -21,16 +21,19 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// What is known about the pods of one watch.
 #[derive(Debug, Default)]
 pub(super) struct PodSidecars {
-    known: BTreeMap<PodReference, Sidecar>,
+    known: BTreeMap<PodReference, PodSidecar>,
     /// Why some pods are unknown, and when they are asked for again.
     pub(super) failure: Option<(String, Instant)>,
 }
 
 impl PodSidecars {
-    pub(super) fn of(&self, reference: Option<&PodReference>) -> Sidecar {
+    pub(super) fn of(&self, reference: Option<&PodReference>, port: u16) -> Sidecar {
         match reference.filter(|reference| reference.is_pod()) {
-            Some(pod) => self.known.get(pod).cloned().unwrap_or(Sidecar::Unknown),
-            None => Sidecar::NoPod,
+            Some(pod) => self
+                .known
+                .get(pod)
+                .map_or(Sidecar::Unknown, |known| known.at(port)),
+            None => Sidecar::Outside,
         }
     }
 
@@ -65,12 +68,12 @@ impl PodSidecars {
     }
 }
 
-async fn read(pod: PodReference, requests: &ApiRequests) -> Result<(PodReference, Sidecar), WatchFailure> {
+async fn read(pod: PodReference, requests: &ApiRequests) -> Result<(PodReference, PodSidecar), WatchFailure> {
     let namespace = pod.namespace.as_deref().unwrap_or(requests.namespace());
     let sidecar = match Pod::read(requests, namespace, pod.name.as_deref().unwrap_or_default()).await {
         Ok(found) if pod.uid.as_ref().is_none_or(|uid| uid == found.uid()) => found.sidecar(),
         // The pod is gone, and will leave the slice.
-        Ok(_) | Err(WatchFailure::NotFound(_)) => Sidecar::Unknown,
+        Ok(_) | Err(WatchFailure::NotFound(_)) => Sidecar::Unknown.into(),
         Err(failure) => return Err(failure),
     };
     Ok((pod, sidecar))

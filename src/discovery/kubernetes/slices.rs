@@ -286,7 +286,7 @@ impl SliceEndpoint {
         // Leases name their holder by its pod, and registries find endpoints by the label `name`.
         let label = pod.map(|pod| ("name".to_owned(), pod.clone()));
         let mut labels = label.into_iter().collect();
-        let sidecar = sidecars.map(|sidecars| sidecars.of(self.target_ref.as_ref()));
+        let sidecar = sidecars.map(|sidecars| sidecars.of(self.target_ref.as_ref(), address.port()));
         if let Some(sidecar) = &sidecar {
             sidecar.label(&mut labels);
         }

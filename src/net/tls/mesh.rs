@@ -26,8 +26,8 @@ pub enum Sidecar {
     Of(Arc<str>),
     /// The pod has none.
     Absent,
-    /// The address is not that of a pod.
-    NoPod,
+    /// The address is not that of a pod, or the pod has excepted the port.
+    Outside,
     /// The API server has not said.
     Unknown,
 }
@@ -40,7 +40,7 @@ impl Sidecar {
         let text = match self {
             Self::Of(account) => account,
             Self::Absent => "none",
-            Self::NoPod => "no pod",
+            Self::Outside => "outside the mesh",
             Self::Unknown => "unknown",
         };
         labels.insert(Self::LABEL.to_owned(), text.to_owned());
@@ -50,7 +50,7 @@ impl Sidecar {
     pub fn in_labels(labels: &BTreeMap<String, String>) -> Self {
         match labels.get(Self::LABEL).map(String::as_str) {
             Some("none") => Self::Absent,
-            Some("no pod") => Self::NoPod,
+            Some("outside the mesh") => Self::Outside,
             Some("unknown") | None => Self::Unknown,
             Some(account) => Self::Of(account.into()),
         }

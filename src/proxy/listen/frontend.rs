@@ -115,6 +115,12 @@ impl Service for Frontend {
         record::record_refusal(&self.worker, &view, reason, detail)
     }
 
+    fn leaves_when_announced(&self) -> bool {
+        let (_, view) = &*self.seen.borrow();
+        view.listener()
+            .is_some_and(|listener| listener.inbound_mesh().is_some())
+    }
+
     fn is_shared(&self) -> bool {
         self.seen.borrow().1.hop.trust() == Trust::Trusted
     }

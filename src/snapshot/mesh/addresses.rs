@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::PATIENCE;
-use bellwether_discovery::kubernetes::Pod;
+use bellwether_discovery::kubernetes::{Pod, PodSidecar};
 use bellwether_net::tls::Sidecar;
 use bellwether_remote::kubernetes::KubernetesApi;
 
@@ -29,7 +29,7 @@ const OUTSIDE_KEPT: Duration = Duration::from_secs(300);
 const PATIENCE_FOR_NEWS: Duration = Duration::from_millis(250);
 
 /// `NAME.NAMESPACE` of the pod at an address, if there is one, and its sidecar.
-type PodAnswer = (Option<Arc<str>>, Sidecar);
+type PodAnswer = (Option<Arc<str>>, PodSidecar);
 
 /// Answers of the API server, by address.
 #[derive(Debug, Default)]
@@ -103,7 +103,7 @@ impl AddressState {
         let now = Instant::now();
         let (answer, longest) = match found {
             Ok(Some(pod)) => ((Some(pod.full_name().into()), pod.sidecar()), POD_KEPT),
-            Ok(None) => ((None, Sidecar::NoPod), OUTSIDE_KEPT),
+            Ok(None) => ((None, Sidecar::Outside.into()), OUTSIDE_KEPT),
             Err(detail) => {
                 tracing::warn!(%address, %detail, "the pod at an address cannot be looked up");
                 (self.next_question, self.is_asking) = (Some(now + POD_KEPT / 3), false);

@@ -101,7 +101,7 @@ impl Mesh {
             .iter()
             .any(|network| network.contains(&destination.ip()))
         {
-            return (MeshConnection::ToAddress(Sidecar::NoPod, None), None);
+            return (MeshConnection::ToAddress(Sidecar::Outside, None), None);
         }
         let is_listed = directory.borrow().is_listed();
         let pod = match is_listed {
@@ -112,7 +112,9 @@ impl Mesh {
         if let Some(port) = find() {
             return self.to_service(port).await;
         }
-        let (name, sidecar) = pod.unwrap_or((None, Sidecar::Unknown));
+        let (name, sidecar) = pod.map_or((None, Sidecar::Unknown), |(name, pod)| {
+            (name, pod.at(destination.port()))
+        });
         let name = name.unwrap_or_else(|| destination.ip().to_string().into());
         (self.to_address(&name, destination.port(), sidecar), None)
     }
@@ -134,9 +136,9 @@ impl Mesh {
 
     fn to_address(&self, name: &str, port: u16, sidecar: Sidecar) -> MeshConnection {
         match sidecar {
-            Sidecar::Of(_) | Sidecar::NoPod => MeshConnection::ToAddress(sidecar, None),
+            Sidecar::Of(_) | Sidecar::Outside => MeshConnection::ToAddress(sidecar, None),
             Sidecar::Absent | Sidecar::Unknown if self.admits_plain_text(name) => {
-                MeshConnection::ToAddress(Sidecar::NoPod, None)
+                MeshConnection::ToAddress(Sidecar::Outside, None)
             }
             Sidecar::Unknown if self.is_strict => MeshConnection::ToAddress(sidecar, None),
             Sidecar::Absent | Sidecar::Unknown => {

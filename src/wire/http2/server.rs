@@ -271,6 +271,7 @@ impl<S: Service> ServedConnection<S> {
             // At the critical level clients are disconnected, because their connections hold the resources that the process is
             // short of.
             let leaves = member.poll_draining(cx)
+                || (member.is_leaving() && self.requests > 0 && self.service.leaves_when_announced())
                 || shared.tools.level().resets_streams()
                 || (shared.active.get() == 0 && member.is_evicted(shared.idle_since.get()));
             if matches!(self.course, Course::Serving) && leaves {

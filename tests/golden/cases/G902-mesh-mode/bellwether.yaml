@@ -1,0 +1,5 @@
+identity: { spiffe: "unix:/run/agent.sock" }
+listeners:
+  in: { address: ":15006", original_destination: true }
+  out: { address: ":15001", direction: outbound, original_destination: true }
+mesh: stritc

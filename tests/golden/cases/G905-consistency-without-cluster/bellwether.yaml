@@ -1,0 +1,7 @@
+identity: { spiffe: "unix:/run/agent.sock" }
+listeners:
+  in: { address: ":15006", original_destination: true }
+  out: { address: ":15001", direction: outbound, original_destination: true }
+mesh: strict
+routes:
+  - { name: reads, listeners: out, consistency: strong }
