@@ -27,6 +27,8 @@ struct ReadinessState {
     waiting: BTreeMap<String, u32>,
     /// Number of the missing conditions that a start cannot do without.
     required: usize,
+    /// Number of those for which it waits a while.
+    wanted: usize,
     /// Never becomes false again.
     has_started: bool,
     draining: bool,
@@ -38,13 +40,22 @@ struct ReadinessState {
 pub struct Awaited {
     readiness: Arc<Readiness>,
     what: String,
-    is_required: bool,
+    need: StartNeed,
+}
+
+/// Meaning of a condition for the start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StartNeed {
+    Required,
+    Wanted,
+    None,
 }
 
 impl Drop for Awaited {
     fn drop(&mut self) {
         let mut state = self.readiness.inner.lock();
-        state.required -= usize::from(self.is_required);
+        state.required -= usize::from(self.need == StartNeed::Required);
+        state.wanted -= usize::from(self.need == StartNeed::Wanted);
         let waiting = &mut state.waiting;
         if let Some(count) = waiting.get_mut(&self.what) {
             *count -= 1;
@@ -59,29 +70,35 @@ impl Readiness {
     /// Adds a condition, for example `cluster app: first discovery answer`. The proxy is not ready until the returned
     /// value is dropped. A start waits for it at most ten seconds.
     pub fn wait_for(this: &Arc<Self>, what: impl Into<String>) -> Awaited {
-        Self::add(this, what.into(), false)
+        Self::add(this, what.into(), StartNeed::Wanted)
     }
 
     /// Adds a condition without which the proxy is neither ready nor started.
     pub fn require(this: &Arc<Self>, what: impl Into<String>) -> Awaited {
-        Self::add(this, what.into(), true)
+        Self::add(this, what.into(), StartNeed::Required)
     }
 
-    fn add(this: &Arc<Self>, what: String, is_required: bool) -> Awaited {
+    /// Adds a condition that only the application can meet, which starts after the proxy.
+    pub fn wait_for_application(this: &Arc<Self>, what: impl Into<String>) -> Awaited {
+        Self::add(this, what.into(), StartNeed::None)
+    }
+
+    fn add(this: &Arc<Self>, what: String, need: StartNeed) -> Awaited {
         let mut state = this.inner.lock();
         *state.waiting.entry(what.clone()).or_default() += 1;
-        state.required += usize::from(is_required);
+        state.required += usize::from(need == StartNeed::Required);
+        state.wanted += usize::from(need == StartNeed::Wanted);
         Awaited {
             readiness: Arc::clone(this),
             what,
-            is_required,
+            need,
         }
     }
 
     /// True from the moment at which the application may start, in a proxy that has run for `uptime`.
     pub fn has_started(&self, uptime: Duration) -> bool {
         let mut state = self.inner.lock();
-        state.has_started |= state.waiting.is_empty() || (state.required == 0 && uptime >= START_PATIENCE);
+        state.has_started |= state.required == 0 && (state.wanted == 0 || uptime >= START_PATIENCE);
         state.has_started
     }
 

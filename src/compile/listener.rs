@@ -162,7 +162,7 @@ fn route_table(
 
 /// Effects of a listener's routes on connections that it passes on as bytes.
 fn passed_rules(routes: &[&CompiledRoute]) -> Box<[PassedRule]> {
-    if !routes.iter().any(|made| made.names_peer_or_port) {
+    if !routes.iter().any(|made| made.holds_for_bytes) {
         return Box::default();
     }
     let of_requests: Vec<_> = routes.iter().map(|made| made.matches.of_request()).collect();
@@ -174,7 +174,7 @@ fn passed_rules(routes: &[&CompiledRoute]) -> Box<[PassedRule]> {
                 .iter()
                 .position(|other| other == own)
                 .filter(|_| own.is_some()),
-            demand: match (made.names_peer_or_port, refuses(&made.route), allow) {
+            demand: match (made.holds_for_bytes, refuses(&made.route), allow) {
                 (true, true, _) => PassedDemand::Refuse,
                 (false, true, _) => PassedDemand::RefuseOthers,
                 (true, false, Some(entries)) => PassedDemand::Allow(entries),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{CompileContext, Plan, breaker, capture, cluster, fleet, kubernetes, route, session};
+use super::{CompileContext, Plan, Workload, breaker, capture, cluster, fleet, kubernetes, route, session};
 use bellwether_cluster::MeshSettings;
 use bellwether_config::Document;
 use bellwether_config::cluster::{Cluster, DiscoveryKubernetes};
@@ -120,7 +120,14 @@ pub fn follow_services(
         return Err(Box::new(out));
     };
     let (written, before) = snapshot.clusters.split_at(document.effective.clusters.len());
-    let mut cx = CompileContext::new(&extended, registry, Some(running), u64::MAX, &mut out);
+    let mut cx = CompileContext::new(
+        &extended,
+        registry,
+        Some(running),
+        u64::MAX,
+        Workload::Other,
+        &mut out,
+    );
     cx.mesh = Some(settings);
     cx.identity.clone_from(&plan.identity);
     cx.guards = breaker::plans(&cx);

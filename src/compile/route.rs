@@ -41,8 +41,8 @@ const MAX_BODY_FILE: u64 = 1 << 20;
 pub(super) struct CompiledRoute {
     pub(super) route: Arc<Route>,
     pub(super) matches: MatchSettings,
-    /// True if `match` or `allow` is written with a peer or a port, even an empty one.
-    pub(super) names_peer_or_port: bool,
+    /// True if `match` or `allow` is written with a peer or a port, even an empty one, or if the route only restricts.
+    pub(super) holds_for_bytes: bool,
     /// Position in the file.
     pub(super) origin: Box<str>,
 }
@@ -88,7 +88,10 @@ fn to_login_service(
 }
 
 /// The shortest time limit among the routes to each cluster. A route whose `fallback` is more than an error page has no patience.
-pub(super) fn patience_by_cluster<'a>(document: &'a Document, workload: &Workload) -> HashMap<&'a str, Duration> {
+pub(super) fn patience_by_cluster<'a>(
+    document: &'a Document,
+    workload: &Workload,
+) -> HashMap<&'a str, Duration> {
     let mut shortest = HashMap::new();
     let routes = document.config.routes.iter().zip(&document.effective.policies);
     for (route, policy) in routes.filter(|(route, _)| workload.has(route)) {
@@ -247,7 +250,8 @@ fn one(
             name,
         }),
         matches,
-        names_peer_or_port: names_peer_or_port(route, policy),
+        holds_for_bytes: names_peer_or_port(route, policy)
+            || (!route.has_action() && !policy.allow.0.is_empty()),
         origin: cx.out.sources.origin(route.span).into(),
     })
 }

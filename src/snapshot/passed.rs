@@ -2,7 +2,7 @@
 //!
 //! Such a connection may carry any request, so it has to satisfy every route that one of them could take.
 //!
-//! Invariant: a route counts only if it names a peer or a port, or refuses what is left by an earlier one that names a peer.
+//! Invariant: a route counts only if it names a peer or a port, has `allow` and no action, or refuses what is left by an earlier one that names a peer.
 
 use std::net::IpAddr;
 use std::sync::Arc;

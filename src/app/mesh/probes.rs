@@ -98,7 +98,7 @@ async fn test_ports(probes: &KubeletProbes, readiness: &Arc<Readiness>) {
                 Ok(Ok(_)) => *awaited = None,
                 Ok(Err(_)) | Err(_) => {
                     awaited.get_or_insert_with(|| {
-                        Readiness::wait_for(readiness, format!("port {port} of the application"))
+                        Readiness::wait_for_application(readiness, format!("port {port} of the application"))
                     });
                 }
             }

@@ -148,8 +148,8 @@ fn listeners(config: &Config, index: usize, route: &Sp<Route>, policy: &Policy, 
     let (Some((name, first)), Some(pattern)) = (attached.next(), patterns.first()) else {
         return;
     };
-    if has_peers(first)
-        || attached.any(|(_, listener)| has_peers(listener))
+    if has_peers(config, first)
+        || attached.any(|(_, listener)| has_peers(config, listener))
         || out.has_errors_within(config.listeners.span)
         || out.has_errors_within(patterns.span)
     {
@@ -170,9 +170,10 @@ fn listeners(config: &Config, index: usize, route: &Sp<Route>, policy: &Policy, 
 }
 
 /// True if connections of the listener can have a verified client certificate.
-fn has_peers(listener: &Listener) -> bool {
+fn has_peers(config: &Config, listener: &Listener) -> bool {
     let is_captured =
         listener.original_destination.value.is_some() && listener.direction.value == Direction::Inbound;
     let tls = listener.tls.value.as_ref();
-    is_captured || tls.is_some_and(|tls| tls.spiffe.is_some() || tls.client_auth.value.is_some())
+    (is_captured && config.mesh.value.is_some())
+        || tls.is_some_and(|tls| tls.spiffe.is_some() || tls.client_auth.value.is_some())
 }

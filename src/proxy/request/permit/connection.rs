@@ -175,7 +175,11 @@ fn check_routes(listener: &Listener, peer: &PeerInfo) -> Result<(), Withdrawal> 
 fn may_be_probe(listener: &Listener, peer: &PeerInfo) -> bool {
     let ends = peer.peer.ip().zip(peer.local.ip()).filter(|_| peer.tls.is_none());
     (listener.inbound_mesh().zip(ends)).is_some_and(|(mesh, (client, called))| {
-        mesh.state.probes.load().of_connection(client.ip(), called.port()).by_tls
+        mesh.state
+            .probes
+            .load()
+            .of_connection(client.ip(), called.port())
+            .by_tls
     })
 }
 
