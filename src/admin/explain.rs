@@ -364,6 +364,9 @@ fn found(
         ActionView::DirectResponse { status } => {
             explanation.result = format!("would be answered with {status}");
         }
+        ActionView::Forward { .. } if route.action.clusters().is_empty() => {
+            "would be sent to what was called".clone_into(&mut explanation.result);
+        }
         ActionView::Forward { clusters } => {
             let used = clusters.iter().filter(|share| share.share > 0.0);
             let names: Vec<&str> = used.map(|share| share.cluster.as_str()).collect();

@@ -14,12 +14,19 @@ use bellwether_snapshot::mesh::{Mesh, ServiceRoutes};
 use bellwether_snapshot::{ClusterId, Snapshot, StateStore};
 
 /// What the supervisor needs to follow Services.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct MeshPlan {
     /// Settings of the mesh.
     pub settings: Arc<Mesh>,
     /// The configuration, whose defaults apply to the Services.
     document: Arc<Document>,
+}
+
+// Without the document, which has secrets.
+impl std::fmt::Debug for MeshPlan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.settings.fmt(f)
+    }
 }
 
 /// Settings of the mesh; none if it is off, or has an error.

@@ -245,6 +245,14 @@ pub struct Reply<B> {
     pub idle: Option<Duration>,
 }
 
+/// True if the service has made this response the last of its connection.
+fn says_close(headers: &bellwether_headers::Headers) -> bool {
+    let mut fields = headers.of_kind(bellwether_headers::HeaderFlags::CONNECTION);
+    fields
+        .next()
+        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"close"))
+}
+
 /// Runs a tunnel after the switch of protocols.
 pub type TunnelStart = Box<dyn FnOnce(Tunnel) -> LocalFuture<()>>;
 

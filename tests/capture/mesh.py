@@ -15,6 +15,7 @@ SCENARIOS: dict[str, Scenario] = {}
 ORDERS = "10.96.0.10"
 WEB, DB = 3000, 5432
 ID = "spiffe://test/ns/shop/sa/"
+GOAWAY = bytes.fromhex("000008 07 00 00000000")
 
 
 def scenario(function: Scenario) -> Scenario:
@@ -99,6 +100,13 @@ def is_greeted(pod: Pod, ip: str = ORDERS) -> bool:
             return connection.recv(5) == b"hello"
     except ConnectionResetError:
         return False
+
+
+def receive_until(connection: socket.socket, end: bytes) -> None:
+    received = b""
+    while end not in received.lower():
+        received += (more := connection.recv(4096))
+        assert more, received
 
 
 def status_has(pod: Pod, text: str) -> None:
@@ -293,12 +301,23 @@ def an_excepted_port_stays_plain_and_a_drain_sends_callers_away(client: Pod, ser
         assert b" 200 " in idle.recv(4096)
         server.run(BINARY, "drain")
         assert not idle.recv(4096)
-        received = b""
-        # The header of GOAWAY.
-        while bytes.fromhex("000008 07 00 00000000") not in received:
-            received += (more := busy.recv(4096))
-            assert more
+        receive_until(busy, GOAWAY)
     server.run(BINARY, "undrain")
     mesh.join(client, "web", "strict")
     assert is_greeted(client) and is_greeted(client, server.v4)
     assert call(client) == (server.v4, "web")
+
+
+@scenario
+def a_client_whose_pod_is_gone_loses_its_connection(client: Pod, server: Pod) -> None:
+    client.sidecar()
+    gone = (server.v4, 8080)
+    # HEADERS for `GET http://a/`, after the preface and SETTINGS.
+    frames = bytes.fromhex("000000 04 00 00000000  000006 01 05 00000001 828684010161")
+    for request, end in [
+        (b"GET / HTTP/1.1\r\nhost: a\r\n\r\n", b"connection: close"),
+        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frames, GOAWAY),
+    ]:
+        with client.connect(gone) as connection:
+            connection.sendall(request)
+            receive_until(connection, end)

@@ -176,6 +176,7 @@ pub(crate) const BASES: &[&str] = &[
                    other: { endpoints: [127.0.0.1:9002], leader: patroni } } }",
     "{ listeners: { app: { address: 127.0.0.1:8081 } }, routes: [{ cluster: app }],
        clusters: { app: { endpoints: [127.0.0.1:9001, 127.0.0.1:7], replicate: { versions: latest } } } }",
+    "{ listeners: { app: { address: ':15006', original_destination: true } }, identity: { spiffe: unix:/nonexistent/a.sock } }",
 ];
 
 fn samples(key: &str, ty: &FieldType) -> Vec<Value> {

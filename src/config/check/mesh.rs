@@ -45,6 +45,16 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
             .help(advice!("remove " Remove("mesh") ", or add the two listeners of docs/mesh.md")),
         );
     }
+    if mesh.networks.is_empty() && !out.has_errors_within(mesh.networks.span) {
+        out.push(
+            Diagnostic::error("E0209", "`mesh.networks` is empty")
+                .at(
+                    mesh.networks.span,
+                    "calls to the address of a pod would be plain text",
+                )
+                .help(advice!("remove " Remove("networks") ", or list the ranges of pods and Services")),
+        );
+    }
     for pattern in mesh.plain_text.iter() {
         let is_part = |part: &str| part == "*" || is_label(part);
         let is_name = |name: &str| name == "*" || name.split('.').all(is_label);

@@ -183,12 +183,26 @@ fn refused(mut cx: Box<RequestCx>, reason: Reason, headers: &Headers) -> Reply<B
     cx.record.is_error = true;
     let format = cx.refusal.format.unwrap_or_else(|| reply::format(headers));
     let mut response = cx.refusal(reason, format);
-    if reason == Reason::ClientTimeout {
-        // Otherwise the rest of the body would have to be waited for (RFC 9110 §15.5.9).
+    // After a timeout the rest of the body would have to be waited for (RFC 9110 §15.5.9).
+    if (reason == Reason::ClientTimeout && cx.version != http::Version::HTTP_2)
+        || has_lost_destination(&cx, reason)
+    {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
     }
     local(cx, response)
+}
+
+/// True if the address that a captured client has called is gone. Its own connection would have ended, and only that makes it
+/// look the name up again. A calling sidecar knows of other pods.
+fn has_lost_destination(cx: &RequestCx, reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::ConnectFailed | Reason::ConnectTimeout | Reason::TlsFailed
+    ) && cx.peer.tls.is_none()
+        && cx
+            .cluster_in_use()
+            .is_some_and(|cluster| &*cluster.name == bellwether_snapshot::capture::PASSED)
 }
 
 /// Sends a response that the proxy itself has made.

@@ -72,14 +72,12 @@ pub async fn serve(
         cx.reason = Some(Reason::Denied);
         return None;
     }
-    let mut refusal = None;
+    let mut withdrawn = None;
     let ended = {
         let mut work = pin!(cx.run(world, &mut client));
         poll_fn(|task| {
             if let Poll::Ready(why) = permit.poll_withdrawn(task) {
-                if let Withdrawal::Route(by_route) = why {
-                    refusal = Some(by_route);
-                }
+                withdrawn = Some(why);
                 return Poll::Ready(Err(Reason::Denied));
             }
             match work.as_mut().poll(task) {
@@ -90,8 +88,15 @@ pub async fn serve(
         .await
     };
     cx.reason = ended.err();
-    cx.cause = refusal.as_ref().map(|refusal| refusal.to_string().into());
-    refusal
+    match withdrawn? {
+        Withdrawal::Route(refusal) => {
+            cx.cause = Some(refusal.to_string().into());
+            return Some(refusal);
+        }
+        Withdrawal::PlainText => cx.cause = Some("it is in plain text, and `mesh` has become strict".into()),
+        Withdrawal::Tls(_) | Withdrawal::ProxyHeader | Withdrawal::Address => {}
+    }
+    None
 }
 
 /// One side of a connection. Dropping it resets it, unless it is known to be whole.

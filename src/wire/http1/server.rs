@@ -400,7 +400,10 @@ impl Http1ServerConnection {
     fn may_stay(&self, head: &ResponseParts, now: Moment) -> bool {
         let aged = self.old_at.is_some_and(|old| now >= old)
             || self.settings.max_requests.is_some_and(|max| self.requests >= max);
-        !aged && !self.drain.is_leaving() && !says_close(&head.headers) && self.may_swallow(head.status)
+        !aged
+            && !self.drain.is_leaving()
+            && !crate::says_close(&head.headers)
+            && self.may_swallow(head.status)
     }
 
     /// Writes one response.
@@ -666,13 +669,6 @@ fn gone(error: io::Error) -> Http1End {
         | io::ErrorKind::UnexpectedEof => Http1End::ClientGone,
         _ => Http1End::Io(error),
     }
-}
-
-fn says_close(headers: &Headers) -> bool {
-    headers
-        .of_kind(HeaderFlags::CONNECTION)
-        .next()
-        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"close"))
 }
 
 /// Framing of a response; the flag is true if it has no content by definition (RFC 9112 §6.3).

@@ -99,6 +99,8 @@ struct Http2Shared {
     resets: Cell<u32>,
     opened: Cell<u32>,
     flooded: Cell<bool>,
+    /// True after a response that says `connection: close`.
+    is_told_to_leave: Cell<bool>,
     /// True if many clients share the connection, so that it must not be ended for the resets of one.
     is_shared: bool,
     waker: RefCell<Option<std::task::Waker>>,
@@ -167,6 +169,7 @@ pub async fn serve<S: Service>(
             resets: Cell::new(0),
             opened: Cell::new(0),
             flooded: Cell::new(false),
+            is_told_to_leave: Cell::new(false),
             is_shared: service.is_shared(),
             waker: RefCell::new(None),
         }),
@@ -272,6 +275,7 @@ impl<S: Service> ServedConnection<S> {
             // short of.
             let leaves = member.poll_draining(cx)
                 || (member.is_leaving() && self.requests > 0 && self.service.leaves_when_announced())
+                || shared.is_told_to_leave.get()
                 || shared.tools.level().resets_streams()
                 || (shared.active.get() == 0 && member.is_evicted(shared.idle_since.get()));
             if matches!(self.course, Course::Serving) && leaves {
@@ -524,6 +528,9 @@ impl<S: Service> ServedStream<S> {
             tunnel,
             idle,
         } = reply;
+        if crate::says_close(&head.headers) {
+            self.shared.is_told_to_leave.set(true);
+        }
         head.headers.remove_kinds(HeaderFlags::OF_CONNECTION);
         if !head.headers.has(HeaderFlags::DATE) {
             let date = self.shared.tools.date.get(self.shared.tools.wheel.recent());

@@ -8,3 +8,4 @@ routes:
   - { name: web, match: { peer: "spiffe://prod/ns/shop/sa/web" }, cluster: app }
   - { name: database, match: { port: 5432 }, cluster: app }
   - { name: rest, cluster: app }
+mesh: strict

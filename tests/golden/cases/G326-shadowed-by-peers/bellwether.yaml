@@ -10,3 +10,5 @@ routes:
     workloads: shop/orders
     match: { peer: "spiffe://prod/ns/shop/sa/web", port: 80 }
     cluster: app
+identity: { spiffe: "unix:/run/agent.sock" }
+mesh: strict

@@ -5,3 +5,4 @@ listeners:
 mesh:
   mode: strict
   plain_text: [db.data.svc.cluster.local, "db.data:5432"]
+  networks: []
