@@ -516,7 +516,7 @@ _bellwether() {
             return 0
             ;;
         bellwether__subcmd__explain)
-            opts="-H -d -o -c -h --header --client-ip --listener --data --live --output --admin --admin-token-file --admin-ca --config --help"
+            opts="-H -d -o -c -h --header --client-ip --peer --workload --listener --data --live --output --admin --admin-token-file --admin-ca --config --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -531,6 +531,14 @@ _bellwether() {
                     return 0
                     ;;
                 --client-ip)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --peer)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --workload)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

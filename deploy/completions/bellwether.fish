@@ -107,6 +107,8 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l force
 complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s H -l header -d 'A header of the request, `name: value`; may be repeated' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l client-ip -d 'Address of the client; this machine by default' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l peer -d 'SPIFFE ID of the client; by default it has no certificate' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l workload -d 'Proxy that receives the request, if routes have `workloads`; by default the one that `run` would be' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l listener -d 'Listener that receives the request; by default the first that fits the URL' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s d -l data -d 'Body of the request, if it matters for telling reads from writes' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s o -l output -d 'Format of the output' -r -f -a "text\t'Text for people'
