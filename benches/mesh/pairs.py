@@ -179,7 +179,11 @@ class Envoys(Captured):
 
     def cluster(self, port: str) -> Json:
         endpoint = {"endpoint": {"address": {"socket_address": {"address": SERVER, "port_value": PORTS[port]}}}}
-        cluster = {"name": port, "lb_policy": "LEAST_REQUEST", "load_assignment": {"cluster_name": port, "endpoints": [{"lb_endpoints": [endpoint]}]}}
+        cluster = {
+            "name": port,
+            "lb_policy": "LEAST_REQUEST",
+            "load_assignment": {"cluster_name": port, "endpoints": [{"lb_endpoints": [endpoint]}]},
+        }
         if port == "grpc":
             http2 = typed("", "upstreams.http.v3.HttpProtocolOptions", explicit_http_config={"http2_protocol_options": {}})
             cluster["typed_extension_protocol_options"] = {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": http2["typed_config"]}
@@ -189,11 +193,17 @@ class Envoys(Captured):
         def file(name: str) -> Json:
             return {"filename": str(self.folder / name)}
 
-        peer, side, more = ("server", "Upstream", {}) if account == "caller" else ("caller", "Downstream", {"require_client_certificate": True})
+        peer, side, more = (
+            ("server", "Upstream", {}) if account == "caller" else ("caller", "Downstream", {"require_client_certificate": True})
+        )
         common = {
             "tls_params": {"tls_minimum_protocol_version": "TLSv1_3", "tls_maximum_protocol_version": "TLSv1_3"},
             "tls_certificates": [{"certificate_chain": file(f"{account}.crt"), "private_key": file(f"{account}.key")}],
             "validation_context": {"trusted_ca": file("ca.crt"),
                                    "match_typed_subject_alt_names": [{"san_type": "URI", "matcher": {"exact": spiffe_id(peer)}}]},
         }
-        return {"transport_socket": typed("transport_sockets.tls", f"transport_sockets.tls.v3.{side}TlsContext", common_tls_context=common, **more)}
+        return {
+            "transport_socket": typed(
+                "transport_sockets.tls", f"transport_sockets.tls.v3.{side}TlsContext", common_tls_context=common, **more
+            )
+        }

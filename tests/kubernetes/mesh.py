@@ -16,7 +16,7 @@ from pathlib import Path
 import yaml
 
 from authority import DAY, spiffe_id
-from control_plane import PORT, attempt, run, until
+from control_plane import PORT, attempt, get, run, until
 from node import PODS
 from shop import (
     ETCD,
@@ -79,6 +79,15 @@ class Trial(Shop):
         calls, failures = load.take()
         self.check(f"control: {claim} ({sum(int(each.split()[0]) for each in failures)} of {calls} calls)", failures)
 
+    def check_start(self, claim: str, namespace: str = NAMESPACE) -> None:
+        until("the application", lambda: statuses(self.pod("newcomer", namespace)).get("app", {}).get("ready"))
+        ready, _ = attempt(f"kubectl -n {namespace} wait --timeout 30s --for condition=Ready pod -l app=newcomer")
+        self.check(claim, ready, get(address(self.pod("newcomer", namespace), 9901), "/readyz"))
+
+    def follows(self, name: str, namespace: str = NAMESPACE) -> bool:
+        """Whether the newcomer has a cluster for this Service."""
+        return f'cluster="{name}.shop:80"' in get(address(self.pod("newcomer", namespace), 9901), "/metrics")[1]
+
     def admission(self) -> None:
         """What the policies make of pods, and which they refuse."""
         probed = container("app", "") | {
@@ -120,7 +129,10 @@ class Trial(Shop):
         misplaced["metadata"]["labels"] = LABEL
         on_the_node = manifest("web", True)
         on_the_node["spec"]["template"]["spec"]["hostNetwork"] = True
-        for case, workload, message in [("the label on a Deployment itself", misplaced, "pod template"), ("hostNetwork", on_the_node, "whole node")]:
+        for case, workload, message in [
+            ("the label on a Deployment itself", misplaced, "pod template"),
+            ("hostNetwork", on_the_node, "whole node"),
+        ]:
             said = attempt("kubectl apply --dry-run=server -f -", json.dumps(workload))[1]
             self.check(f"`kubectl apply` refuses {case}", message in said, said)
         apply(resource("v1", "Pod", "running", spec={"containers": [plain], "serviceAccountName": "web", "schedulerName": "none"}))
@@ -155,7 +167,9 @@ class Trial(Shop):
             time.sleep(12)
             self.check_load("all become strict, and no call fails", load)
         pods = self.sidecars()
-        troubled = [pod["metadata"]["name"] for pod in pods if not is_ready(pod) or any(one["restartCount"] for one in statuses(pod).values())]
+        troubled = [
+            pod["metadata"]["name"] for pod in pods if not is_ready(pod) or any(one["restartCount"] for one in statuses(pod).values())
+        ]
         self.check("httpGet, grpc, tcpSocket and exec probes pass", len(pods) >= 12 and not troubled, troubled)
         for name, target in FIVE.items():
             self.check_call(f"control: strict, {name} refuses a caller without a sidecar", "legacy", target, "^failed")
@@ -168,7 +182,9 @@ class Trial(Shop):
         legacy = self.pod("legacy")
         names = rf"{re.escape(legacy['status']['podIP'])}\b|{legacy['metadata']['name']}"
         said = self.execute("orders", "bellwether", "bellwether status")
-        self.check("control: `status` does not name a pod that has not called", "not found" not in said and not re.search(names, said), said)
+        self.check(
+            "control: `status` does not name a pod that has not called", "not found" not in said and not re.search(names, said), said
+        )
         for target in [f"get://{address(self.pod('orders'), 8080)}", FIVE["prices"], FIVE["postgres"], FIVE["mail"]]:
             self.check_call(f"permissive, a caller without a sidecar is served by {target}", "legacy", target)
         said = self.execute("orders", "bellwether", "bellwether status")
@@ -195,11 +211,16 @@ class Trial(Shop):
         self.deploy("web", "legacy")
         excepted = manifest("newcomer", True)
         excepted["spec"]["template"]["metadata"]["annotations"] = {
-            "bellwether/except-ports": "9090, 8080", "bellwether/except-outbound-ports": "81", "bellwether/except-networks": "198.51.100.0/24"}
+            "bellwether/except-ports": "9090, 8080",
+            "bellwether/except-outbound-ports": "81",
+            "bellwether/except-networks": "198.51.100.0/24",
+        }
         apply(excepted, service("newcomer", "newcomer"))
         self.settle("newcomer")
         rules = run(f"nsenter --net --target {process(self.pod('newcomer'), 'app')} bellwether capture show")
-        self.check("the annotations reach the rules", all(re.search(rf"\b{word}\b", rules) for word in ["9090", "81", "198.51.100.0"]), rules)
+        self.check(
+            "the annotations reach the rules", all(re.search(rf"\b{word}\b", rules) for word in ["9090", "81", "198.51.100.0"]), rules
+        )
         target = f"get://{address(self.pod('newcomer'), 8080)}"
         self.check_call("a caller without a sidecar reaches an excepted port", "legacy", target)
         self.check_call("control: but not the same port of another pod", "legacy", f"get://{address(self.pod('web'), 8080)}", "^failed")
@@ -218,7 +239,9 @@ class Trial(Shop):
         self.check_call("billing may, and the application is told who called", "billing", "post://orders/refund", f"^ok.*URI={billing}")
         self.check_call("web may not", "web", "post://orders/refund", " 403 ")
         self.check_call("nor by the pod's address", "web", f"post://{address(self.pod('orders'), 8080)}/refund", " 403 ")
-        self.check_call("nor with billing's name in the header", "web", f"post://orders/refund x-forwarded-client-cert URI={billing}", " 403 ")
+        self.check_call(
+            "nor with billing's name in the header", "web", f"post://orders/refund x-forwarded-client-cert URI={billing}", " 403 "
+        )
         self.check_call("web may GET it, under its own name", "web", f"get://orders/refund x-forwarded-client-cert URI={billing}",
                         f"^ok(?!.*billing).*URI={web}")
         self.check_call("the route exists only for orders", "web", "post://billing/refund")
@@ -250,6 +273,13 @@ class Trial(Shop):
             run("kubectl rollout restart deployment/orders deployment/prices")
             self.settle("orders", "prices")
             self.check_load("no call fails", load)
+            undrained = manifest("orders", True)
+            undrained["spec"]["template"]["spec"]["volumes"].append({"name": "bellwether-config", "configMap": {"name": "no-admin"}})
+            apply(resource("v1", "ConfigMap", "no-admin", data={"bellwether.yaml": self.file + "admin: off\n"}), undrained)
+            self.settle("orders")
+            load.take()
+            self.deploy("orders")
+            self.check_control("calls fail if the sidecar's preStop hook cannot reach it", load)
         self.remove("prices")
 
     def renewal(self) -> None:
@@ -278,7 +308,9 @@ class Trial(Shop):
         run("kubectl delete secret bellwether-newcomer")
         apply(manifest("newcomer", True), service("newcomer", "newcomer"))
         until("the kubelet's request", lambda: run("kubectl get podcertificaterequests -o name"))
-        self.check("control: the pod does not start before it is signed", not statuses(self.pod("newcomer")).get("bellwether", {}).get("started"))
+        self.check(
+            "control: the pod does not start before it is signed", not statuses(self.pod("newcomer")).get("bellwether", {}).get("started")
+        )
         threading.Thread(target=self.authority.sign_pod_certificates, args=[self.api], daemon=True).start()
         self.settle("newcomer")
         self.check_call("a pod certificate is an identity", "newcomer", "get://orders", f"^ok.*{spiffe_id(NAMESPACE, 'newcomer')}")
@@ -360,13 +392,21 @@ class Trial(Shop):
         run("kubectl create namespace other")
         apply(resource("v1", "ServiceAccount", "newcomer", "other"), self.authority.secret("other", "newcomer", time.time() + DAY),
               resource("v1", "ConfigMap", "bellwether", "other", data={"bellwether.yaml": self.file}), manifest("newcomer", True, "other"))
-        until("the application", lambda: statuses(self.pod("newcomer", "other")).get("app", {}).get("started"))
-        self.check_call("without rights the pod starts, and its calls fail", "newcomer", "get://orders.shop", "^failed", "other")
-        for place, said in [("the log", self.log("newcomer", namespace="other")),
-                            ("`status`", self.execute("newcomer", "bellwether", "bellwether status", "other"))]:
+        self.check_start("without rights a pod becomes ready", "other")
+        self.check_call(
+            "its calls still have mutual TLS", "newcomer", "get://orders.shop", f"^ok.*{spiffe_id('other', 'newcomer')}", "other"
+        )
+
+        def status() -> str:
+            return self.execute("newcomer", "bellwether", "bellwether status", "other")
+
+        for place, said in [("the log", self.log("newcomer", namespace="other")), ("`status`", status())]:
             self.check(f"{place} names the ClusterRole", "bellwether-mesh" in said, said)
         self.grant("other")
-        self.check("control: with them it is served", until("a call", lambda: succeeds(self.call("newcomer", "get://orders.shop", "other"))))
+        until("the Service", lambda: succeeds(self.call("newcomer", "get://orders.shop", "other")) and self.follows("orders", "other"))
+        self.check(
+            "control: with it the Service is followed, and `status` is content", until("status", lambda: "bellwether-mesh" not in status())
+        )
         run("kubectl -n other delete deployment newcomer")
 
     def broken_service(self) -> None:
@@ -379,15 +419,16 @@ class Trial(Shop):
         with self.load("web", "get://orders") as load:
             run("""kubectl patch service renamed --type json -p '[{"op": "replace", "path": "/spec/ports/0/name", "value": "http-new"}]'""")
             self.check_call("a call to a Service without pods fails", "web", "get://empty", " 503 ")
-            self.deploy("newcomer")
-            self.check_call("a new pod becomes ready, and calls other Services", "newcomer", "get://orders")
+            apply(manifest("newcomer", True))
+            self.check_start("a new pod becomes ready")
+            self.check_call("and calls other Services", "newcomer", "get://orders")
             self.check_load("no call to another Service fails", load)
         self.remove("newcomer", "renamed", "empty")
 
     def api_server_away(self) -> None:
         """First the API server is killed. Then it runs again, for the kubelet's sake, but pods cannot reach it."""
-        self.configure("strict")
-        self.deploy("orders", "web", "billing")
+        self.configure("strict", "clusters:\n  own: { discovery: { kubernetes: { service: web, namespace: shop } } }\n")
+        self.deploy("orders", "web", "legacy")
         rule = f"INPUT -s {PODS} -p tcp --dport {PORT} -j REJECT --reject-with tcp-reset"
         with self.load("web", "get://orders", "once://orders") as load:
             self.api.kill_server()
@@ -397,11 +438,15 @@ class Trial(Shop):
             self.api.start_server()
             try:
                 apply(manifest("newcomer", True))
-                self.check("a new pod starts", until("the application", lambda: statuses(self.pod("newcomer")).get("app", {}).get("started")))
-                self.check_call("control: it cannot find Services, and does not fall back to plain text", "newcomer", "get://orders", "^failed")
+                self.check_start("a new pod becomes ready")
+                self.check_call("its calls have mutual TLS", "newcomer", "get://orders", f"^ok.*{spiffe_id(NAMESPACE, 'newcomer')}")
+                self.check_call("and do not fall back to plain text", "newcomer", "get://legacy", "^failed")
+                self.check("control: it cannot follow the Service", not self.follows("orders"))
             finally:
                 run(f"iptables -D {rule}")
-            self.check("it recovers", until("a call", lambda: succeeds(self.call("newcomer", "get://orders"))))
+            self.check(
+                "it recovers", until("the Service", lambda: succeeds(self.call("newcomer", "get://orders")) and self.follows("orders"))
+            )
             self.check_load("and no call of the old pod has failed", load)
         self.remove("newcomer")
 
@@ -433,8 +478,24 @@ class Trial(Shop):
                    highest <= MEMORY_MIB, f"more than {MEMORY_MIB} MiB; is this a release build?")
 
 
-PARTS = ["admission", "adoption", "probes", "exceptions", "authorization", "failures", "plain_rollout", "renewal", "pod_certificates", "own_service", "cron_job",
-         "components", "no_rights", "broken_service", "api_server_away", "memory"]
+PARTS = [
+    "admission",
+    "adoption",
+    "probes",
+    "exceptions",
+    "authorization",
+    "failures",
+    "plain_rollout",
+    "renewal",
+    "pod_certificates",
+    "own_service",
+    "cron_job",
+    "components",
+    "no_rights",
+    "broken_service",
+    "api_server_away",
+    "memory",
+]
 
 
 def keep_logs() -> None:

@@ -75,7 +75,11 @@ def write(file: str, content: Json) -> None:
 
 def write_settings(folder: Path, installed: Path) -> None:
     Path("cni").mkdir()
-    addresses = {"type": "host-local", "ranges": [[{"subnet": PODS}], [{"subnet": PODS6}]], "routes": [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}]}
+    addresses = {
+        "type": "host-local",
+        "ranges": [[{"subnet": PODS}], [{"subnet": PODS6}]],
+        "routes": [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}],
+    }
     write("cni/10.conflist", {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": addresses}]})
     Path("containerd.toml").write_text(f"""version = 2
 [plugins."io.containerd.internal.v1.opt"]

@@ -55,12 +55,15 @@ class Mail(socketserver.StreamRequestHandler):
 
 
 def serve(server: socketserver.ThreadingTCPServer) -> None:
-    """Gives clients two seconds to leave. With `rude` they get 503 meanwhile."""
+    """Gives clients a second to leave, in which they get 503 with `rude`. Then it needs another to end."""
     server.daemon_threads = True
     server.socket.listen(128)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     stopping.wait()
-    time.sleep(2)
+    time.sleep(1)
+    server.shutdown()
+    server.socket.close()
+    time.sleep(1)
 
 
 def serve_grpc() -> None:
@@ -69,7 +72,9 @@ def serve_grpc() -> None:
     serving = b"\x08\x01"
     server = grpc.server(ThreadPoolExecutor())
     for service, method, handler in [("grpc.health.v1.Health", "Check", lambda *_: serving), ("shop.Prices", "Echo", lambda sent, _: sent)]:
-        server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {method: grpc.unary_unary_rpc_method_handler(handler)})])
+        server.add_generic_rpc_handlers(
+            [grpc.method_handlers_generic_handler(service, {method: grpc.unary_unary_rpc_method_handler(handler)})]
+        )
     server.add_insecure_port("0.0.0.0:9000")
     server.start()
     stopping.wait()

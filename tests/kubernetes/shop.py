@@ -37,26 +37,39 @@ class Workload:
     readiness: Json = dataclasses.field(default_factory=lambda: {"httpGet": {"path": "/healthz", "port": "http"}})
     liveness: Json | None = None
     replicas: int = 1
-    sleeps_before_stop: bool = False
+    before_stop: Json | None = None
 
 
+SLEEP = {"sleep": {"seconds": 3}}
+#: Left to itself, etcd fails the writes that reach it while it stops, and hands over the leadership only afterwards.
+HAND_OVER = f"""PATH={PROGRAMS}/debian/usr/bin:$PATH
+    etcdctl move-leader $(etcdctl member list | grep -v $HOSTNAME | head -1 | cut -d, -f1); sleep 3"""
 MEMBERS = ",".join(f"etcd-{number}=http://etcd-{number}.members.shop.svc.cluster.local:2380" for number in range(3))
 WORKLOADS = {
-    "orders": Workload(f"exec {SERVICES} http", replicas=2, sleeps_before_stop=True),
-    "prices": Workload(f"exec {SERVICES} grpc", ("grpc", 9000, 9000), {"grpc": {"port": 9000}}, replicas=2, sleeps_before_stop=True),
-    "mail": Workload(f"exec {SERVICES} mail", ("smtp", 25, 2525), {"tcpSocket": {"port": "smtp"}}, replicas=2, sleeps_before_stop=True),
+    "orders": Workload(f"exec {SERVICES} http", replicas=2, before_stop=SLEEP),
+    "prices": Workload(f"exec {SERVICES} grpc", ("grpc", 9000, 9000), {"grpc": {"port": 9000}}, replicas=2, before_stop=SLEEP),
+    "mail": Workload(f"exec {SERVICES} mail", ("smtp", 25, 2525), {"tcpSocket": {"port": "smtp"}}, replicas=2, before_stop=SLEEP),
     "postgres": Workload(
         f"""PATH={PROGRAMS}/conda/bin:$PATH; initdb --no-sync -A trust /tmp/db && echo host all all all trust >>/tmp/db/pg_hba.conf &&
         exec postgres -D /tmp/db -h '*' -c shared_buffers=8MB""",
-        ("postgres", 5432, 5432), {"exec": {"command": [f"{PROGRAMS}/conda/bin/pg_isready", "-h", "127.0.0.1"]}}, {"tcpSocket": {"port": 5432}},
-        replicas=2, sleeps_before_stop=True),
+        ("postgres", 5432, 5432),
+        {"exec": {"command": [f"{PROGRAMS}/conda/bin/pg_isready", "-h", "127.0.0.1"]}},
+        {"tcpSocket": {"port": 5432}},
+        replicas=2,
+        before_stop=SLEEP,
+    ),
     "etcd": Workload(
         f"""own=http://$HOSTNAME.members.shop.svc.cluster.local
-        exec {PROGRAMS}/debian/usr/bin/etcd --name $HOSTNAME --data-dir /shared/$HOSTNAME --initial-cluster {MEMBERS} --election-timeout 3000 \\
+        exec {PROGRAMS}/debian/usr/bin/etcd --name $HOSTNAME --data-dir /shared/$HOSTNAME \\
+            --initial-cluster {MEMBERS} --election-timeout 3000 \\
             --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls $own:2379 \\
             --listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls $own:2380""",
-        ("http", 2379, 2379), {"httpGet": {"path": "/health", "port": 2379}}, {"tcpSocket": {"port": 2379}},
-        replicas=3, sleeps_before_stop=True),
+        ("http", 2379, 2379),
+        {"httpGet": {"path": "/health", "port": 2379}},
+        {"tcpSocket": {"port": 2379}},
+        replicas=3,
+        before_stop={"exec": {"command": ["sh", "-c", HAND_OVER]}},
+    ),
     **{name: Workload(f"exec {SERVICES} http rude", replicas=2) for name in ["stock", "plain-stock"]},
     **{name: Workload(f"exec {SERVICES} caller {name}") for name in ["web", "billing", "legacy", "newcomer"]},
 }
@@ -94,8 +107,8 @@ def manifest(name: str, meshed: bool, namespace: str = NAMESPACE) -> Json:
         "readinessProbe": {**workload.readiness, "periodSeconds": 2, "timeoutSeconds": 5},
         "livenessProbe": {**(workload.liveness or workload.readiness), "periodSeconds": 3, "timeoutSeconds": 5},
     }
-    if workload.sleeps_before_stop:
-        application["lifecycle"] = {"preStop": {"sleep": {"seconds": 3}}}
+    if workload.before_stop:
+        application["lifecycle"] = {"preStop": workload.before_stop}
     spec = {"replicas": workload.replicas, "selector": {"matchLabels": {"app": name}}, "template": template(name, application, meshed)}
     if name == "etcd":
         return resource("apps/v1", "StatefulSet", name, spec=spec | {"serviceName": "members", "podManagementPolicy": "Parallel"})
@@ -104,7 +117,9 @@ def manifest(name: str, meshed: bool, namespace: str = NAMESPACE) -> Json:
 
 def service(name: str, app: str, namespace: str = NAMESPACE) -> Json:
     port, number, _ = WORKLOADS[app].port
-    return resource("v1", "Service", name, namespace, spec={"selector": {"app": app}, "ports": [{"name": port, "port": number, "targetPort": port}]})
+    return resource(
+        "v1", "Service", name, namespace, spec={"selector": {"app": app}, "ports": [{"name": port, "port": number, "targetPort": port}]}
+    )
 
 
 def address(pod: Json, port: int) -> str:
@@ -190,7 +205,9 @@ class Shop:
     def admit(self, pod: Json) -> tuple[bool, str]:
         """What the API server would make of a pod."""
         metadata = {"name": "trial", **pod.get("metadata", {})}
-        return attempt("kubectl create --dry-run=server -o json -f -", json.dumps({"apiVersion": "v1", "kind": "Pod", **pod, "metadata": metadata}))
+        return attempt(
+            "kubectl create --dry-run=server -o json -f -", json.dumps({"apiVersion": "v1", "kind": "Pod", **pod, "metadata": metadata})
+        )
 
     def pods(self, selector: str, namespace: str = NAMESPACE, terminating: bool = False) -> list[Json]:
         found = self.api.call("GET", f"/api/v1/namespaces/{namespace}/pods?labelSelector={selector}")["items"]
@@ -238,13 +255,23 @@ class Shop:
         """Waits until the rollouts are over and the old pods gone."""
 
         def is_settled(name: str) -> bool:
-            workload = self.api.call("GET", f"/apis/apps/v1/namespaces/{NAMESPACE}/{'statefulsets' if name == 'etcd' else 'deployments'}/{name}")
+            workload = self.api.call(
+                "GET", f"/apis/apps/v1/namespaces/{NAMESPACE}/{'statefulsets' if name == 'etcd' else 'deployments'}/{name}"
+            )
             pods, status = self.pods(f"app={name}", terminating=True), workload["status"]
             for pod in pods:
                 for inside, each in statuses(pod).items():
                     if each["restartCount"] >= 2:
-                        raise RuntimeError(f"{name} keeps failing: " + attempt(f"kubectl logs {pod['metadata']['name']} -c {inside} --tail 8")[1])
-            counts = {len(pods), sum(map(is_ready, pods)), status.get("updatedReplicas"), status.get("replicas"), status.get("readyReplicas")}
+                        raise RuntimeError(
+                            f"{name} keeps failing: " + attempt(f"kubectl logs {pod['metadata']['name']} -c {inside} --tail 8")[1]
+                        )
+            counts = {
+                len(pods),
+                sum(map(is_ready, pods)),
+                status.get("updatedReplicas"),
+                status.get("replicas"),
+                status.get("readyReplicas"),
+            }
             return status.get("observedGeneration") == workload["metadata"]["generation"] and counts == {WORKLOADS[name].replicas}
 
         until(f"the rollout of {', '.join(names)}", lambda: all(map(is_settled, names)))

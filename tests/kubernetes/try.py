@@ -118,8 +118,13 @@ class Trial:
         run("kubectl rollout status deployment/orders deployment/shop")
         greeted = until("a response", lambda: any(line.startswith("hello from orders") for line in responses_of_shop()))
         self.check("shop calls orders through two sidecars, under Pod Security `restricted`", greeted)
-        self.check("the image has `bellwether` in its search path", "bellwether" in run("kubectl exec deployment/shop -c bellwether -- bellwether version"))
-        self.check("pods get the zone of their node", all("topology.kubernetes.io/zone" in pod["metadata"]["labels"] for pod in self.pods()))
+        self.check(
+            "the image has `bellwether` in its search path",
+            "bellwether" in run("kubectl exec deployment/shop -c bellwether -- bellwether version"),
+        )
+        self.check(
+            "pods get the zone of their node", all("topology.kubernetes.io/zone" in pod["metadata"]["labels"] for pod in self.pods())
+        )
         self.check("the port for probes serves nothing else", get(f"{self.pods()[0]['status']['podIP']}:8081")[0] == 404)
 
     def components(self) -> None:
@@ -133,19 +138,27 @@ class Trial:
             pod = {"containers": [{"name": "app", "image": "app"}], "initContainers": [{"name": "own", "image": "app"}],
                    "volumes": [{"name": "bellwether-config"}, {"name": "bellwether-identity"}]}
             job = {"template": {"metadata": {"labels": inner}, "spec": pod | {"restartPolicy": "Never"}}}
-            replicated = {"selector": {"matchLabels": {"app": name}}, "template": {"metadata": {"labels": inner | {"app": name}}, "spec": pod}}
+            replicated = {
+                "selector": {"matchLabels": {"app": name}},
+                "template": {"metadata": {"labels": inner | {"app": name}}, "spec": pod},
+            }
             kinds = [("batch/v1", "Job", job), ("batch/v1", "CronJob", {"schedule": "@daily", "jobTemplate": {"spec": job}}),
                      *(("apps/v1", kind, replicated) for kind in ["Deployment", "StatefulSet", "DaemonSet"])]
             workloads += [{"apiVersion": version, "kind": kind, "metadata": {"name": name, "labels": outer}, "spec": spec}
                           for version, kind, spec in kinds]
         Path("deploy/marked").mkdir()
         Path("deploy/marked/workloads.yaml").write_text("\n---\n".join(map(json.dumps, workloads)))
-        Path("deploy/marked/kustomization.yaml").write_text("resources: [workloads.yaml]\ncomponents: [../kubernetes/sidecar, ../kubernetes/capture]\n")
+        Path("deploy/marked/kustomization.yaml").write_text(
+            "resources: [workloads.yaml]\ncomponents: [../kubernetes/sidecar, ../kubernetes/capture]\n"
+        )
         made = json.loads(run("kubectl -n default create --dry-run=server -k deploy/marked -o jsonpath={@},").rstrip(",").join("[]"))
         for name, (_, _, expected) in cases.items():
             specs = [each["spec"].get("jobTemplate", each)["spec"] for each in made if each["metadata"]["name"] == name]
             first, *others = (spec["template"]["spec"]["initContainers"] for spec in specs)
-            self.check(f"components, {name}: five kinds get {', '.join(expected)}", [each["name"] for each in first] == expected and others == [first] * 4)
+            self.check(
+                f"components, {name}: five kinds get {', '.join(expected)}",
+                [each["name"] for each in first] == expected and others == [first] * 4,
+            )
 
     def chart(self) -> None:
         Path("edge.yaml").write_text(Path(EXAMPLE, "shop-proxy.yaml").read_text().replace("127.0.0.1:15001", '":8080"')
@@ -167,7 +180,9 @@ class Trial:
         budgets = run("kubectl get poddisruptionbudgets -o name").split()
         self.check("its values reach the pod", pod["spec"]["nodeSelector"] and values["tolerations"][0] in pod["spec"]["tolerations"])
         self.check("and the configuration", get(f"{pod['status']['podIP']}:8080") == (200, "hello"))
-        self.check("and Service and budget", service["metadata"]["annotations"]["a"] == "b" and budgets == ["poddisruptionbudget.policy/tuned"])
+        self.check(
+            "and Service and budget", service["metadata"]["annotations"]["a"] == "b" and budgets == ["poddisruptionbudget.policy/tuned"]
+        )
         run("helm uninstall plain edge tuned")
 
     def mistakes(self) -> None:
