@@ -164,7 +164,8 @@ impl Bench {
 pub(crate) const BASES: &[&str] = &[
     "{ listeners: { app: { address: 127.0.0.1:8081 } }, routes: [{ cluster: app }], transactions: { file: t.db },
        clusters: { app: { endpoints: [127.0.0.1:9001] }, other: { endpoints: [127.0.0.1:9002] } } }",
-    "{ listeners: { app: { address: 127.0.0.1:8081, trusted_proxies: 192.0.2.0/24 }, other: 127.0.0.1:8082 },
+    "{ listeners: { app: { address: 127.0.0.1:8081, trusted_proxies: 192.0.2.0/24 }, other: 127.0.0.1:8082,
+                    captured: { address: ':15001', direction: outbound, original_destination: true } },
        routes: [{ cluster: app, match: { host: [shop.example, www.shop.example], path_prefix: /api },
                   consistency: { policy: read_your_writes, session: host },
                   circuit_breaker: { slow_call_duration: 1s, slow_call_rate: 50% } }],
@@ -176,7 +177,6 @@ pub(crate) const BASES: &[&str] = &[
                    other: { endpoints: [127.0.0.1:9002], leader: patroni } } }",
     "{ listeners: { app: { address: 127.0.0.1:8081 } }, routes: [{ cluster: app }],
        clusters: { app: { endpoints: [127.0.0.1:9001, 127.0.0.1:7], replicate: { versions: latest } } } }",
-    "{ listeners: { app: { address: ':15006', original_destination: true } }, identity: { spiffe: unix:/nonexistent/a.sock } }",
 ];
 
 fn samples(key: &str, ty: &FieldType) -> Vec<Value> {
