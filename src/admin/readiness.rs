@@ -4,7 +4,7 @@
 //! still alive: while it waits or drains, it must not be restarted.
 //!
 //! The start of a pod waits for `/startupz`. That gives up on other servers after a while, so that one broken service does not
-//! keep all its callers from starting.
+//! keep all its callers from starting. For the same reason the readiness of a sidecar, which is that of its pod, gives up too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +29,8 @@ struct ReadinessState {
     required: usize,
     /// Number of those for which it waits a while.
     wanted: usize,
+    /// True if readiness waits for those no longer than the start does.
+    is_impatient: bool,
     /// Never becomes false again.
     has_started: bool,
     draining: bool,
@@ -102,6 +104,11 @@ impl Readiness {
         state.has_started
     }
 
+    /// Ends the wait for other servers in a sidecar that has run for `uptime`. To be called every second.
+    pub fn limit_patience(&self, is_sidecar: bool, uptime: Duration) {
+        self.inner.lock().is_impatient = is_sidecar && uptime >= START_PATIENCE;
+    }
+
     /// Sets whether the proxy is draining.
     pub fn set_draining(&self, draining: bool) {
         self.inner.lock().draining = draining;
@@ -116,7 +123,9 @@ impl Readiness {
     pub fn is_ready(&self) -> bool {
         let mut inner = self.inner.lock();
         inner.has_started |= inner.waiting.is_empty();
-        inner.waiting.is_empty() && !inner.draining
+        let excused = if inner.is_impatient { inner.wanted } else { 0 };
+        let missing: u32 = inner.waiting.values().sum();
+        missing as usize == excused && !inner.draining
     }
 
     /// Missing conditions. Can be empty while the proxy drains.
@@ -140,6 +149,22 @@ mod tests {
         assert!(readiness.has_started(START_PATIENCE) && !readiness.is_ready());
         let _lost = Readiness::require(&readiness, "identity");
         assert!(readiness.has_started(START_PATIENCE));
+    }
+
+    #[test]
+    fn only_a_sidecar_becomes_ready_without_discovery() {
+        let readiness = Arc::new(Readiness::default());
+        let _discovery = Readiness::wait_for(&readiness, "discovery");
+        for (is_sidecar, uptime, is_ready) in [
+            (false, START_PATIENCE, false),
+            (true, START_PATIENCE / 2, false),
+            (true, START_PATIENCE, true),
+        ] {
+            readiness.limit_patience(is_sidecar, uptime);
+            assert_eq!(readiness.is_ready(), is_ready);
+        }
+        let _port = Readiness::wait_for_application(&readiness, "port");
+        assert!(!readiness.is_ready());
     }
 
     #[test]

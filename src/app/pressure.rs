@@ -121,7 +121,7 @@ impl Sampler {
                 });
                 let sample = ProcessSample {
                     memory: limited.unwrap_or(f64::from(reading.memory)),
-                    lag,
+                    lag: if settings.counts_lag { lag } else { Duration::ZERO },
                     descriptors: f64::from(reading.descriptors),
                 };
                 (settings.mode, sample)

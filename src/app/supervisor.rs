@@ -231,6 +231,8 @@ impl Supervisor {
                     self.send_status_line(&mut status_line);
                     let snapshot = self.cell.load();
                     self.tend_mesh(&snapshot);
+                    let is_sidecar = self.plan.profile == bellwether_config::Profile::Sidecar || self.plan.mesh.is_some();
+                    self.admin.readiness.limit_patience(is_sidecar, self.admin.started.elapsed().unwrap_or_default());
                     let mut rng = self.rng.split();
                     upkeep(&snapshot, self.event_cx(), &mut rng);
                     let control_cx = self.control_cx();

@@ -24,6 +24,7 @@ pub enum Protocol {
 
 /// Settings of a cluster.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct ClusterSettings {
     /// Protocol towards endpoints.
     pub protocol: Protocol,

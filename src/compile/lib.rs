@@ -464,6 +464,8 @@ fn overload(document: &Document) -> Option<OverloadSettings> {
     Some(OverloadSettings {
         mode: written.mode.value,
         max_memory: written.max_memory.as_ref().map(|max| max.0),
+        // On a full node even an idle sidecar is late, and refusing its few requests relieves nothing.
+        counts_lag: document.config.mesh.value.is_none() || document.effective.runtime.overload.is_written(),
     })
 }
 

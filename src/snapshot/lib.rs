@@ -114,6 +114,8 @@ pub struct OverloadSettings {
     pub mode: Mode,
     /// Memory limit in bytes; none for the limit of the system.
     pub max_memory: Option<u64>,
+    /// True if late event loops count as an overload.
+    pub counts_lag: bool,
 }
 
 /// Index of a cluster in its snapshot.
@@ -191,6 +193,7 @@ pub fn ids_by_name(names: impl Iterator<Item = Arc<str>>) -> Arc<BTreeMap<Arc<st
 
 /// Settings of an address on which the proxy accepts connections.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Listener {
     /// Name in the configuration.
     pub name: Arc<str>,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 
@@ -381,7 +381,7 @@ async fn a_grpc_collector_gets_the_pause_that_it_names() {
     let noted = Arc::clone(&arrivals);
     let collector = H2Upstream::each(move |_, mut respond| {
         let mut noted = noted.lock().unwrap();
-        noted.push(Instant::now());
+        noted.push(tokio::time::Instant::now());
         let mut exhausted = http::Response::builder().header("grpc-status", 8);
         if noted.len() == 1 {
             exhausted = exhausted.header("grpc-status-details-bin", DETAILS);

@@ -83,7 +83,8 @@ fn of_process(
     let late = state
         .awaited
         .iter()
-        .find(|(_, since)| now.since(**since) >= STARTING);
+        .find(|(_, since)| now.since(**since) >= STARTING)
+        .filter(|_| !context.readiness.is_ready());
     notices.extend(late.map(|(condition, _)| Notice::NotReady {
         condition: condition.clone(),
     }));

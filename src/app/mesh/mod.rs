@@ -169,7 +169,7 @@ fn notices(mesh: &Mesh, snapshot: &Snapshot) -> [Option<MeshNotice>; 3] {
                 callers.push(match mesh.state.addresses.name(&mesh.api, address) {
                     Some(pod) => format!("{pod} ({address}) to port {port}"),
                     None => format!("{address} to port {port}"),
-                })
+                });
             }
             PlainText::To(name) => called.push(name.to_string()),
         }

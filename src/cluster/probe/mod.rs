@@ -65,10 +65,18 @@ impl CheckTarget {
 /// Tests whether a connection can be opened within `timeout`.
 pub async fn connect(target: &CheckTarget, timeout: Duration) -> CheckOutcome {
     match tokio::time::timeout(timeout, open(target, None, Payload::Nothing)).await {
-        Ok(Ok(_)) => CheckOutcome::Pass,
+        Ok(Ok(io)) => passed_by_connect(io, target).await,
         Ok(Err(outcome)) => outcome,
         Err(_elapsed) => CheckOutcome::Timeout,
     }
+}
+
+/// Ends a connection that was only a test. A sidecar takes one for broken unless its TLS is ended too.
+async fn passed_by_connect(mut io: Io, target: &CheckTarget) -> CheckOutcome {
+    if target.mesh.is_some() {
+        drop(tokio::io::AsyncWriteExt::shutdown(&mut io).await);
+    }
+    CheckOutcome::Pass
 }
 
 /// Makes one check, with `timeout` as its time limit.
@@ -153,7 +161,7 @@ async fn check_over(
     let checking = async {
         let (io, host) = dial(target, settings.port, tls, alpn).await?;
         let check = match &settings.kind {
-            CheckKind::Tcp => return Ok(CheckOutcome::Pass.into()),
+            CheckKind::Tcp => return Ok(passed_by_connect(io, target).await.into()),
             CheckKind::Grpc(service) => {
                 return Ok(grpc::ask(io, &host, tls.is_some(), service).await.outcome.into());
             }

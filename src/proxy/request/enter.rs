@@ -31,6 +31,7 @@ use bellwether_wire::{ReceivedRequest, RequestBody};
 
 /// A checked request.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Entered {
     /// Authority as received; empty if there is none.
     pub(crate) host: TextValue,
