@@ -33,6 +33,30 @@ const LEAST_PAUSE: Duration = Duration::from_millis(100);
 const REPEATED: Duration = Duration::from_millis(900);
 /// Longest wait for the next accept of a cluster's only endpoint, which may accept only between slow requests.
 const WAIT_FOR_ONLY: Duration = Duration::from_secs(10);
+/// Longest wait in all.
+const WAIT_AT_MOST: Duration = Duration::from_secs(30);
+/// Time of a request that no wait uses up. One that connects with little time left is executed after its client has got an error,
+/// which is worse than a refusal.
+const LEFT_TO_SERVICE: Duration = Duration::from_secs(20);
+
+tokio::task_local! {
+    /// Time that the request has for which a connection is opened. The pools between it and [`Dial`] have no use for that.
+    static TIME_LEFT: Duration;
+}
+
+/// Runs `connecting` for a request that has so much time `left`.
+pub fn with_time_left<F: Future>(left: Duration, connecting: F) -> impl Future<Output = F::Output> {
+    TIME_LEFT.scope(left, connecting)
+}
+
+/// Longest wait for room in an accept queue; zero if there is none.
+pub(super) fn longest_wait(cluster: &Cluster) -> Duration {
+    let left = TIME_LEFT.try_with(|left| *left).unwrap_or(Duration::MAX);
+    match cluster.settings.waits_for_accept {
+        true => left.saturating_sub(LEFT_TO_SERVICE).min(WAIT_AT_MOST),
+        false => Duration::ZERO,
+    }
+}
 
 /// What is known about the accept queue of one endpoint, over all workers. Ordering: Relaxed; lone values.
 #[derive(Debug)]
@@ -123,6 +147,7 @@ pub(super) struct Dial<'a> {
     pub(super) options: tcp::ConnectOptions,
     pub(super) wheel: &'a Wheel,
     pub(super) started: Moment,
+    pub(super) longest_wait: Duration,
 }
 
 impl Dial<'_> {
@@ -183,7 +208,7 @@ impl Dial<'_> {
             self.wheel
                 .sleep_until(self.wheel.now().plus(self.queue().pause()))
         };
-        if self.cluster.settings.accept_wait.is_none() {
+        if self.longest_wait.is_zero() {
             return pending().await;
         }
         pause().await;
@@ -213,24 +238,17 @@ impl Dial<'_> {
         }
     }
 
-    /// True unless the request is better off elsewhere: at a fallback, or at an endpoint for which nothing waits.
+    /// True unless the request is better off elsewhere: at a fallback, or at an endpoint for which nothing waits. No other
+    /// can stand in for a leader.
     fn may_wait(&self) -> bool {
         let has_room = |other: &Endpoint| {
             !Arc::ptr_eq(&other.state, &self.endpoint.state)
                 && other.is_usable()
                 && other.state.accept_queue.line.is_empty()
         };
-        self.cluster.settings.accept_wait.is_some()
-            && (self.is_to_leader() || !self.cluster.endpoints.iter().any(has_room))
-    }
-
-    /// True if no other endpoint could take a write.
-    fn is_to_leader(&self) -> bool {
-        self.cluster.leadership.as_ref().is_some_and(|leadership| {
-            let group = leadership.group.snapshot();
-            let leader = group.view.leader_at(self.wheel.now());
-            leader.and_then(|leader| group.id(leader.member)) == Some(self.endpoint.state.id)
-        })
+        !self.longest_wait.is_zero()
+            && (self.cluster.is_led_by(self.endpoint, self.wheel.now())
+                || !self.cluster.endpoints.iter().any(has_room))
     }
 
     fn deadline(&self) -> Moment {
@@ -243,7 +261,7 @@ impl Dial<'_> {
             1 => WAIT_FOR_ONLY,
             _ => settings.connect_timeout,
         };
-        let latest = self.started.plus(settings.accept_wait.unwrap_or_default());
+        let latest = self.started.plus(self.longest_wait);
         accepted.plus(patience).min(latest).max(usual)
     }
 }

@@ -8,14 +8,14 @@ use std::time::Duration;
 use bellwether_core::{Moment, Reason};
 use tokio::io::AsyncWriteExt;
 
-use super::accept_queue::Dial;
+use super::accept_queue::{self, Dial};
 use super::settings::Protocol;
 use super::{Cluster, Endpoint, mesh};
 use bellwether_net::tls::{Alpn, ClientTls, HandshakeError, HandshakeFailure, TlsInfo};
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Io, PeerInfo, Proxied, proxy_protocol, tcp};
 use bellwether_telemetry::{ConnectResult, TlsResult, UpstreamFailure, WorkerId};
-use bellwether_wire::http2::client::PrefaceReply;
+use bellwether_wire::http2::client::{PrefaceReply, Windows};
 use bellwether_wire::{http1, http2};
 
 /// A connection that was just opened.
@@ -210,12 +210,13 @@ async fn in_time<T, F: Future<Output = Result<T, ConnectError>>>(
         options: options(cluster, endpoint),
         wheel,
         started: wheel.now(),
+        longest_wait: accept_queue::longest_wait(cluster),
     };
     let connected = dial.connect().await.ok_or(ConnectError::Timeout)?;
     // A wait for room in the accept queue must not use up the time of the handshakes.
-    let since = match cluster.settings.accept_wait {
-        Some(_) => wheel.now(),
-        None => dial.started,
+    let since = match cluster.settings.waits_for_accept {
+        true => wheel.now(),
+        false => dial.started,
     };
     let least = cluster
         .mesh_hop(endpoint)
@@ -330,10 +331,10 @@ async fn handshakes(
             (_, fixed, _) => fixed,
         };
     } else if speaks == Speaks::Http2 {
-        return Ok((try_http2(io, endpoint).await?, None));
+        return Ok((try_http2(io, endpoint, windows(cluster)).await?, None));
     }
     let opened = match protocol {
-        Protocol::Http2 => http2::client::handshake(io)
+        Protocol::Http2 => http2::client::handshake(io, windows(cluster))
             .await
             .map(Opened::Http2)
             .map_err(|error| ConnectError::Protocol(error.to_string().into())),
@@ -342,10 +343,18 @@ async fn handshakes(
     Ok((opened?, valid_for))
 }
 
+/// Captured clients would each have had a connection of their own.
+fn windows(cluster: &Cluster) -> Windows {
+    match cluster.settings.keeps_version {
+        true => Windows::INDEPENDENT,
+        false => Windows::USUAL,
+    }
+}
+
 /// Opens an HTTP/2 connection without TLS to an endpoint that may not speak it.
-async fn try_http2(io: Io, endpoint: &Endpoint) -> Result<Opened, ConnectError> {
+async fn try_http2(io: Io, endpoint: &Endpoint, windows: Windows) -> Result<Opened, ConnectError> {
     let support = &endpoint.state.http2;
-    match http2::client::try_handshake(io).await {
+    match http2::client::try_handshake(io, windows).await {
         PrefaceReply::Http2(connection) => {
             support.confirm();
             Ok(Opened::Http2(connection))

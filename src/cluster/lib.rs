@@ -48,6 +48,7 @@ use bellwether_core::slow_start::{self, SlowStart};
 use bellwether_core::{Mode, Moment, Prng};
 use smallvec::SmallVec;
 
+pub use self::accept_queue::with_time_left;
 pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
 use self::group::Leadership;
 pub use self::mesh::{MeshHop, MeshSettings};

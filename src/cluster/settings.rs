@@ -34,8 +34,8 @@ pub struct ClusterSettings {
     pub mesh: Option<super::MeshSettings>,
     /// Time limit for the TCP, TLS and HTTP/2 handshakes together.
     pub connect_timeout: Duration,
-    /// Longest wait instead, for an endpoint that accepts other connections; `None` if there is no such wait.
-    pub accept_wait: Option<Duration>,
+    /// True if a connection waits longer than that for an endpoint that accepts others.
+    pub waits_for_accept: bool,
     /// True if connections are meant for the sidecars of the endpoints, also where one is the proxy's own pod.
     pub is_to_sidecars: bool,
     /// Interval of the kernel's TCP keep-alive probes.

@@ -38,7 +38,7 @@ pub(super) fn settings() -> ClusterSettings {
     ClusterSettings {
         protocol: Protocol::Http1,
         connect_timeout: Duration::from_secs(5),
-        accept_wait: None,
+        waits_for_accept: false,
         is_to_sidecars: false,
         keeps_version: false,
         mesh: None,

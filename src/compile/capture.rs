@@ -109,7 +109,7 @@ fn cluster_settings(cx: &CompileContext<'_>) -> ClusterSettings {
             requires_sidecar: mesh.is_strict,
         }),
         connect_timeout: Duration::from_secs(10),
-        accept_wait: None,
+        waits_for_accept: false,
         is_to_sidecars: false,
         tcp_keepalive: Some(Duration::from_secs(60)),
         proxy_protocol: None,

@@ -121,7 +121,9 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
             WordOr::Word(_) => Duration::from_secs(1),
             WordOr::Value(timeout) => timeout,
         },
-        accept_wait: accept_wait(name, cluster, cx),
+        // The caller of a sidecar knows other pods.
+        waits_for_accept: matches!(cluster.connect_timeout.value, WordOr::Word(_))
+            && cx.document.config.profile.value != bellwether_config::Profile::Sidecar,
         // From an inbound listener, a connection to the own pod is meant for the application, and would come back.
         is_to_sidecars: cluster.tls.value.is_some() && !cx.behind_inbound.contains(name),
         tcp_keepalive: pool.tcp_keepalive.value,
@@ -170,19 +172,6 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
         sticky: super::edge::sticky(name, cluster),
         hash_on: hash_keys(cluster.load_balancing.hash_on.as_ref()),
     }
-}
-
-/// Longest wait for room in an accept queue. A request that connects with little time left is executed after its client has got
-/// an error, which is worse than a refusal.
-fn accept_wait(name: &str, cluster: &written::Cluster, cx: &CompileContext<'_>) -> Option<Duration> {
-    const AT_MOST: Duration = Duration::from_secs(30);
-    const LEFT_TO_SERVICE: Duration = Duration::from_secs(20);
-    // The caller of a sidecar knows other pods.
-    let may_wait = matches!(cluster.connect_timeout.value, WordOr::Word(_))
-        && cx.document.config.profile.value != bellwether_config::Profile::Sidecar;
-    let patience = cx.patience.get(name).copied().unwrap_or(Duration::MAX);
-    let wait = patience.saturating_sub(LEFT_TO_SERVICE).min(AT_MOST);
-    (may_wait && !wait.is_zero()).then_some(wait)
 }
 
 fn adaptive_limit(written: &written::AdaptiveConcurrency) -> AdaptiveLimit {

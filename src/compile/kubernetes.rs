@@ -19,13 +19,23 @@ pub(super) fn discovery(
     is_in_mesh: bool,
     cx: &mut CompileContext<'_>,
 ) -> Option<DiscoverySource> {
-    let port = written.port.as_ref().map_or(ServicePort::Only, |port| {
-        let number = port.value.parse();
-        number.map_or_else(
-            |_name| ServicePort::Named(port.value.clone()),
-            ServicePort::Target,
-        )
-    });
+    let followed = cx.followed.get(cluster).copied();
+    let port = match (followed, &written.port) {
+        // Its name may be a number.
+        (Some(port), _) if !port.name.is_empty() => ServicePort::Named(port.name.clone()),
+        (_, None) => ServicePort::Only,
+        (_, Some(port)) => {
+            let number = port.value.parse();
+            number.map_or_else(
+                |_name| ServicePort::Named(port.value.clone()),
+                ServicePort::Target,
+            )
+        }
+    };
+    let own_node = || cx.mesh.as_ref()?.state.own_node();
+    let node = followed
+        .filter(|port| port.is_node_local)
+        .and_then(|_| own_node());
     let DiscoveryKubernetes {
         namespace,
         server,
@@ -45,11 +55,12 @@ pub(super) fn discovery(
             // The API takes whole seconds.
             timeout: Duration::from_secs(written.watch_timeout.value.as_secs().max(1)),
             reads_pods: is_in_mesh,
-            only_for: (!cx.document.config.clusters.declares(cluster)).then(|| cluster.into()),
+            only_for: followed.map(|_| cluster.into()),
         },
         service: KubernetesService {
             name: written.service.value.clone(),
             port,
+            node,
             hold: written.hold.value,
         },
     })

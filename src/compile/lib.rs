@@ -105,6 +105,8 @@ struct CompileContext<'a> {
     identity: Option<Arc<WorkloadIdentity>>,
     /// Settings of the mesh.
     mesh: Option<Arc<bellwether_snapshot::mesh::Mesh>>,
+    /// Ports of the Services that it follows, by the names of their clusters.
+    followed: HashMap<&'a str, &'a bellwether_discovery::kubernetes::CalledPort>,
     /// Client of the voters.
     raft: Option<Arc<RaftClient>>,
     /// Clusters that the proxy replicates.
@@ -117,8 +119,6 @@ struct CompileContext<'a> {
     key_files: allow::KeyFiles,
     /// Clusters of login services.
     login_clusters: Vec<&'a bellwether_config::Sp<String>>,
-    /// Shortest time that a route waits for each cluster.
-    patience: HashMap<&'a str, std::time::Duration>,
     /// Clusters to which an inbound listener leads.
     behind_inbound: std::collections::HashSet<&'a str>,
     /// True if the proxy has just started, so that endpoints get their full share at once.
@@ -152,13 +152,13 @@ impl<'a> CompileContext<'a> {
             fleet: None,
             identity: None,
             mesh: None,
+            followed: HashMap::new(),
             raft: None,
             replicated: Vec::new(),
             sessions: session::SessionPlans::default(),
             user_files: allow::UserFiles::new(),
             key_files: allow::KeyFiles::new(),
             login_clusters: allow::login_clusters(document),
-            patience: route::patience_by_cluster(document, &workload),
             behind_inbound: route::clusters_behind_inbound(document, &workload).collect(),
             workload,
             at_start: generation <= 1,

@@ -17,7 +17,7 @@ use bellwether_net::tls::{AcmeSettings, Alpn};
 use bellwether_route::RouteTable;
 use bellwether_snapshot::passed::{PassedDemand, PassedRule};
 use bellwether_snapshot::resolve::refuses;
-use bellwether_snapshot::{Action, LeaderTerms, Listener, Tcp};
+use bellwether_snapshot::{Action, LeaderTerms, Listener, Target, Tcp};
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::http2;
 
@@ -65,7 +65,7 @@ fn one(
         .trusted_proxies
         .iter()
         .flat_map(|networks| networks.iter());
-    let is_sidecar = cx.document.config.profile.value == bellwether_config::Profile::Sidecar;
+    let is_sidecar = cx.document.config.profile.value == Profile::Sidecar;
     let trusts_nobody = (listener.trusted_proxies.as_ref()).is_some_and(|networks| networks.is_empty());
     Some(Listener {
         name: name.value.as_str().into(),
@@ -113,7 +113,10 @@ fn one(
             true => passed_rules(&attached),
             false => Box::default(),
         },
-        names_peer: is_inbound && cx.document.config.profile.value == Profile::Sidecar,
+        names_peer: is_inbound && (is_sidecar || cx.mesh.is_some()),
+        loose_guards: (0..attached.len())
+            .filter(|at| only_restricts(&attached[*at].route))
+            .collect(),
         table,
         routes: indices,
         metrics: cx.registry.recorder().listener(&name.value),
@@ -183,6 +186,12 @@ fn passed_rules(routes: &[&CompiledRoute]) -> Box<[PassedRule]> {
         }
     });
     rules.collect()
+}
+
+/// True if the route has `allow` and no action.
+fn only_restricts(route: &bellwether_snapshot::Route) -> bool {
+    matches!(route.action, Action::Forward(Target::Called))
+        && route.edge.as_ref().is_some_and(|edge| edge.allow.is_some())
 }
 
 fn tcp(name: &Sp<String>, written: &written::ListenerTcp, cx: &mut CompileContext<'_>) -> Option<Tcp> {

@@ -89,7 +89,9 @@ fn written_cluster<'a>(document: &'a Document, port: &CalledPort) -> Option<&'a 
         source.service.value == port.service
             && (source.namespace.as_ref()).map_or(port.is_own_namespace, |name| name.value == port.namespace)
             && source.port.as_ref().map_or(port.is_only, |written| {
-                written.value == port.name || port.target.is_some_and(|target| written.parse() == Ok(target))
+                written
+                    .parse()
+                    .map_or(written.value == port.name, |number| port.target == Some(number))
             })
     };
     let mut clusters = document.effective.clusters.iter();
@@ -119,7 +121,6 @@ pub fn follow_services(
         written_cluster: written_cluster(&document, port),
         service: &port.service,
         namespace: &port.namespace,
-        port: &port.name,
         is_sticky: port.is_sticky,
     });
     let mut out = document.diagnostics.clone();
@@ -136,6 +137,7 @@ pub fn follow_services(
         &mut out,
     );
     cx.mesh = Some(settings);
+    cx.followed = followed.iter().map(|(name, port)| (&**name, port)).collect();
     cx.identity.clone_from(&plan.identity);
     cx.guards = breaker::plans(&cx);
     // Written clusters are not compiled again, so their endpoints keep the breakers that they have.

@@ -87,36 +87,6 @@ fn to_login_service(
     Some(made)
 }
 
-/// The shortest time limit among the routes to each cluster. A route whose `fallback` is more than an error page has no patience.
-pub(super) fn patience_by_cluster<'a>(
-    document: &'a Document,
-    workload: &Workload,
-) -> HashMap<&'a str, Duration> {
-    let mut shortest = HashMap::new();
-    let routes = document.config.routes.iter().zip(&document.effective.policies);
-    for (route, policy) in routes.filter(|(route, _)| workload.has(route)) {
-        let mut causes = policy
-            .fallback
-            .value
-            .iter()
-            .flat_map(|fallback| fallback.when.iter());
-        let limits = [
-            causes
-                .any(|cause| matches!(cause.value, StatusOr::Word(_)))
-                .then_some(Duration::ZERO),
-            policy.timeout(),
-            policy.max_duration.value,
-            (policy.retry.value.as_ref()).and_then(|retry| chosen(&retry.per_try_timeout, None)),
-        ];
-        let limit = limits.into_iter().flatten().min().unwrap_or(Duration::MAX);
-        for name in clusters_of(route) {
-            let known = shortest.entry(name).or_insert(limit);
-            *known = limit.min(*known);
-        }
-    }
-    shortest
-}
-
 /// Names of the clusters to which inbound listeners send their requests or bytes.
 pub(super) fn clusters_behind_inbound<'a>(
     document: &'a Document,

@@ -297,10 +297,31 @@ fn runtime(config: &Config) -> Runtime {
     runtime
 }
 
+/// Replaces the defaults that protect an edge. Applications in a mesh did not have them before, and their servers have their own.
+fn widen_limits(listener: &mut super::listener::Listener) {
+    fn widen<T: Clone>(value: &mut Sp<T>, wide: T) {
+        *value = preset(value, wide, Profile::Sidecar);
+    }
+    let limits = &mut listener.limits.value;
+    widen(&mut limits.max_concurrent_streams, 10_000);
+    widen(&mut limits.max_cancelled_requests, None);
+    widen(&mut limits.max_headers, 1_000);
+    let timeouts = &mut listener.timeouts.value;
+    widen(&mut timeouts.body_idle, None);
+    widen(&mut timeouts.body_rate, None);
+    widen(&mut timeouts.keep_alive, Duration::from_hours(1));
+}
+
 /// Applies the defaults of listeners that depend on the profile or on other keys.
 pub(super) fn apply_profile(config: &mut Config) {
+    if config.mesh.value.is_some() && !config.profile.is_written() {
+        config.profile.value = Profile::Sidecar;
+    }
     let profile = config.profile.value;
     for entry in &mut config.listeners.value.entries {
+        if config.mesh.value.is_some() && entry.value.original_destination.value.is_some() {
+            widen_limits(&mut entry.value.value);
+        }
         let limits = &mut entry.value.value.limits.value;
         limits.max_connections_per_ip = preset(&limits.max_connections_per_ip, None, profile);
         let listener = &mut entry.value.value;

@@ -87,7 +87,7 @@ object! {
         /// format version; a newer number is refused with an upgrade hint
         version: Sp<u32> = "1";
         /// changes a few defaults (limits, drain, trust)
-        profile: Sp<Profile> = "edge";
+        profile: Sp<Profile> = "edge" as "edge; sidecar with `mesh`";
         /// more files, globs relative to this file
         include: Option<Sp<Many<String>>> = none;
         /// addresses that accept connections, by name

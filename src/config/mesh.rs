@@ -49,8 +49,6 @@ pub struct ServiceRoute<'a> {
     pub service: &'a str,
     /// Its namespace.
     pub namespace: &'a str,
-    /// Name of the port; empty if it has none.
-    pub port: &'a str,
     /// True if a caller stays with one pod.
     pub is_sticky: bool,
 }
@@ -103,7 +101,6 @@ fn cluster(document: &Document, service: &ServiceRoute<'_>, out: &mut Diagnostic
     let mut source = DiscoveryKubernetes::lower(&named, &mut Cx::new(out, &ConfigReader::new()))?;
     service.service.clone_into(&mut source.service.value);
     source.namespace = Some(placed(service.namespace.to_owned()));
-    source.port = (!service.port.is_empty()).then(|| placed(service.port.to_owned()));
     source.server.clone_from(&mesh.server);
     source.token.clone_from(&mesh.token);
     source.ca.clone_from(&mesh.ca);

@@ -170,11 +170,6 @@ impl Redirect {
         Some(location + &target)
     }
 
-    /// True if it changes only scheme or port.
-    pub const fn keeps_host_and_path(&self) -> bool {
-        self.host.is_none() && matches!(self.path, PathTo::Same)
-    }
-
     /// Status of the response.
     pub const fn status(&self) -> StatusCode {
         self.status

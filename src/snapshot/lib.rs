@@ -240,6 +240,9 @@ pub struct Listener {
     pub table: RouteTable,
     /// Index in [`Snapshot::routes`] for each index of the table.
     pub routes: Box<[u32]>,
+    /// Indices in the table of the routes that have `allow` and no action. Requests without a route are open there, so these also
+    /// hold for other spellings of their paths.
+    pub loose_guards: Box<[usize]>,
     /// Rules of the routes for captured connections that are passed on as bytes, one for each index of the table; empty if no
     /// route restricts such connections.
     pub passed: Box<[passed::PassedRule]>,
@@ -293,10 +296,14 @@ impl Listener {
         hop.client_scheme(headers, self.trusted.client_ip(peer, headers))
     }
 
+    /// The mesh, if this is one of its listeners.
+    pub fn mesh(&self) -> Option<&mesh::Mesh> {
+        self.capture.as_ref()?.mesh.as_deref()
+    }
+
     /// The mesh, if this is its listener for calls to the application.
     pub fn inbound_mesh(&self) -> Option<&mesh::Mesh> {
-        let mesh = self.capture.as_ref()?.mesh.as_deref();
-        mesh.filter(|_| self.direction == Direction::Inbound)
+        self.mesh().filter(|_| self.direction == Direction::Inbound)
     }
 
     /// True if headers about other hosts are accepted from this peer.

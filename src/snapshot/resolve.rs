@@ -33,7 +33,7 @@ impl Listener {
         let index = self.table.find(view);
         let conditions = index.and_then(|index| self.table.settings(index));
         let has_readings = has_lower_case(view.method) || conditions.is_some_and(MatchSettings::has_readings);
-        (!has_readings).then_some(ResolvedPath {
+        (!has_readings && self.loose_guards.is_empty()).then_some(ResolvedPath {
             index,
             is_as_sent: true,
             is_denied: false,
@@ -100,6 +100,16 @@ impl Listener {
                 }
             }
         }
+        for guard in self.loosely_named(view, index).collect::<Vec<_>>() {
+            let admits = self
+                .route_at(snapshot, Some(guard))
+                .is_some_and(|guard| admits_address(guard, view));
+            match index {
+                _ if admits => {}
+                None => index = Some(guard),
+                Some(_) => is_denied = true,
+            }
+        }
         // Doubled slashes need no refusal, because merging them leaves fewer readings.
         let is_as_sent = match path::difference(sent) {
             _ if self.passes_unrouted() && self.passes_as_sent(snapshot, view, sent, index)? => true,
@@ -125,6 +135,37 @@ impl Listener {
             index,
             is_as_sent,
             is_denied,
+        })
+    }
+
+    /// Routes of [`Self::loose_guards`] before `taken` that would match but for the case or the last slash of the path. Many
+    /// frameworks ignore both.
+    fn loosely_named(&self, view: &RequestView<'_>, taken: Option<usize>) -> impl Iterator<Item = usize> {
+        let earlier = self
+            .loose_guards
+            .iter()
+            .copied()
+            .filter(move |guard| taken.is_none_or(|taken| *guard < taken));
+        earlier.filter(move |guard| {
+            let Some(conditions) = self.table.settings(*guard) else {
+                return false;
+            };
+            let (paths, is_prefix) = match &conditions.path {
+                PathMatch::Exact(paths) => (paths, false),
+                PathMatch::Prefix(paths) => (paths, true),
+                PathMatch::Any | PathMatch::Regex(_) => return false,
+            };
+            paths.iter().any(|path| {
+                let named = path.trim_end_matches('/');
+                let is_named = view
+                    .path
+                    .split_at_checked(named.len())
+                    .is_some_and(|(start, rest)| {
+                        start.eq_ignore_ascii_case(named)
+                            && (matches!(rest, "" | "/") || (is_prefix && rest.starts_with('/')))
+                    });
+                is_named && conditions.mismatch(&RequestView { path, ..*view }).is_none()
+            })
         })
     }
 

@@ -29,7 +29,7 @@ class ApiServer:
         """A pod with a sidecar if it has an `account`."""
         containers = [{"name": "app", **container}] + [{"name": "bellwether"}] * bool(account)
         spec = {"serviceAccountName": account or "default", "containers": containers}
-        self.put("pods", name, {"bellwether/mesh": "true"}, spec=spec, status={"podIP": ip})
+        self.put("pods", name, {"bellwether/mesh": "true", "name": name}, spec=spec, status={"podIP": ip})
 
     def service(self, name: str, ip: str, ports: dict[str, int], pods: list[str], **spec: object) -> None:
         """Each port has the same number in the Service and in the pods."""

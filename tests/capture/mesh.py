@@ -277,8 +277,10 @@ def written_routes_and_clusters_refine_the_mesh(client: Pod, server: Pod) -> Non
     mesh.join(client, "web", more=written)
     assert call(client) == call(client, path="/short") == (server.v4, "web")
     eventually(lambda: client.metric("upstream_attempts_total", 'cluster="mine"') == 2)
-    assert client.get((ORDERS, WEB), "/refund")[0] == 403
-    assert call(billing, path="/refund") == (server.v4, "billing")
+    for path in ("/refund", "/refund/", "/REFUND"):
+        assert client.get((ORDERS, WEB), path)[0] == 403, path
+        assert call(billing, path=path) == (server.v4, "billing")
+    assert call(client, path="/refunds") == (server.v4, "web")
     assert is_greeted(billing) and not is_greeted(client)
     # Called by its address, the port is not known as HTTP, so the rule holds for the whole connection.
     assert client.is_reset((server.v4, WEB), b"GET /refund HTTP/1.1\r\nhost: a\r\n\r\n")
@@ -321,3 +323,70 @@ def a_client_whose_pod_is_gone_loses_its_connection(client: Pod, server: Pod) ->
         with client.connect(gone) as connection:
             connection.sendall(request)
             receive_until(connection, end)
+
+
+@scenario
+def the_services_of_a_pod_say_which_of_its_ports_are_http(client: Pod, server: Pod) -> None:
+    mesh = Mesh()
+    mesh.api.pod("server", server.v4, "orders", ports=[{"name": "web", "containerPort": WEB}])
+    ports = [{"name": "tcp", "port": 7000, "targetPort": 8080}, {"name": "http", "port": 7001, "targetPort": "web"}]
+    os.environ["BELLWETHER_POD"] = "server"
+    mesh.join(server, "orders")
+    serve(server)
+    server.serve((server.v4, 8080), greet)
+    forged = ["curl", "-sS", "--noproxy", "*", "-H", f"x-forwarded-client-cert: URI={ID}billing", f"http://{server.v4}:{WEB}/"]
+    # The control: these are the Services of another pod.
+    mesh.api.put("services", "orders", {}, spec={"clusterIPs": ["None"], "ports": ports, "selector": {"name": "other"}})
+    assert "billing" in client.run(*forged)
+    mesh.api.put("services", "orders", {}, spec={"clusterIPs": ["None"], "ports": ports, "selector": {"name": "server"}})
+    eventually(lambda: "billing" not in client.run(*forged))
+    with client.connect((server.v4, 8080)) as connection:
+        assert connection.recv(5) == b"hello"
+    mesh.join(client, "web")
+    assert ID + "web" in client.run(*forged)
+
+
+@scenario
+def services_keep_their_meaning_in_their_rarer_forms(client: Pod, server: Pod) -> None:
+    mesh, far = Mesh(), neighbour(server, "far", 3)
+    mesh.api.pod("far", far.v4, None)
+    mesh.api.pod("client", client.v4, "web")
+    mesh.api.objects["pods"]["client"]["spec"]["nodeName"] = "near"
+    mesh.join(server, "orders")
+    os.environ["BELLWETHER_POD"] = "client"
+    mesh.join(client, "web", more="defaults: { cluster: { load_balancing: round_robin, slow_start: off } }")
+    serve(server)
+    serve(far)
+    # The name of a port is a number, calls stay on the node, and the slice does not name its pods.
+    spec = {"clusterIPs": [ORDERS], "ports": [{"name": "5432", "port": WEB, "appProtocol": "http"}], "internalTrafficPolicy": "Local"}
+    endpoints = [{"addresses": [server.v4], "nodeName": "near"}, {"addresses": [far.v4], "nodeName": "far"}]
+    ports = [{"name": "5432", "port": WEB}, {"name": "db", "port": DB}]
+    mesh.api.put("endpointslices", "orders", {"kubernetes.io/service-name": "orders"}, endpoints=endpoints, ports=ports)
+    mesh.api.put("services", "orders", {}, spec=spec)
+    eventually(lambda: client.get((ORDERS, WEB))[0] == 200)
+    assert {call(client) for _ in range(6)} == {(server.v4, "web")}
+
+
+@scenario
+def streams_that_nobody_reads_stop_no_others(client: Pod, server: Pod) -> None:
+    (FOLDER / "large").write_bytes(bytes(1 << 20))
+    (FOLDER / "app.yaml").write_text(
+        "admin: off\nruntime: { overload: off }\n"
+        f"listeners: {{ app: {{ address: ':{WEB}', protocols: http2, limits: {{ max_concurrent_streams: 1000 }} }} }}\n"
+        "routes: [{ match: { path: / }, direct_response: { body_file: large } }, { direct_response: { body: small } }]"
+    )
+    server.start(BINARY, "run", "-c", "app.yaml")
+    eventually(lambda: server.connect((server.v4, WEB)))
+    mesh = Mesh()
+    mesh.join(server, "orders")
+    mesh.orders(server)
+    mesh.join(client, "web")
+    small = ["curl", "-sS", "--noproxy", "*", "--max-time", "20", "--http2-prior-knowledge", f"http://{ORDERS}:{WEB}/small"]
+    assert client.run(*small) == "small"
+    with client.connect((ORDERS, WEB)) as paused:
+        # More requests for `/` than an edge allows, and never a WINDOW_UPDATE.
+        requests = [bytes.fromhex(f"000006 01 05 {2 * stream + 1:08x} 828684010161") for stream in range(150)]
+        paused.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex("000000 04 00 00000000") + b"".join(requests))
+        # HEADERS of the last one.
+        receive_until(paused, bytes.fromhex(f"01 04 {299:08x}"))
+        assert client.run(*small) == "small"

@@ -67,6 +67,9 @@ mod mesh {
         a_probe_that_only_connects_keeps_the_sidecar_unready,
         without_rights_a_strict_caller_starts_and_sends_no_plain_text,
         written_routes_and_clusters_refine_the_mesh,
+        streams_that_nobody_reads_stop_no_others,
+        services_keep_their_meaning_in_their_rarer_forms,
+        the_services_of_a_pod_say_which_of_its_ports_are_http,
         a_client_whose_pod_is_gone_loses_its_connection,
         an_excepted_port_stays_plain_and_a_drain_sends_callers_away,
     }

@@ -1,6 +1,6 @@
 //! The supervisor's part in a mesh: the directory of Services, the snapshot for those that are followed, and the status.
 
-mod probes;
+mod own_pod;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,12 +73,12 @@ impl Supervisor {
             self.rng.next_u64(),
         ));
         let awaited = Readiness::wait_for(&self.admin.readiness, "mesh: first discovery answer");
-        let mut directory = state.directory.subscribe();
+        let state = Arc::clone(state);
         tasks.spawn(async move {
-            drop(directory.wait_for(ServiceDirectory::has_answered).await);
+            state.answered().await;
             drop(awaited);
         });
-        tasks.spawn(probes::start(&mesh, Arc::clone(&self.admin.readiness)));
+        tasks.spawn(own_pod::start(&mesh, Arc::clone(&self.admin.readiness)));
         self.tasks.mesh = Some((mesh.api.clone(), tasks));
     }
 

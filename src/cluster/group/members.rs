@@ -73,3 +73,14 @@ impl Endpoint {
         }
     }
 }
+
+impl Cluster {
+    /// True if this endpoint is the leader now.
+    pub fn is_led_by(&self, endpoint: &Endpoint, now: Moment) -> bool {
+        self.leadership.as_ref().is_some_and(|leadership| {
+            let group = leadership.group.snapshot();
+            let leader = group.view.leader_at(now);
+            leader.and_then(|leader| group.id(leader.member)) == Some(endpoint.state.id)
+        })
+    }
+}

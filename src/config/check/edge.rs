@@ -14,9 +14,7 @@ use crate::route::Route;
 use crate::{Cause, Span};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
-    let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
-    let own = config.routes.iter().map(|route| &route.policy);
-    for policy in own.chain(bundles).chain(config.defaults.route.as_deref()) {
+    for policy in config.written_policies() {
         for written in policy.allow.0.iter() {
             entry(config, written, out);
         }

@@ -23,9 +23,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     {
         client_names(tls.value.as_ref(), out);
     }
-    let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
-    let own = config.routes.iter().map(|route| &route.policy);
-    for policy in own.chain(bundles).chain(config.defaults.route.as_deref()) {
+    for policy in config.written_policies() {
         tokens(policy, out);
         repeated_methods(policy, out);
     }

@@ -9,15 +9,8 @@ use crate::{Config, advice};
 
 /// Checks the store, and the settings that need it.
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
-    let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
-    let all = config
-        .routes
-        .iter()
-        .map(|route| &route.policy)
-        .chain(bundles)
-        .chain(config.defaults.route.as_deref());
     let (mut tokens, mut limits) = (Vec::new(), Vec::new());
-    for settings in all {
+    for settings in config.written_policies() {
         let store = &settings.consistency.token.store;
         if store.is_written() && store.value == TokenStore::Fleet {
             tokens.push(store.span);

@@ -168,9 +168,7 @@ pub(super) fn names_nobody(jwt: &Jwt) -> bool {
 
 /// Adds notices about names that are compared literally.
 pub(super) fn surprises(config: &Config, out: &mut Diagnostics) {
-    let bundles = config.policies.iter().map(|(_, policy)| &policy.value);
-    let own = config.routes.iter().map(|route| &route.policy);
-    let policies = own.chain(bundles).chain(config.defaults.route.as_deref());
+    let policies = config.written_policies();
     let entries = policies.flat_map(|policy| policy.allow.0.iter());
     for jwt in entries.filter_map(|entry| entry.jwt.as_ref()) {
         for name in jwt.audience.iter().flat_map(|names| names.iter()) {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the Services stay as they were last seen while the API server is away.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::pods::PortReference;
+use super::pods::{Pod, PortReference};
 use super::requests::{ApiRequests, ObjectList, ObjectMeta, Resource, WatchEvent, WatchFailure};
 use super::{GRACE, NamespaceWatch, STABLE, pause};
 use bellwether_remote::kubernetes::encoded;
@@ -26,13 +26,18 @@ const MAX_ADDRESSES: usize = 200_000;
 #[derive(Debug, Default)]
 pub struct ServiceDirectory {
     /// None until they have been listed.
-    services: Option<ServicesByAddress>,
-    own_namespace: String,
+    services: Option<Services>,
     /// Reason why the Services are not followed at the moment.
     pub failure: Option<Arc<str>>,
 }
 
-type ServicesByAddress = HashMap<IpAddr, Arc<Service>>;
+#[derive(Debug, Default)]
+struct Services {
+    by_address: HashMap<IpAddr, Arc<Service>>,
+    own_namespace: String,
+    /// Those of the own namespace that have a selector, by name; headless ones too.
+    near: BTreeMap<String, Arc<Service>>,
+}
 
 /// A TCP port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,17 +76,37 @@ impl ServiceDirectory {
         self.services.is_some()
     }
 
+    /// Whether the Services of the own pod say that its `port` speaks HTTP. One that does decides, because its callers then
+    /// rely on what the sidecar does with requests. `http_ports` stand in for a Service that says nothing.
+    pub fn is_http_in(&self, pod: &Pod, port: u16, http_ports: &[u16]) -> Option<bool> {
+        let own = self
+            .services
+            .as_ref()?
+            .near
+            .values()
+            .filter(|service| pod.has_labels(&service.spec.selector));
+        let leading_here =
+            own.flat_map(|service| service.spec.tcp_ports())
+                .filter(|spec| match &spec.target_port {
+                    None => spec.port == port,
+                    Some(target) => pod.port(target) == Some(port),
+                });
+        let declared = leading_here
+            .filter_map(|spec| spec.is_http().or(http_ports.contains(&spec.port).then_some(true)));
+        declared.max()
+    }
+
     /// The port of a Service at this address.
     pub fn find(&self, address: SocketAddr) -> Option<CalledPort> {
-        let Service { metadata, spec } = &**self.services.as_ref()?.get(&address.ip())?;
-        let mut ports =
-            (spec.ports.iter()).filter(|port| port.protocol.as_deref().is_none_or(|name| name == "TCP"));
+        let services = self.services.as_ref()?;
+        let Service { metadata, spec } = &**services.by_address.get(&address.ip())?;
+        let mut ports = spec.tcp_ports();
         let is_only = ports.clone().count() == 1;
         let port = ports.find(|port| port.port == address.port())?;
         Some(CalledPort {
             service: metadata.name.clone(),
             namespace: metadata.namespace.clone(),
-            is_own_namespace: metadata.namespace == self.own_namespace,
+            is_own_namespace: metadata.namespace == services.own_namespace,
             number: port.port,
             name: port.name.clone(),
             target: match port.target_port {
@@ -111,6 +136,7 @@ struct ServiceSpec {
     #[serde(rename = "clusterIPs")]
     cluster_ips: Vec<String>,
     ports: Vec<ServicePortSpec>,
+    selector: BTreeMap<String, String>,
     session_affinity: Option<String>,
     internal_traffic_policy: Option<String>,
 }
@@ -123,6 +149,13 @@ struct ServicePortSpec {
     app_protocol: Option<String>,
     port: u16,
     target_port: Option<PortReference>,
+}
+
+impl ServiceSpec {
+    fn tcp_ports(&self) -> impl Iterator<Item = &ServicePortSpec> + Clone {
+        let ports = self.ports.iter();
+        ports.filter(|port| port.protocol.as_deref().is_none_or(|name| name == "TCP"))
+    }
 }
 
 impl ServicePortSpec {
@@ -141,19 +174,35 @@ impl ServicePortSpec {
     }
 }
 
-fn insert(services: &mut ServicesByAddress, mut service: Service) {
-    service.metadata.labels = Default::default();
-    service.spec.ports.shrink_to_fit();
-    let addresses = std::mem::take(&mut service.spec.cluster_ips);
-    let service = Arc::new(service);
-    for address in addresses.iter().filter_map(|address| address.parse().ok()) {
-        services.insert(address, Arc::clone(&service));
+impl Services {
+    fn insert(&mut self, mut service: Service) {
+        service.metadata.labels.clear();
+        if service.metadata.namespace != self.own_namespace {
+            service.spec.selector.clear();
+        }
+        service.spec.ports.shrink_to_fit();
+        let addresses = std::mem::take(&mut service.spec.cluster_ips);
+        let service = Arc::new(service);
+        for address in addresses.iter().filter_map(|address| address.parse().ok()) {
+            self.by_address.insert(address, Arc::clone(&service));
+        }
+        if !service.spec.selector.is_empty() {
+            self.near.insert(service.metadata.name.clone(), service);
+        }
     }
-}
 
-fn remove(services: &mut ServicesByAddress, gone: &ObjectMeta) {
-    services
-        .retain(|_, known| known.metadata.name != gone.name || known.metadata.namespace != gone.namespace);
+    fn remove(&mut self, gone: &ObjectMeta) {
+        (self.by_address).retain(|_, known| {
+            known.metadata.name != gone.name || known.metadata.namespace != gone.namespace
+        });
+        if gone.namespace == self.own_namespace {
+            self.near.remove(&gone.name);
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.by_address.len().max(self.near.len())
+    }
 }
 
 /// Keeps the directory up to date, until the task is dropped.
@@ -230,9 +279,9 @@ async fn follow(
         *version = Some(service.metadata.version.clone());
         directory.send_modify(|directory| {
             let services = directory.services.get_or_insert_default();
-            remove(services, &service.metadata);
+            services.remove(&service.metadata);
             if exists && services.len() < MAX_ADDRESSES {
-                insert(services, service);
+                services.insert(service);
             }
         });
     }
@@ -243,22 +292,22 @@ async fn list(
     requests: &ApiRequests,
     directory: &watch::Sender<ServiceDirectory>,
 ) -> Result<String, WatchFailure> {
-    let mut services = ServicesByAddress::new();
+    let mut services = Services {
+        own_namespace: requests.namespace().to_owned(),
+        ..Services::default()
+    };
     let mut target = format!("{SERVICES}?limit={PAGE}");
     loop {
         let page: ObjectList<Service> = requests.read(Resource::Services, &target).await?;
         page.items
             .into_iter()
-            .for_each(|service| insert(&mut services, service));
+            .for_each(|service| services.insert(service));
         if services.len() > MAX_ADDRESSES {
             let why = format!("the Services have more than {MAX_ADDRESSES} addresses");
             return Err(WatchFailure::Refused(why));
         }
         if page.metadata.next_page.is_empty() {
-            directory.send_modify(|directory| {
-                directory.services = Some(services);
-                requests.namespace().clone_into(&mut directory.own_namespace);
-            });
+            directory.send_modify(|directory| directory.services = Some(services));
             return Ok(page.metadata.version);
         }
         target = format!(

@@ -38,6 +38,7 @@ struct PodMeta {
 #[serde(default, rename_all = "camelCase")]
 struct PodSpec {
     service_account_name: Option<String>,
+    node_name: Option<String>,
     host_network: bool,
     containers: Vec<Container>,
     init_containers: Vec<Container>,
@@ -121,14 +122,15 @@ pub(super) enum PortReference {
 impl Pod {
     /// The pod that has this address now; none if there is none, or if the address is that of a node.
     pub async fn at(api: &KubernetesApi, address: IpAddr) -> Result<Option<Self>, String> {
+        let finding = async { Self::find(&ApiRequests::new(api, true).await?, address).await };
+        finding.await.map_err(WatchFailure::into_text)
+    }
+
+    pub(super) async fn find(requests: &ApiRequests, address: IpAddr) -> Result<Option<Self>, WatchFailure> {
         // Pods that have ended keep the address that they had.
         let selector = format!("status.podIP={address},status.phase!=Succeeded,status.phase!=Failed");
-        let listing = async {
-            let requests = ApiRequests::new(api, true).await?;
-            let target = format!("/api/v1/pods?fieldSelector={}", encoded(&selector));
-            requests.read::<ObjectList<Self>>(Resource::Pods, &target).await
-        };
-        let list = listing.await.map_err(WatchFailure::into_text)?;
+        let target = format!("/api/v1/pods?fieldSelector={}", encoded(&selector));
+        let list: ObjectList<Self> = requests.read(Resource::Pods, &target).await?;
         Ok(list.items.into_iter().find(|pod| !pod.spec.host_network))
     }
 
@@ -150,8 +152,23 @@ impl Pod {
         requests.read(Resource::Pods, &target).await
     }
 
+    /// Name of its node.
+    pub fn node(&self) -> Option<&str> {
+        self.spec.node_name.as_deref()
+    }
+
     pub(super) fn uid(&self) -> &str {
         &self.metadata.uid
+    }
+
+    pub(super) fn has_labels(&self, selector: &BTreeMap<String, String>) -> bool {
+        selector
+            .iter()
+            .all(|(key, value)| self.metadata.labels.get(key) == Some(value))
+    }
+
+    pub(super) fn port(&self, reference: &PortReference) -> Option<u16> {
+        self.containers().find_map(|container| container.port(reference))
     }
 
     /// `NAME.NAMESPACE`
@@ -197,6 +214,15 @@ impl Pod {
 }
 
 impl Container {
+    fn port(&self, reference: &PortReference) -> Option<u16> {
+        match reference {
+            PortReference::Number(number) => Some(*number),
+            PortReference::Name(name) => {
+                Some(self.ports.iter().find(|port| port.name == *name)?.container_port)
+            }
+        }
+    }
+
     fn probes(&self) -> impl Iterator<Item = String> {
         let handlers = [
             &self.startup_probe,
@@ -208,12 +234,7 @@ impl Container {
         handlers.into_iter().flatten().filter_map(|handler| {
             let action = [&handler.http_get, &handler.tcp_socket, &handler.grpc];
             let action = action.into_iter().flatten().next()?;
-            let port = match &action.port {
-                PortReference::Number(number) => *number,
-                PortReference::Name(name) => {
-                    self.ports.iter().find(|port| port.name == *name)?.container_port
-                }
-            };
+            let port = self.port(&action.port)?;
             Some(match action.scheme.as_deref() {
                 _ if handler.tcp_socket.is_some() => format!("tcp:{port}"),
                 _ if handler.grpc.is_some() => format!("grpc:{port}"),

@@ -21,6 +21,8 @@ pub struct KubernetesService {
     pub name: String,
     /// Port of the members.
     pub port: ServicePort,
+    /// The only node whose pods are members, if the Service keeps calls on the node.
+    pub node: Option<String>,
     /// Time for which the members stay after the last slice has been deleted.
     pub hold: Duration,
 }
@@ -111,7 +113,7 @@ impl ServiceFollower {
         slices: &EndpointSlices,
         sidecars: Option<&PodSidecars>,
     ) -> (ServiceState, Option<String>) {
-        let with = |port: &ServicePort| slices.state(&self.service.name, port, sidecars);
+        let with = |port: &ServicePort| slices.state(&self.service, port, sidecars);
         match (with(&self.service.port), &self.last_port) {
             (ServiceState::WrongPort(why), Some((number, name))) => {
                 let by_name = name.clone().map(|name| with(&ServicePort::Named(name)));

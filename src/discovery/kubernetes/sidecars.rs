@@ -1,6 +1,7 @@
 //! Sidecars of the pods in EndpointSlices. Slices do not have the service account, so each pod is read once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -18,27 +19,29 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Pause before pods are asked for again.
 const PAUSE: Duration = Duration::from_secs(5);
 
+/// What a pod is found by.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PodKey {
+    Reference(PodReference),
+    Address(IpAddr),
+}
+
 /// What is known about the pods of one watch.
 #[derive(Debug, Default)]
 pub(super) struct PodSidecars {
-    known: BTreeMap<PodReference, PodSidecar>,
+    known: BTreeMap<PodKey, PodSidecar>,
     /// Why some pods are unknown, and when they are asked for again.
     pub(super) failure: Option<(String, Instant)>,
 }
 
 impl PodSidecars {
-    pub(super) fn of(&self, reference: Option<&PodReference>, port: u16) -> Sidecar {
-        match reference.filter(|reference| reference.is_pod()) {
-            Some(pod) => self
-                .known
-                .get(pod)
-                .map_or(Sidecar::Unknown, |known| known.at(port)),
-            None => Sidecar::Outside,
-        }
+    pub(super) fn of(&self, pod: Option<&PodKey>, port: u16) -> Sidecar {
+        let known = pod.and_then(|pod| self.known.get(pod));
+        known.map_or(Sidecar::Unknown, |known| known.at(port))
     }
 
     /// Reads the pods that are new among `present`, and forgets those that have left.
-    pub(super) async fn update(&mut self, present: BTreeSet<PodReference>, requests: &ApiRequests) {
+    pub(super) async fn update(&mut self, present: BTreeSet<PodKey>, requests: &ApiRequests) {
         self.known.retain(|pod, _| present.contains(pod));
         if self
             .failure
@@ -68,13 +71,21 @@ impl PodSidecars {
     }
 }
 
-async fn read(pod: PodReference, requests: &ApiRequests) -> Result<(PodReference, PodSidecar), WatchFailure> {
-    let namespace = pod.namespace.as_deref().unwrap_or(requests.namespace());
-    let sidecar = match Pod::read(requests, namespace, pod.name.as_deref().unwrap_or_default()).await {
-        Ok(found) if pod.uid.as_ref().is_none_or(|uid| uid == found.uid()) => found.sidecar(),
-        // The pod is gone, and will leave the slice.
-        Ok(_) | Err(WatchFailure::NotFound(_)) => Sidecar::Unknown.into(),
-        Err(failure) => return Err(failure),
+async fn read(key: PodKey, requests: &ApiRequests) -> Result<(PodKey, PodSidecar), WatchFailure> {
+    let sidecar = match &key {
+        PodKey::Address(address) => {
+            let found = Pod::find(requests, *address).await?;
+            found.map_or(Sidecar::Outside.into(), |pod| pod.sidecar())
+        }
+        PodKey::Reference(pod) => {
+            let namespace = pod.namespace.as_deref().unwrap_or(requests.namespace());
+            match Pod::read(requests, namespace, pod.name.as_deref().unwrap_or_default()).await {
+                Ok(found) if pod.uid.as_ref().is_none_or(|uid| uid == found.uid()) => found.sidecar(),
+                // The pod is gone, and will leave the slice.
+                Ok(_) | Err(WatchFailure::NotFound(_)) => Sidecar::Unknown.into(),
+                Err(failure) => return Err(failure),
+            }
+        }
     };
-    Ok((pod, sidecar))
+    Ok((key, sidecar))
 }

@@ -11,7 +11,8 @@ use serde::Deserialize;
 
 use super::super::event::{DiscoveredEndpoint, MAX_MEMBERS};
 use super::requests::ObjectMeta;
-use super::sidecars::PodSidecars;
+use super::service::KubernetesService;
+use super::sidecars::{PodKey, PodSidecars};
 use bellwether_net::SocketAddress;
 use bellwether_net::tls::Sidecar;
 
@@ -50,6 +51,7 @@ struct SliceEndpoint {
     #[serde(default)]
     conditions: SliceConditions,
     target_ref: Option<PodReference>,
+    node_name: Option<String>,
     zone: Option<String>,
 }
 
@@ -66,12 +68,6 @@ pub(super) struct PodReference {
     pub(super) namespace: Option<String>,
     pub(super) name: Option<String>,
     pub(super) uid: Option<String>,
-}
-
-impl PodReference {
-    pub(super) fn is_pod(&self) -> bool {
-        self.name.is_some() && self.kind.as_deref().is_none_or(|kind| kind == "Pod")
-    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -132,13 +128,9 @@ impl EndpointSlices {
     }
 
     /// The pods of all slices.
-    pub(super) fn pods(&self) -> BTreeSet<PodReference> {
+    pub(super) fn pods(&self) -> BTreeSet<PodKey> {
         let endpoints = self.by_name.values().flat_map(EndpointSlice::endpoints);
-        let references = endpoints.filter_map(|endpoint| endpoint.target_ref.as_ref());
-        references
-            .filter(|reference| reference.is_pod())
-            .cloned()
-            .collect()
+        endpoints.filter_map(SliceEndpoint::pod).collect()
     }
 
     fn of_service<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a EndpointSlice> {
@@ -157,11 +149,11 @@ impl EndpointSlices {
     /// With `sidecars`, each member has its own among its labels.
     pub(super) fn state(
         &self,
-        service: &str,
+        service: &KubernetesService,
         port: &ServicePort,
         sidecars: Option<&PodSidecars>,
     ) -> ServiceState {
-        let mut slices: Vec<_> = self.of_service(service).collect();
+        let mut slices: Vec<_> = self.of_service(&service.name).collect();
         if slices.is_empty() {
             return ServiceState::Missing;
         }
@@ -175,7 +167,8 @@ impl EndpointSlices {
         }
         // Oldest first: versions are decimal numbers of any length.
         slices.sort_by_key(|slice| (slice.metadata.version.len(), &slice.metadata.version));
-        union(&slices, port, sidecars).map_or_else(ServiceState::Unusable, ServiceState::Members)
+        union(&slices, port, service.node.as_deref(), sidecars)
+            .map_or_else(ServiceState::Unusable, ServiceState::Members)
     }
 }
 
@@ -183,6 +176,7 @@ impl EndpointSlices {
 fn union(
     slices: &[&EndpointSlice],
     port: &ServicePort,
+    node: Option<&str>,
     sidecars: Option<&PodSidecars>,
 ) -> Result<Vec<DiscoveredEndpoint>, String> {
     // For the same pod, the newest slice decides.
@@ -203,6 +197,7 @@ fn union(
     let mut serving: Vec<_> = pods
         .into_iter()
         .filter(|((address, _), _)| address.is_ipv4() == is_ipv4)
+        .filter(|(_, endpoint)| node.is_none_or(|node| endpoint.node_name.as_deref() == Some(node)))
         .filter_map(|((address, _), endpoint)| Some((address, endpoint.priority()?, endpoint)))
         .collect();
     // An address that has passed to another pod belongs to the ready one.
@@ -267,6 +262,16 @@ impl EndpointSlice {
 }
 
 impl SliceEndpoint {
+    /// What its pod is found by. A slice that was written by hand may have only the address.
+    fn pod(&self) -> Option<PodKey> {
+        let is_pod =
+            |pod: &&PodReference| pod.name.is_some() && pod.kind.as_deref().is_none_or(|kind| kind == "Pod");
+        match self.target_ref.as_ref().filter(is_pod) {
+            Some(reference) => Some(PodKey::Reference(reference.clone())),
+            None => self.addresses.first()?.parse().ok().map(PodKey::Address),
+        }
+    }
+
     /// Priority of the member; `None` if it gets no requests. A terminating pod is the last resort, as with kube-proxy.
     fn priority(&self) -> Option<u8> {
         let is_ready = self.conditions.ready.unwrap_or(true);
@@ -286,7 +291,7 @@ impl SliceEndpoint {
         // Leases name their holder by its pod, and registries find endpoints by the label `name`.
         let label = pod.map(|pod| ("name".to_owned(), pod.clone()));
         let mut labels = label.into_iter().collect();
-        let sidecar = sidecars.map(|sidecars| sidecars.of(self.target_ref.as_ref(), address.port()));
+        let sidecar = sidecars.map(|sidecars| sidecars.of(self.pod().as_ref(), address.port()));
         if let Some(sidecar) = &sidecar {
             sidecar.label(&mut labels);
         }

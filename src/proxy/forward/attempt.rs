@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bellwether_core::blame::{Ending, FIRST_LOOK};
 use bellwether_core::retry::{Exposure, RetryTrigger};
@@ -241,6 +242,24 @@ fn prefers_http2(cx: &RequestCx, cluster: &Cluster) -> bool {
             && (cx.peer.tls.as_ref()).is_none_or(|tls| tls.alpn != Some(bellwether_net::tls::Alpn::Http2)))
 }
 
+/// Time from which a wait for the endpoint's accept queue may be taken. A request with a fallback is better off there.
+fn time_for_connecting(cx: &RequestCx) -> Duration {
+    let fallback = cx.route().and_then(|route| route.fallback.as_ref());
+    if fallback.is_some_and(|fallback| !fallback.when.is_empty()) {
+        return Duration::ZERO;
+    }
+    let now = cx.worker.tools.wheel.recent();
+    let limits = [
+        cx.time.clock.borrow().left(now),
+        cx.route().and_then(|route| route.max_duration),
+        // A read loses nothing if its attempt ends.
+        cx.answer_due()
+            .filter(|_| !cx.method.is_safe())
+            .map(|due| due.since(now)),
+    ];
+    limits.into_iter().flatten().min().unwrap_or(Duration::MAX)
+}
+
 /// Waits for a connection to the endpoint, unless a time limit is reached.
 async fn check_out(
     cx: &RequestCx,
@@ -277,7 +296,13 @@ async fn check_out(
             }
         }
     };
-    let mut checkout = pin!(checkout);
+    let endpoint = &cluster.endpoints[index];
+    let is_to_leader = || cluster.is_led_by(endpoint, cx.worker.tools.wheel.recent());
+    let needs_leader = is_to_leader() && cx.operation() == bellwether_core::group::Operation::Write;
+    let mut checkout = pin!(bellwether_cluster::with_time_left(
+        time_for_connecting(cx),
+        checkout
+    ));
     let result = poll_fn(|task| {
         if let Poll::Ready(result) = checkout.as_mut().poll(task) {
             return Poll::Ready(Ok(result));
@@ -285,8 +310,13 @@ async fn check_out(
         cx.poll_limit(task).map(Err)
     })
     .await;
-    let endpoint = &cluster.endpoints[index];
     match result {
+        // Connecting can take long.
+        Ok(Ok(_)) if needs_leader && !is_to_leader() => Err(FailedAttempt::new(
+            Ending::EndedByProxy,
+            Reason::LeaderChanged,
+            Exposure::Nothing,
+        )),
         Ok(Ok(checkout)) => Ok(checkout),
         Ok(Err(error)) => Err(not_connected(&error).because(endpoint, &error)),
         Err(limit) => {

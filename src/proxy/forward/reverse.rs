@@ -1,15 +1,19 @@
 //! Changes the addresses in the response to a rewritten request; see [`bellwether_message::reverse`].
 
-use http::{Method, header};
+use http::uri::Authority;
+use http::{Method, Uri, header};
 
 use crate::forward::request_head::UpstreamRequest;
 use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::view::ConnectionView;
 use bellwether_headers::Headers;
-use bellwether_message::path;
+use bellwether_message::forwarded::Scheme;
+use bellwether_message::path::{self, Spellings};
+use bellwether_message::redirect::{Redirect, RedirectedRequest};
 use bellwether_message::reverse::{ReverseRewrite, SiteRoutes};
 use bellwether_message::rewrite::Rewrite;
+use bellwether_message::template::TemplateValues;
 use bellwether_route::{PathMatch, RequestView};
 use bellwether_snapshot::{Action, Route};
 
@@ -59,6 +63,7 @@ pub(crate) fn apply(
             view,
             route,
             matched,
+            values: &values,
             next: RequestView {
                 host: entered.host(),
                 path: "/",
@@ -80,8 +85,36 @@ struct Site<'a> {
     route: &'a Route,
     /// Prefix by which the route has matched.
     matched: Option<&'a str>,
+    values: &'a TemplateValues<'a>,
     /// A further request of the client.
     next: RequestView<'a>,
+}
+
+impl Site<'_> {
+    /// True if a redirect of the whole site leads from this path to the same one on the client's host, as that to HTTPS does, or
+    /// back to the service.
+    fn stays_here(&self, redirect: &Redirect, path: &str) -> bool {
+        let asked = RedirectedRequest {
+            scheme: Scheme::Http,
+            host: self.next.host,
+            path: Spellings {
+                one: path,
+                sent: path,
+            },
+            query: None,
+            matched_prefix: Some(""),
+        };
+        let target = redirect
+            .location(&asked, self.values)
+            .and_then(|location| location.parse::<Uri>().ok());
+        let own = self.next.host.parse::<Authority>().ok();
+        target.is_some_and(|target| {
+            target
+                .host()
+                .is_none_or(|host| own.is_some_and(|own| own.host().eq_ignore_ascii_case(host)))
+                && (target.path() == path || self.leads_back(target.path()))
+        })
+    }
 }
 
 impl SiteRoutes for Site<'_> {
@@ -110,8 +143,9 @@ impl SiteRoutes for Site<'_> {
                 (other.path.matched_prefix(&path)).is_some_and(|prefix| Some(prefix) != self.matched)
             }
             Action::Direct(direct) if direct.status().as_u16() >= 400 => false,
-            // The usual redirect of a whole site to HTTPS keeps the path.
-            Action::Redirect(redirect) if redirect.keeps_host_and_path() && conditions.path.matches("/") => {
+            Action::Redirect(redirect)
+                if conditions.path.matches("/") && self.stays_here(redirect, &path) =>
+            {
                 false
             }
             // `Domain` can give a cookie to other hosts.

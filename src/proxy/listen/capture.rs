@@ -22,7 +22,7 @@ pub(super) async fn classify(
 ) -> Result<Option<Entered>, ConnectionRefusal> {
     let destination = destination(settings, &io, peer).map_err(|cause| refuse(&mut io, cause, peer))?;
     peer.local = destination.into();
-    let is_http_port = settings.http_ports.contains(&destination.port());
+    let mut is_http_port = settings.http_ports.contains(&destination.port());
     let Some(mesh) = &settings.mesh else {
         return Ok(Some(Entered {
             io,
@@ -30,6 +30,11 @@ pub(super) async fn classify(
             role: None,
         }));
     };
+    if settings.is_inbound {
+        is_http_port = mesh
+            .is_own_http_port(destination.port(), &settings.http_ports)
+            .await;
+    }
     let captured = Captured {
         worker,
         listener,

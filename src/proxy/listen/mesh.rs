@@ -39,7 +39,7 @@ pub(super) struct Captured<'a> {
     pub(super) listener: &'a Listener,
     pub(super) mesh: &'a Mesh,
     pub(super) destination: SocketAddr,
-    /// True if the port is one of `http_ports`.
+    /// True if the port is one of `http_ports`; for an inbound connection the Services of this pod come first.
     pub(super) is_http_port: bool,
 }
 

@@ -189,7 +189,7 @@ impl World {
 
     /// Sends a request over HTTP/2, and returns status and content, or nothing of it if the answer broke off.
     async fn ask(&self, content_type: &'static str, body: AnyBody) -> (u16, Option<Bytes>) {
-        let connection = http2::client::handshake(self.connect().io)
+        let connection = http2::client::handshake(self.connect().io, http2::client::Windows::USUAL)
             .await
             .expect("a connection");
         let mut request = Request::new(());

@@ -58,8 +58,11 @@ pub(crate) fn serve(
             edits.apply(&mut reply);
         }
         let level = worker.tools.connection_level();
-        if level >= OverloadLevel::High && !level.keeps_alive(&mut worker.rng.borrow_mut()) {
-            // HTTP/1.1 then closes the connection; HTTP/2 has no such header and drops it.
+        if level >= OverloadLevel::High
+            && request.version != http::Version::HTTP_2
+            && !level.keeps_alive(&mut worker.rng.borrow_mut())
+        {
+            // Not for HTTP/2, whose client would open a second connection beside its streams.
             let close = HeaderValue::from_static("close");
             reply.head.headers.insert(header::CONNECTION, close);
         }
@@ -183,10 +186,12 @@ fn refused(mut cx: Box<RequestCx>, reason: Reason, headers: &Headers) -> Reply<B
     cx.record.is_error = true;
     let format = cx.refusal.format.unwrap_or_else(|| reply::format(headers));
     let mut response = cx.refusal(reason, format);
+    let is_lost = has_lost_destination(&cx, reason);
+    if is_lost && let Some(mesh) = cx.view.listener().and_then(|listener| listener.mesh()) {
+        mesh.unreachable(&cx.peer.local);
+    }
     // After a timeout the rest of the body would have to be waited for (RFC 9110 §15.5.9).
-    if (reason == Reason::ClientTimeout && cx.version != http::Version::HTTP_2)
-        || has_lost_destination(&cx, reason)
-    {
+    if (reason == Reason::ClientTimeout && cx.version != http::Version::HTTP_2) || is_lost {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
     }

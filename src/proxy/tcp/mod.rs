@@ -88,6 +88,9 @@ pub async fn serve(
         .await
     };
     cx.reason = ended.err();
+    if let (Phase::Connect, Some(mesh)) = (cx.phase, cx.listener.mesh()) {
+        mesh.unreachable(&cx.peer.local);
+    }
     match withdrawn? {
         Withdrawal::Route(refusal) => {
             cx.cause = Some(refusal.to_string().into());

@@ -71,6 +71,20 @@ impl PodAddresses {
         known.flatten()
     }
 
+    /// Notes that a connection to this address has failed. It may soon belong to another pod, so its answer counts as new.
+    pub(super) fn doubt(&self, address: IpAddr) {
+        let Some(entry) = self.known.lock().get(&address).cloned() else {
+            return;
+        };
+        entry.send_modify(|state| {
+            let now = Instant::now();
+            if let Some((_, since)) = &mut state.answer {
+                *since = now;
+                state.next_question = state.next_question.min(Some(now + KEPT_AT_LEAST));
+            }
+        });
+    }
+
     fn entry(&self, address: IpAddr) -> watch::Sender<AddressState> {
         let mut known = self.known.lock();
         if known.len() >= MAX_ADDRESSES && !known.contains_key(&address) {

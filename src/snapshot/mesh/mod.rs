@@ -24,7 +24,7 @@ pub use self::followed::{FollowState, FollowedService, FollowedServices};
 pub use self::plain_text::{PlainText, PlainTextLog, PlainTextUse};
 pub use self::probes::{KubeletProbes, ProbedPort};
 use super::{ClusterId, Route};
-use bellwether_discovery::kubernetes::{CalledPort, ServiceDirectory};
+use bellwether_discovery::kubernetes::{CalledPort, Pod, ServiceDirectory};
 use bellwether_net::tls::{MeshTls, Sidecar};
 use bellwether_remote::kubernetes::KubernetesApi;
 
@@ -61,10 +61,39 @@ pub struct MeshState {
     pub followed: FollowedServices,
     /// Pods that were called by their address.
     pub addresses: PodAddresses,
+    /// This pod.
+    pub own_pod: watch::Sender<OwnPod>,
     /// Probes of this pod.
     pub probes: ArcSwap<KubeletProbes>,
     /// Recent connections without mutual TLS.
     pub plain_text: PlainTextLog,
+}
+
+/// The pod of this sidecar, as the API server last described it.
+#[derive(Debug, Default)]
+pub struct OwnPod {
+    /// None if it never has.
+    pub pod: Option<Pod>,
+    /// True once the first question has succeeded or failed.
+    pub has_answered: bool,
+}
+
+impl MeshState {
+    /// Name of the node of this pod, if it is known.
+    pub fn own_node(&self) -> Option<String> {
+        self.own_pod.borrow().pod.as_ref()?.node().map(str::to_owned)
+    }
+
+    /// Waits for the first answers about the Services and about this pod.
+    pub async fn answered(&self) {
+        drop(
+            self.directory
+                .subscribe()
+                .wait_for(ServiceDirectory::has_answered)
+                .await,
+        );
+        drop(self.own_pod.subscribe().wait_for(|own| own.has_answered).await);
+    }
 }
 
 /// The routes and clusters of followed Services, which are the last ones of their snapshot.
@@ -119,9 +148,19 @@ impl Mesh {
         (self.to_address(&name, destination.port(), sidecar), None)
     }
 
+    /// True if inbound connections to this port are parsed as HTTP whatever their callers say: by the Services of this pod, or
+    /// else by `http_ports`.
+    pub async fn is_own_http_port(&self, port: u16, http_ports: &[u16]) -> bool {
+        // Less than the kubelet waits for a probe.
+        drop(timeout(Duration::from_millis(500), self.state.answered()).await);
+        let own = self.state.own_pod.borrow();
+        let declared = (own.pod.as_ref())
+            .and_then(|pod| self.state.directory.borrow().is_http_in(pod, port, http_ports));
+        declared.unwrap_or_else(|| http_ports.contains(&port))
+    }
+
     async fn to_service(&self, port: CalledPort) -> (MeshConnection, Option<bool>) {
-        // Only kube-proxy knows the pods of this node.
-        if !port.is_node_local
+        if (!port.is_node_local || self.state.own_node().is_some())
             && let Some(service) = self.state.followed.enter(&port)
             && timeout(PATIENCE, service.is_ready()).await == Ok(true)
         {
@@ -148,6 +187,13 @@ impl Mesh {
                     .record(PlainText::To(format!("{name}:{port}").into()));
                 MeshConnection::ToAddress(sidecar, Some(used))
             }
+        }
+    }
+
+    /// Notes that the address which a connection has called could not be reached.
+    pub fn unreachable(&self, called: &bellwether_net::SocketAddress) {
+        if let Some(called) = called.ip() {
+            self.state.addresses.doubt(called.ip());
         }
     }
 

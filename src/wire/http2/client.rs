@@ -24,8 +24,26 @@ use super::{PumpError, RecvBody, SendPump, StreamTunnel};
 use crate::{BodyError, ExchangeError, ReceivedHead, Tunnel};
 use bellwether_net::Io;
 
-const STREAM_WINDOW: u32 = 512 * 1024;
-const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
+/// Bytes that a server may send before they are read.
+#[derive(Debug, Clone, Copy)]
+pub struct Windows {
+    stream: u32,
+    connection: u32,
+}
+
+impl Windows {
+    /// Little memory, whatever clients do.
+    pub const USUAL: Self = Self {
+        stream: 512 << 10,
+        connection: 4 << 20,
+    };
+    /// For applications that expect back-pressure on one stream to leave the others alone: 512 can pause at once.
+    pub const INDEPENDENT: Self = Self {
+        stream: 128 << 10,
+        connection: 64 << 20,
+    };
+}
+
 const SEND_BUFFER: usize = 128 * 1024;
 const HEADER_LIST: u32 = 64 * 1024;
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. One client that reads slowly must not end the connection
@@ -54,8 +72,8 @@ struct Http2ConnectionState {
 ///
 /// # Errors
 /// The stream failed before the preface was sent.
-pub async fn handshake(io: Io) -> Result<Http2Connection, h2::Error> {
-    start(Batch::new(io)).await
+pub async fn handshake(io: Io, windows: Windows) -> Result<Http2Connection, h2::Error> {
+    start(Batch::new(io), windows).await
 }
 
 /// Reaction of a peer to the connection preface.
@@ -70,10 +88,10 @@ pub enum PrefaceReply {
 }
 
 /// Opens a connection to a peer that may not speak HTTP/2. Sends no request, so another protocol can be tried afterwards.
-pub async fn try_handshake(io: Io) -> PrefaceReply {
+pub async fn try_handshake(io: Io, windows: Windows) -> PrefaceReply {
     let batch = Batch::new(io);
     let first_byte = batch.first_byte();
-    let Ok(connection) = start(batch).await else {
+    let Ok(connection) = start(batch, windows).await else {
         return PrefaceReply::Closed;
     };
     match first_byte.await {
@@ -84,12 +102,12 @@ pub async fn try_handshake(io: Io) -> PrefaceReply {
     }
 }
 
-async fn start(batch: Rc<Batch>) -> Result<Http2Connection, h2::Error> {
+async fn start(batch: Rc<Batch>, windows: Windows) -> Result<Http2Connection, h2::Error> {
     batch.prefer_first_read();
     let (send, mut connection) = h2::client::Builder::new()
         .enable_push(false)
-        .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_window_size(windows.stream)
+        .initial_connection_window_size(windows.connection)
         .max_send_buffer_size(SEND_BUFFER)
         .max_header_list_size(HEADER_LIST)
         .initial_max_send_streams(100)

@@ -62,7 +62,9 @@ pub struct Http2Settings {
 /// Greatest number of bytes buffered per stream for a client that does not read.
 const SEND_BUFFER: usize = 64 * 1024;
 const STREAM_WINDOW: u32 = 256 * 1024;
-const CONNECTION_WINDOW: u32 = 1024 * 1024;
+/// Window of a connection for each stream that it may have, within [`CONNECTION_WINDOWS`].
+const WINDOW_PER_STREAM: u32 = 8 * 1024;
+const CONNECTION_WINDOWS: (u32, u32) = (1 << 20, 64 << 20);
 /// Time after which a reset no longer counts towards a flood, because the client has waited for a response.
 const RESET_AT_ONCE: Duration = Duration::from_millis(500);
 /// Time over which early resets are counted.
@@ -193,6 +195,10 @@ async fn handshake(
     timer: &Timer,
 ) -> Result<h2::server::Connection<Metered, Bytes>, Http2End> {
     // A client may cancel all its streams and their successors before a busy worker has seen one. Their heads are in memory until then.
+    let window = settings
+        .max_streams
+        .saturating_mul(WINDOW_PER_STREAM)
+        .clamp(CONNECTION_WINDOWS.0, CONNECTION_WINDOWS.1);
     let unseen_resets = (settings.max_streams as usize * 2).max(20);
     let mut builder = h2::server::Builder::new();
     builder
@@ -200,7 +206,7 @@ async fn handshake(
         .max_header_list_size(settings.header_list)
         .max_send_buffer_size(SEND_BUFFER)
         .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_connection_window_size(window)
         .max_pending_accept_reset_streams(unseen_resets)
         .max_local_error_reset_streams(settings.max_resets.map(|most| most as usize))
         .data_frame_budget(SMALL_FRAMES)

@@ -112,7 +112,9 @@ fn echo() -> Rc<impl Service> {
 fn content_and_trailers_go_both_ways_at_once() {
     run(|tools| async move {
         let served = serve(&tools, &echo());
-        let connection = client::handshake(served.raw.io).await.unwrap();
+        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+            .await
+            .unwrap();
         let steps = (0..200).flat_map(|at| {
             [
                 Step::Wait(Duration::from_millis(at % 3 * 10)),
@@ -151,7 +153,9 @@ fn answers_without_content_have_none() {
             reply
         });
         let served = serve(&tools, &answers);
-        let connection = client::handshake(served.raw.io).await.unwrap();
+        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+            .await
+            .unwrap();
         let (_, headers, content) = ask(&connection, Method::HEAD, empty()).await.unwrap();
         assert_eq!(
             (headers[header::CONTENT_LENGTH].as_bytes(), content.len()),
@@ -323,7 +327,9 @@ impl http_body::Body for ActiveBreaker {
 fn a_connection_that_is_used_now_and_then_is_kept_and_an_idle_one_is_not() {
     run(|tools| async move {
         let served = serve(&tools, &echo());
-        let connection = client::handshake(served.raw.io).await.unwrap();
+        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+            .await
+            .unwrap();
         for _ in 0..10 {
             ask(&connection, Method::GET, empty()).await.unwrap();
             sleep(secs(50)).await;
@@ -352,7 +358,9 @@ fn content_waits_for_a_slow_service() {
             }
         });
         let served = serve(&tools, &lazy);
-        let connection = client::handshake(served.raw.io).await.unwrap();
+        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+            .await
+            .unwrap();
         let steps = (0..10).map(|_| Step::Data("abc".into()));
         let body = Script::new(&tools, steps).boxed();
         let (status, _, content) = ask(&connection, Method::POST, body).await.unwrap();
@@ -364,7 +372,9 @@ fn content_waits_for_a_slow_service() {
 fn a_refused_answer_to_head_has_no_content() {
     run(|tools| async move {
         let served = serve(&tools, &echo());
-        let connection = client::handshake(served.raw.io).await.unwrap();
+        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+            .await
+            .unwrap();
         for (method, content) in [(Method::HEAD, &b""[..]), (Method::GET, b"too_many_headers")] {
             let mut request = get(method, "/");
             for number in 0..101 {
@@ -761,7 +771,9 @@ fn a_client_that_takes_goaway_is_served_to_the_end() {
             }
         });
         let served = serve(&tools, &slow);
-        let mut connection = client::handshake(served.raw.io).await.unwrap();
+        let mut connection = client::handshake(served.raw.io, client::Windows::USUAL)
+            .await
+            .unwrap();
         let mut exchange = Http2Exchange::start(&connection, get(Method::GET, "/"), empty(), false).unwrap();
         last(&mut exchange).await.unwrap();
         assert!(connection.has_room());
@@ -782,7 +794,9 @@ fn streams_beyond_the_peers_limit_are_not_started() {
     run(|tools| async move {
         let hanging = service(|_: Inbound| pending());
         let served = serve(&tools, &hanging);
-        let mut connection = client::handshake(served.raw.io).await.unwrap();
+        let mut connection = client::handshake(served.raw.io, client::Windows::USUAL)
+            .await
+            .unwrap();
         sleep(secs(1)).await;
         let mut exchanges = Vec::new();
         while connection.has_room() {
@@ -811,7 +825,9 @@ fn a_connection_on_which_nothing_is_heard_is_used_no_more() {
             text(200, "x")
         });
         let served = serve(&tools, &odd);
-        let mut connection = client::handshake(served.raw.io).await.unwrap();
+        let mut connection = client::handshake(served.raw.io, client::Windows::USUAL)
+            .await
+            .unwrap();
         // One slow request among others says nothing.
         let mut slow = Http2Exchange::start(&connection, get(Method::PUT, "/"), empty(), false).unwrap();
         assert!(tokio::time::timeout(secs(1), last(&mut slow)).await.is_err());
@@ -846,7 +862,7 @@ fn an_answer_that_is_reset_is_whole_only_by_its_length() {
                 stream.send_reset(Reason::NO_ERROR);
                 driving.await.unwrap();
             });
-            let connection = client::handshake(near).await.unwrap();
+            let connection = client::handshake(near, client::Windows::USUAL).await.unwrap();
             let read = ask(&connection, Method::GET, empty()).await;
             assert_eq!(read.is_ok(), whole, "{length:?}");
         }
@@ -857,7 +873,9 @@ fn an_answer_that_is_reset_is_whole_only_by_its_length() {
 fn a_failing_upload_is_the_requests_fault() {
     run(|tools| async move {
         let served = serve(&tools, &echo());
-        let mut connection = client::handshake(served.raw.io).await.unwrap();
+        let mut connection = client::handshake(served.raw.io, client::Windows::USUAL)
+            .await
+            .unwrap();
         let body = Script::new(&tools, [Step::Fail(BodyError::Truncated)]).boxed();
         let mut exchange = Http2Exchange::start(&connection, get(Method::POST, "/"), body, false).unwrap();
         assert!(matches!(

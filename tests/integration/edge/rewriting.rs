@@ -82,6 +82,7 @@ async fn addresses_that_work_as_they_are_stay() {
     let others = "{ match: { path: /admin/refresh, method: POST }, cluster: app }\n  \
                   - { match: { path: /find, query: { v: '2' } }, cluster: app }\n  \
                   - { match: { scheme: https }, redirect: { port: 8443 } }\n  \
+                  - { match: { scheme: https, method: PUT }, redirect: { path: /shop/ } }\n  \
                   - { match: { path: / }, redirect: { path: /app/ } }\n  \
                   - { match: { path_prefix: /files }, rewrite: { host: files.example }, cluster: app }\n  - { match: { path: /login }";
     let proxy =

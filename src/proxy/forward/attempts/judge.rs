@@ -149,6 +149,10 @@ impl Forwarding<'_> {
         failed: FailedAttempt,
     ) -> NextStep {
         cx.took(failed.took);
+        if failed.reason == Reason::LeaderChanged && failed.exposure == Exposure::Nothing {
+            self.last = LastResult::Failure(failed.reason);
+            return NextStep::Retry(Duration::ZERO);
+        }
         self.compare(cx, index, false);
         cx.exposed(failed.exposure);
         cx.refusal.detail = failed.detail;

@@ -1,4 +1,4 @@
-//! Learns the probes of this pod and the addresses of its node, and stands in for probes that only connect.
+//! Follows the own pod, learns its probes and the addresses of its node, and stands in for probes that only connect.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -18,15 +18,24 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Time between two tests of an open port, and the time limit of a test.
 const INTERVAL: Duration = Duration::from_secs(5);
 
+/// Time between two questions for a pod that is known. Its labels can change, and with them its Services.
+const REFRESH: Duration = Duration::from_secs(60);
+
 /// Sets the probes at once if the environment has them, and returns the rest of the work.
 pub(super) fn start(mesh: &Mesh, readiness: Arc<Readiness>) -> impl Future<Output = ()> + use<> {
     let (state, api) = (Arc::clone(&mesh.state), mesh.api.clone());
     let told = std::env::var("BELLWETHER_PROBES").inspect(|words| set(&state, words));
     async move {
-        if told.is_err() {
-            set(&state, &of_own_pod(&api).await);
-        }
-        test_ports(&state.probes.load_full(), &readiness).await;
+        let probing = async {
+            if told.is_err() {
+                let mut own = state.own_pod.subscribe();
+                let known = own.wait_for(|own| own.pod.is_some()).await;
+                let words = known.ok().and_then(|own| Some(own.pod.as_ref()?.probes()));
+                set(&state, &words.unwrap_or_default());
+            }
+            test_ports(&state.probes.load_full(), &readiness).await;
+        };
+        tokio::join!(follow(&state, &api), probing);
     }
 }
 
@@ -42,22 +51,28 @@ fn set(state: &MeshState, words: &str) {
     state.probes.store(Arc::new(probes));
 }
 
-async fn of_own_pod(api: &KubernetesApi) -> String {
+async fn follow(state: &MeshState, api: &KubernetesApi) {
     let name = std::env::var("BELLWETHER_POD").or_else(|_unset| std::env::var("HOSTNAME"));
-    let name = name.unwrap_or_default();
-    for attempt in (1..).take_while(|_| !name.is_empty()) {
-        match Pod::named(api, &name).await {
-            Ok(pod) => return pod.probes(),
-            Err(detail) if attempt == 1 => tracing::warn!(
-                %detail,
-                help = "set BELLWETHER_POD to the name of the pod, or list its probes in BELLWETHER_PROBES",
-                "the probes of this pod are not known, so a strict mesh refuses them"
-            ),
-            Err(_) => {}
+    for attempt in 1.. {
+        let found = match &name {
+            Ok(name) if !name.is_empty() => Pod::named(api, name).await,
+            Ok(_) | Err(_) => Err("BELLWETHER_POD does not have its name".to_owned()),
+        };
+        if let (Err(detail), 1) = (&found, attempt) {
+            tracing::warn!(%detail, "this pod cannot be read, so only `http_ports` and BELLWETHER_PROBES say what its ports are");
         }
-        sleep(RETRY * attempt.min(30)).await;
+        state.own_pod.send_modify(|own| {
+            own.pod = found.ok().or(own.pod.take());
+            own.has_answered = true;
+        });
+        let is_known = state.own_pod.borrow().pod.is_some();
+        sleep(if is_known {
+            REFRESH
+        } else {
+            REFRESH.min(RETRY * attempt)
+        })
+        .await;
     }
-    String::new()
 }
 
 /// Addresses from which the kubelet connects: that of the node, or with many networks the pod's gateway.
