@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use http::{HeaderValue, StatusCode, header};
@@ -36,9 +36,14 @@ struct ReadyView {
     waiting_for: Vec<String>,
 }
 
-async fn readyz(State(context): State<Arc<AdminContext>>) -> Response {
+/// With `?port=N` the answer stands in for a probe that only connects to the application, which always passes under capture.
+async fn readyz(State(context): State<Arc<AdminContext>>, RawQuery(query): RawQuery) -> Response {
+    let port = query.and_then(|query| query.strip_prefix("port=")?.parse().ok());
     let ready = ReadyView {
-        ready: context.readiness.is_ready(),
+        ready: match port {
+            Some(port) => !context.readiness.is_port_closed(port),
+            None => context.readiness.is_ready(),
+        },
         draining: context.readiness.is_draining(),
         waiting_for: context.readiness.missing(),
     };

@@ -80,9 +80,14 @@ impl Readiness {
         Self::add(this, what.into(), StartNeed::Required)
     }
 
-    /// Adds a condition that only the application can meet, which starts after the proxy.
-    pub fn wait_for_application(this: &Arc<Self>, what: impl Into<String>) -> Awaited {
-        Self::add(this, what.into(), StartNeed::None)
+    /// Adds the condition that the application, which starts after the proxy, accepts connections on this port.
+    pub fn wait_for_port(this: &Arc<Self>, port: u16) -> Awaited {
+        Self::add(this, port_condition(port), StartNeed::None)
+    }
+
+    /// True if this port of the application was closed at its last test.
+    pub fn is_port_closed(&self, port: u16) -> bool {
+        self.inner.lock().waiting.contains_key(&port_condition(port))
     }
 
     fn add(this: &Arc<Self>, what: String, need: StartNeed) -> Awaited {
@@ -134,6 +139,10 @@ impl Readiness {
     }
 }
 
+fn port_condition(port: u16) -> String {
+    format!("port {port} of the application")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -163,7 +172,7 @@ mod tests {
             readiness.limit_patience(is_sidecar, uptime);
             assert_eq!(readiness.is_ready(), is_ready);
         }
-        let _port = Readiness::wait_for_application(&readiness, "port");
+        let _port = Readiness::wait_for_port(&readiness, 80);
         assert!(!readiness.is_ready());
     }
 

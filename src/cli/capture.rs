@@ -81,7 +81,7 @@ pub fn run(args: &CaptureArgs) -> ExitCode {
     done.unwrap_or_else(|error| {
         let help = match Errno::from_io_error(&error) {
             Some(Errno::PERM | Errno::ACCESS) => "run this as root with the capability NET_ADMIN",
-            _ => "this needs Linux 5.2 or later with the modules nf_tables, nft_chain_nat, nft_redir, nft_ct and nft_fib_inet",
+            _ => "this needs Linux 5.2 or later with the modules nf_tables, nft_chain_nat, nft_redir, nft_ct, nft_fib_inet and nft_reject_inet",
         };
         complain(&format!("error: cannot {verb} the capture rules: {error}\nhelp: {help}\n"));
         ExitCode::from(4)

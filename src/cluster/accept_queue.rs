@@ -193,7 +193,9 @@ impl Dial<'_> {
         let is_replaced = async {
             self.wheel.sleep_until(self.started.plus(REPEATED)).await;
             // A longer limit that is written may be meant for a distant endpoint, whose first try is still under way.
-            self.last_accept().is_some() && self.cluster.settings.connect_timeout <= Duration::from_secs(1)
+            self.last_accept().is_some()
+                && !self.longest_wait.is_zero()
+                && self.cluster.settings.connect_timeout <= Duration::from_secs(1)
         };
         tokio::select! {
             biased;

@@ -137,6 +137,9 @@ def a_service_is_balanced_with_mutual_tls_where_there_is_a_sidecar(client: Pod, 
             mesh.switch(client, "strict", "idle_timeout: 2s, plain_text: orders.shop")
             mesh.orders(plain)
             eventually(lambda: client.get((ORDERS, WEB))[1] == json.dumps([plain.v4, None]))
+            assert not is_greeted(client, plain.v4)
+            mesh.api.objects["pods"]["plain"]["spec"]["subdomain"] = "orders"
+            eventually(lambda: is_greeted(client, plain.v4))
         assert mesh.api.is_watched("orders")
     eventually(lambda: not mesh.api.is_watched("orders"))
     assert call(client) == (plain.v4, None)
@@ -238,8 +241,11 @@ def a_probe_that_only_connects_keeps_the_sidecar_unready(node: Pod, server: Pod)
     admin = ("127.0.0.1", 9900)
     eventually(lambda: f"port {DB} of the application" in server.get(admin, "/readyz")[1])
     eventually(lambda: server.get(admin, "/startupz")[0] == 200)
-    serve(server)
-    eventually(lambda: server.get(admin, "/readyz")[0] == 200)
+    assert [server.get(admin, f"/readyz?port={port}")[0] for port in (DB, WEB)] == [503, 200]
+    sources = set()
+    server.serve((server.v4, DB), lambda connection: sources.add(connection.getpeername()[0]))
+    eventually(lambda: server.get(admin, "/readyz")[0] == server.get(admin, f"/readyz?port={DB}")[0] == 200)
+    eventually(lambda: sources == {"127.0.0.1"})
 
 
 @scenario

@@ -391,6 +391,20 @@ def inbound_rules_relay_nothing_and_fail_closed(client: Pod, server: Pod) -> Non
 
 
 @scenario
+def a_source_port_of_an_unanswered_attempt_does_not_pass_the_proxy(client: Pod, server: Pod) -> None:
+    def call(*user: str, code: int) -> str:
+        return client.run(*user, *CURL, "-m", "1", "--local-port", "40000", f"http://{server.v4}/", code=code)
+
+    server.serve((server.v4, 80), echo_http)
+    client.sidecar()
+    server.run("nft", "table ip cut { chain all { type filter hook input priority 0; tcp dport 80 drop; }; }")
+    call(*as_user(PROXY_USER), code=28)
+    server.run("nft", "delete table ip cut")
+    call(code=7)
+    assert json.loads(call(code=0))["hops"] == 1
+
+
+@scenario
 def the_proxy_and_loopback_stay_private(client: Pod, server: Pod) -> None:
     server.sidecar()
     for ip in (server.v4, server.v6):

@@ -48,6 +48,7 @@ scenarios! {
     a_loop_ends_at_its_third_connection,
     a_source_port_that_the_proxy_also_uses_is_no_loop,
     inbound_rules_relay_nothing_and_fail_closed,
+    a_source_port_of_an_unanswered_attempt_does_not_pass_the_proxy,
     the_proxy_and_loopback_stay_private,
     open_connections_survive_changes_of_the_rules,
     an_invalid_packet_causes_no_reset,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use bellwether_admin::Readiness;
@@ -109,12 +109,10 @@ async fn test_ports(probes: &KubeletProbes, readiness: &Arc<Readiness>) {
     let mut ports: BTreeMap<_, _> = probes.connected_ports().map(|port| (port, None)).collect();
     while !ports.is_empty() {
         for (port, awaited) in &mut ports {
-            match timeout(INTERVAL, TcpStream::connect(SocketAddr::new(own, *port))).await {
+            match timeout(INTERVAL, connect_from_loopback(SocketAddr::new(own, *port))).await {
                 Ok(Ok(_)) => *awaited = None,
                 Ok(Err(_)) | Err(_) => {
-                    awaited.get_or_insert_with(|| {
-                        Readiness::wait_for_application(readiness, format!("port {port} of the application"))
-                    });
+                    awaited.get_or_insert_with(|| Readiness::wait_for_port(readiness, *port));
                 }
             }
         }
@@ -125,6 +123,17 @@ async fn test_ports(probes: &KubeletProbes, readiness: &Arc<Readiness>) {
         })
         .await;
     }
+}
+
+/// Not from the pod's address, from which the application sees all its clients come: MySQL blocks an address after 100 connections
+/// without a login.
+async fn connect_from_loopback(to: SocketAddr) -> std::io::Result<TcpStream> {
+    let (socket, from): (_, IpAddr) = match to {
+        SocketAddr::V4(_) => (TcpSocket::new_v4()?, Ipv4Addr::LOCALHOST.into()),
+        SocketAddr::V6(_) => (TcpSocket::new_v6()?, Ipv6Addr::LOCALHOST.into()),
+    };
+    socket.bind(SocketAddr::new(from, 0))?;
+    socket.connect(to).await
 }
 
 /// Address of this pod, as the node reaches it. Connecting a UDP socket sends nothing.

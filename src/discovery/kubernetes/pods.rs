@@ -39,6 +39,7 @@ struct PodMeta {
 struct PodSpec {
     service_account_name: Option<String>,
     node_name: Option<String>,
+    subdomain: Option<String>,
     host_network: bool,
     containers: Vec<Container>,
     init_containers: Vec<Container>,
@@ -174,6 +175,12 @@ impl Pod {
     /// `NAME.NAMESPACE`
     pub fn full_name(&self) -> String {
         format!("{}.{}", self.metadata.name, self.metadata.namespace)
+    }
+
+    /// `NAME.NAMESPACE` of the headless Service under which it has a DNS name, as the pods of a StatefulSet have.
+    pub fn full_service_name(&self) -> Option<String> {
+        let service = self.spec.subdomain.as_ref()?;
+        Some(format!("{service}.{}", self.metadata.namespace))
     }
 
     fn containers(&self) -> impl Iterator<Item = &Container> {

@@ -94,6 +94,13 @@ impl RuleExpressions {
         self.verdict(0)
     }
 
+    /// `counter reject with tcp reset`
+    pub(super) fn refuse(self) -> Self {
+        let with_reset = 1;
+        self.add("counter", &attributes())
+            .add("reject", &attributes().number(1, with_reset))
+    }
+
     /// `counter redirect to :PORT`
     pub(super) fn redirect(self, port: u16) -> Self {
         let has_port = 2;

@@ -70,26 +70,54 @@ impl CaptureRules {
             priority: 0,
             rules: self.guard_rules(),
         };
-        [outbound, inbound, own_pod, Some(guard)]
+        let missed = self.outbound.map(|_| RuleChain {
+            name: "missed",
+            kind: "filter",
+            hook: OUTPUT,
+            priority: 0,
+            rules: self.missed_rules(),
+        });
+        [outbound, inbound, own_pod, Some(guard), missed]
             .into_iter()
             .flatten()
             .collect()
     }
 
     fn outbound_rules(&self, port: u16) -> Vec<DescribedRule> {
-        let mut rules: Vec<_> = self.except_users.iter().copied().map(except_user).collect();
+        let mut rules = self.outbound_exceptions(&RuleExpressions::tcp());
+        rules.push(redirect(RuleExpressions::tcp(), port));
+        rules
+    }
+
+    fn outbound_exceptions(&self, among: &RuleExpressions) -> Vec<DescribedRule> {
+        let users = self.except_users.iter().map(|user| except_user(among, *user));
         // The original destination has no interface, so the proxy could not reach a link-local address.
         let networks = LOOPBACK.iter().chain([&LINK_LOCAL]).chain(&self.except_networks);
-        rules.extend(networks.copied().map(except_network));
-        rules.extend(self.except_outbound_ports.iter().copied().map(except_port));
-        rules.push(redirect(RuleExpressions::tcp(), port));
+        let ports = self.except_outbound_ports.iter();
+        users
+            .chain(networks.map(|network| except_network(among, *network)))
+            .chain(ports.map(|port| except_port(among, *port)))
+            .collect()
+    }
+
+    /// An attempt of the proxy that got no answer stays tracked for two minutes. If the application then gets the same source port,
+    /// its opening packet counts as a repetition and does not pass the outbound chain. The reset also ends that entry.
+    fn missed_rules(&self) -> Vec<DescribedRule> {
+        let missed = RuleExpressions::tcp().opening().not_redirected();
+        let mut rules = self.outbound_exceptions(&missed);
+        rules.push((
+            "refuse connections that were not redirected".to_owned(),
+            missed.refuse(),
+        ));
         rules
     }
 
     fn inbound_rules(&self, port: u16) -> Vec<DescribedRule> {
         // Otherwise a neighbour could use the proxy to reach loopback addresses, or as a relay to other hosts.
-        let mut rules = Vec::from(LOOPBACK.map(except_network));
-        rules.extend(self.except_inbound_ports.iter().copied().map(except_port));
+        let all = RuleExpressions::tcp();
+        let mut rules = Vec::from(LOOPBACK.map(|network| except_network(&all, network)));
+        let ports = self.except_inbound_ports.iter();
+        rules.extend(ports.map(|port| except_port(&all, *port)));
         rules.push(redirect(RuleExpressions::tcp().for_this_host(), port));
         rules
     }
@@ -99,16 +127,9 @@ impl CaptureRules {
     fn own_pod_rules(&self, port: u16) -> Vec<DescribedRule> {
         let to_sidecar = || RuleExpressions::tcp().with_priority(TO_SIDECAR);
         let mut rules = Vec::new();
-        for network in LOOPBACK {
-            let rule = to_sidecar().for_network(network).accept();
-            rules.push((format!("except network {}", network.trunc()), rule));
-        }
-        for port in &self.except_inbound_ports {
-            rules.push((
-                format!("except port {port}"),
-                to_sidecar().for_port(*port).accept(),
-            ));
-        }
+        rules.extend(LOOPBACK.map(|network| except_network(&to_sidecar(), network)));
+        let ports = self.except_inbound_ports.iter();
+        rules.extend(ports.map(|port| except_port(&to_sidecar(), *port)));
         for user in &self.except_users {
             let rule = to_sidecar()
                 .of_user(*user)
@@ -131,7 +152,7 @@ impl CaptureRules {
         let missed = || RuleExpressions::tcp().opening().not_redirected();
         rules.push(("except local clients".to_owned(), missed().on_loopback().accept()));
         for port in self.except_inbound_ports.iter().chain([&listener]) {
-            rules.push((format!("except port {port}"), missed().for_port(*port).accept()));
+            rules.push(except_port(&missed(), *port));
         }
         rules.push((
             "drop connections that were not redirected".to_owned(),
@@ -141,24 +162,24 @@ impl CaptureRules {
     }
 }
 
-fn except_user(user: u32) -> DescribedRule {
+fn except_user(among: &RuleExpressions, user: u32) -> DescribedRule {
     (
         format!("except user {user}"),
-        RuleExpressions::tcp().of_user(user).accept(),
+        among.clone().of_user(user).accept(),
     )
 }
 
-fn except_port(port: u16) -> DescribedRule {
+fn except_port(among: &RuleExpressions, port: u16) -> DescribedRule {
     (
         format!("except port {port}"),
-        RuleExpressions::tcp().for_port(port).accept(),
+        among.clone().for_port(port).accept(),
     )
 }
 
-fn except_network(network: IpNet) -> DescribedRule {
+fn except_network(among: &RuleExpressions, network: IpNet) -> DescribedRule {
     (
         format!("except network {}", network.trunc()),
-        RuleExpressions::tcp().for_network(network).accept(),
+        among.clone().for_network(network).accept(),
     )
 }
 

@@ -74,8 +74,12 @@ impl FailedAttempt {
     }
 
     /// A write whose endpoint no longer leads.
-    pub(crate) fn leader_changed() -> Self {
-        Self::new(Ending::EndedByProxy, Reason::LeaderChanged, Exposure::Maybe)
+    pub(crate) fn leader_changed(cx: &RequestCx) -> Self {
+        let exposure = match cx.phase.get() {
+            Phase::Connect => Exposure::Nothing,
+            _ => Exposure::Maybe,
+        };
+        Self::new(Ending::EndedByProxy, Reason::LeaderChanged, exposure)
     }
 
     /// An attempt that was given up because its endpoint hangs.
@@ -312,11 +316,7 @@ async fn check_out(
     .await;
     match result {
         // Connecting can take long.
-        Ok(Ok(_)) if needs_leader && !is_to_leader() => Err(FailedAttempt::new(
-            Ending::EndedByProxy,
-            Reason::LeaderChanged,
-            Exposure::Nothing,
-        )),
+        Ok(Ok(_)) if needs_leader && !is_to_leader() => Err(FailedAttempt::leader_changed(cx)),
         Ok(Ok(checkout)) => Ok(checkout),
         Ok(Err(error)) => Err(not_connected(&error).because(endpoint, &error)),
         Err(limit) => {

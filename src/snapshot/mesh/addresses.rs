@@ -28,8 +28,26 @@ const OUTSIDE_KEPT: Duration = Duration::from_secs(300);
 /// Longest wait for a new answer if there is an old one.
 const PATIENCE_FOR_NEWS: Duration = Duration::from_millis(250);
 
-/// `NAME.NAMESPACE` of the pod at an address, if there is one, and its sidecar.
-type PodAnswer = (Option<Arc<str>>, PodSidecar);
+/// What is at an address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct PodAnswer {
+    /// `NAME.NAMESPACE` of the pod, if there is one.
+    pub(super) name: Option<Arc<str>>,
+    /// The same of its headless Service.
+    pub(super) service: Option<Arc<str>>,
+    pub(super) sidecar: PodSidecar,
+}
+
+impl From<Option<Pod>> for PodAnswer {
+    fn from(pod: Option<Pod>) -> Self {
+        let pod = pod.as_ref();
+        Self {
+            name: pod.map(|pod| pod.full_name().into()),
+            service: pod.and_then(Pod::full_service_name).map(Arc::from),
+            sidecar: pod.map_or(Sidecar::Outside.into(), Pod::sidecar),
+        }
+    }
+}
 
 /// Answers of the API server, by address.
 #[derive(Debug, Default)]
@@ -64,7 +82,7 @@ impl PodAddresses {
     /// Name of the pod that last had this address. Asks in the background if there has been no answer.
     pub fn name(&self, api: &KubernetesApi, address: IpAddr) -> Option<Arc<str>> {
         let entry = self.entry(address);
-        let known = entry.borrow().answer.as_ref().map(|((name, _), _)| name.clone());
+        let known = entry.borrow().answer.as_ref().map(|(pod, _)| pod.name.clone());
         if known.is_none() {
             self.ask_if_due(&entry, api, address);
         }
@@ -116,8 +134,8 @@ impl AddressState {
     fn record(&mut self, address: IpAddr, found: Result<Option<Pod>, String>) {
         let now = Instant::now();
         let (answer, longest) = match found {
-            Ok(Some(pod)) => ((Some(pod.full_name().into()), pod.sidecar()), POD_KEPT),
-            Ok(None) => ((None, Sidecar::Outside.into()), OUTSIDE_KEPT),
+            Ok(pod @ Some(_)) => (PodAnswer::from(pod), POD_KEPT),
+            Ok(None) => (PodAnswer::from(None), OUTSIDE_KEPT),
             Err(detail) => {
                 tracing::warn!(%address, %detail, "the pod at an address cannot be looked up");
                 (self.next_question, self.is_asking) = (Some(now + POD_KEPT / 3), false);

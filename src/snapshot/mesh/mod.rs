@@ -141,8 +141,9 @@ impl Mesh {
         if let Some(port) = find() {
             return self.to_service(port).await;
         }
-        let (name, sidecar) = pod.map_or((None, Sidecar::Unknown), |(name, pod)| {
-            (name, pod.at(destination.port()))
+        let (name, sidecar) = pod.map_or((None, Sidecar::Unknown), |pod| {
+            let admitted = pod.service.filter(|service| self.admits_plain_text(service));
+            (admitted.or(pod.name), pod.sidecar.at(destination.port()))
         });
         let name = name.unwrap_or_else(|| destination.ip().to_string().into());
         (self.to_address(&name, destination.port(), sidecar), None)

@@ -472,7 +472,7 @@ impl<'a> Forwarding<'a> {
         let result = while_leading(self.lease.as_ref(), &cx.worker.tools.wheel, trying).await;
         (
             index,
-            result.unwrap_or_else(|| Err(FailedAttempt::leader_changed())),
+            result.unwrap_or_else(|| Err(FailedAttempt::leader_changed(cx))),
         )
     }
 
