@@ -105,6 +105,9 @@ class Trial(Shop):
                    [each["name"] for each in order] == ["bellwether-capture", "bellwether", "own"])
         probes = next(each["value"] for each in sidecar["env"] if each["name"] == "BELLWETHER_PROBES")
         self.check("the sidecar is told the probes", probes == "tcp:8080 http:8080:/up%20now?$$(A) grpc:9000 https:8443 tcp:7", probes)
+        asked = [spec["containers"][0]["startupProbe"], order[2]["livenessProbe"], order[2]["readinessProbe"]]
+        asked = [each.get("httpGet", {}).get("path") for each in asked]
+        self.check("probes that only connect ask the sidecar", asked == ["/readyz?port=8080", "/readyz?port=7", None], asked)
         files = [each["configMap"]["name"] for each in spec["volumes"] if each["name"] == "bellwether-config"]
         self.check("a pod's own volume is kept", files == ["mine"], files)
 

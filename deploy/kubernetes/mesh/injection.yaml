@@ -125,6 +125,25 @@ spec:
               ].map(m, Object.spec.initContainers.volumeMounts{name: m[0], mountPath: m[1], readOnly: true})
             }}
           ]
+    # The sidecar accepts every connection, so a probe that only connects asks it for its own test of the port instead.
+    # The changes are joined into words, because lists of lists cannot be flattened here.
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: >-
+          ['containers', 'initContainers'].map(list, dyn(object.spec)[list].transformList(index, c,
+            ['startupProbe', 'readinessProbe', 'livenessProbe']
+              .filter(kind, kind in c && has(c[kind].tcpSocket) && !has(c[kind].tcpSocket.host)).map(kind,
+                (type(c[kind].tcpSocket.port) == string
+                  ? c.?ports.orValue([]).filter(port, port.?name.orValue('') == c[kind].tcpSocket.port).map(port, string(port.containerPort))
+                  : [string(c[kind].tcpSocket.port)]
+                ).map(port,
+                  '/spec/%s/%d/%s/tcpSocket /spec/%s/%d/%s/httpGet=%s '.format([list, index, kind, list, index, kind, port])
+                ).join()
+              ).join()
+          ).join()).join().split(' ').filter(word, word != '').map(word, word.split('=')).map(change, size(change) == 1
+            ? JSONPatch{op: 'remove', path: change[0]}
+            : JSONPatch{op: 'add', path: change[0],
+                value: Object.spec.containers.startupProbe.httpGet{path: '/readyz?port=' + change[1], port: 9901}})
     # A volume that the pod has under one of these names is kept: a file of its own, or the socket of a SPIFFE agent.
     # The proxy has its own token, because the pod may have `automountServiceAccountToken: false`.
     - patchType: JSONPatch
