@@ -49,11 +49,15 @@ pub fn with_time_left<F: Future>(left: Duration, connecting: F) -> impl Future<O
     TIME_LEFT.scope(left, connecting)
 }
 
+/// What [`with_time_left`] has set for this task. A spawned task does not inherit it.
+pub(super) fn time_left() -> Duration {
+    TIME_LEFT.try_with(|left| *left).unwrap_or(Duration::MAX)
+}
+
 /// Longest wait for room in an accept queue; zero if there is none.
 pub(super) fn longest_wait(cluster: &Cluster) -> Duration {
-    let left = TIME_LEFT.try_with(|left| *left).unwrap_or(Duration::MAX);
     match cluster.settings.waits_for_accept {
-        true => left.saturating_sub(LEFT_TO_SERVICE).min(WAIT_AT_MOST),
+        true => time_left().saturating_sub(LEFT_TO_SERVICE).min(WAIT_AT_MOST),
         false => Duration::ZERO,
     }
 }
@@ -193,9 +197,7 @@ impl Dial<'_> {
         let is_replaced = async {
             self.wheel.sleep_until(self.started.plus(REPEATED)).await;
             // A longer limit that is written may be meant for a distant endpoint, whose first try is still under way.
-            self.last_accept().is_some()
-                && !self.longest_wait.is_zero()
-                && self.cluster.settings.connect_timeout <= Duration::from_secs(1)
+            self.last_accept().is_some() && self.cluster.settings.connect_timeout <= Duration::from_secs(1)
         };
         tokio::select! {
             biased;

@@ -21,6 +21,7 @@ use bellwether_core::shed::{IDLE_ENOUGH, OverloadLevel};
 use bellwether_core::{Moment, idle};
 use tokio::sync::{Notify, oneshot};
 
+use super::accept_queue::{time_left, with_time_left};
 use super::connect::{self, ConnectError, EndpointTrust, Opened, Speaks};
 use super::settings::Protocol;
 use super::{Cluster, Endpoint, EndpointState};
@@ -436,7 +437,7 @@ impl Pool {
     ) -> Result<PooledConnection, ConnectError> {
         let (mut done, mut opened) = oneshot::channel();
         let (pool, cluster, client) = (Rc::clone(self), Arc::clone(cluster), client.cloned());
-        tokio::task::spawn_local(async move {
+        let opening = async move {
             let wheel = &pool.owner.tools.wheel;
             let unwanted = async {
                 done.closed().await;
@@ -453,7 +454,8 @@ impl Pool {
             if let Err(Ok(PooledConnection::Http1(connection, ticket))) = done.send(opened) {
                 ticket.finish(Some(connection));
             }
-        });
+        };
+        tokio::task::spawn_local(with_time_left(time_left(), opening));
         let _waiting = WaitingCount::begin(&self.waiting);
         loop {
             tokio::select! {
