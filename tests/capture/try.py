@@ -397,11 +397,11 @@ def a_source_port_of_an_unanswered_attempt_does_not_pass_the_proxy(client: Pod, 
 
     server.serve((server.v4, 80), echo_http)
     client.sidecar()
-    server.run("nft", "table ip cut { chain all { type filter hook input priority 0; tcp dport 80 drop; }; }")
+    server.run("nft", "table ip cut { chain web { type filter hook input priority 0; tcp dport 80 drop; }; }")
     call(*as_user(PROXY_USER), code=28)
     server.run("nft", "delete table ip cut")
     call(code=7)
-    assert json.loads(call(code=0))["hops"] == 1
+    assert json.loads(client.run(*CURL, f"http://{server.v4}/"))["hops"] == 1
 
 
 @scenario
