@@ -169,10 +169,12 @@ impl Dial<'_> {
         &self.endpoint.state.accept_queue
     }
 
-    /// Time of the last accepted connection, unless that was long before this one began.
+    /// Time of the last accepted connection, unless that was long before this one began. Nothing is concluded from it in a cluster
+    /// with a leader: further tries would keep the probes out of the queue, and a waiting write would miss a pause.
     fn last_accept(&self) -> Option<Moment> {
         let nanos = self.queue().accepted.load(Ordering::Relaxed);
-        let accepted = (nanos != 0).then(|| Moment::from_nanos(nanos))?;
+        let accepted =
+            (nanos != 0 && self.cluster.leadership.is_none()).then(|| Moment::from_nanos(nanos))?;
         (self.started.since(accepted) < self.cluster.settings.connect_timeout).then_some(accepted)
     }
 
@@ -242,17 +244,14 @@ impl Dial<'_> {
         }
     }
 
-    /// True unless the request is better off elsewhere: at a fallback, or at an endpoint for which nothing waits. No other
-    /// can stand in for a leader.
+    /// True unless the request is better off elsewhere: at a fallback, or at an endpoint for which nothing waits.
     fn may_wait(&self) -> bool {
         let has_room = |other: &Endpoint| {
             !Arc::ptr_eq(&other.state, &self.endpoint.state)
                 && other.is_usable()
                 && other.state.accept_queue.line.is_empty()
         };
-        !self.longest_wait.is_zero()
-            && (self.cluster.is_led_by(self.endpoint, self.wheel.now())
-                || !self.cluster.endpoints.iter().any(has_room))
+        !self.longest_wait.is_zero() && !self.cluster.endpoints.iter().any(has_room)
     }
 
     fn deadline(&self) -> Moment {

@@ -101,7 +101,7 @@ impl CaptureRules {
     }
 
     /// An attempt of the proxy that got no answer stays tracked for two minutes. If the application then gets the same source port,
-    /// its opening packet counts as a repetition and does not pass the outbound chain. The reset also ends that entry.
+    /// its opening packet counts as a repetition and does not pass the outbound chain.
     fn missed_rules(&self) -> Vec<DescribedRule> {
         let missed = RuleExpressions::tcp().opening().not_redirected();
         let mut rules = self.outbound_exceptions(&missed);
