@@ -7,6 +7,8 @@
     reason = "no target uses everything"
 )]
 
+#[path = "../../../src/message/deadline.rs"]
+pub mod deadline;
 #[path = "../../../src/message/direct_response.rs"]
 pub mod direct_response;
 #[path = "../../../src/message/edits.rs"]
