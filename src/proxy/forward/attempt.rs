@@ -249,15 +249,17 @@ fn prefers_http2(cx: &RequestCx, cluster: &Cluster) -> bool {
 /// Time from which a wait for the endpoint's accept queue may be taken. A request with a fallback is better off there.
 fn time_for_connecting(cx: &RequestCx) -> Duration {
     let fallback = cx.route().and_then(|route| route.fallback.as_ref());
-    if fallback.is_some_and(|fallback| !fallback.when.is_empty()) {
+    if !cx.upstream.is_fallback && fallback.is_some_and(|fallback| !fallback.when.is_empty()) {
         return Duration::ZERO;
     }
     let now = cx.worker.tools.wheel.recent();
+    let clock = cx.time.clock.borrow();
     let limits = [
-        cx.time.clock.borrow().left(now),
+        clock.left(now),
         cx.route().and_then(|route| route.max_duration),
-        // A read loses nothing if its attempt ends.
-        cx.answer_due()
+        // A read loses nothing if its attempt ends. Until there is a connection the time runs as if there were no content.
+        clock
+            .answer_due(false)
             .filter(|_| !cx.method.is_safe())
             .map(|due| due.since(now)),
     ];

@@ -92,8 +92,8 @@ struct Site<'a> {
 
 impl Site<'_> {
     /// True if a redirect of the whole site leads from this path to the same one on the client's host, as that to HTTPS does, or
-    /// back to the service.
-    fn stays_here(&self, redirect: &Redirect, path: &str) -> bool {
+    /// back to the service. A redirect that is written for exactly this path is meant to be followed, wherever it leads.
+    fn stays_here(&self, redirect: &Redirect, condition: &PathMatch, path: &str) -> bool {
         let asked = RedirectedRequest {
             scheme: Scheme::Http,
             host: self.next.host,
@@ -108,11 +108,12 @@ impl Site<'_> {
             .location(&asked, self.values)
             .and_then(|location| location.parse::<Uri>().ok());
         let own = self.next.host.parse::<Authority>().ok();
+        let is_exact = matches!(condition, PathMatch::Exact(_));
         target.is_some_and(|target| {
             target
                 .host()
                 .is_none_or(|host| own.is_some_and(|own| own.host().eq_ignore_ascii_case(host)))
-                && (target.path() == path || self.leads_back(target.path()))
+                && (target.path() == path || (!is_exact && self.leads_back(target.path())))
         })
     }
 }
@@ -144,7 +145,7 @@ impl SiteRoutes for Site<'_> {
             }
             Action::Direct(direct) if direct.status().as_u16() >= 400 => false,
             Action::Redirect(redirect)
-                if conditions.path.matches("/") && self.stays_here(redirect, &path) =>
+                if conditions.path.matches("/") && self.stays_here(redirect, &conditions.path, &path) =>
             {
                 false
             }

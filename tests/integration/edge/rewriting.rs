@@ -83,7 +83,7 @@ async fn addresses_that_work_as_they_are_stay() {
                   - { match: { path: /find, query: { v: '2' } }, cluster: app }\n  \
                   - { match: { scheme: https }, redirect: { port: 8443 } }\n  \
                   - { match: { scheme: https, method: PUT }, redirect: { path: /shop/ } }\n  \
-                  - { match: { path: / }, redirect: { path: /app/ } }\n  \
+                  - { match: { path: / }, redirect: { path: /shop/docs } }\n  \
                   - { match: { path_prefix: /files }, rewrite: { host: files.example }, cluster: app }\n  - { match: { path: /login }";
     let proxy =
         proxy(&below("/shop", "", "", app.address()).replace("{ match: { path: /login }", others)).await;
