@@ -1,0 +1,1 @@
+//! The controller for Gateway API and Ingress.

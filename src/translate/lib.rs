@@ -1,0 +1,1 @@
+//! Turns objects of Gateway API and Ingress into configuration, manifests and status.
