@@ -1,30 +1,154 @@
 //! The Deployment, Service and ServiceAccount of a Gateway, and the settings that belong to its pods.
+//!
+//! The owner of a Gateway chooses labels, annotations and parameters, but never an image, a volume or an account. The pod's
+//! template does not depend on listeners or routes, so that changing them restarts nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use serde_json::{Map, Value};
+use bellwether_config::units::{Cidr, Scalar as _};
+use serde_json::{Map, Value, json};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::kind::Name;
+use crate::translation::ROOT_FILE;
+
+/// Where a pod has the files of its Gateway.
+pub const FOLDER: &str = "/run/bellwether/config";
+/// A socket and not a port, so that no backend and no listener can name it.
+pub const ADMIN_SOCKET: &str = "/run/bellwether/admin.sock";
+/// Of the token with which a pod asks for its files. The API server does not accept it.
+pub const AUDIENCE: &str = "bellwether-gateway";
+/// Where `follow` has that token. The proxy's container lacks it.
+pub const TOKEN_FILE: &str = "/var/run/secrets/bellwether/token";
+
+/// Ports that the pod needs for itself. A listener on one of them is `PortUnavailable`.
+pub(crate) const RESERVED_PORTS: &[u16] = &[METRICS_PORT];
+
+const METRICS_PORT: u16 = 9901;
+const SELECTOR_LABEL: &str = "bellwether/gateway";
+const USER: u32 = 65532;
+const MAX_LABEL: usize = 63;
 
 /// What the pods of all Gateways have in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PodSettings {}
+pub struct PodSettings {
+    /// Has both `/bellwether` and `/bellwether-gateway`.
+    pub image: String,
+    /// Names of Secrets in the namespace of each Gateway.
+    pub image_pull_secrets: Vec<String>,
+    /// `HOST:PORT` of the controller's Service.
+    pub controller_address: String,
+    /// The certificate of the controller's authority, as PEM.
+    pub controller_authority: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum ServiceType {
+    #[default]
+    LoadBalancer,
+    NodePort,
+    ClusterIp,
+}
 
 /// Content of the ConfigMaps that `parametersRef` names.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Parameters {}
+pub(crate) struct Parameters {
+    /// Without it the field is left to an autoscaler.
+    replicas: Option<u16>,
+    requests: BTreeMap<&'static str, String>,
+    limits: BTreeMap<&'static str, String>,
+    service_type: ServiceType,
+    is_traffic_local: bool,
+    trusted_proxies: Vec<String>,
+    proxy_protocol: Option<String>,
+}
 
 impl Parameters {
     /// From the entries of the class's ConfigMap, replaced by those of the Gateway's.
     pub(crate) fn read(data: &BTreeMap<String, String>) -> Result<Self, String> {
-        Ok(Self {})
+        let mut parameters = Self::default();
+        for (key, value) in data {
+            let set = parameters.set(key, value.trim());
+            set.map_err(|expected| format!("the parameter `{key}` must be {expected}"))?;
+        }
+        if parameters.proxy_protocol.is_some() && parameters.trusted_proxies.is_empty() {
+            return Err(
+                "the parameter `proxy_protocol` needs `trusted_proxies`: the load balancer's addresses"
+                    .to_owned(),
+            );
+        }
+        Ok(parameters)
+    }
+
+    /// The error is what was expected.
+    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        match (key, value) {
+            ("replicas", _) => self.replicas = Some(value.parse().ok().ok_or("a number, such as \"2\"")?),
+            ("cpu_request", _) => self.requests.extend([("cpu", quantity(value)?)]),
+            ("cpu_limit", _) => self.limits.extend([("cpu", quantity(value)?)]),
+            ("memory_request", _) => self.requests.extend([("memory", quantity(value)?)]),
+            ("memory_limit", _) => self.limits.extend([("memory", quantity(value)?)]),
+            ("service_type", "LoadBalancer") => self.service_type = ServiceType::LoadBalancer,
+            ("service_type", "NodePort") => self.service_type = ServiceType::NodePort,
+            ("service_type", "ClusterIP") => self.service_type = ServiceType::ClusterIp,
+            ("service_type", _) => return Err("LoadBalancer, NodePort or ClusterIP"),
+            ("external_traffic_policy", "Local" | "Cluster") => self.is_traffic_local = value == "Local",
+            ("external_traffic_policy", _) => return Err("Local or Cluster"),
+            ("trusted_proxies", _) => {
+                let blocks = value.split([',', ' ', '\n']).filter(|block| !block.is_empty());
+                self.trusted_proxies = blocks.map(str::to_owned).collect();
+                if self
+                    .trusted_proxies
+                    .iter()
+                    .any(|block| Cidr::parse(block).is_err())
+                {
+                    return Err("address blocks, such as \"10.0.0.0/8, 192.0.2.7\"");
+                }
+            }
+            ("proxy_protocol", "off") => self.proxy_protocol = None,
+            ("proxy_protocol", "optional" | "required") => self.proxy_protocol = Some(value.to_owned()),
+            ("proxy_protocol", _) => return Err("off, optional or required"),
+            _ => {
+                return Err(
+                    "one of replicas, cpu_request, cpu_limit, memory_request, memory_limit, service_type, \
+                            external_traffic_policy, trusted_proxies and proxy_protocol",
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn has_local_traffic(&self) -> bool {
+        self.is_traffic_local && self.service_type != ServiceType::ClusterIp
     }
 
     /// Keys that every listener of this kind gets.
-    pub(crate) fn listener_keys(&self, kind: PortKind) -> Map<String, Value> {
-        Map::new()
+    pub(crate) fn listener_keys(&self, _kind: PortKind) -> Map<String, Value> {
+        let mut keys = Map::new();
+        if !self.trusted_proxies.is_empty() {
+            keys.insert("trusted_proxies".to_owned(), json!(self.trusted_proxies));
+        }
+        if let Some(mode) = &self.proxy_protocol {
+            keys.insert("proxy_protocol".to_owned(), json!(mode));
+        }
+        // Otherwise the peer is a node, which stands for many clients.
+        if !self.has_local_traffic() && self.proxy_protocol.is_none() {
+            keys.insert("limits".to_owned(), json!({ "max_connections_per_ip": "off" }));
+        }
+        keys
     }
+}
+
+fn quantity(text: &str) -> Result<String, &'static str> {
+    let number = text.trim_end_matches(char::is_alphabetic);
+    let units = ["", "m", "k", "M", "G", "T", "Ki", "Mi", "Gi", "Ti"];
+    let is_valid = number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+        && number.parse::<f64>().is_ok()
+        && units.contains(&&text[number.len()..]);
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or("a quantity, such as 500m or 256Mi")
 }
 
 /// What a port of the proxy speaks.
@@ -53,20 +177,213 @@ pub(crate) struct Workload<'a> {
     pub(crate) parameters: &'a Parameters,
 }
 
-/// Ports that the pod needs for itself. A listener on one of them is `PortUnavailable`.
-pub(crate) const RESERVED_PORTS: &[u16] = &[];
-
 /// Name of the Deployment, Service and ServiceAccount of a Gateway, in its namespace.
 #[must_use]
 pub fn name(gateway: &str) -> String {
-    gateway.to_owned()
+    let plain = format!("{gateway}-bellwether");
+    if plain.len() <= MAX_LABEL && plain.starts_with(char::is_alphabetic) && !plain.contains('.') {
+        return plain;
+    }
+    // A Service's name is stricter than a Gateway's. This form cannot end like the plain one.
+    format!("gw-{}", shortened(gateway))
 }
 
+fn shortened(name: &str) -> String {
+    let beginning: String = name.replace('.', "-").chars().take(40).collect();
+    format!("{beginning}-{:016x}", xxh3_64(name.as_bytes()))
+}
+
+fn label_value(name: &str) -> String {
+    if name.len() <= MAX_LABEL {
+        name.to_owned()
+    } else {
+        shortened(name)
+    }
+}
+
+/// To be applied in this order, so that no pod runs under an account that somebody else has made.
 pub(crate) fn manifests(workload: &Workload<'_>, settings: &PodSettings) -> Vec<Value> {
-    Vec::new()
+    let account = json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": workload.metadata() });
+    vec![account, workload.service(), workload.deployment(settings)]
 }
 
 /// Keys of the root file beside `include`, `listeners`, `routes`, `clusters` and `defaults`.
-pub(crate) fn root_keys(parameters: &Parameters) -> Map<String, Value> {
-    Map::new()
+pub(crate) fn root_keys(_parameters: &Parameters) -> Map<String, Value> {
+    let metrics = json!({ "address": format!(":{METRICS_PORT}"), "zeros": "minimal" });
+    let drain = json!({ "min": "15s", "max": "60s" });
+    Map::from_iter([
+        (
+            "admin".to_owned(),
+            json!({ "address": format!("unix:{ADMIN_SOCKET}") }),
+        ),
+        ("telemetry".to_owned(), json!({ "metrics": metrics })),
+        (
+            "runtime".to_owned(),
+            json!({ "reload": { "watch": false }, "drain": drain }),
+        ),
+    ])
+}
+
+impl Workload<'_> {
+    fn name(&self) -> String {
+        name(&self.gateway.name)
+    }
+
+    fn selector(&self) -> Value {
+        json!({ SELECTOR_LABEL: self.name() })
+    }
+
+    fn labels(&self) -> BTreeMap<String, String> {
+        let own = [
+            (
+                "gateway.networking.k8s.io/gateway-name",
+                label_value(&self.gateway.name),
+            ),
+            (
+                "gateway.networking.k8s.io/gateway-class-name",
+                label_value(self.class),
+            ),
+            (SELECTOR_LABEL, self.name()),
+        ];
+        let mut labels = self.labels.clone();
+        labels.extend(own.map(|(key, value)| (key.to_owned(), value)));
+        labels
+    }
+
+    fn metadata(&self) -> Value {
+        json!({
+            "name": self.name(),
+            "namespace": &*self.gateway.namespace,
+            "labels": self.labels(),
+            "annotations": self.annotations,
+            "ownerReferences": [{
+                "apiVersion": "gateway.networking.k8s.io/v1",
+                "kind": "Gateway",
+                "name": &*self.gateway.name,
+                "uid": self.uid,
+                "controller": true,
+            }],
+        })
+    }
+
+    fn service(&self) -> Value {
+        let port = |port: &u16| json!({ "name": format!("tcp-{port}"), "protocol": "TCP", "port": port, "targetPort": port });
+        let ports: Vec<Value> = self.ports.keys().map(port).collect();
+        let service_type = self.parameters.service_type;
+        let mut spec = json!({ "selector": self.selector(), "ports": ports });
+        spec["type"] = json!(match service_type {
+            ServiceType::LoadBalancer => "LoadBalancer",
+            ServiceType::NodePort => "NodePort",
+            ServiceType::ClusterIp => "ClusterIP",
+        });
+        if self.parameters.has_local_traffic() {
+            spec["externalTrafficPolicy"] = json!("Local");
+        }
+        // Never `externalIPs`, with which the owner of a Gateway could take the cluster's traffic to any address.
+        if let (Some(address), ServiceType::LoadBalancer) = (self.addresses.first(), service_type) {
+            spec["loadBalancerIP"] = json!(address);
+        }
+        json!({ "apiVersion": "v1", "kind": "Service", "metadata": self.metadata(), "spec": spec })
+    }
+
+    fn deployment(&self, settings: &PodSettings) -> Value {
+        let mut spec = json!({
+            "selector": { "matchLabels": self.selector() },
+            "strategy": { "rollingUpdate": { "maxUnavailable": 0 } },
+            "template": {
+                "metadata": { "labels": self.labels(), "annotations": self.annotations },
+                "spec": self.pod(settings),
+            },
+        });
+        if let Some(replicas) = self.parameters.replicas {
+            spec["replicas"] = json!(replicas);
+        }
+        json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": self.metadata(), "spec": spec })
+    }
+
+    fn pod(&self, settings: &PodSettings) -> Value {
+        let first = follower(settings, "fetch", &["follow", "--once"]);
+        let mut sidecar = follower(settings, "follow", &["follow"]);
+        // As a sidecar it ends after the proxy, which so learns of endpoints while it drains.
+        sidecar["restartPolicy"] = json!("Always");
+        let pull_secrets = settings.image_pull_secrets.iter();
+        json!({
+            "serviceAccountName": self.name(),
+            "imagePullSecrets": pull_secrets.map(|name| json!({ "name": name })).collect::<Vec<_>>(),
+            "enableServiceLinks": false,
+            "terminationGracePeriodSeconds": 80,
+            "securityContext": {
+                "runAsNonRoot": true,
+                "runAsUser": USER,
+                "runAsGroup": USER,
+                "seccompProfile": { "type": "RuntimeDefault" },
+                "sysctls": [{ "name": "net.ipv4.ip_unprivileged_port_start", "value": "0" }],
+            },
+            "topologySpreadConstraints": [{
+                "maxSkew": 1,
+                "topologyKey": "kubernetes.io/hostname",
+                "whenUnsatisfiable": "ScheduleAnyway",
+                "labelSelector": { "matchLabels": self.selector() },
+            }],
+            "volumes": [
+                { "name": "run", "emptyDir": { "medium": "Memory" } },
+                { "name": "token", "projected": { "sources": [
+                    { "serviceAccountToken": { "audience": AUDIENCE, "expirationSeconds": 3600, "path": "token" } },
+                ] } },
+            ],
+            "initContainers": [first, sidecar],
+            "containers": [self.proxy()],
+        })
+    }
+
+    fn proxy(&self) -> Value {
+        let Parameters { requests, limits, .. } = self.parameters;
+        let mut resources = json!({ "requests": requests, "limits": limits });
+        for (resource, default) in [("cpu", "100m"), ("memory", "64Mi")] {
+            // A limit alone is also the request.
+            if !requests.contains_key(resource) && !limits.contains_key(resource) {
+                resources["requests"][resource] = json!(default);
+            }
+        }
+        let zone = json!({ "fieldRef": { "fieldPath": "metadata.labels['topology.kubernetes.io/zone']" } });
+        json!({
+            "name": "bellwether",
+            "image": settings.image,
+            "command": ["/bellwether"],
+            "args": ["run"],
+            "env": [
+                { "name": "BELLWETHER_CONFIG", "value": format!("{FOLDER}/{ROOT_FILE}") },
+                { "name": "BELLWETHER_ZONE", "valueFrom": zone },
+            ],
+            "ports": [{ "name": "proxy-metrics", "containerPort": METRICS_PORT }],
+            "readinessProbe": { "httpGet": { "path": "/readyz", "port": METRICS_PORT }, "periodSeconds": 2 },
+            "livenessProbe": { "httpGet": { "path": "/livez", "port": METRICS_PORT }, "timeoutSeconds": 5 },
+            "resources": resources,
+            "securityContext": restricted(),
+            "volumeMounts": [{ "name": "run", "mountPath": "/run/bellwether" }],
+        })
+    }
+}
+
+fn follower(settings: &PodSettings, name: &str, args: &[&str]) -> Value {
+    json!({
+        "name": name,
+        "image": settings.image,
+        "command": ["/bellwether-gateway"],
+        "args": args,
+        "env": [
+            { "name": "BELLWETHER_CONTROLLER", "value": settings.controller_address },
+            { "name": "BELLWETHER_CONTROLLER_AUTHORITY", "value": settings.controller_authority },
+        ],
+        "resources": { "requests": { "cpu": "10m", "memory": "16Mi" } },
+        "securityContext": restricted(),
+        "volumeMounts": [
+            { "name": "run", "mountPath": "/run/bellwether" },
+            { "name": "token", "mountPath": "/var/run/secrets/bellwether", "readOnly": true },
+        ],
+    })
+}
+
+fn restricted() -> Value {
+    json!({ "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": { "drop": ["ALL"] } })
 }
