@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use bellwether_config::units::{Cidr, Scalar as _};
+use bellwether_config::units::Cidr;
 use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -98,11 +98,9 @@ impl Parameters {
             ("trusted_proxies", _) => {
                 let blocks = value.split([',', ' ', '\n']).filter(|block| !block.is_empty());
                 self.trusted_proxies = blocks.map(str::to_owned).collect();
-                if self
-                    .trusted_proxies
-                    .iter()
-                    .any(|block| Cidr::parse(block).is_err())
-                {
+                let is_valid =
+                    |block: &String| block.parse::<IpAddr>().is_ok() || block.parse().map(Cidr).is_ok();
+                if !self.trusted_proxies.iter().all(is_valid) {
                     return Err("address blocks, such as \"10.0.0.0/8, 192.0.2.7\"");
                 }
             }
@@ -112,7 +110,7 @@ impl Parameters {
             _ => {
                 return Err(
                     "one of replicas, cpu_request, cpu_limit, memory_request, memory_limit, service_type, \
-                            external_traffic_policy, trusted_proxies and proxy_protocol",
+                     external_traffic_policy, trusted_proxies and proxy_protocol",
                 );
             }
         }
@@ -332,11 +330,11 @@ impl Workload<'_> {
                 ] } },
             ],
             "initContainers": [first, sidecar],
-            "containers": [self.proxy()],
+            "containers": [self.proxy(settings)],
         })
     }
 
-    fn proxy(&self) -> Value {
+    fn proxy(&self, settings: &PodSettings) -> Value {
         let Parameters { requests, limits, .. } = self.parameters;
         let mut resources = json!({ "requests": requests, "limits": limits });
         for (resource, default) in [("cpu", "100m"), ("memory", "64Mi")] {
