@@ -1,15 +1,56 @@
 //! The objects of a cluster, as far as the translator reads them.
+//!
+//! Besides by name, objects are found by what they are about, such as EndpointSlices by their Service. Each such question is
+//! a [`Topic`], whose version changes whenever its answer does.
 
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::hash::{Hash, Hasher as _};
 use std::sync::Arc;
 
-use serde_json::Value;
+use base64::Engine as _;
+use bellwether_discovery::kubernetes::EndpointSlice;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use xxhash_rust::xxh64::Xxh64;
 
-use crate::kind::{Key, Kind};
+use crate::api::{self, Labels};
+use crate::kind::{Key, Kind, Name};
+use crate::yaml::digest;
 
 /// One object, without the fields that nobody reads.
-#[derive(Debug)]
 pub struct Object {
-    key: Key,
+    pub(crate) key: Key,
+    uid: Box<str>,
+    resource_version: Box<str>,
+    pub(crate) generation: i64,
+    /// RFC 3339, which sorts by time.
+    pub(crate) created: Box<str>,
+    pub(crate) annotations: Labels,
+    pub(crate) spec: Spec,
+    /// Why `spec` has no more than the fields that say whose the object is.
+    pub(crate) problem: Option<String>,
+    /// As JSON, for the kinds whose status is written.
+    status: Box<str>,
+    /// Of all that can change a translation.
+    pub(crate) fingerprint: u128,
+}
+
+pub(crate) enum Spec {
+    Class(Box<api::Class>),
+    Gateway(Box<api::Gateway>),
+    ListenerSet(Box<api::ListenerSet>),
+    Route(api::Route),
+    Grant(api::ReferenceGrant),
+    Policy(Box<api::Policy>),
+    Ingress(Box<api::Ingress>),
+    Service(api::Service),
+    /// With the name of its Service.
+    Slice(Box<EndpointSlice>, String),
+    /// Labels of a Namespace, or the content of a Secret or ConfigMap.
+    Data(Labels),
+    Ignored,
 }
 
 impl Object {
@@ -17,7 +58,45 @@ impl Object {
     /// too, and its status says why.
     #[must_use]
     pub fn read(kind: Kind, json: &Value) -> Self {
-        todo!()
+        let metadata = &json["metadata"];
+        let text = |field: &str| metadata[field].as_str().unwrap_or_default();
+        let namespace = match (kind.is_namespaced(), text("namespace")) {
+            (false, _) => "",
+            (true, "") => "default",
+            (true, namespace) => namespace,
+        };
+        let key = Name::new(namespace, text("name")).of(kind);
+        let mut annotations = Labels::new();
+        if matches!(kind, Kind::GatewayClass | Kind::IngressClass | Kind::Ingress) {
+            annotations = texts(&metadata["annotations"]);
+            annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+        }
+        let content = content(&key, json);
+        let mut problem = None;
+        let spec = match is_name(namespace) && is_name(&key.name.name) {
+            true => Spec::read(kind, &content, &mut problem),
+            false => Spec::Ignored,
+        };
+        let generation = metadata["generation"].as_i64().unwrap_or(1);
+        let (uid, created) = (text("uid"), text("creationTimestamp"));
+        let has_own_status = !matches!(spec, Spec::Service(_) | Spec::Data(_)) && json["status"].is_object();
+        Self {
+            fingerprint: digest(&format!(
+                "{key} {uid} {generation} {created} {annotations:?} {content}"
+            )),
+            key,
+            uid: uid.into(),
+            resource_version: text("resourceVersion").into(),
+            generation,
+            created: created.into(),
+            annotations,
+            spec,
+            problem,
+            status: match has_own_status {
+                true => json["status"].to_string().into(),
+                false => "{}".into(),
+            },
+        }
     }
 
     #[must_use]
@@ -27,42 +106,345 @@ impl Object {
 
     #[must_use]
     pub fn uid(&self) -> &str {
-        todo!()
+        &self.uid
     }
 
     #[must_use]
     pub fn resource_version(&self) -> &str {
-        todo!()
+        &self.resource_version
+    }
+
+    pub(crate) fn name(&self) -> &Name {
+        &self.key.name
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        &self.key.name.namespace
+    }
+
+    pub(crate) fn status(&self) -> Value {
+        serde_json::from_str(&self.status).unwrap_or_default()
+    }
+
+    /// An entry of a Secret or ConfigMap.
+    pub(crate) fn data(&self, key: &str) -> Option<&str> {
+        match &self.spec {
+            Spec::Data(data) => data.get(key).map(String::as_str),
+            _ => None,
+        }
+    }
+
+    /// Sorts objects as conflicts are decided: the oldest first, then by `namespace/name`.
+    pub(crate) fn cmp_age(&self, other: &Self) -> std::cmp::Ordering {
+        fn text(name: &Name) -> impl Iterator<Item = u8> {
+            name.namespace.bytes().chain([b'/']).chain(name.name.bytes())
+        }
+        (self.created.cmp(&other.created))
+            .then_with(|| text(self.name()).cmp(text(other.name())))
+            .then(self.key.kind.cmp(&other.key.kind))
+    }
+
+    /// What it is found by, with [`Objects::about`].
+    fn subjects(&self) -> Vec<Name> {
+        let within = |name: &str| Name::new(self.namespace(), name);
+        let mut subjects = match &self.spec {
+            Spec::Slice(_, service) => vec![within(service)],
+            Spec::ListenerSet(set) => vec![set.parent_ref.seen_from(self.namespace())],
+            Spec::Policy(policy) => policy.target_refs.iter().map(|to| within(&to.name)).collect(),
+            Spec::Grant(grant) => {
+                let granted = grant.from.iter().filter_map(|from| from.namespace.as_deref());
+                granted.map(within).collect()
+            }
+            Spec::Ingress(ingress) if crate::ingress::is_canary(self) => {
+                ingress.rules.iter().map(|rule| within(&rule.host)).collect()
+            }
+            Spec::Class(_) => vec![Name::default()],
+            _ => Vec::new(),
+        };
+        subjects.sort();
+        subjects.dedup();
+        subjects
+    }
+}
+
+/// Shows no content, because that of Secrets is among it.
+impl fmt::Debug for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Object({})", self.key)
+    }
+}
+
+/// False for what no API server would accept, and what could be mistaken for another name in a configuration.
+fn is_name(text: &str) -> bool {
+    text.len() <= 253
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+/// The part of an object that `Spec` is read from.
+fn content(key: &Key, json: &Value) -> Value {
+    let labels = &json["metadata"]["labels"];
+    let mut content = match key.kind {
+        Kind::Namespace => {
+            let mut labels = texts(labels);
+            labels.insert(
+                "kubernetes.io/metadata.name".to_owned(),
+                key.name.name.to_string(),
+            );
+            json!(labels)
+        }
+        Kind::ConfigMap => json!(texts(&json["data"])),
+        Kind::Secret => {
+            let decoded = |(key, text): (String, String)| {
+                let bytes = base64::engine::general_purpose::STANDARD.decode(text).ok()?;
+                Some((key, String::from_utf8(bytes).ok()?))
+            };
+            let data = texts(&json["data"]).into_iter().filter_map(decoded);
+            json!(data.chain(texts(&json["stringData"])).collect::<Labels>())
+        }
+        Kind::EndpointSlice => json!({
+            "service": labels["kubernetes.io/service-name"],
+            "addressType": json["addressType"],
+            "metadata": { "resourceVersion": json["metadata"]["resourceVersion"].as_str().unwrap_or_default() },
+            "endpoints": json["endpoints"],
+            "ports": json["ports"],
+        }),
+        Kind::Service => json!({
+            "type": json["spec"]["type"],
+            "ports": json["spec"]["ports"],
+            "addresses": addresses(json),
+        }),
+        _ => json["spec"].clone(),
+    };
+    remove_nulls(&mut content);
+    content
+}
+
+fn addresses(service: &Value) -> Vec<&Value> {
+    if service["spec"]["type"] != "LoadBalancer" {
+        let own = [&service["spec"]["clusterIP"]].into_iter();
+        return own
+            .filter(|ip| ip.as_str().is_some_and(|ip| ip != "None"))
+            .collect();
+    }
+    let entries = service["status"]["loadBalancer"]["ingress"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    entries
+        .filter_map(|entry| entry.get("ip").or(entry.get("hostname")))
+        .collect()
+}
+
+/// As the API server does. What is under `route` stays: `allow:` without a value must not read as no `allow`.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(keys) => {
+            keys.retain(|_, value| !value.is_null());
+            let inner = keys.iter_mut().filter(|(key, _)| *key != "route");
+            inner.for_each(|(_, value)| remove_nulls(value));
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
+fn texts(map: &Value) -> Labels {
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let entries = map.as_object().into_iter().flatten();
+    entries.map(|(key, value)| (key.clone(), text(value))).collect()
+}
+
+impl Spec {
+    fn read(kind: Kind, content: &Value, problem: &mut Option<String>) -> Self {
+        match kind {
+            Kind::GatewayClass | Kind::IngressClass => {
+                Self::Class(read(content, &["controllerName", "controller"], problem))
+            }
+            Kind::Gateway => Self::Gateway(read(content, &["gatewayClassName"], problem)),
+            Kind::ListenerSet => Self::ListenerSet(read(content, &["parentRef"], problem)),
+            Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => {
+                Self::Route(read(content, &["parentRefs", "hostnames"], problem))
+            }
+            Kind::ReferenceGrant => Self::Grant(read(content, &[], problem)),
+            Kind::BackendTlsPolicy | Kind::BellwetherPolicy => {
+                Self::Policy(read(content, &["targetRefs"], problem))
+            }
+            Kind::Ingress => Self::Ingress(read(content, &["ingressClassName"], problem)),
+            Kind::Service => Self::Service(api::Service {
+                addresses: Vec::deserialize(&content["addresses"]).unwrap_or_default(),
+                ..read(content, &[], problem)
+            }),
+            // The API server keeps loopback and link-local addresses out of the other types only.
+            Kind::EndpointSlice if content["addressType"] == "FQDN" => Self::Ignored,
+            Kind::EndpointSlice => match (Box::deserialize(content), content["service"].as_str()) {
+                (Ok(slice), Some(service)) => Self::Slice(slice, service.to_owned()),
+                _ => Self::Ignored,
+            },
+            Kind::Namespace | Kind::Secret | Kind::ConfigMap => Self::Data(texts(content)),
+        }
+    }
+}
+
+/// Reads all of `content`, or else only the fields that say whose it is.
+fn read<T: DeserializeOwned + Default>(content: &Value, owners: &[&str], problem: &mut Option<String>) -> T {
+    T::deserialize(content).unwrap_or_else(|error| {
+        *problem = Some(format!("the object cannot be read: {error}"));
+        let mut rest = content.as_object().cloned().unwrap_or_default();
+        rest.retain(|key, _| owners.contains(&key.as_str()));
+        serde_json::from_value(rest.into()).unwrap_or_default()
+    })
+}
+
+/// A hash that is the same in every process. Tenants can find collisions, so it must not identify anything.
+pub(crate) fn hash(value: impl Hash) -> u64 {
+    let mut hasher = Xxh64::new(0);
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// A question about the objects. Two that collide share a version, which only costs time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Topic(u64);
+
+impl Topic {
+    pub(crate) fn named(kind: Kind, name: &Name) -> Self {
+        Self(hash((0_u8, kind, name)))
+    }
+
+    pub(crate) fn about(kind: Kind, subject: &Name) -> Self {
+        Self(hash((1_u8, kind, subject)))
+    }
+
+    /// What has been decided about a Gateway or ListenerSet.
+    pub(crate) fn parent(key: &Key) -> Self {
+        Self(hash((2_u8, key)))
+    }
+}
+
+/// Versions of topics: sums of what their answers consist of, so that they do not depend on history.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Versions(HashMap<Topic, u64>);
+
+impl Versions {
+    pub(crate) fn of(&self, topic: Topic) -> u64 {
+        self.0.get(&topic).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn add(&mut self, topic: Topic, part: u64) {
+        match self.of(topic).wrapping_add(part) {
+            0 => self.0.remove(&topic),
+            sum => self.0.insert(topic, sum),
+        };
     }
 }
 
 /// All objects.
 #[derive(Clone, Debug, Default)]
-pub struct Objects {}
+pub struct Objects {
+    by_name: [BTreeMap<Name, Arc<Object>>; Kind::ALL.len()],
+    /// The oldest first.
+    by_subject: HashMap<Key, Vec<Arc<Object>>>,
+    pub(crate) versions: Versions,
+}
 
 impl Objects {
     /// Adds or replaces an object. False if the translation stays the same, as after a write of status.
     pub fn put(&mut self, object: Object) -> bool {
-        todo!()
+        let object = Arc::new(object);
+        let before = self.get(&object.key).map(|before| before.fingerprint);
+        self.remove(&object.key);
+        let kind = object.key.kind;
+        let part = hash(object.fingerprint);
+        self.versions.add(Topic::named(kind, object.name()), part);
+        for subject in object.subjects() {
+            self.versions.add(Topic::about(kind, &subject), part);
+            let others = self.by_subject.entry(subject.of(kind)).or_default();
+            let at = others.partition_point(|other| other.cmp_age(&object).is_lt());
+            others.insert(at, Arc::clone(&object));
+        }
+        let has_changed = before != Some(object.fingerprint);
+        self.by_name[kind as usize].insert(object.name().clone(), object);
+        has_changed
     }
 
     /// False if there was no such object.
     pub fn remove(&mut self, key: &Key) -> bool {
-        todo!()
+        let Some(object) = self.by_name[key.kind as usize].remove(&key.name) else {
+            return false;
+        };
+        let part = hash(object.fingerprint).wrapping_neg();
+        self.versions.add(Topic::named(key.kind, &key.name), part);
+        for subject in object.subjects() {
+            self.versions.add(Topic::about(key.kind, &subject), part);
+            let subject = subject.of(key.kind);
+            let mut others = self.by_subject.remove(&subject).unwrap_or_default();
+            others.retain(|other| !Arc::ptr_eq(other, &object));
+            if !others.is_empty() {
+                self.by_subject.insert(subject, others);
+            }
+        }
+        true
     }
 
     /// Replaces all objects of a kind, after a new list.
     pub fn replace(&mut self, kind: Kind, objects: Vec<Object>) {
-        todo!()
+        let known: Vec<Key> = self.of(kind).map(|object| object.key.clone()).collect();
+        for key in &known {
+            self.remove(key);
+        }
+        for object in objects {
+            self.put(object);
+        }
     }
 
     #[must_use]
     pub fn get(&self, key: &Key) -> Option<&Arc<Object>> {
-        todo!()
+        self.by_name[key.kind as usize].get(&key.name)
+    }
+
+    /// All objects of a kind, by name.
+    pub fn of(&self, kind: Kind) -> impl Iterator<Item = &Object> {
+        self.by_name[kind as usize].values().map(|object| &**object)
+    }
+
+    /// The oldest first.
+    pub(crate) fn about(&self, kind: Kind, subject: &Name) -> &[Arc<Object>] {
+        self.by_subject.get(&subject.of(kind)).map_or(&[], Vec::as_slice)
     }
 
     /// Adds the objects of a YAML or JSON text with any number of documents. Other kinds are passed over.
+    ///
+    /// # Errors
+    /// The first place that is not YAML.
     pub fn read_manifests(&mut self, text: &str) -> Result<(), String> {
-        todo!()
+        let mut documents = vec![(1, String::new())];
+        for (number, line) in (1..).zip(text.lines()) {
+            let after = line.strip_prefix("---").map(str::trim);
+            if after.is_some_and(|after| after.is_empty() || after.starts_with('#')) {
+                documents.push((number + 1, String::new()));
+            } else if let Some((_, document)) = documents.last_mut() {
+                document.extend([line, "\n"]);
+            }
+        }
+        for (first, document) in documents {
+            let json = bellwether_config::yaml::values("the document", &document);
+            self.put_manifest(
+                &json.map_err(|error| format!("in the document from line {first} on: {error}"))?,
+            );
+        }
+        Ok(())
+    }
+
+    fn put_manifest(&mut self, json: &Value) {
+        let version = json["apiVersion"].as_str().unwrap_or_default();
+        let group = version.split_once('/').map_or("", |(group, _)| group);
+        if let Some(kind) = Kind::find(group, json["kind"].as_str().unwrap_or_default()) {
+            self.put(Object::read(kind, json));
+        }
+        for item in json["items"].as_array().into_iter().flatten() {
+            self.put_manifest(item);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! What goes into a translation beside the objects, and what comes out.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -8,8 +9,10 @@ use serde_json::Value;
 
 use crate::kind::{Key, Name};
 use crate::objects::Objects;
+use crate::round::Translator;
 use crate::status::Status;
 use crate::workload::PodSettings;
+use crate::yaml::digest;
 
 /// The file that the proxy is started with. It includes the others.
 pub const ROOT_FILE: &str = "bellwether.yaml";
@@ -32,11 +35,11 @@ pub enum Proxies {
 }
 
 /// Identifies the listeners in a set of files. Routes and endpoints do not change it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// Of the Gateway.
     pub generation: i64,
-    /// Hash of its ListenerSets and their generations.
+    /// Hash of its ListenerSets, and of which listeners are served.
     pub listener_sets: u64,
 }
 
@@ -65,11 +68,27 @@ pub struct GatewayOutput {
 }
 
 /// Content of one file. Files of certificates hold private keys.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct File {
     /// Of the text; the same in every process.
     pub hash: u128,
     pub text: Arc<str>,
+}
+
+impl File {
+    pub(crate) fn new(text: &str) -> Self {
+        Self {
+            hash: digest(text),
+            text: text.into(),
+        }
+    }
+}
+
+/// Shows no content, which may be a private key.
+impl fmt::Debug for File {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "File({:x})", self.hash)
+    }
 }
 
 /// A warning about an object whose status has no place for it.
@@ -78,21 +97,6 @@ pub struct Event {
     pub object: Key,
     pub reason: &'static str,
     pub message: String,
-}
-
-/// Translates again and again, and repeats only the work that a change requires.
-#[derive(Debug)]
-pub struct Translator {}
-
-impl Translator {
-    #[must_use]
-    pub fn new(settings: Settings) -> Self {
-        todo!()
-    }
-
-    pub fn translate(&mut self, objects: &Objects, proxies: &BTreeMap<Name, Proxies>) -> Translation {
-        todo!()
-    }
 }
 
 /// Translates once, for Gateways without pods.

@@ -37,7 +37,7 @@ pub enum ServicePort {
 
 /// The fields of an EndpointSlice that are used. The API writes empty lists as `null`.
 #[derive(Debug, Deserialize)]
-pub(super) struct EndpointSlice {
+pub struct EndpointSlice {
     pub(super) metadata: ObjectMeta,
     endpoints: Option<Vec<SliceEndpoint>>,
     ports: Option<Vec<SlicePort>>,
@@ -153,23 +153,40 @@ impl EndpointSlices {
         port: &ServicePort,
         sidecars: Option<&PodSidecars>,
     ) -> ServiceState {
-        let mut slices: Vec<_> = self.of_service(&service.name).collect();
-        if slices.is_empty() {
-            return ServiceState::Missing;
-        }
-        // The slice of a service without pods has no ports either.
-        slices.retain(|slice| !slice.endpoints().is_empty());
-        if slices.is_empty() {
-            return ServiceState::Members(Vec::new());
-        }
-        if slices.iter().all(|slice| slice.port(port).is_none()) {
-            return ServiceState::WrongPort(wrong_port(&slices, port));
-        }
-        // Oldest first: versions are decimal numbers of any length.
-        slices.sort_by_key(|slice| (slice.metadata.version.len(), &slice.metadata.version));
-        union(&slices, port, service.node.as_deref(), sidecars)
-            .map_or_else(ServiceState::Unusable, ServiceState::Members)
+        let slices = self.of_service(&service.name).collect();
+        state(slices, port, service.node.as_deref(), sidecars)
     }
+}
+
+/// Members of a service that has these slices, sorted by address; none if the slices cannot be used.
+#[must_use]
+pub fn members(slices: Vec<&EndpointSlice>, port: &ServicePort) -> Vec<DiscoveredEndpoint> {
+    match state(slices, port, None, None) {
+        ServiceState::Members(members) => members,
+        ServiceState::Missing | ServiceState::WrongPort(_) | ServiceState::Unusable(_) => Vec::new(),
+    }
+}
+
+fn state(
+    mut slices: Vec<&EndpointSlice>,
+    port: &ServicePort,
+    node: Option<&str>,
+    sidecars: Option<&PodSidecars>,
+) -> ServiceState {
+    if slices.is_empty() {
+        return ServiceState::Missing;
+    }
+    // The slice of a service without pods has no ports either.
+    slices.retain(|slice| !slice.endpoints().is_empty());
+    if slices.is_empty() {
+        return ServiceState::Members(Vec::new());
+    }
+    if slices.iter().all(|slice| slice.port(port).is_none()) {
+        return ServiceState::WrongPort(wrong_port(&slices, port));
+    }
+    // Oldest first: versions are decimal numbers of any length.
+    slices.sort_by_key(|slice| (slice.metadata.version.len(), &slice.metadata.version));
+    union(&slices, port, node, sidecars).map_or_else(ServiceState::Unusable, ServiceState::Members)
 }
 
 /// Members of all slices, which are given oldest first.

@@ -1,0 +1,265 @@
+//! Clusters for the ports of Services, with their BackendTLSPolicy.
+//!
+//! Within a Gateway the name of a cluster decides all its settings, so that all routes to a Service share what is learned
+//! about its pods. Endpoints are added last, by `output`: a change of pods translates no route again.
+
+use std::sync::Arc;
+
+use bellwether_net::tls::NamePattern;
+use serde_json::{Value, json};
+
+use crate::api::{self, Reference};
+use crate::gateway::Gateway;
+use crate::kind::{Kind, Name};
+use crate::lookup::{Attachment, Lookup};
+use crate::objects::{Object, Spec, Topic};
+use crate::status::{Fault, condition};
+use crate::yaml::{Keys, digest, keys, line};
+use crate::{host, policy};
+
+/// A cluster without its endpoints.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    pub(crate) name: String,
+    pub(crate) service: Name,
+    /// Name of the port in the Service.
+    pub(crate) port: String,
+    pub(crate) slices: Topic,
+    /// Its keys as one line, except `tls`.
+    pub(crate) settings: String,
+    /// `tls` as one line, or nothing.
+    pub(crate) tls: String,
+    pub(crate) files: Vec<Attachment>,
+    pub(crate) has_leader: bool,
+    /// Of all the above.
+    pub(crate) fingerprint: u128,
+}
+
+/// What a route needs of a cluster beyond the usual.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Usage {
+    /// Keys that no policy can change.
+    pub(crate) required: Keys,
+    /// Keys that apply unless a policy has them.
+    pub(crate) preferred: Keys,
+    /// The bytes are TLS already.
+    pub(crate) is_passthrough: bool,
+    /// Tells apart the entries of a split that go to the same port with other filters.
+    pub(crate) copy: usize,
+}
+
+/// A port of a Service.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Port<'a> {
+    Number(u16),
+    Named(&'a str),
+}
+
+/// The Gateway that a route is being translated for.
+pub(crate) struct Scope<'s, 'a> {
+    pub(crate) lookup: &'s mut Lookup<'a>,
+    pub(crate) gateway: &'s Gateway<'a>,
+}
+
+impl Scope<'_, '_> {
+    /// The cluster for a `backendRef` of a route.
+    pub(crate) fn backend(
+        &mut self,
+        route: &Object,
+        to: &Reference,
+        usage: &Usage,
+    ) -> Result<Arc<Cluster>, Fault> {
+        if to.kind_or(Kind::Service) != Some(Kind::Service) {
+            let message = format!("a backend must be a Service, not a {}", to.shown_kind());
+            return Err(Fault::new("InvalidKind", message));
+        }
+        let port = Port::Number(to.port.unwrap_or(0));
+        self.cluster(route, &to.seen_from(route.namespace()), port, usage)
+    }
+
+    pub(crate) fn cluster(
+        &mut self,
+        from: &Object,
+        name: &Name,
+        port: Port<'_>,
+        usage: &Usage,
+    ) -> Result<Arc<Cluster>, Fault> {
+        let object = self
+            .lookup
+            .follow(from, &name.of(Kind::Service), "BackendNotFound")?;
+        let (service, port) = service_port(object, port)?;
+        let mut usual = Keys::new();
+        if ["kubernetes.io/h2c", "grpc"].contains(&port.app_protocol.as_str()) {
+            usual.insert("protocol".to_owned(), "http2".into());
+        }
+        usual.extend(policy::of_service(self, object, service, &port.name)?);
+        let mut settings = usual.clone();
+        for (key, value) in &usage.preferred {
+            settings.entry(key).or_insert_with(|| value.clone());
+        }
+        settings.extend(usage.required.clone());
+
+        let mut cluster_name = format!("{name}/{}", port.port);
+        if settings != usual {
+            cluster_name += &format!("/{:016x}", digest(&line(&settings)) >> 64);
+        }
+        let mut tls = settings.remove("tls");
+        let mut files = Vec::new();
+        match self.tls_policy(object, service, &port.name) {
+            Some(_) if usage.is_passthrough => cluster_name += "/passthrough",
+            Some(policy) => tls = Some(self.tls(policy, &mut files)?),
+            None => {}
+        }
+        if usage.copy > 0 {
+            cluster_name += &format!("/{}", usage.copy + 1);
+        }
+        let has_leader = settings.contains_key("leader");
+        let settings = line(&settings);
+        let tls = tls
+            .map(|tls| line(&keys(json!({ "tls": tls }))))
+            .unwrap_or_default();
+        Ok(Arc::new(Cluster {
+            fingerprint: digest(&format!("{cluster_name} {:?} {settings} {tls}", port.name)),
+            name: cluster_name,
+            service: name.clone(),
+            port: port.name.clone(),
+            slices: Topic::about(Kind::EndpointSlice, name),
+            settings,
+            tls,
+            files,
+            has_leader,
+        }))
+    }
+}
+
+impl<'a> Scope<'_, 'a> {
+    /// The oldest BackendTLSPolicy for the port, or else for the Service. Those that lose or miss their port are told so.
+    fn tls_policy(&mut self, object: &Object, service: &api::Service, port: &str) -> Option<&'a Object> {
+        let mut of_port: Option<&Object> = None;
+        let mut of_service = None;
+        for policy in self.lookup.about(Kind::BackendTlsPolicy, object.name()) {
+            for section in policy::sections(policy, &object.key) {
+                let place = match section {
+                    None => &mut of_service,
+                    Some(section) if section == port => &mut of_port,
+                    Some(section) if service.ports.iter().any(|port| port.name == section) => continue,
+                    Some(section) => {
+                        let message = format!("{} has no port `{section}`", object.key);
+                        self.refuse(policy, &Fault::new("TargetNotFound", message));
+                        continue;
+                    }
+                };
+                let winner = *place.get_or_insert(policy);
+                if winner.key != policy.key {
+                    let message = format!("{} has the same target and is older", winner.key);
+                    self.refuse(policy, &Fault::new("Conflicted", message));
+                }
+            }
+        }
+        of_port.or(of_service)
+    }
+
+    pub(crate) fn refuse(&mut self, policy: &Object, fault: &Fault) {
+        let refused = condition("Accepted", Some(fault), policy);
+        self.lookup.report(policy, &self.gateway.object.key, &[refused]);
+    }
+
+    /// `tls` of a cluster. Without it the backend must not be used: the alternative would be plain text.
+    fn tls(&mut self, policy: &Object, files: &mut Vec<Attachment>) -> Result<Value, Fault> {
+        let Spec::Policy(spec) = &policy.spec else {
+            return Err(Fault::new("InvalidPolicy", ""));
+        };
+        let validation = &spec.validation;
+        let (ca, unresolved) =
+            (self.lookup).authorities(policy, &validation.ca_certificate_refs, "InvalidKind");
+        let tls = match &policy.problem {
+            Some(problem) => Err(Fault::new("Invalid", problem)),
+            None => verification(validation, ca.as_ref()),
+        };
+        let conditions = [
+            condition("Accepted", tls.as_ref().err(), policy),
+            condition("ResolvedRefs", unresolved.as_ref(), policy),
+        ];
+        self.lookup.report(policy, &self.gateway.object.key, &conditions);
+        let mut tls =
+            tls.map_err(|fault| Fault::new("InvalidPolicy", format!("{}: {}", policy.key, fault.message)))?;
+        files.extend(ca);
+        if let Some(own) = &self.gateway.client_certificate {
+            tls["cert"] = own.pem.path();
+            tls["key"] = own.pem.path();
+            files.push(own.pem.clone());
+        }
+        Ok(tls)
+    }
+}
+
+fn service_port<'o>(
+    object: &'o Object,
+    wanted: Port<'_>,
+) -> Result<(&'o api::Service, &'o api::ServicePort), Fault> {
+    let key = &object.key;
+    let service = match &object.spec {
+        // Its name could lead anywhere, such as to the admin address of the proxy.
+        Spec::Service(service) if service.r#type != "ExternalName" => service,
+        _ => {
+            return Err(Fault::new(
+                "InvalidKind",
+                format!("{key} has the type ExternalName, which is not supported"),
+            ));
+        }
+    };
+    let is_wanted = |port: &&api::ServicePort| match wanted {
+        Port::Number(number) => port.port == number,
+        Port::Named(name) => port.name == name,
+    };
+    let is_tcp = |port: &&api::ServicePort| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP");
+    let shown = || match wanted {
+        Port::Number(number) => number.to_string(),
+        Port::Named(name) => format!("`{name}`"),
+    };
+    let ports = || service.ports.iter().filter(is_wanted);
+    match (ports().find(is_tcp), ports().next()) {
+        (Some(port), _) => Ok((service, port)),
+        (None, Some(_)) => Err(Fault::new(
+            "UnsupportedProtocol",
+            format!("port {} of {key} is not TCP", shown()),
+        )),
+        (None, None) => Err(Fault::new(
+            "BackendNotFound",
+            format!("{key} has no port {}", shown()),
+        )),
+    }
+}
+
+fn verification(validation: &api::BackendValidation, ca: Option<&Attachment>) -> Result<Value, Fault> {
+    let invalid = |message: String| Err(Fault::new("Invalid", message));
+    if !host::is_name(&validation.hostname) {
+        return invalid(format!("`{}` is not a host name", validation.hostname));
+    }
+    let mut tls = json!({ "server_name": validation.hostname });
+    match (ca, validation.well_known_ca_certificates.as_str()) {
+        (Some(ca), _) => tls["ca"] = ca.path(),
+        (None, "System") if validation.ca_certificate_refs.is_empty() => {}
+        (None, "" | "System") => {
+            return Err(Fault::new(
+                "NoValidCACertificate",
+                "none of `caCertificateRefs` can be used",
+            ));
+        }
+        (None, other) => return invalid(format!("`wellKnownCACertificates: {other}` is not supported")),
+    }
+    let mut names = Vec::new();
+    for name in &validation.subject_alt_names {
+        let is_uri =
+            name.uri.contains("://") && !name.uri.contains('*') && NamePattern::mistake(&name.uri).is_none();
+        match name.r#type.as_str() {
+            "Hostname" if host::is_pattern(&name.hostname) => names.push(&name.hostname),
+            "URI" if is_uri => names.push(&name.uri),
+            other => return invalid(format!("`{}{}` is no usable {other}", name.hostname, name.uri)),
+        }
+    }
+    if !names.is_empty() {
+        tls["peer_names"] = json!(names);
+    }
+    Ok(tls)
+}

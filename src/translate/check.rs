@@ -1,0 +1,153 @@
+//! Asks the proxy's own compiler about one rule, policy or listener at a time.
+//!
+//! A reload is all or nothing, so whatever is refused here is kept out of the files. Answers are remembered by the text of the
+//! question, from which names are removed: most routes differ only in those.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bellwether_config::{ConfigReader, Diagnostics};
+use serde_json::{Value, json};
+
+use crate::backend::Cluster;
+use crate::route::stream::NO_BACKEND;
+use crate::yaml::{Keys, digest, keys, line, scalar};
+
+/// Answers after which all are forgotten.
+const MAX_ANSWERS: usize = 50_000;
+/// Stands for the endpoints of a Service; nothing connects to it.
+const ENDPOINTS: &str = "endpoints: [\"192.0.2.1:80\"]";
+
+#[derive(Debug, Default)]
+pub(crate) struct Checker {
+    answers: HashMap<u128, Result<(), String>>,
+}
+
+impl Checker {
+    /// Checks the `match` of a route.
+    pub(crate) fn conditions(&mut self, conditions: &Keys) -> Result<(), String> {
+        let is_plain = |(key, value): (&String, &Value)| {
+            let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"/-_".contains(&byte);
+            let path = value.as_str().filter(|_| key == "path" || key == "path_prefix");
+            path.is_some_and(|path| path.starts_with('/') && path.bytes().all(is_safe))
+        };
+        if conditions.iter().all(is_plain) {
+            return Ok(());
+        }
+        let route = json!({ "match": conditions, "direct_response": {} });
+        self.route(&keys(route), &Keys::new(), &[])
+    }
+
+    /// Checks a route with the keys of its policies, and the clusters that both name.
+    pub(crate) fn route(
+        &mut self,
+        route: &Keys,
+        policy: &Keys,
+        clusters: &[Arc<Cluster>],
+    ) -> Result<(), String> {
+        let mut policy = policy.clone();
+        if let Some(allow) = policy.get_mut("allow") {
+            without_files(allow)?;
+        }
+        let text = format!(
+            "listeners: {{ port: \":80\" }}\npolicies: {{ policy: {{ {} }} }}\nroutes: [{{ name: rule, policy: policy, {} }}]\n",
+            line(&policy),
+            line(route),
+        );
+        self.with_clusters(text, clusters)
+    }
+
+    /// Checks the keys of a listener.
+    pub(crate) fn listener(&mut self, listener: &Keys) -> Result<(), String> {
+        self.ask(&format!(
+            "listeners: {{ port: {{ address: \":80\", {} }} }}\nroutes: []\n",
+            line(listener)
+        ))
+    }
+
+    /// Checks the `tcp` of a listener.
+    pub(crate) fn tcp(&mut self, tcp: &Keys, clusters: &[Arc<Cluster>]) -> Result<(), String> {
+        let text = format!(
+            "listeners: {{ port: {{ address: \":80\", tcp: {{ {} }} }} }}\n",
+            line(tcp)
+        );
+        self.with_clusters(text, clusters)
+    }
+
+    /// Checks the keys of a cluster.
+    pub(crate) fn cluster(&mut self, settings: &Keys) -> Result<(), String> {
+        let start = "listeners: { port: \":80\" }\nroutes: [{ cluster: backend }]";
+        self.ask(&format!(
+            "{start}\nclusters: {{ backend: {{ {ENDPOINTS}, {} }} }}\n",
+            line(settings)
+        ))
+    }
+
+    fn with_clusters(&mut self, mut text: String, clusters: &[Arc<Cluster>]) -> Result<(), String> {
+        let mut defined = String::new();
+        if text.contains(NO_BACKEND) {
+            defined += &format!("{NO_BACKEND}: {{ {ENDPOINTS} }}, ");
+        }
+        for (index, cluster) in clusters.iter().enumerate() {
+            let name = format!("backend-{index}");
+            text = text.replace(&scalar(&cluster.name), &name);
+            defined += &format!("{name}: {{ {ENDPOINTS}, {} }}, ", cluster.settings);
+        }
+        self.ask(&format!("{text}clusters: {{ {defined} }}\n"))
+    }
+
+    fn ask(&mut self, text: &str) -> Result<(), String> {
+        if self.answers.len() >= MAX_ANSWERS {
+            self.answers.clear();
+        }
+        self.answers
+            .entry(digest(text))
+            .or_insert_with(|| compile(text))
+            .clone()
+    }
+}
+
+/// Replaces what names a file, which exists in the pods only. Its content has been checked where it was read.
+fn without_files(allow: &mut Value) -> Result<(), String> {
+    if let Value::Array(entries) = allow {
+        return entries.iter_mut().try_for_each(without_files);
+    }
+    let Value::Object(entry) = allow else {
+        return Ok(());
+    };
+    if entry.remove("users").is_some() {
+        if entry.contains_key("jwt") {
+            return Err(
+                "a request cannot have both a password and a token; use two entries of `allow`".to_owned(),
+            );
+        }
+        entry.entry("client_ip").or_insert("192.0.2.1".into());
+    }
+    if let Some(Value::Object(jwt)) = entry.get_mut("jwt")
+        && !jwt.contains_key("jwks")
+        && jwt.remove("jwks_file").is_some()
+    {
+        jwt.insert("jwks".to_owned(), "http://192.0.2.1/".into());
+    }
+    Ok(())
+}
+
+fn compile(text: &str) -> Result<(), String> {
+    let reader = ConfigReader::new().with_variables::<&str, &str>([]);
+    let document = reader
+        .read_bytes("rule", text.as_bytes())
+        .map_err(|found| first_error(&found))?;
+    let mut found = document.diagnostics.clone();
+    match bellwether_compile::dry_run(&document, &mut found) {
+        Some(_) => Ok(()),
+        None => Err(first_error(&found)),
+    }
+}
+
+fn first_error(found: &Diagnostics) -> String {
+    match found.iter().find(|problem| problem.is_error()) {
+        Some(error) if error.label().is_empty() => error.message.clone(),
+        Some(error) => format!("{}: {}", error.message, error.label()),
+        None => "the proxy would refuse it".to_owned(),
+    }
+}

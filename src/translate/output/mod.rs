@@ -1,0 +1,233 @@
+//! The files and manifests of one Gateway.
+//!
+//! The proxy takes the first route that matches, so the order of the lines is the precedence of the specification. Routes for
+//! exact host names cannot take each other's requests, and are spread over files by hash, as clusters are: a change then
+//! rewrites one small file. Wildcards follow, and then the routes for all names.
+
+pub(crate) mod budget;
+pub(crate) mod endpoints;
+mod ports;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fmt::Write as _;
+
+use serde_json::{Value, json};
+use xxhash_rust::xxh64::xxh64;
+
+use self::endpoints::Clusters;
+use crate::gateway::Gateway;
+use crate::host;
+use crate::lookup::Attachment;
+use crate::route::share::{Class, Entry, Match, Rank, Share};
+use crate::route::stream::NO_BACKEND;
+use crate::translation::{File, ROOT_FILE};
+use crate::workload::{self, Parameters, PodSettings, Workload};
+use crate::yaml::{keys, line, scalar};
+
+const BUCKETS: usize = 256;
+/// Size at which a file is continued in another one. The proxy limits the bytes and values of each.
+const MAX_FILE: usize = 1 << 20;
+
+/// None for a Gateway that cannot be given pods.
+pub(crate) fn manifests(
+    gateway: &Gateway<'_>,
+    parameters: &Parameters,
+    settings: &PodSettings,
+) -> Option<Vec<Value>> {
+    let addresses = gateway
+        .addresses
+        .as_ref()
+        .ok()
+        .filter(|_| !gateway.ports.is_empty())?;
+    let workload = Workload {
+        gateway: gateway.object.name(),
+        uid: gateway.object.uid(),
+        class: &gateway.spec.gateway_class_name,
+        labels: &gateway.spec.infrastructure.labels,
+        annotations: &gateway.spec.infrastructure.annotations,
+        ports: gateway
+            .ports
+            .iter()
+            .map(|(number, port)| (*number, ports::kind(gateway, port)))
+            .collect(),
+        addresses: addresses.clone(),
+        parameters,
+    };
+    Some(workload::manifests(&workload, settings))
+}
+
+/// `shares` has the oldest first. Files that are as in `before` share its texts.
+pub(crate) fn files(
+    gateway: &Gateway<'_>,
+    parameters: &Parameters,
+    shares: &[&Share],
+    clusters: &mut Clusters<'_>,
+    before: &BTreeMap<String, File>,
+) -> BTreeMap<String, File> {
+    let listeners = ports::write(gateway, parameters, shares);
+    let mut folder = Folder {
+        before,
+        files: BTreeMap::new(),
+        included: Vec::new(),
+    };
+    routes(gateway, shares, &listeners.http, &mut folder);
+
+    let needs = || shares.iter().map(|share| &share.needs);
+    let mut buckets = vec![Vec::new(); BUCKETS];
+    for cluster in needs().flat_map(|needs| &needs.clusters) {
+        buckets[bucket(&cluster.name)].push(&**cluster);
+        folder.attach(&cluster.files);
+    }
+    for (index, mut bucket) in buckets.into_iter().enumerate() {
+        bucket.sort_unstable_by_key(|cluster| &cluster.name);
+        bucket.dedup_by_key(|cluster| cluster.fingerprint);
+        let lines = bucket.into_iter().map(|cluster| clusters.line(cluster));
+        folder.include("clusters", &format!("{index:02x}"), lines, |line, text| {
+            text.push_str(&line)
+        });
+    }
+    let policies: BTreeSet<_> = needs().flat_map(|needs| &needs.policies).collect();
+    folder.include("policies", "all", policies, |(name, keys), text| {
+        text.extend(["  ", name, ": { ", keys, " }\n"])
+    });
+    needs().for_each(|needs| folder.attach(&needs.files));
+    folder.attach(&listeners.files);
+
+    let mut root = String::new();
+    for (key, value) in workload::root_keys(parameters) {
+        root += &format!("{}\n", line(&keys(json!({ key: value }))));
+    }
+    match listeners.text.is_empty() {
+        true => root += "listeners: {}\n",
+        false => root.extend(["listeners:\n", &listeners.text]),
+    }
+    if listeners.text.contains(NO_BACKEND) {
+        root += &format!("clusters:\n  {NO_BACKEND}: {{ endpoints: [] }}\n");
+    }
+    root += "routes: []\n";
+    if !folder.included.is_empty() {
+        root += "include:\n";
+        root.extend(folder.included.iter().flat_map(|name| ["  - ", name, "\n"]));
+    }
+    folder.put(ROOT_FILE.to_owned(), &root);
+    folder.files
+}
+
+fn bucket(name: &str) -> usize {
+    usize::from(xxh64(name.as_bytes(), 0).to_le_bytes()[0])
+}
+
+fn routes(gateway: &Gateway<'_>, shares: &[&Share], http: &BTreeSet<u16>, folder: &mut Folder<'_>) {
+    let ends = ends_of_listeners(gateway);
+    let mut buckets: Vec<Vec<&Entry>> = vec![Vec::new(); BUCKETS + 2];
+    for entry in shares.iter().flat_map(|share| &share.entries).chain(&ends) {
+        let index = match entry.host.as_bytes() {
+            [] => BUCKETS + 1,
+            [b'*', ..] => BUCKETS,
+            _ => bucket(&entry.host),
+        };
+        buckets[index].push(entry);
+    }
+    for (index, mut entries) in buckets.into_iter().enumerate() {
+        // Stable, so that age and then the place in the route decide among equals.
+        entries.sort_by_key(|entry| (Reverse(entry.host.len()), &entry.host, entry.rank));
+        let name = match index.checked_sub(BUCKETS) {
+            None => format!("{index:02x}"),
+            Some(0) => "wildcards".to_owned(),
+            Some(_) => "any-host".to_owned(),
+        };
+        // The proxy refuses a route that has the same match as an earlier one.
+        let mut taken = HashSet::new();
+        folder.include("routes", &name, entries, |entry, text| {
+            let is_free =
+                |port: &&u16| http.contains(port) && taken.insert((&entry.host, &entry.conditions, **port));
+            write_route(entry, entry.ports.iter().filter(is_free).copied(), text);
+        });
+    }
+}
+
+/// Writes nothing if there is no port.
+fn write_route(entry: &Entry, mut ports: impl Iterator<Item = u16>, text: &mut String) {
+    let Some(first) = ports.next() else { return };
+    _ = write!(text, "  - {{ name: {}, listeners: [port-{first}", entry.name);
+    ports.for_each(|port| _ = write!(text, ", port-{port}"));
+    text.push_str("], match: { ");
+    if !entry.host.is_empty() {
+        // It has been checked, and has nothing that needs an escape.
+        text.extend(["host: \"", &entry.host, "\", "]);
+    }
+    text.extend([&entry.conditions, " }, ", &entry.action, " }\n"]);
+}
+
+/// A 404 for each listener whose requests would otherwise fall to the routes of a wider one.
+fn ends_of_listeners(gateway: &Gateway<'_>) -> Vec<Entry> {
+    let mut ends = Vec::new();
+    for (number, port) in &gateway.ports {
+        let has_wider = |host: &&&str| {
+            host::covering(host)
+                .skip(1)
+                .any(|wider| port.by_host.contains_key(&*wider))
+        };
+        ends.extend(port.by_host.keys().filter(has_wider).map(|host| Entry {
+            name: scalar(&format!("no-route@{host}:{number}")),
+            host: (*host).to_owned(),
+            ports: vec![*number],
+            rank: Rank {
+                class: Class::EndOfListener,
+                ..Rank::default()
+            },
+            conditions: line(&Match::prefix("/").keys).into(),
+            action: "direct_response: { status: 404 }".into(),
+        }));
+    }
+    ends
+}
+
+struct Folder<'a> {
+    before: &'a BTreeMap<String, File>,
+    files: BTreeMap<String, File>,
+    /// In the order in which the proxy must read them.
+    included: Vec<String>,
+}
+
+impl Folder<'_> {
+    fn put(&mut self, name: String, text: &str) {
+        let same = self.before.get(&name).filter(|before| *before.text == *text);
+        self.files
+            .insert(name, same.cloned().unwrap_or_else(|| File::new(text)));
+    }
+
+    fn attach(&mut self, attachments: &[Attachment]) {
+        for Attachment { name, file } in attachments {
+            self.files.insert(name.to_string(), file.clone());
+        }
+    }
+
+    /// Writes the entries of a section into as many files as they need, which may be none.
+    fn include<T>(
+        &mut self,
+        section: &str,
+        name: &str,
+        entries: impl IntoIterator<Item = T>,
+        mut write: impl FnMut(T, &mut String),
+    ) {
+        let mut text = format!("{section}:\n");
+        let empty = text.len();
+        let mut part = 1;
+        let mut entries = entries.into_iter().peekable();
+        while let Some(entry) = entries.next() {
+            write(entry, &mut text);
+            if text.len() > MAX_FILE || (text.len() > empty && entries.peek().is_none()) {
+                let name = match part {
+                    1 => format!("{section}-{name}.yaml"),
+                    _ => format!("{section}-{name}-{part}.yaml"),
+                };
+                self.included.push(name.clone());
+                self.put(name, &text);
+                text.truncate(empty);
+                part += 1;
+            }
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The CustomResourceDefinition of `BellwetherPolicy`, made from the tables of the configuration.
+
+use serde_json::{Value, json};
+
+use super::permitted;
+use crate::kind::Kind;
+use crate::yaml::{Keys, to_yaml};
+
+/// The definition as YAML.
+#[must_use]
+pub fn policy_crd() -> String {
+    let resource = Kind::BellwetherPolicy.resource(Kind::BellwetherPolicy.versions()[0]);
+    let name = |description: &str| json!({ "type": "string", "maxLength": 253, "description": description });
+    let target = json!({
+        "type": "object",
+        "required": ["group", "kind", "name"],
+        "properties": {
+            "group": name("gateway.networking.k8s.io; networking.k8s.io for an Ingress; empty for a Service"),
+            "kind": {
+                "type": "string",
+                "enum": ["Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "Ingress", "Service"],
+            },
+            "name": name("name of an object in the namespace of the policy"),
+            "sectionName": name("name of a rule of a route, or of a port of a Service"),
+        },
+        // A target that nothing can match would be left unprotected without a word.
+        "x-kubernetes-validations": [{
+            "rule": "self.group == (self.kind == 'Service' ? '' : self.kind == 'Ingress' ? 'networking.k8s.io' : 'gateway.networking.k8s.io')",
+            "message": "group must be empty for a Service, networking.k8s.io for an Ingress, and otherwise gateway.networking.k8s.io",
+        }],
+    });
+    let spec = json!({
+        "type": "object",
+        "required": ["targetRefs"],
+        "properties": {
+            "targetRefs": { "type": "array", "minItems": 1, "maxItems": 16, "items": target },
+            "route": block(
+                "Settings for a Gateway, route or Ingress.",
+                &["policy", "listener.tcp"],
+                permitted::outer_keys(permitted::ROUTE),
+            ),
+            "cluster": block("Settings for a Service.", &["cluster"], permitted::outer_keys(permitted::CLUSTER)),
+        },
+    });
+    let status = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
+    to_yaml(&json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {
+            "name": format!("{}.{}", resource.plural, resource.group),
+            "labels": { "gateway.networking.k8s.io/policy": "Inherited" },
+        },
+        "spec": {
+            "group": resource.group,
+            "names": {
+                "kind": resource.kind,
+                "plural": resource.plural,
+                "singular": resource.kind.to_lowercase(),
+                "categories": ["gateway-api"],
+            },
+            "scope": "Namespaced",
+            "versions": [{
+                "name": resource.version,
+                "served": true,
+                "storage": true,
+                "subresources": { "status": {} },
+                "additionalPrinterColumns": [
+                    { "name": "Status", "type": "string", "jsonPath": ".status.ancestors[0].conditions[0].reason" },
+                    { "name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp" },
+                ],
+                "schema": { "openAPIV3Schema": {
+                    "type": "object",
+                    "description": "Settings of Bellwether for the objects in `targetRefs`.",
+                    "required": ["spec"],
+                    "properties": { "spec": spec, "status": status },
+                } },
+            }],
+        },
+    }))
+}
+
+/// Most keys take a word or a block, which a structural schema cannot say, so the controller checks the values. Unknown keys
+/// are kept for it: if the API server dropped a misspelled `allow`, the route would be open.
+fn block(description: &str, tables: &[&str], permitted: impl Iterator<Item = &'static str>) -> Value {
+    let all = bellwether_config::tables();
+    let meaning = |key: &str| {
+        let named = tables
+            .iter()
+            .filter_map(|name| all.iter().find(|table| table.name == *name));
+        let row = named.flat_map(|table| &table.rows).find(|row| row.key == key);
+        row.map_or("", |row| row.doc.trim())
+    };
+    let property = |key| json!({ "description": meaning(key), "nullable": true, "x-kubernetes-preserve-unknown-fields": true });
+    json!({
+        "type": "object",
+        "description": description,
+        "x-kubernetes-preserve-unknown-fields": true,
+        "properties": permitted.map(|key| (key.to_owned(), property(key))).collect::<Keys>(),
+    })
+}

@@ -1,0 +1,322 @@
+//! `BellwetherPolicy`: keys of the proxy for Gateways, routes, rules and Services.
+//!
+//! Each key comes from the narrowest target that has it, and there from the oldest policy. An invalid policy is left out,
+//! unless that could open a route or send writes to a replica: then what it targets is closed.
+
+mod crd;
+mod permitted;
+mod references;
+
+use serde_json::{Value, json};
+
+pub use self::crd::policy_crd;
+pub(crate) use self::references::users;
+use crate::api;
+use crate::backend::Scope;
+use crate::kind::{Key, Kind};
+use crate::objects::{Object, Spec};
+use crate::route::share::{Action, Needs};
+use crate::status::Fault;
+use crate::workload;
+use crate::yaml::{Keys, keys};
+
+/// The keys that `tcp` has too.
+const STREAM_KEYS: [&str; 5] = [
+    "allow",
+    "operation",
+    "consistency",
+    "idle_timeout",
+    "on_leader_change",
+];
+
+/// What the keys of a policy are wanted for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Requests,
+    Connections,
+    Cluster,
+}
+
+/// One `sectionName` for each time that a policy names the target.
+pub(crate) fn sections<'p>(policy: &'p Object, target: &Key) -> Vec<Option<&'p str>> {
+    let Spec::Policy(spec) = &policy.spec else {
+        return Vec::new();
+    };
+    let named = spec
+        .target_refs
+        .iter()
+        .filter(|to| to.is(target.kind) && *to.name == *target.name.name);
+    named.map(|to| to.section_name.as_deref()).collect()
+}
+
+/// Keys for a rule of an HTTPRoute or GRPCRoute, or for an Ingress.
+pub(crate) fn of_rule(
+    scope: &mut Scope<'_, '_>,
+    route: &Object,
+    rule: Option<&str>,
+) -> Result<(Keys, Needs), Fault> {
+    let mut merged = Merged::default();
+    merged.add(route, &rule_names(route), rule, Purpose::Requests, scope);
+    merged.add(scope.gateway.object, &[], None, Purpose::Requests, scope);
+    merged.finish()
+}
+
+/// Keys of `tcp`. Of the Gateway's policies only `allow` applies.
+pub(crate) fn of_stream(
+    scope: &mut Scope<'_, '_>,
+    route: &Object,
+    rule: Option<&str>,
+) -> Result<Keys, Fault> {
+    let mut own = Merged::default();
+    own.add(route, &rule_names(route), rule, Purpose::Connections, scope);
+    let inherited = of_gateway(scope);
+    let (mut keys, _) = own.finish()?;
+    if let Some(allow) = inherited?.get("allow") {
+        keys.entry("allow").or_insert_with(|| allow.clone());
+    }
+    if let Some(allow) = keys.get_mut("allow") {
+        let message = "`allow` asks for more than addresses, which a connection cannot show";
+        *allow = addresses(allow).ok_or_else(|| Fault::unsupported(message))?;
+    }
+    Ok(keys)
+}
+
+/// Also gives its policies their status while it has no route.
+pub(crate) fn of_gateway(scope: &mut Scope<'_, '_>) -> Result<Keys, Fault> {
+    let mut merged = Merged::default();
+    merged.add(scope.gateway.object, &[], None, Purpose::Requests, scope);
+    merged.finish().map(|(keys, _)| keys)
+}
+
+/// Keys of the cluster for a port.
+pub(crate) fn of_service(
+    scope: &mut Scope<'_, '_>,
+    object: &Object,
+    service: &api::Service,
+    port: &str,
+) -> Result<Keys, Fault> {
+    let ports: Vec<&str> = service.ports.iter().map(|port| port.name.as_str()).collect();
+    let mut merged = Merged::default();
+    merged.add(object, &ports, Some(port), Purpose::Cluster, scope);
+    let invalid = |message| Fault::new("InvalidPolicy", message);
+    let (keys, _) = merged.finish().map_err(|fault| invalid(fault.message))?;
+    if !keys.is_empty() {
+        let checked = scope.lookup.memory.checker.cluster(&keys);
+        checked.map_err(|problem| {
+            invalid(format!(
+                "the policies of {} do not fit together: {problem}",
+                object.key
+            ))
+        })?;
+    }
+    Ok(keys)
+}
+
+fn rule_names(route: &Object) -> Vec<&str> {
+    match &route.spec {
+        Spec::Route(spec) => spec
+            .rules
+            .iter()
+            .flatten()
+            .filter_map(|rule| rule.name.as_deref())
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// `allow` as `tcp` has it; none if it has other conditions.
+pub(crate) fn addresses(allow: &Value) -> Option<Value> {
+    fn collect(written: &Value, all: &mut Vec<Value>) -> Option<()> {
+        match written {
+            Value::Array(items) => items.iter().try_for_each(|item| collect(item, all)),
+            Value::Object(entry) if entry.len() == 1 => collect(entry.get("client_ip")?, all),
+            Value::String(_) => {
+                all.push(written.clone());
+                Some(())
+            }
+            _ => None,
+        }
+    }
+    if *allow == false || allow == "off" {
+        return Some(false.into());
+    }
+    let mut all = Vec::new();
+    collect(allow, &mut all)?;
+    (!all.is_empty()).then(|| all.into())
+}
+
+#[derive(Default)]
+struct Merged {
+    keys: Keys,
+    needs: Needs,
+    closure: Option<Fault>,
+}
+
+impl Merged {
+    /// Adds the policies for `section` of a target that has the sections `known`, then those for all of it.
+    fn add(
+        &mut self,
+        target: &Object,
+        known: &[&str],
+        section: Option<&str>,
+        purpose: Purpose,
+        scope: &mut Scope<'_, '_>,
+    ) {
+        let mut of_section = Vec::new();
+        let mut of_all = Vec::new();
+        for policy in scope.lookup.about(Kind::BellwetherPolicy, target.name()) {
+            for named in sections(policy, &target.key) {
+                match named {
+                    None => of_all.push(policy),
+                    Some(_) if named == section => of_section.push(policy),
+                    Some(named) if known.contains(&named) => {}
+                    Some(named) => {
+                        let message = format!("`{named}` is no rule or port of {}", target.key);
+                        self.refuse(policy, &Fault::new("TargetNotFound", message), scope);
+                    }
+                }
+            }
+        }
+        for mut level in [of_section, of_all] {
+            level.dedup_by(|a, b| a.key == b.key);
+            let mut taken = Keys::new();
+            for policy in level {
+                match resolve(policy, purpose, scope) {
+                    Ok((keys, needs)) => {
+                        report(policy, &keys, &taken, scope);
+                        self.needs.extend(needs);
+                        keys.into_iter()
+                            .for_each(|(key, value)| _ = taken.entry(key).or_insert(value));
+                    }
+                    Err(problem) => self.refuse(policy, &Fault::new("Invalid", problem), scope),
+                }
+            }
+            taken
+                .into_iter()
+                .for_each(|(key, value)| _ = self.keys.entry(key).or_insert(value));
+        }
+    }
+
+    fn refuse(&mut self, policy: &Object, fault: &Fault, scope: &mut Scope<'_, '_>) {
+        if !is_essential(policy) {
+            return scope.refuse(policy, fault);
+        }
+        let message = format!(
+            "{}; what it targets is closed until this is mended",
+            fault.message
+        );
+        scope.refuse(policy, &Fault::new(fault.reason, message));
+        let closure = Fault::unsupported(format!("closed, because {} is invalid", policy.key));
+        self.closure.get_or_insert(closure);
+    }
+
+    fn finish(self) -> Result<(Keys, Needs), Fault> {
+        self.closure.map_or(Ok((self.keys, self.needs)), Err)
+    }
+}
+
+/// True if a policy has `allow` or `leader`, or a key that may be one of them misspelled.
+fn is_essential(policy: &Object) -> bool {
+    let Spec::Policy(spec) = &policy.spec else {
+        return true;
+    };
+    let has = |keys: &Option<Keys>, blocks, essential: &str| {
+        let is_harmless =
+            |key: &String| key != essential && permitted::outer_keys(blocks).any(|known| known == key);
+        keys.as_ref().is_some_and(|keys| !keys.keys().all(is_harmless))
+    };
+    (spec.route.is_none() && spec.cluster.is_none())
+        || has(&spec.route, permitted::ROUTE, "allow")
+        || has(&spec.cluster, permitted::CLUSTER, "leader")
+}
+
+/// The keys of one policy as the proxy has them, checked alone.
+fn resolve(policy: &Object, purpose: Purpose, scope: &mut Scope<'_, '_>) -> Result<(Keys, Needs), String> {
+    let (Spec::Policy(spec), None) = (&policy.spec, &policy.problem) else {
+        return Err(policy.problem.clone().unwrap_or_default());
+    };
+    if purpose == Purpose::Cluster {
+        let written = spec
+            .cluster
+            .as_ref()
+            .ok_or("a policy for a Service needs `cluster`")?;
+        let mut keys = permitted::copy(written, permitted::CLUSTER)?;
+        match keys
+            .get_mut("leader")
+            .and_then(|leader| leader.get_mut("kubernetes_lease"))
+        {
+            Some(Value::Object(lease)) => _ = lease.insert("namespace".to_owned(), policy.namespace().into()),
+            Some(_) => return Err("`kubernetes_lease` must be a block with `name`".to_owned()),
+            None => {}
+        }
+        scope.lookup.memory.checker.cluster(&keys)?;
+        return Ok((keys, Needs::default()));
+    }
+    let written = spec
+        .route
+        .as_ref()
+        .ok_or("a policy for a Gateway, route or Ingress needs `route`")?;
+    let mut own = permitted::copy(written, permitted::ROUTE)?;
+    if purpose == Purpose::Connections {
+        if let Some(key) = own.keys().find(|key| !STREAM_KEYS.contains(&key.as_str())) {
+            return Err(format!(
+                "`{key}` is for HTTP; connections have {}",
+                STREAM_KEYS.join(", ")
+            ));
+        }
+        if let Some(allow) = own.get_mut("allow") {
+            *allow = addresses(allow).ok_or("for connections `allow` must be a list of addresses")?;
+        }
+        // Whether `consistency` can be kept depends on the backend, and is checked with the route.
+        let mut tcp = keys(json!({ "cluster": crate::route::stream::NO_BACKEND }));
+        tcp.extend(own.clone().into_iter().filter(|(key, _)| key != "consistency"));
+        scope.lookup.memory.checker.tcp(&tcp, &[])?;
+        return Ok((own, Needs::default()));
+    }
+    let needs = references::resolve(policy, &mut own, scope)?;
+    scope
+        .lookup
+        .memory
+        .checker
+        .route(&Action::failure().keys, &own, &needs.clusters)?;
+    Ok((own, needs))
+}
+
+/// Status of a valid policy. `taken` has the keys of older ones for the same target.
+fn report(policy: &Object, keys: &Keys, taken: &Keys, scope: &mut Scope<'_, '_>) {
+    let lost: Vec<&str> = keys
+        .keys()
+        .filter(|key| taken.contains_key(*key))
+        .map(String::as_str)
+        .collect();
+    let mut notes = Vec::new();
+    if !lost.is_empty() {
+        notes.push(format!(
+            "an older policy for the same target decides {}",
+            lost.join(", ")
+        ));
+    }
+    if keys
+        .get("leader")
+        .is_some_and(|leader| leader.get("kubernetes_lease").is_some())
+    {
+        let gateway = scope.gateway.object.name();
+        let account = format!("{}:{}", gateway.namespace, workload::name(&gateway.name));
+        let create = format!("kubectl -n {} create", policy.namespace());
+        notes.push(format!(
+            "the Gateway must be allowed to watch the Lease: {create} role bellwether-leases --verb=list,watch \
+             --resource=leases.coordination.k8s.io; {create} rolebinding bellwether-leases-{} \
+             --role=bellwether-leases --serviceaccount={account}",
+            account.replace(':', "-"),
+        ));
+    }
+    let is_accepted = lost.is_empty() || lost.len() < keys.len();
+    let verdict = Fault::new(
+        if is_accepted { "Accepted" } else { "Conflicted" },
+        notes.join("; "),
+    );
+    let condition = verdict.condition("Accepted", is_accepted, policy);
+    scope
+        .lookup
+        .report(policy, &scope.gateway.object.key, &[condition]);
+}

@@ -1,0 +1,336 @@
+//! One round of translation, and what is kept for the next.
+//!
+//! Only the routes for which something has changed are translated. The rest of a round is linear, and does little more for a
+//! route than to copy its lines.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use crate::backend::Scope;
+use crate::gateway::status::Observed;
+use crate::gateway::{self, Gateway, class};
+use crate::kind::{Key, Kind, Name};
+use crate::lookup::{Lookup, Memory, Notes, PolicyReport};
+use crate::objects::{Object, Objects, Spec};
+use crate::output::endpoints::{ClusterLines, Clusters};
+use crate::output::{self, budget};
+use crate::route::share::Share;
+use crate::route::{self, Parents, Routed};
+use crate::status::{Fault, Status, condition};
+use crate::translation::{File, GatewayOutput, Proxies, Settings, Translation};
+use crate::workload::{self, Parameters};
+use crate::{ingress, policy};
+
+const ROUTE_KINDS: [Kind; 5] = [
+    Kind::HttpRoute,
+    Kind::GrpcRoute,
+    Kind::TlsRoute,
+    Kind::TcpRoute,
+    Kind::Ingress,
+];
+
+/// Translates again and again, and repeats only the work that a change requires.
+#[derive(Debug)]
+pub struct Translator {
+    settings: Settings,
+    controller: Arc<str>,
+    memory: Memory,
+    /// By the fingerprint of the route.
+    routes: HashMap<u128, Arc<KnownRoute>>,
+    clusters: ClusterLines,
+    gateways: BTreeMap<Name, KnownGateway>,
+    translated: usize,
+}
+
+#[derive(Debug)]
+struct KnownRoute {
+    routed: Routed,
+    notes: Notes,
+}
+
+#[derive(Debug)]
+struct KnownGateway {
+    uid: String,
+    /// The last that were valid.
+    parameters: Parameters,
+    files: BTreeMap<String, File>,
+}
+
+/// The routes that have a share in each Gateway, by their indexes, the oldest first.
+type Members<'a> = BTreeMap<&'a Name, Vec<(usize, &'a Share)>>;
+
+impl Translator {
+    #[must_use]
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            controller: settings.controller_name.as_str().into(),
+            settings,
+            memory: Memory::default(),
+            routes: HashMap::new(),
+            clusters: ClusterLines::default(),
+            gateways: BTreeMap::new(),
+            translated: 0,
+        }
+    }
+
+    /// How many routes the last round could not take from the one before.
+    #[must_use]
+    pub fn routes_translated(&self) -> usize {
+        self.translated
+    }
+
+    pub fn translate(&mut self, objects: &Objects, proxies: &BTreeMap<Name, Proxies>) -> Translation {
+        let controller = Arc::clone(&self.controller);
+        let mut statuses: Vec<(Key, Status)> = Vec::new();
+        let mut lookup = Lookup::new(objects, &controller, std::mem::take(&mut self.memory));
+        for object in objects.of(Kind::GatewayClass) {
+            if class::find(Kind::GatewayClass, &object.name().name, &mut lookup).is_some() {
+                statuses.push((
+                    object.key.clone(),
+                    Status::new(&class::status(object, &mut lookup), &controller),
+                ));
+            }
+        }
+        let gateways: Vec<Gateway<'_>> = objects
+            .of(Kind::Gateway)
+            .filter_map(|object| Gateway::read(object, &mut lookup))
+            .collect();
+        for gateway in &gateways {
+            drop(policy::of_gateway(&mut Scope {
+                lookup: &mut lookup,
+                gateway,
+            }));
+        }
+        report_missing_targets(objects, &mut lookup);
+        let (own_notes, memory) = lookup.finish();
+        self.memory = memory;
+
+        let parents = Parents::new(&gateways);
+        let routes: Vec<&Object> = ROUTE_KINDS
+            .into_iter()
+            .flat_map(|kind| objects.of(kind))
+            .collect();
+        let mut known = self.all_routes(&routes, objects, &parents, &controller);
+        let mut oldest_first: Vec<usize> = (0..routes.len()).collect();
+        oldest_first.sort_by(|a, b| routes[*a].cmp_age(routes[*b]));
+        for (index, too_large) in self.too_large(&members(&known, &oldest_first), objects) {
+            known[index] = self.route(routes[index], objects, &parents, &too_large, &controller);
+        }
+
+        let mut translation = Translation::default();
+        let mut members = members(&known, &oldest_first);
+        let mut before = std::mem::take(&mut self.gateways);
+        for gateway in &gateways {
+            let name = gateway.object.name();
+            let members = members.remove(name).unwrap_or_default();
+            let shares: Vec<&Share> = members.iter().map(|(_, share)| *share).collect();
+            let output = self.output(gateway, &shares, before.remove(name), objects);
+            translation
+                .gateways
+                .extend(output.map(|output| (name.clone(), output)));
+
+            let mut attached_routes = vec![0; gateway.listeners.len()];
+            shares
+                .iter()
+                .flat_map(|share| &share.listeners)
+                .for_each(|index| attached_routes[*index] += 1);
+            let observed = Observed {
+                proxies: proxies.get(name),
+                addresses: addresses(name, objects),
+                attached_routes: &attached_routes,
+            };
+            let own = gateway::status::all(gateway, &observed).into_iter();
+            statuses.extend(own.map(|(key, status)| (key, Status::new(&status, &controller))));
+            let of_ingress = Status::new(&load_balancer(observed.addresses), &controller);
+            let ingresses = members
+                .iter()
+                .map(|(index, _)| &routes[*index].key)
+                .filter(|key| key.kind == Kind::Ingress);
+            statuses.extend(ingresses.map(|key| (key.clone(), of_ingress.clone())));
+        }
+
+        let of_routes = routes.iter().zip(&known);
+        statuses.extend(
+            of_routes.filter_map(|(route, known)| Some((route.key.clone(), known.routed.status.clone()?))),
+        );
+        let notes: Vec<&Notes> = known
+            .iter()
+            .map(|known| &known.notes)
+            .chain([&own_notes])
+            .collect();
+        statuses.extend(of_policies(objects, &notes, &controller));
+        translation.statuses = statuses.into_iter().collect();
+        translation.wanted = notes.iter().flat_map(|notes| &notes.wanted).cloned().collect();
+        translation.events = notes.iter().flat_map(|notes| &notes.events).cloned().collect();
+        self.memory.keep_only(&translation.wanted);
+        self.clusters.sweep();
+        translation
+    }
+
+    fn all_routes<'a>(
+        &mut self,
+        routes: &[&'a Object],
+        objects: &'a Objects,
+        parents: &Parents<'a>,
+        controller: &Arc<str>,
+    ) -> Vec<Arc<KnownRoute>> {
+        let before = std::mem::replace(&mut self.routes, HashMap::with_capacity(routes.len()));
+        self.translated = 0;
+        let one = |route: &&'a Object| {
+            let kept = before
+                .get(&route.fingerprint)
+                .filter(|known| known.notes.hold(objects, &parents.versions));
+            let known = kept
+                .cloned()
+                .unwrap_or_else(|| self.route(route, objects, parents, &BTreeSet::new(), controller));
+            self.routes.insert(route.fingerprint, Arc::clone(&known));
+            known
+        };
+        routes.iter().map(one).collect()
+    }
+
+    fn route<'a>(
+        &mut self,
+        object: &'a Object,
+        objects: &'a Objects,
+        parents: &Parents<'a>,
+        too_large: &BTreeSet<Name>,
+        controller: &Arc<str>,
+    ) -> Arc<KnownRoute> {
+        self.translated += 1;
+        let mut lookup = Lookup::new(objects, controller, std::mem::take(&mut self.memory));
+        let routed = match &object.spec {
+            Spec::Route(spec) => route::translate(object, spec, parents, too_large, &mut lookup),
+            Spec::Ingress(spec) => ingress::translate(object, spec, parents, too_large, &mut lookup),
+            _ => Routed::default(),
+        };
+        let (notes, memory) = lookup.finish();
+        self.memory = memory;
+        Arc::new(KnownRoute { routed, notes })
+    }
+
+    /// For the index of a route, the Gateways that have no room for it.
+    fn too_large(&mut self, members: &Members<'_>, objects: &Objects) -> BTreeMap<usize, BTreeSet<Name>> {
+        let mut clusters = Clusters {
+            objects,
+            known: &mut self.clusters,
+        };
+        let mut found: BTreeMap<usize, BTreeSet<Name>> = BTreeMap::new();
+        for (gateway, members) in members {
+            let shares: Vec<&Share> = members.iter().map(|(_, share)| *share).collect();
+            for at in budget::too_large(&shares, &mut clusters) {
+                found.entry(members[at].0).or_default().insert((*gateway).clone());
+            }
+        }
+        found
+    }
+
+    /// None if it gets no pods, or has never had valid parameters: the defaults could be wrong for pods that are running.
+    fn output(
+        &mut self,
+        gateway: &Gateway<'_>,
+        shares: &[&Share],
+        before: Option<KnownGateway>,
+        objects: &Objects,
+    ) -> Option<GatewayOutput> {
+        let object = gateway.object;
+        let before = before.filter(|before| before.uid == object.uid());
+        let (last_good, files) = before.map(|before| (before.parameters, before.files)).unzip();
+        let parameters = gateway.parameters.clone().ok().or(last_good)?;
+        let mut clusters = Clusters {
+            objects,
+            known: &mut self.clusters,
+        };
+        let output = GatewayOutput {
+            manifests: output::manifests(gateway, &parameters, &self.settings.pods)?,
+            files: output::files(
+                gateway,
+                &parameters,
+                shares,
+                &mut clusters,
+                &files.unwrap_or_default(),
+            ),
+            stamp: gateway.stamp(),
+        };
+        let known = KnownGateway {
+            uid: object.uid().to_owned(),
+            parameters,
+            files: output.files.clone(),
+        };
+        self.gateways.insert(object.name().clone(), known);
+        Some(output)
+    }
+}
+
+fn members<'a>(known: &'a [Arc<KnownRoute>], oldest_first: &[usize]) -> Members<'a> {
+    let mut members = Members::new();
+    for index in oldest_first {
+        for share in &known[*index].routed.shares {
+            members.entry(&share.gateway).or_default().push((*index, share));
+        }
+    }
+    members
+}
+
+fn addresses<'a>(gateway: &Name, objects: &'a Objects) -> &'a [String] {
+    let key = Name::new(&gateway.namespace, &workload::name(&gateway.name)).of(Kind::Service);
+    match objects.get(&key).map(|service| &service.spec) {
+        Some(Spec::Service(service)) => &service.addresses,
+        _ => &[],
+    }
+}
+
+/// Status of an Ingress.
+fn load_balancer(addresses: &[String]) -> Value {
+    let entry = |address: &String| match address.parse::<std::net::IpAddr>() {
+        Ok(_) => json!({ "ip": address }),
+        Err(_) => json!({ "hostname": address }),
+    };
+    match addresses {
+        [] => json!({ "loadBalancer": {} }),
+        _ => json!({ "loadBalancer": { "ingress": addresses.iter().map(entry).collect::<Value>() } }),
+    }
+}
+
+/// A BellwetherPolicy whose target is misspelled has no Gateway that would tell it, so the target stands for one.
+fn report_missing_targets(objects: &Objects, lookup: &mut Lookup<'_>) {
+    for policy in objects.of(Kind::BellwetherPolicy) {
+        let Spec::Policy(spec) = &policy.spec else {
+            continue;
+        };
+        for target in &spec.target_refs {
+            let Some(kind) = Kind::ALL.into_iter().find(|kind| target.is(*kind)) else {
+                continue;
+            };
+            let key = Name::new(policy.namespace(), &target.name).of(kind);
+            if objects.get(&key).is_none() {
+                let fault = Fault::new("TargetNotFound", format!("{key} does not exist"));
+                lookup.report(policy, &key, &[condition("Accepted", Some(&fault), policy)]);
+            }
+        }
+    }
+}
+
+fn of_policies(objects: &Objects, notes: &[&Notes], controller: &Arc<str>) -> Vec<(Key, Status)> {
+    let mut by_policy: BTreeMap<&Key, BTreeMap<&Key, &PolicyReport>> = BTreeMap::new();
+    for report in notes.iter().flat_map(|notes| &notes.reports) {
+        let worst = by_policy
+            .entry(&report.policy)
+            .or_default()
+            .entry(&report.ancestor)
+            .or_insert(report);
+        *worst = report.min(*worst);
+    }
+    let policies = objects
+        .of(Kind::BackendTlsPolicy)
+        .chain(objects.of(Kind::BellwetherPolicy));
+    let status = |policy: &Object| {
+        let reports = by_policy.get(&policy.key).into_iter().flat_map(BTreeMap::values);
+        let entries: Vec<&str> = reports.map(|report| report.entry.as_str()).collect();
+        let json = format!("{{\"ancestors\":[{}]}}", entries.join(","));
+        (policy.key.clone(), Status::new(&json, controller))
+    };
+    policies.map(status).collect()
+}
