@@ -174,7 +174,7 @@ impl<'a> Annotations<'a> {
         if let Some(host) = self.get("upstream-vhost") {
             without_variables("upstream-vhost", host)?;
             set_within(&mut settings.route, "rewrite", "host", literal(host));
-            set_within(&mut settings.route, "rewrite", "responses", false);
+            set_within(&mut settings.route, "rewrite", "responses", "off");
         }
         Ok(())
     }

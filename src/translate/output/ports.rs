@@ -154,6 +154,7 @@ fn with_tls(
         let start = if is_terminated { "terminate: true, " } else { "" };
         names.insert(host, Some(format!("{start}{}", tcp(Some(stream)))));
     }
+    let has_https = names.values().any(Option::is_none);
     if names.len() > 1 || names.values().any(Option::is_some) {
         text += "    sni:\n";
         for (host, rest) in names {
@@ -164,7 +165,7 @@ fn with_tls(
             );
         }
     }
-    let has_https = serves_https && claims.streams.keys().all(|host| !host.is_empty());
+
     (if has_https { PortKind::Https } else { PortKind::Tcp }, text)
 }
 

@@ -90,7 +90,7 @@ impl Filters<'_> {
     fn rewrite(&mut self, key: &str, value: Value) {
         set_within(&mut self.action.keys, "rewrite", key, value);
         // Gateway API leaves redirects and cookies of the backend as they are.
-        set_within(&mut self.action.keys, "rewrite", "responses", false);
+        set_within(&mut self.action.keys, "rewrite", "responses", "off");
     }
 
     fn redirect(&mut self, written: &api::UrlChange) -> Result<(), Fault> {
