@@ -207,17 +207,22 @@ pub(super) fn add_all<'a>(
     written: &'a [api::Listener],
     lookup: &mut Lookup<'a>,
 ) {
-    let own: Vec<Listener<'a>> = written.iter().map(|spec| Listener::read(owner, spec)).collect();
-    let conflict = |(index, listener): (usize, &Listener<'a>)| {
-        let taken = gateway.ports.get(&listener.spec.port).map(|port| &port.by_host);
+    let read = |spec| {
+        let mut listener = Listener::read(owner, spec);
+        let taken = gateway.ports.get(&spec.port).map(|port| &port.by_host);
         let earlier = taken.and_then(|taken| taken.get(listener.host()).or(taken.values().next()));
-        let siblings = own
+        let conflict = earlier.and_then(|index| listener.conflict_with(&gateway.listeners[*index]));
+        listener.refusal = listener.refusal.take().or(conflict);
+        listener
+    };
+    let own: Vec<Listener<'a>> = written.iter().map(read).collect();
+    // One that has lost to an earlier owner takes no sibling with it.
+    let conflict = |(index, listener): (usize, &Listener<'a>)| {
+        let mut siblings = own
             .iter()
             .enumerate()
             .filter(|(at, other)| *at != index && other.refusal.is_none());
-        let earlier = earlier.map(|at| &gateway.listeners[*at]);
-        let mut others = earlier.into_iter().chain(siblings.map(|(_, other)| other));
-        others.find_map(|other| listener.conflict_with(other))
+        siblings.find_map(|(_, other)| listener.conflict_with(other))
     };
     let conflicts: Vec<Option<Fault>> = own.iter().enumerate().map(conflict).collect();
     for (mut listener, conflict) in own.into_iter().zip(conflicts) {

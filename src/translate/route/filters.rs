@@ -102,11 +102,6 @@ impl Filters<'_> {
                 .map(|scheme| ("scheme".to_owned(), json!(scheme))),
         );
         redirect.extend(written.port.map(|port| ("port".to_owned(), json!(port))));
-        if redirect.is_empty() {
-            return Err(Fault::unsupported(
-                "the redirect changes nothing, so clients would come back for ever",
-            ));
-        }
         redirect.insert("status".to_owned(), json!(written.status_code.unwrap_or(302)));
         self.action.keeps_port = written.scheme.is_none() && written.port.is_none();
         once(&mut self.action.keys, "redirect", redirect.into())
