@@ -2,6 +2,7 @@
 #
 #   docker build -t bellwether .
 #   docker build -t bellwether --build-arg PGO_PROFILE=target/pgo/bellwether.profdata .     # as published; see deploy/pgo/build.sh
+#   docker build -t bellwether-gateway --target gateway .     # with the controller for Kubernetes; see docs/gateway.md
 #   docker run --rm -p 8080:8080 -v "$PWD/conf:/etc/bellwether:ro" bellwether     # conf/bellwether.yaml listens on ":8080"
 #
 # The base images are arguments, so that a mirror or images made by hand serve too; deploy/docker/build-without-daemon.sh
@@ -39,7 +40,13 @@ RUN if [ -n "${PGO_PROFILE}" ]; then binary=$(deploy/pgo/build.sh --profile "${P
  && install -d -m 775 -o 65532 -g 64102 /image/run/bellwether /image/var/lib/bellwether \
  && chmod 1777 /image/tmp
 
-FROM scratch
+FROM build AS build-gateway
+ARG PROFILE=release
+RUN cargo build --profile "${PROFILE}" --locked --package bellwether-gateway && gateway="target/${PROFILE}/bellwether-gateway" \
+ # It loads the same libraries as the proxy. tests/kubernetes/images.py runs this line too.
+ && install -s -m 755 "$gateway" /image/bellwether-gateway
+
+FROM scratch AS proxy
 COPY --from=build /image/ /
 USER 65532:65532
 EXPOSE 8080 9900
@@ -47,3 +54,12 @@ STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=3s --start-period=5s CMD ["/bellwether", "wait", "--timeout", "1s"]
 ENTRYPOINT ["/bellwether"]
 CMD ["run"]
+
+FROM proxy AS gateway
+COPY --from=build-gateway /image/bellwether-gateway /
+HEALTHCHECK NONE
+ENTRYPOINT ["/bellwether-gateway"]
+CMD ["control"]
+
+# The last stage is what is built without `--target`.
+FROM proxy

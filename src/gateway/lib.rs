@@ -1,1 +1,121 @@
-//! The controller for Gateway API and Ingress.
+//! The controller for Gateway API and Ingress: all I/O around the pure `bellwether_translate`.
+//!
+//! ```text
+//! API server ─watch→ control ─HTTPS→ follow ─files, reload→ bellwether
+//! ```
+
+mod control;
+mod follow;
+mod offline;
+mod protocol;
+
+use std::io::{IsTerminal as _, Write as _};
+use std::process::ExitCode;
+
+use clap::Parser;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::EnvFilter;
+
+const DEFAULT_CONTROLLER_NAME: &str = "bellwether.dev/gateway";
+const DEFAULT_IMAGE: &str = concat!("bellwether-gateway:", env!("CARGO_PKG_VERSION"));
+
+/// Errors of the shell are only ever shown to people.
+type Result<T, E = String> = std::result::Result<T, E>;
+
+/// Bellwether for Gateway API and Ingress.
+#[derive(Debug, Parser)]
+#[command(name = "bellwether-gateway", version)]
+enum Command {
+    /// Run the controller: watch the cluster, create the pods of Gateways, send them their files, and write status
+    Control(control::Options),
+    /// Beside a proxy: fetch the files of its Gateway from the controller, and reload it
+    Follow(follow::Options),
+    /// Translate manifests without a cluster, and print the status that each object would get
+    Translate(offline::Options),
+}
+
+/// Runs the command line.
+#[must_use]
+pub fn main() -> ExitCode {
+    let ended = match Command::parse() {
+        Command::Control(options) => serve(control::run(options)),
+        Command::Follow(options) => serve(follow::run(options)),
+        Command::Translate(options) => offline::run(&options),
+    };
+    ended.unwrap_or_else(|error| {
+        drop(writeln!(std::io::stderr(), "error: {error}"));
+        ExitCode::FAILURE
+    })
+}
+
+fn serve(work: impl Future<Output = Result<()>>) -> Result<ExitCode> {
+    // The libraries repeat each error that we report, at every attempt.
+    let filter =
+        EnvFilter::try_from_env("BELLWETHER_LOG").unwrap_or_else(|_| "bellwether_gateway=info".into());
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr);
+    log.with_target(false)
+        .with_ansi(std::io::stderr().is_terminal())
+        .init();
+
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build();
+    let runtime = runtime.context("cannot start threads")?;
+    let ended = runtime.block_on(Box::pin(work));
+    runtime.shutdown_background();
+    ended.map(|()| ExitCode::SUCCESS)
+}
+
+/// Runs `work` until it ends, or until the process is told to. As process 1 of a container it would ignore the signal otherwise.
+async fn until_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate()).context("cannot receive signals")?;
+    tokio::select! {
+        ended = work => ended,
+        _ = terminate.recv() => Ok(()),
+        _ = tokio::signal::ctrl_c() => Ok(()),
+    }
+}
+
+trait Context<T> {
+    /// Puts what was tried before the error and its causes.
+    fn context(self, what: impl std::fmt::Display) -> Result<T>;
+}
+
+impl<T, E: std::error::Error> Context<T> for Result<T, E> {
+    fn context(self, what: impl std::fmt::Display) -> Result<T> {
+        self.map_err(|error| format!("{what}: {}", with_causes(&error)))
+    }
+}
+
+fn with_causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+/// Logs a problem when it begins or changes, and not at every attempt.
+#[derive(Debug, Default)]
+struct Problem(Option<String>);
+
+impl Problem {
+    fn report(&mut self, text: String) {
+        if self.0.as_ref() != Some(&text) {
+            tracing::warn!("{text}");
+            self.0 = Some(text);
+        }
+    }
+
+    fn end(&mut self) {
+        if let Some(text) = self.0.take() {
+            tracing::info!("solved: {}", text.split(": ").next().unwrap_or_default());
+        }
+    }
+}

@@ -1,3 +1,5 @@
 //! The executable.
 
-fn main() {}
+fn main() -> std::process::ExitCode {
+    bellwether_gateway::main()
+}

@@ -14,6 +14,7 @@ from control_plane import ROOT, Json, run
 
 PAUSE = "localhost/pause:1"
 BELLWETHER = "docker.io/library/bellwether:0.1.0"
+GATEWAY = "docker.io/library/bellwether-gateway:0.1.0"
 PYTHON = "docker.io/library/python:3.13-alpine"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
@@ -34,8 +35,8 @@ def load(name: str, root: Path, config: Json) -> None:
         run(f"ctr -n k8s.io images import {folder}/image.tar")
 
 
-def load_bellwether(binary: Path, name: str = BELLWETHER) -> None:
-    """Runs the commands of the Dockerfile that follow the build."""
+def load_bellwether(binary: Path, name: str = BELLWETHER, gateway: Path | None = None) -> None:
+    """Runs the commands of the Dockerfile that follow the build. With `gateway`, the image has the controller too."""
     lines = [line for line in (ROOT / "Dockerfile").read_text().splitlines() if not line.lstrip().startswith("#")]
     text = "\n".join(lines).replace("\\\n", " ")
 
@@ -44,8 +45,9 @@ def load_bellwether(binary: Path, name: str = BELLWETHER) -> None:
 
     with tempfile.TemporaryDirectory(dir="/var/lib") as temporary:
         root = Path(temporary, "image")
-        commands = rest_of("(?=mkdir -p /image)").replace("/image", str(root))
-        subprocess.run(["sh", "-c", commands], env={**os.environ, "binary": str(binary)}, check=True)
+        commands = rest_of("(?=mkdir -p /image)") + (" && " + rest_of("(?=install -s )") if gateway else "")
+        variables = {**os.environ, "binary": str(binary), "gateway": str(gateway)}
+        subprocess.run(["sh", "-c", commands.replace("/image", str(root))], env=variables, check=True)
         config = {"User": rest_of("\nUSER "), "Entrypoint": json.loads(rest_of("\nENTRYPOINT ")), "Cmd": json.loads(rest_of("\nCMD "))}
         load(name, root, config)
 

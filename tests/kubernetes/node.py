@@ -164,6 +164,7 @@ def outside(options: argparse.Namespace) -> int:
         "PATH": f"{folder}/bin:{programs.search_path(options.programs)}:{os.environ['PATH']}:/usr/sbin:/sbin",
         "HOME": str(folder), "KUBECONFIG": str(folder / "kubeconfig"), "TERM": os.environ.get("TERM", "dumb"), "PS1": f"{NAME}# ",
         "NODE_FOLDER": str(folder), "NODE_PROGRAMS": str(options.programs), "PYTHONDONTWRITEBYTECODE": "1",
+        "GATEWAY_API_DATA": os.environ.get("GATEWAY_API_DATA", ""),
     }
     unshare = "unshare --net --mount --pid --uts --ipc --cgroup --fork --kill-child --mount-proc"
     again = [sys.executable, __file__, "--inside", "--binary", binary, "--programs", options.programs, "--", *options.command]

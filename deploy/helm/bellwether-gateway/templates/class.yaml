@@ -1,0 +1,23 @@
+{{- if .Values.className }}
+apiVersion: gateway.networking.k8s.io/v1
+kind: GatewayClass
+metadata:
+  name: {{ quote .Values.className }}
+  annotations:
+    # Otherwise the controller might delete the pods of all Gateways in the last moment of `helm uninstall`.
+    helm.sh/resource-policy: keep
+spec:
+  controllerName: {{ quote .Values.controllerName }}
+  {{- if .Values.parameters }}
+  parametersRef: { group: "", kind: ConfigMap, namespace: {{ quote .Release.Namespace }}, name: {{ quote .Release.Name }} }
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ quote .Release.Name }}
+data:
+  {{- range $key, $value := .Values.parameters }}
+  {{ quote $key }}: {{ kindIs "slice" $value | ternary (join ", " $value) $value | quote }}
+  {{- end }}
+  {{- end }}
+{{- end }}

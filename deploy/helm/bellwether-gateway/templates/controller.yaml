@@ -1,0 +1,75 @@
+{{- $labels := dict "app.kubernetes.io/name" "bellwether-gateway" "app.kubernetes.io/instance" .Release.Name }}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ quote .Release.Name }}
+spec:
+  selector: {{ toJson $labels }}
+  ports:
+    - { name: https, port: 8443 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ quote .Release.Name }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ toJson $labels }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ quote .Release.Name }}
+spec:
+  replicas: {{ .Values.replicas }}
+  selector:
+    matchLabels: {{ toJson $labels }}
+  template:
+    metadata:
+      labels: {{ toJson $labels }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- range $key, $value := pick .Values "nodeSelector" "tolerations" "affinity" "priorityClassName" "imagePullSecrets" }}
+      {{- if $value }}
+      {{ $key }}: {{ toJson $value }}
+      {{- end }}
+      {{- end }}
+      serviceAccountName: {{ quote .Release.Name }}
+      enableServiceLinks: false
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ toJson $labels }}
+      containers:
+        - name: controller
+          image: {{ quote .Values.image }}
+          command: [/bellwether-gateway, control]
+          args:
+            - {{ print "--name=" .Release.Name | quote }}
+            - {{ print "--controller-name=" .Values.controllerName | quote }}
+            - {{ print "--image=" .Values.image | quote }}
+            {{- range .Values.imagePullSecrets }}
+            - {{ print "--image-pull-secret=" .name | quote }}
+            {{- end }}
+          env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef: { fieldPath: status.podIP }
+          ports:
+            - { name: https, containerPort: 8443 }
+          readinessProbe:
+            httpGet: { scheme: HTTPS, path: /readyz, port: https }
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.resources }}
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+            seccompProfile: { type: RuntimeDefault }

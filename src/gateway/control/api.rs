@@ -1,0 +1,125 @@
+//! Single requests to the API server, with a deadline and with errors that name a missing right.
+
+use std::fmt;
+use std::time::Duration;
+
+use bellwether_translate::Name;
+use http::Method;
+use kube::Resource as _;
+use kube::core::{ApiResource, DynamicObject, Status};
+use serde_json::Value;
+
+use crate::with_causes;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct Error {
+    /// The HTTP status, if the API server has answered.
+    pub(super) code: Option<u16>,
+    text: String,
+}
+
+impl Error {
+    pub(super) fn new(text: String) -> Self {
+        Self { code: None, text }
+    }
+
+    pub(super) fn is_not_found(&self) -> bool {
+        self.code == Some(404)
+    }
+
+    pub(super) fn is_conflict(&self) -> bool {
+        self.code == Some(409)
+    }
+}
+
+impl From<&Status> for Error {
+    fn from(status: &Status) -> Self {
+        // Quotas and admission policies answer 403 too. The message of RBAC has account, verb and resource.
+        let text = if status.is_forbidden() && status.message.contains(" cannot ") {
+            format!("a right is missing: {}", status.message)
+        } else {
+            status.message.clone()
+        };
+        Self {
+            code: Some(status.code),
+            text,
+        }
+    }
+}
+
+impl From<&kube::Error> for Error {
+    fn from(error: &kube::Error) -> Self {
+        match error {
+            kube::Error::Api(status) => Self::from(&**status),
+            other => Self::new(with_causes(other)),
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// Of one object, or with an empty name of its collection.
+pub(super) fn path(resource: &ApiResource, name: &Name) -> String {
+    let namespace = Some(&*name.namespace).filter(|namespace| !namespace.is_empty());
+    let collection = DynamicObject::url_path(resource, namespace);
+    match &*name.name {
+        "" => collection,
+        name => format!("{collection}/{name}"),
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Write {
+    Create,
+    Apply,
+    JsonPatch,
+    Delete,
+}
+
+pub(super) async fn get(client: &kube::Client, path: &str) -> Result<Option<Value>, Error> {
+    match send(client, http::Request::get(path).body(Vec::new())).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+pub(super) async fn write(
+    client: &kube::Client,
+    how: Write,
+    path: &str,
+    body: &Value,
+) -> Result<Value, Error> {
+    let (method, media_type, query) = match how {
+        Write::Create => (Method::POST, "json", "?fieldManager=bellwether-gateway"),
+        Write::Apply => (
+            Method::PATCH,
+            "apply-patch+yaml",
+            "?fieldManager=bellwether-gateway&force=true",
+        ),
+        Write::JsonPatch => (
+            Method::PATCH,
+            "json-patch+json",
+            "?fieldManager=bellwether-gateway",
+        ),
+        Write::Delete => (Method::DELETE, "json", ""),
+    };
+    let request = http::Request::builder()
+        .method(method)
+        .uri(format!("{path}{query}"))
+        .header(http::header::CONTENT_TYPE, format!("application/{media_type}"));
+    send(client, request.body(body.to_string().into_bytes())).await
+}
+
+async fn send(client: &kube::Client, request: http::Result<http::Request<Vec<u8>>>) -> Result<Value, Error> {
+    let request = request.map_err(|error| Error::new(error.to_string()))?;
+    match tokio::time::timeout(TIMEOUT, client.request(request)).await {
+        Ok(answer) => answer.map_err(|error| Error::from(&error)),
+        Err(_) => Err(Error::new("the API server does not answer".to_owned())),
+    }
+}

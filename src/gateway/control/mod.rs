@@ -1,0 +1,124 @@
+//! `control`: watches send [`Change`]s to one loop, which translates, publishes files for `serve`, and starts writes.
+//!
+//! Every replica translates and serves, but only once all its lists are complete. Only the holder of the Lease writes.
+
+mod api;
+mod authority;
+mod lease;
+mod pods;
+mod referenced;
+mod rounds;
+mod serve;
+mod watch;
+mod workloads;
+mod write;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use bellwether_translate::workload::PodSettings;
+use bellwether_translate::{Key, Kind, Name, Object, Settings};
+use kube::core::ApiResource;
+use serde_json::Value;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch as latest};
+use tokio::task::JoinSet;
+
+use self::lease::{Election, Holder};
+use self::pods::Report;
+use self::rounds::Rounds;
+use self::watch::Update;
+use self::workloads::Part;
+use crate::{Context as _, DEFAULT_CONTROLLER_NAME, DEFAULT_IMAGE, Result, until_stopped};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// The `controllerName` of the GatewayClasses to serve
+    #[arg(long, default_value = DEFAULT_CONTROLLER_NAME, value_name = "NAME")]
+    controller_name: String,
+    /// Image of the Gateways' pods
+    #[arg(long, default_value = DEFAULT_IMAGE)]
+    image: String,
+    /// Secret for pulling that image, in the namespace of each Gateway
+    #[arg(long = "image-pull-secret", value_name = "NAME")]
+    image_pull_secrets: Vec<String>,
+    /// Name of the controller's Service, Lease and Secret, in its own namespace
+    #[arg(long, default_value = "bellwether-gateway")]
+    name: String,
+    /// Address of this replica, at which pods reach it
+    #[arg(long, env = "POD_IP", value_name = "IP")]
+    address: IpAddr,
+    /// Port of this replica and of the Service
+    #[arg(long, default_value_t = 8443)]
+    port: u16,
+}
+
+/// What the loop is told.
+enum Change {
+    Objects(Kind, Update<Object>),
+    /// Of Secrets or ConfigMaps, only the `resourceVersion`.
+    Versions(Kind, Update<(Key, String)>),
+    /// The version of a kind that the API server serves.
+    Served(Kind, ApiResource),
+    Parts(Part, Update<(Name, Value)>),
+    Report(Report),
+    Holder(Holder),
+}
+
+pub(crate) async fn run(options: Options) -> Result<()> {
+    let client = kube::Client::try_default()
+        .await
+        .context("cannot find the API server")?;
+    let election = Election::new(
+        &client,
+        &options.name,
+        SocketAddr::new(options.address, options.port),
+    );
+    let ended = until_stopped(Box::pin(control(client, &options, &election))).await;
+    election.resign().await;
+    ended
+}
+
+async fn control(client: kube::Client, options: &Options, election: &Election) -> Result<()> {
+    let any: IpAddr = match options.address {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let listener = TcpListener::bind((any, options.port)).await;
+    let listener = listener.context(format_args!("cannot listen on port {}", options.port))?;
+    let authority = authority::load_or_create(&client, &options.name).await?;
+    let settings = Settings {
+        controller_name: options.controller_name.clone(),
+        pods: PodSettings {
+            image: options.image.clone(),
+            image_pull_secrets: options.image_pull_secrets.clone(),
+            controller_address: format!(
+                "{}.{}.svc:{}",
+                options.name,
+                client.default_namespace(),
+                options.port
+            ),
+            controller_authority: authority.certificate,
+        },
+    };
+
+    let (changes, inbox) = mpsc::channel(1024);
+    let (publisher, published) = latest::channel(None);
+    let mut ready = published.clone();
+    let mut tasks = JoinSet::new();
+    watch::start_all(&mut tasks, &client, &options.controller_name, &changes);
+    let server = serve::Server::new(client.clone(), published, changes.clone());
+    tasks.spawn(Arc::new(server).accept(listener, authority.tls));
+    tasks.spawn(Rounds::new(client, settings, publisher).run(inbox));
+
+    let campaign = async {
+        drop(ready.wait_for(Option::is_some).await);
+        tracing::info!("all objects are read; serving {}", options.controller_name);
+        election.campaign(&changes).await;
+    };
+    // None of them ends. With one missing, pods would get old files for ever.
+    tokio::select! {
+        () = campaign => Err("the election has ended".to_owned()),
+        ended = tasks.join_next() => Err(format!("a task has ended: {ended:?}")),
+    }
+}

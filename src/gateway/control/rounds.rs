@@ -1,0 +1,372 @@
+//! The loop, which owns all state. It takes every change that has arrived, translates once, and publishes the files.
+//!
+//! Writes run beside it and never delay files. The queue holds only names, so the latest value wins, and a target that is
+//! already as it should be costs no request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_translate::{Event, Key, Kind, Name, Object, Objects, Settings, Translation, Translator};
+use kube::core::ApiResource;
+use serde_json::Value;
+use tokio::sync::{mpsc, watch as latest};
+use tokio::task::{JoinSet, block_in_place};
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::lease::Holder;
+use super::pods::{Pods, Summary};
+use super::referenced::Referenced;
+use super::serve::{Bundle, Published};
+use super::watch::{Update, WATCHES};
+use super::workloads::{self, Part, Workloads};
+use super::write::{self, Job, Target};
+use super::{Change, api};
+use crate::Problem;
+
+const PARALLEL_WRITES: usize = 16;
+/// Between attempts at what has failed.
+const RETRY: Duration = Duration::from_secs(5);
+
+pub(super) struct Rounds {
+    client: kube::Client,
+    controller_name: String,
+    publisher: latest::Sender<Option<Published>>,
+
+    listed_kinds: BTreeSet<Kind>,
+    listed_parts: BTreeSet<Part>,
+    resources: BTreeMap<Kind, ApiResource>,
+    objects: Objects,
+    referenced: Referenced,
+    workloads: Workloads,
+    pods: Pods,
+    holder: Holder,
+
+    translator: Translator,
+    /// Something that the translation depends on has changed.
+    is_outdated: bool,
+    summary: Summary,
+    translation: Translation,
+    bundles: BTreeMap<Name, Arc<Bundle>>,
+
+    due: BTreeSet<Target>,
+    writing: BTreeSet<Target>,
+    writes: JoinSet<(Target, Result<(), api::Error>)>,
+    failed: BTreeMap<Target, Problem>,
+}
+
+impl Rounds {
+    pub(super) fn new(
+        client: kube::Client,
+        settings: Settings,
+        publisher: latest::Sender<Option<Published>>,
+    ) -> Self {
+        Self {
+            client,
+            controller_name: settings.controller_name.clone(),
+            publisher,
+            listed_kinds: BTreeSet::new(),
+            listed_parts: BTreeSet::new(),
+            resources: BTreeMap::new(),
+            objects: Objects::default(),
+            referenced: Referenced::default(),
+            workloads: Workloads::default(),
+            pods: Pods::default(),
+            holder: Holder::Unknown,
+            translator: Translator::new(settings),
+            is_outdated: true,
+            summary: Summary::default(),
+            translation: Translation::default(),
+            bundles: BTreeMap::new(),
+            due: BTreeSet::new(),
+            writing: BTreeSet::new(),
+            writes: JoinSet::new(),
+            failed: BTreeMap::new(),
+        }
+    }
+
+    pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<Change>) {
+        let mut retries = interval(RETRY);
+        retries.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                Some(change) = inbox.recv() => self.take(change),
+                Some(Ok((target, result))) = self.writes.join_next() => self.conclude(target, result),
+                _ = retries.tick() => {
+                    self.is_outdated |= self.referenced.retry();
+                    self.due.extend(self.failed.keys().cloned());
+                }
+            }
+            for _ in 0..inbox.len() {
+                if let Ok(change) = inbox.try_recv() {
+                    self.take(change);
+                }
+            }
+            while let Some(Ok((target, result))) = self.writes.try_join_next() {
+                self.conclude(target, result);
+            }
+            if self.listed_kinds.len() + self.listed_parts.len() < WATCHES {
+                continue;
+            }
+            self.summarize_pods();
+            if std::mem::take(&mut self.is_outdated) {
+                self.translate().await;
+            }
+            // A replica that starts without a Secret would take a certificate from pods that have it.
+            if self.publisher.borrow().is_some() || self.referenced.is_complete() {
+                self.publish();
+            }
+            if self.holder == Holder::Me {
+                self.start_writes();
+            }
+        }
+    }
+
+    fn take(&mut self, change: Change) {
+        match change {
+            Change::Objects(kind, Update::All(objects)) => {
+                self.listed_kinds.insert(kind);
+                self.objects.replace(kind, objects);
+                self.is_outdated = true;
+                let statuses = self.translation.statuses.keys().filter(|key| key.kind == kind);
+                self.due.extend(statuses.cloned().map(Target::Status));
+            }
+            Change::Objects(_, Update::Put(object)) => {
+                // Somebody else may have changed its status.
+                if self.translation.statuses.contains_key(object.key()) {
+                    self.due.insert(Target::Status(object.key().clone()));
+                }
+                self.is_outdated |= self.objects.put(object);
+            }
+            Change::Objects(_, Update::Remove(object)) => {
+                self.is_outdated |= self.objects.remove(object.key())
+            }
+            Change::Versions(kind, update) => {
+                self.listed_kinds.insert(kind);
+                self.is_outdated |= self.referenced.update(kind, update, &self.translation.wanted);
+            }
+            Change::Served(kind, resource) => drop(self.resources.insert(kind, resource)),
+            Change::Parts(part, update) => {
+                self.listed_parts.insert(part);
+                self.due.extend(
+                    self.workloads
+                        .update(part, update)
+                        .into_iter()
+                        .map(Target::Workload),
+                );
+            }
+            Change::Report(report) => self.pods.record(report),
+            Change::Holder(holder) if holder == self.holder => {}
+            Change::Holder(holder) => {
+                match holder {
+                    Holder::Me => tracing::info!("this replica writes"),
+                    Holder::Other(address) => tracing::info!("the replica at {address} writes"),
+                    Holder::Unknown => tracing::info!("no replica is known to write"),
+                }
+                self.holder = holder;
+                // They have reported to another replica.
+                self.pods = Pods::default();
+            }
+        }
+    }
+
+    fn summarize_pods(&mut self) {
+        let gateways = self.translation.gateways.iter();
+        let gateways = gateways.map(|(name, output)| (name, output.stamp, self.workloads.ready_pods(name)));
+        let summary = self.pods.summarize(gateways);
+        if summary.undecided != self.summary.undecided {
+            let held = self
+                .translation
+                .statuses
+                .keys()
+                .filter(|key| depends_on_pods(key));
+            self.due.extend(held.cloned().map(Target::Status));
+        }
+        self.is_outdated |= summary.proxies != self.summary.proxies;
+        self.summary = summary;
+    }
+
+    async fn translate(&mut self) {
+        self.referenced
+            .fetch(&self.client, &self.translation.wanted, &mut self.objects)
+            .await;
+        let next = loop {
+            let next = block_in_place(|| self.translator.translate(&self.objects, &self.summary.proxies));
+            if !self
+                .referenced
+                .fetch(&self.client, &next.wanted, &mut self.objects)
+                .await
+            {
+                break next;
+            }
+        };
+        self.referenced.forget_others(&next.wanted, &mut self.objects);
+        let last = std::mem::replace(&mut self.translation, next);
+        let next = &self.translation;
+
+        for (key, status) in &next.statuses {
+            if last.statuses.get(key) != Some(status) {
+                self.due.insert(Target::Status(key.clone()));
+            }
+        }
+        self.due
+            .extend(next.events.difference(&last.events).cloned().map(Target::Event));
+        let gateways = last
+            .statuses
+            .keys()
+            .chain(next.statuses.keys())
+            .filter(|key| key.kind == Kind::Gateway);
+        for key in gateways {
+            let manifests =
+                [&last, next].map(|round| round.gateways.get(&key.name).map(|output| &output.manifests));
+            if manifests[0] != manifests[1] || last.statuses.get(key) != next.statuses.get(key) {
+                self.due.insert(Target::Workload(key.name.clone()));
+            }
+        }
+        // A replica that does not write would keep the names of all objects that there have ever been.
+        self.due.retain(|target| match target {
+            Target::Workload(name) => self.objects.get(&name.of(Kind::Gateway)).is_some(),
+            Target::Status(key) => next.statuses.contains_key(key),
+            Target::Event(event) => next.events.contains(event) || event.reason == NOT_APPLIED,
+        });
+
+        let bundles = next.gateways.iter().map(|(name, output)| {
+            let same = self.bundles.get(name).filter(|bundle| bundle.is(output));
+            (
+                name.clone(),
+                same.cloned().unwrap_or_else(|| Arc::new(Bundle::new(output))),
+            )
+        });
+        self.bundles = bundles.collect();
+    }
+
+    fn publish(&self) {
+        let accounts = self.bundles.iter().filter_map(|(gateway, bundle)| {
+            let uid = self.objects.get(&gateway.of(Kind::Gateway))?.uid();
+            let account = self.workloads.get(Part::ServiceAccount, gateway, uid)?;
+            Some((
+                account["metadata"]["uid"].as_str()?.to_owned(),
+                Arc::clone(bundle),
+            ))
+        });
+        let published = Some(Published {
+            accounts: accounts.collect(),
+            holder: self.holder,
+        });
+        if *self.publisher.borrow() != published {
+            self.publisher.send_replace(published);
+        }
+    }
+
+    fn start_writes(&mut self) {
+        let mut busy = Vec::new();
+        while self.writes.len() < PARALLEL_WRITES
+            && let Some(target) = self.due.pop_first()
+        {
+            if self.writing.contains(&target) {
+                busy.push(target);
+            } else if let Some(job) = self.job(&target) {
+                self.writing.insert(target.clone());
+                let client = self.client.clone();
+                self.writes.spawn(async move { (target, job.run(&client).await) });
+            } else {
+                self.failed.remove(&target);
+            }
+        }
+        self.due.extend(busy);
+    }
+
+    fn conclude(&mut self, target: Target, result: Result<(), api::Error>) {
+        self.writing.remove(&target);
+        let Err(error) = result else {
+            self.failed.remove(&target).unwrap_or_default().end();
+            return;
+        };
+        // The owner of a Gateway cannot read this log.
+        if let Target::Workload(gateway) = &target {
+            let event = Event {
+                object: gateway.of(Kind::Gateway),
+                reason: NOT_APPLIED,
+                message: error.to_string(),
+            };
+            self.due.insert(Target::Event(event));
+        }
+        let text = format!("cannot write {target}: {error}");
+        self.failed.entry(target).or_default().report(text);
+    }
+
+    /// None if there is nothing to write.
+    fn job(&self, target: &Target) -> Option<Job> {
+        match target {
+            Target::Workload(gateway) => {
+                self.workload_job(gateway, self.objects.get(&gateway.of(Kind::Gateway))?)
+            }
+            Target::Status(key) => {
+                let undecided = &self.summary.undecided;
+                let is_held = match key.kind {
+                    Kind::Gateway => undecided.contains(&key.name),
+                    _ => depends_on_pods(key) && !undecided.is_empty(),
+                };
+                let object = self.objects.get(key).filter(|_| !is_held)?;
+                Some(Job::Status {
+                    status: self.translation.statuses.get(key)?.merge(object, &write::now())?,
+                    path: api::path(self.resources.get(&key.kind)?, &key.name),
+                    version: object.resource_version().to_owned(),
+                })
+            }
+            Target::Event(event) => Some(Job::Event {
+                event: event.clone(),
+                api_version: self.resources.get(&event.object.kind)?.api_version.clone(),
+                uid: self.objects.get(&event.object)?.uid().to_owned(),
+            }),
+        }
+    }
+
+    /// The parts of a deleted Gateway are left to the garbage collector.
+    fn workload_job(&self, gateway: &Name, object: &Object) -> Option<Job> {
+        let name = workloads::name(gateway);
+        let live = |part| self.workloads.get(part, gateway, object.uid());
+        if let Some(output) = self.translation.gateways.get(gateway) {
+            let manifests = output.manifests.iter().filter_map(|manifest| {
+                let part = Part::of(manifest)?;
+                let manifest = workloads::marked(manifest, &self.controller_name);
+                let is_applied = live(part).is_some_and(|live| workloads::is_applied(&manifest, live));
+                (!is_applied).then_some((part, manifest))
+            });
+            let manifests: Vec<_> = manifests.collect();
+            return (!manifests.is_empty()).then_some(Job::Apply { name, manifests });
+        }
+        let status = self
+            .translation
+            .statuses
+            .get(&gateway.of(Kind::Gateway))
+            .map(|status| status.to_json());
+        let conditions = status.as_ref().and_then(|status| status["conditions"].as_array());
+        let unwanted: &[Part] = match conditions
+            .into_iter()
+            .flatten()
+            .find(|condition| condition["type"] == "Accepted")
+        {
+            // A typing error must not end all traffic. The pods keep their last files.
+            Some(accepted) if accepted["reason"] == "InvalidParameters" => &[],
+            // The Service stays, so that its address does.
+            Some(_) => &[Part::Deployment],
+            None => &[Part::Deployment, Part::Service, Part::ServiceAccount],
+        };
+        let parts = unwanted.iter().filter_map(|part| {
+            let metadata = &live(*part)?["metadata"];
+            metadata["deletionTimestamp"]
+                .is_null()
+                .then(|| (*part, metadata["uid"].clone()))
+        });
+        let parts: Vec<(Part, Value)> = parts.collect();
+        (!parts.is_empty()).then_some(Job::Delete { name, parts })
+    }
+}
+
+/// Reason of the Event about manifests that the API server has refused.
+const NOT_APPLIED: &str = "ManifestNotApplied";
+
+fn depends_on_pods(key: &Key) -> bool {
+    matches!(key.kind, Kind::Gateway | Kind::ListenerSet)
+}

@@ -1,0 +1,323 @@
+//! Answers the polls of pods.
+//!
+//! A caller does not say which files it wants. The API server names the account of its token, and it gets those of the Gateway
+//! for which the account with this UID was made.
+
+use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_translate::{File, GatewayOutput, Stamp, workload};
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, mpsc, watch as latest};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_rustls::TlsAcceptor;
+
+use super::Change;
+use super::api::{self, Write};
+use super::lease::Holder;
+use super::pods::Report;
+use crate::Problem;
+use crate::protocol::{Answer, MAX_WAIT_SECONDS, PATH, Poll, Version};
+
+const MAX_CONNECTIONS: usize = 10_000;
+const MAX_POLL_BYTES: usize = 4 << 20;
+const PARALLEL_REVIEWS: usize = 8;
+/// For a handshake, a head or a body.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// For how long the API server's word on a token holds.
+const REVIEW_LIFETIME: Duration = Duration::from_secs(300);
+
+/// The files of one Gateway.
+pub(super) struct Bundle {
+    stamp: Stamp,
+    files: BTreeMap<String, File>,
+}
+
+impl Bundle {
+    pub(super) fn new(output: &GatewayOutput) -> Self {
+        Self {
+            stamp: output.stamp,
+            files: output.files.clone(),
+        }
+    }
+
+    pub(super) fn is(&self, output: &GatewayOutput) -> bool {
+        self.stamp == output.stamp && hashes(&self.files).eq(hashes(&output.files))
+    }
+
+    fn changes_since(&self, old: &Version) -> Option<Answer> {
+        if self.stamp == old.stamp && hashes(&self.files).eq(&old.hashes) {
+            return None;
+        }
+        let changed = self
+            .files
+            .iter()
+            .filter(|(name, file)| old.hashes.get(*name) != Some(&file.hash));
+        let hashes = hashes(&self.files).map(|(name, hash)| (name.clone(), *hash));
+        Some(Answer::Changed {
+            version: Version {
+                stamp: self.stamp,
+                hashes: hashes.collect(),
+            },
+            texts: changed
+                .map(|(name, file)| (name.clone(), Arc::clone(&file.text)))
+                .collect(),
+        })
+    }
+}
+
+/// The loop makes a new bundle only for other files.
+impl PartialEq for Bundle {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+fn hashes(files: &BTreeMap<String, File>) -> impl Iterator<Item = (&String, &u128)> {
+    files.iter().map(|(name, file)| (name, &file.hash))
+}
+
+#[derive(PartialEq)]
+pub(super) struct Published {
+    /// By the UID of a ServiceAccount.
+    pub(super) accounts: BTreeMap<String, Arc<Bundle>>,
+    pub(super) holder: Holder,
+}
+
+/// Whose a token is, as UIDs.
+#[derive(Clone)]
+struct Caller {
+    account: String,
+    pod: Option<String>,
+    reviewed: Instant,
+}
+
+type Refusal = (StatusCode, String);
+
+fn refusal(status: StatusCode, text: &str) -> Refusal {
+    (status, text.to_owned())
+}
+
+fn not_ready() -> Refusal {
+    refusal(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "not all objects are read yet; the controller's log says why",
+    )
+}
+
+fn no_gateway() -> Refusal {
+    refusal(
+        StatusCode::FORBIDDEN,
+        "this is not the ServiceAccount of an accepted Gateway",
+    )
+}
+
+pub(super) struct Server {
+    client: kube::Client,
+    /// None until all lists are complete.
+    published: latest::Receiver<Option<Published>>,
+    changes: mpsc::Sender<Change>,
+    /// By token; only those of Gateways.
+    callers: Mutex<HashMap<String, Caller>>,
+    reviews: Semaphore,
+    problem: Mutex<Problem>,
+}
+
+impl Server {
+    pub(super) fn new(
+        client: kube::Client,
+        published: latest::Receiver<Option<Published>>,
+        changes: mpsc::Sender<Change>,
+    ) -> Self {
+        Self {
+            client,
+            published,
+            changes,
+            callers: Mutex::default(),
+            reviews: Semaphore::new(PARALLEL_REVIEWS),
+            problem: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn accept(self: Arc<Self>, listener: TcpListener, tls: TlsAcceptor) {
+        let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let mut problem = Problem::default();
+        while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let connection = Arc::clone(&self).serve(stream, tls.clone());
+                    tokio::spawn(async move {
+                        connection.await;
+                        drop(place);
+                    });
+                }
+                Err(error) => {
+                    problem.report(format!("cannot accept a connection: {error}"));
+                    sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+    }
+
+    /// A pod logs why its connection has failed.
+    async fn serve(self: Arc<Self>, stream: TcpStream, tls: TlsAcceptor) {
+        drop(stream.set_nodelay(true));
+        let Ok(Ok(stream)) = timeout(READ_TIMEOUT, tls.accept(stream)).await else {
+            return;
+        };
+        let service = hyper::service::service_fn(|request| async {
+            let (status, body) = match self.respond(request).await {
+                Ok(body) => (StatusCode::OK, body),
+                Err((status, text)) => (status, text.into_bytes()),
+            };
+            let mut response = Response::new(Full::new(Bytes::from(body)));
+            *response.status_mut() = status;
+            Ok::<_, Infallible>(response)
+        });
+        let mut http = hyper::server::conn::http1::Builder::new();
+        http.timer(TokioTimer::new())
+            .header_read_timeout(READ_TIMEOUT)
+            .max_buf_size(64 << 10);
+        drop(http.serve_connection(TokioIo::new(stream), service).await);
+    }
+
+    async fn respond(&self, request: Request<Incoming>) -> Result<Vec<u8>, Refusal> {
+        if self.published.borrow().is_none() {
+            return Err(not_ready());
+        }
+        match (request.method(), request.uri().path()) {
+            (&Method::GET, "/readyz") => return Ok(b"ok".to_vec()),
+            (&Method::POST, PATH) => {}
+            _ => return Err(refusal(StatusCode::NOT_FOUND, "there is no such path")),
+        }
+        let (head, body) = request.into_parts();
+        let token = head
+            .headers
+            .get(header::AUTHORIZATION)
+            .and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+        let token = token.filter(|token| !token.is_empty());
+        let caller = self
+            .identify(token.ok_or_else(|| refusal(StatusCode::UNAUTHORIZED, "a token is missing"))?)
+            .await?;
+
+        let Ok(Ok(body)) = timeout(READ_TIMEOUT, Limited::new(body, MAX_POLL_BYTES).collect()).await else {
+            return Err(refusal(
+                StatusCode::BAD_REQUEST,
+                "the poll is too large or incomplete",
+            ));
+        };
+        let poll = serde_json::from_slice::<Poll>(&body.to_bytes());
+        let poll = poll.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
+        let answer = self.answer(&caller, &poll).await?;
+        serde_json::to_vec(&answer).map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+    }
+
+    async fn answer(&self, caller: &Caller, poll: &Poll) -> Result<Answer, Refusal> {
+        if let (Some(pod), Some(outcome)) = (caller.pod.clone(), poll.outcome.clone()) {
+            let report = Report {
+                pod,
+                stamp: poll.version.stamp,
+                outcome,
+            };
+            drop(self.changes.send(Change::Report(report)).await);
+        }
+        let deadline = Instant::now() + Duration::from_secs(poll.wait_seconds.min(MAX_WAIT_SECONDS));
+        let mut published = self.published.clone();
+        let mut first_holder = None;
+        loop {
+            let (bundle, holder) = {
+                let published = published.borrow_and_update();
+                let published = published.as_ref().ok_or_else(not_ready)?;
+                (
+                    published
+                        .accounts
+                        .get(&caller.account)
+                        .cloned()
+                        .ok_or_else(no_gateway)?,
+                    published.holder,
+                )
+            };
+            if let Holder::Other(address) = holder
+                && !poll.stays
+            {
+                return Ok(Answer::Writer(address));
+            }
+            if let Some(changed) = bundle.changes_since(&poll.version) {
+                return Ok(changed);
+            }
+            // A new writer needs a new report.
+            let has_new_holder = *first_holder.get_or_insert(holder) != holder;
+            if has_new_holder || !matches!(timeout_at(deadline, published.changed()).await, Ok(Ok(()))) {
+                return Ok(Answer::Unchanged);
+            }
+        }
+    }
+
+    async fn identify(&self, token: &str) -> Result<Caller, Refusal> {
+        let is_fresh = |caller: &Caller| caller.reviewed.elapsed() < REVIEW_LIFETIME;
+        let known = self.callers.lock().get(token).cloned();
+        if let Some(caller) = known.filter(is_fresh) {
+            return Ok(caller);
+        }
+        let caller = self.review(token).await?;
+        let has_gateway = |published: &Published| published.accounts.contains_key(&caller.account);
+        if !self.published.borrow().as_ref().is_some_and(has_gateway) {
+            return Err(no_gateway());
+        }
+        let mut callers = self.callers.lock();
+        callers.retain(|_, caller| is_fresh(caller));
+        callers.insert(token.to_owned(), caller.clone());
+        Ok(caller)
+    }
+
+    async fn review(&self, token: &str) -> Result<Caller, Refusal> {
+        let _place = self.reviews.acquire().await;
+        let review = json!({
+            "apiVersion": "authentication.k8s.io/v1",
+            "kind": "TokenReview",
+            "spec": { "token": token, "audiences": [workload::AUDIENCE] },
+        });
+        let path = "/apis/authentication.k8s.io/v1/tokenreviews";
+        let review = api::write(&self.client, Write::Create, path, &review)
+            .await
+            .map_err(|error| {
+                let text = format!("cannot verify tokens: {error}");
+                self.problem.lock().report(text.clone());
+                (StatusCode::SERVICE_UNAVAILABLE, text)
+            })?;
+        self.problem.lock().end();
+
+        let status = &review["status"];
+        let user = &status["user"];
+        let is_valid = status["authenticated"] == true
+            && status["audiences"]
+                .as_array()
+                .is_some_and(|audiences| audiences.contains(&json!(workload::AUDIENCE)))
+            && user["username"]
+                .as_str()
+                .is_some_and(|name| name.starts_with("system:serviceaccount:"));
+        let account = user["uid"].as_str().filter(|_| is_valid);
+        let account = account.ok_or_else(|| {
+            refusal(
+                StatusCode::UNAUTHORIZED,
+                "the token is not valid for this controller",
+            )
+        })?;
+        Ok(Caller {
+            account: account.to_owned(),
+            pod: user["extra"]["authentication.kubernetes.io/pod-uid"][0]
+                .as_str()
+                .map(str::to_owned),
+            reviewed: Instant::now(),
+        })
+    }
+}

@@ -1,0 +1,219 @@
+//! One task for each kind that lists it, then watches it.
+//!
+//! A list reaches the loop only when it is complete. While the API server cannot be reached, the loop keeps what it has.
+
+use std::fmt::Debug;
+use std::pin::pin;
+use std::time::Duration;
+
+use bellwether_translate::{Key, Kind, Name, Object};
+use futures_util::StreamExt as _;
+use kube::core::{ApiResource, DynamicObject, PartialObjectMeta};
+use kube::runtime::watcher::{self, Config, Event};
+use kube::{Api, Client, Resource};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::workloads::{self, Part};
+use super::{Change, api};
+use crate::Problem;
+
+const PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(8);
+/// Between looks for a kind whose definition is not installed.
+const ABSENT_PAUSE: Duration = Duration::from_secs(10);
+
+pub(super) enum Update<T> {
+    All(Vec<T>),
+    Put(T),
+    Remove(T),
+}
+
+/// How many watches must have sent [`Update::All`] before the first round.
+pub(super) const WATCHES: usize = Kind::ALL.len() + Part::ALL.len();
+
+pub(super) fn start_all(
+    tasks: &mut JoinSet<()>,
+    client: &Client,
+    controller_name: &str,
+    changes: &mpsc::Sender<Change>,
+) {
+    for kind in Kind::ALL {
+        tasks.spawn(watch_kind(client.clone(), kind, changes.clone()));
+    }
+    for part in Part::ALL {
+        let config = Config::default().labels(&workloads::selector(controller_name));
+        tasks.spawn(watch_part(client.clone(), part, config, changes.clone()));
+    }
+}
+
+async fn watch_kind(client: Client, kind: Kind, changes: mpsc::Sender<Change>) {
+    let mut problem = Problem::default();
+    let mut is_listed = false;
+    loop {
+        let resource = match served(&client, kind).await {
+            Ok(Some(resource)) => resource,
+            Ok(None) => {
+                problem.report(format!(
+                    "{kind} is not watched: its CustomResourceDefinition is not installed"
+                ));
+                // Not again later: if a definition is deleted, the watch has seen its objects go.
+                if !std::mem::replace(&mut is_listed, true) {
+                    drop(changes.send(Change::Objects(kind, Update::All(Vec::new()))).await);
+                }
+                sleep(ABSENT_PAUSE).await;
+                continue;
+            }
+            Err(error) => {
+                problem.report(format!("cannot look for {kind}: {error}"));
+                sleep(PAUSE).await;
+                continue;
+            }
+        };
+        problem.end();
+        drop(changes.send(Change::Served(kind, resource.clone())).await);
+        if kind.is_fetched() {
+            let api = Api::<PartialObjectMeta<DynamicObject>>::all_with(client.clone(), &resource);
+            let read = |object: PartialObjectMeta<DynamicObject>| -> (Key, String) {
+                (
+                    name_of(&object).of(kind),
+                    object.metadata.resource_version.unwrap_or_default(),
+                )
+            };
+            watch(
+                api,
+                &resource,
+                Config::default(),
+                read,
+                |update| Change::Versions(kind, update),
+                &changes,
+            )
+            .await;
+        } else {
+            let api = Api::all_with(client.clone(), &resource);
+            let read = |object| Object::read(kind, &to_json(object));
+            watch(
+                api,
+                &resource,
+                Config::default(),
+                read,
+                |update| Change::Objects(kind, update),
+                &changes,
+            )
+            .await;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn watch_part(client: Client, part: Part, config: Config, changes: mpsc::Sender<Change>) {
+    let resource = part.resource();
+    loop {
+        let api = Api::all_with(client.clone(), &resource);
+        let read = |object: DynamicObject| (name_of(&object), to_json(object));
+        watch(
+            api,
+            &resource,
+            config.clone(),
+            read,
+            |update| Change::Parts(part, update),
+            &changes,
+        )
+        .await;
+        sleep(PAUSE).await;
+    }
+}
+
+/// The best version of a kind that the API server has.
+async fn served(client: &Client, kind: Kind) -> Result<Option<ApiResource>, api::Error> {
+    for version in kind.versions() {
+        let resource = kind.resource(version);
+        let root = if resource.group.is_empty() { "api" } else { "apis" };
+        let found = api::get(client, &format!("/{root}/{}", resource.api_version))
+            .await?
+            .unwrap_or_default();
+        let mut served = found["resources"].as_array().into_iter().flatten();
+        if served.any(|served| served["name"] == resource.plural) {
+            return Ok(Some(resource));
+        }
+    }
+    Ok(None)
+}
+
+/// Ends when the API server no longer has this resource.
+async fn watch<K, T>(
+    api: Api<K>,
+    resource: &ApiResource,
+    config: Config,
+    read: impl Fn(K) -> T,
+    wrap: impl Fn(Update<T>) -> Change,
+    changes: &mpsc::Sender<Change>,
+) where
+    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let mut events = pin!(watcher::watcher(api, config));
+    let mut list = Vec::new();
+    let mut problem = Problem::default();
+    let mut pause = PAUSE;
+    while let Some(event) = events.next().await {
+        let update = match event {
+            Ok(Event::Init) => {
+                list.clear();
+                continue;
+            }
+            Ok(Event::InitApply(object)) => {
+                list.push(read(object));
+                continue;
+            }
+            Ok(Event::InitDone) => Update::All(std::mem::take(&mut list)),
+            Ok(Event::Apply(object)) => Update::Put(read(object)),
+            Ok(Event::Delete(object)) => Update::Remove(read(object)),
+            Err(error) => {
+                let error = explain(&error);
+                match error.code {
+                    Some(404) => return,
+                    // The watch has fallen behind, and lists again.
+                    Some(410) => {}
+                    _ => problem.report(format!("cannot watch {}: {error}", resource.plural)),
+                }
+                sleep(pause).await;
+                pause = (pause * 2).min(MAX_PAUSE);
+                continue;
+            }
+        };
+        problem.end();
+        pause = PAUSE;
+        drop(changes.send(wrap(update)).await);
+    }
+}
+
+fn explain(error: &watcher::Error) -> api::Error {
+    use watcher::Error::{InitialListFailed, NoResourceVersion, WatchError, WatchFailed, WatchStartFailed};
+    match error {
+        InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error) => error.into(),
+        WatchError(status) => (&**status).into(),
+        NoResourceVersion => api::Error::new(error.to_string()),
+    }
+}
+
+fn name_of(object: &impl Resource) -> Name {
+    let metadata = object.meta();
+    Name::new(
+        metadata.namespace.as_deref().unwrap_or_default(),
+        metadata.name.as_deref().unwrap_or_default(),
+    )
+}
+
+fn to_json(object: DynamicObject) -> Value {
+    let DynamicObject {
+        mut metadata,
+        mut data,
+        ..
+    } = object;
+    metadata.managed_fields = None;
+    data["metadata"] = json!(metadata);
+    data
+}

@@ -1,0 +1,174 @@
+//! Writes to the API server. Each is made from the latest state at the moment when it starts.
+
+use std::fmt;
+
+use bellwether_translate::{Event, Key, Name};
+use k8s_openapi::api::core::v1;
+use k8s_openapi::jiff::Timestamp;
+use kube::Client;
+use kube::core::ApiResource;
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::api::{self, Error, Write};
+use super::workloads::{self, Part};
+
+/// What may be out of date. Earlier variants are written first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Target {
+    Workload(Name),
+    Status(Key),
+    Event(Event),
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Workload(gateway) => write!(f, "the manifests of Gateway {gateway}"),
+            Self::Status(key) => write!(f, "the status of {key}"),
+            Self::Event(event) => write!(f, "an Event about {}", event.object),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum Job {
+    Apply {
+        name: Name,
+        manifests: Vec<(Part, Value)>,
+    },
+    /// Each part with its UID.
+    Delete { name: Name, parts: Vec<(Part, Value)> },
+    Status {
+        path: String,
+        version: String,
+        status: Value,
+    },
+    Event {
+        event: Event,
+        api_version: String,
+        uid: String,
+    },
+}
+
+/// As Kubernetes writes times.
+pub(super) fn now() -> String {
+    format!("{:.0}", Timestamp::now())
+}
+
+impl Job {
+    pub(super) async fn run(self, client: &Client) -> Result<(), Error> {
+        match self {
+            Self::Apply { name, manifests } => {
+                for (part, manifest) in &manifests {
+                    apply(client, *part, &name, manifest).await?;
+                }
+                Ok(())
+            }
+            Self::Delete { name, parts } => {
+                for (part, uid) in parts {
+                    let path = api::path(&part.resource(), &name);
+                    let options = json!({ "preconditions": { "uid": uid } });
+                    unless_overtaken(api::write(client, Write::Delete, &path, &options).await)?;
+                    tracing::info!("deleted {part:?} {name}");
+                }
+                Ok(())
+            }
+            Self::Status {
+                path,
+                version,
+                status,
+            } => {
+                // With the version, so that what another controller has written meanwhile is not lost.
+                let patch = json!([
+                    { "op": "replace", "path": "/metadata/resourceVersion", "value": version },
+                    { "op": "add", "path": "/status", "value": status },
+                ]);
+                unless_overtaken(
+                    api::write(client, Write::JsonPatch, &format!("{path}/status"), &patch).await,
+                )
+            }
+            Self::Event {
+                event,
+                api_version,
+                uid,
+            } => create_event(client, &event, &api_version, &uid).await,
+        }
+    }
+}
+
+/// If the object has changed or gone, its watch says so, and it is looked at again.
+fn unless_overtaken(written: Result<Value, Error>) -> Result<(), Error> {
+    match written {
+        Err(error) if !error.is_conflict() && !error.is_not_found() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Never takes over an object of somebody else: the right to create a Gateway must not give the rights of an existing account.
+async fn apply(client: &Client, part: Part, name: &Name, manifest: &Value) -> Result<(), Error> {
+    let path = api::path(&part.resource(), name);
+    if let Some(live) = api::get(client, &path).await? {
+        if workloads::owner(&live) != workloads::owner(manifest) {
+            let text = format!(
+                "{part:?} {name} exists and does not belong to this Gateway; delete it, or rename the Gateway"
+            );
+            return Err(Error::new(text));
+        }
+        if workloads::is_applied(manifest, &live) {
+            return Ok(());
+        }
+    }
+    api::write(client, Write::Apply, &path, manifest).await?;
+    tracing::info!("applied {part:?} {name}");
+    Ok(())
+}
+
+/// The name follows from the content, so that no replica repeats an Event.
+async fn create_event(client: &Client, event: &Event, api_version: &str, uid: &str) -> Result<(), Error> {
+    let object = &event.object.name;
+    let namespace = if object.namespace.is_empty() {
+        "default"
+    } else {
+        &object.namespace
+    };
+    let name = format!(
+        "bellwether.{:016x}",
+        xxh3_64(format!("{uid} {}", event.message).as_bytes())
+    );
+    let events = ApiResource::erase::<v1::Event>(&());
+    if api::get(client, &api::path(&events, &Name::new(namespace, &name)))
+        .await?
+        .is_some()
+    {
+        return Ok(());
+    }
+    let body = json!({
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": { "name": name },
+        "involvedObject": {
+            "apiVersion": api_version,
+            "kind": event.object.kind.name(),
+            "namespace": &*object.namespace,
+            "name": &*object.name,
+            "uid": uid,
+        },
+        "type": "Warning",
+        "reason": event.reason,
+        "message": event.message,
+        "source": { "component": "bellwether-gateway" },
+        "firstTimestamp": now(),
+        "lastTimestamp": now(),
+        "count": 1,
+    });
+    unless_overtaken(
+        api::write(
+            client,
+            Write::Create,
+            &api::path(&events, &Name::new(namespace, "")),
+            &body,
+        )
+        .await,
+    )
+}

@@ -1,0 +1,318 @@
+//! `follow`: keeps the files of a pod equal to those that the controller has for its Gateway.
+//!
+//! The folder never keeps files that the proxy has refused, so that it can start again. Without a controller nothing changes.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use bellwether_translate::workload;
+use bytes::Bytes;
+use http::{Request, StatusCode, header};
+use http_body_util::{BodyExt as _, Full};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+
+use crate::protocol::{Answer, MAX_WAIT_SECONDS, Outcome, PATH, Poll, SERVER_NAME, Version};
+use crate::{Context as _, Problem, Result, until_stopped};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Beyond the time for which the controller may wait.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Address of the controller's Service
+    #[arg(long, env = "BELLWETHER_CONTROLLER", value_name = "HOST:PORT")]
+    controller: String,
+    /// Certificate of the controller's authority
+    #[arg(
+        long,
+        env = "BELLWETHER_CONTROLLER_AUTHORITY",
+        value_name = "PEM",
+        hide_env_values = true
+    )]
+    authority: String,
+    /// File with the token of the Gateway's ServiceAccount
+    #[arg(long, default_value = workload::TOKEN_FILE, value_name = "FILE")]
+    token: PathBuf,
+    /// Where the files go; all others in it are deleted
+    #[arg(long, default_value = workload::FOLDER)]
+    folder: PathBuf,
+    /// Socket of the proxy's admin API
+    #[arg(long, default_value = workload::ADMIN_SOCKET, value_name = "SOCKET")]
+    admin: PathBuf,
+    /// End as soon as the files are written
+    #[arg(long)]
+    once: bool,
+}
+
+type Files = BTreeMap<String, Arc<str>>;
+type Connection = SendRequest<Full<Bytes>>;
+
+pub(crate) async fn run(options: Options) -> Result<()> {
+    until_stopped(Box::pin(follow(&options))).await
+}
+
+async fn follow(options: &Options) -> Result<()> {
+    let mut controller = Controller::new(options)?;
+    let mut folder = Folder::open(&options.folder)?;
+    let mut last_good = folder.files.clone();
+    let mut received = Files::new();
+    let mut version = Version::default();
+    let mut outcome = None;
+    let mut refusal = Problem::default();
+    loop {
+        if let Some((next, texts)) = controller.poll(&version, outcome.as_ref()).await {
+            received.extend(texts);
+            received.retain(|name, _| next.hashes.contains_key(name));
+            version = next;
+        } else if received.is_empty() || outcome == Some(Outcome::Loaded) {
+            continue;
+        }
+        // Also after a refusal, whose cause may have passed, and while the proxy is starting.
+        folder.write(&received)?;
+        if options.once {
+            return Ok(());
+        }
+        outcome = match timeout(RELOAD_TIMEOUT, reload(&options.admin)).await {
+            Ok(Ok(outcome)) => Some(outcome),
+            failed => {
+                tracing::debug!(?failed, "the proxy does not answer");
+                None
+            }
+        };
+        match &outcome {
+            Some(Outcome::Loaded) => {
+                refusal.end();
+                last_good = received.clone();
+            }
+            Some(Outcome::Refused(text)) => {
+                refusal.report(format!("the proxy refuses its files: {text}"));
+                folder.write(&last_good)?;
+            }
+            None => {}
+        }
+    }
+}
+
+/// The folder, and what is in it.
+struct Folder<'a> {
+    path: &'a Path,
+    files: Files,
+}
+
+impl<'a> Folder<'a> {
+    fn open(path: &'a Path) -> Result<Self> {
+        let read = || -> io::Result<Files> {
+            fs::create_dir_all(path)?;
+            let mut files = Files::new();
+            for entry in fs::read_dir(path)? {
+                let entry = entry?;
+                if let Ok(name) = entry.file_name().into_string()
+                    && entry.file_type()?.is_file()
+                {
+                    files.insert(name, String::from_utf8_lossy(&fs::read(entry.path())?).into());
+                }
+            }
+            Ok(files)
+        };
+        let files = read().context(format_args!("cannot read {}", path.display()))?;
+        Ok(Self { path, files })
+    }
+
+    fn write(&mut self, files: &Files) -> Result<()> {
+        let unfinished = self.path.join(".unfinished");
+        for (name, text) in files {
+            if name.starts_with('.') || name.contains('/') {
+                return Err(format!(
+                    "the controller has sent `{name}`, which is not the name of a file"
+                ));
+            }
+            if self.files.get(name) != Some(text) {
+                let path = self.path.join(name);
+                let written = fs::write(&unfinished, &**text).and_then(|()| fs::rename(&unfinished, &path));
+                written.context(format_args!("cannot write {}", path.display()))?;
+            }
+        }
+        for name in self.files.keys().filter(|name| !files.contains_key(*name)) {
+            match fs::remove_file(self.path.join(name)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed.context(format_args!("cannot delete {name}"))?,
+            }
+        }
+        self.files = files.clone();
+        Ok(())
+    }
+}
+
+/// Which replica gets the next poll.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Replica {
+    /// Any behind the Service. It may name the writer.
+    Any,
+    Writer(SocketAddr),
+    /// Any behind the Service, for one short poll, because the writer did not answer.
+    Substitute,
+}
+
+struct Controller<'a> {
+    options: &'a Options,
+    tls: TlsConnector,
+    replica: Replica,
+    connection: Option<Connection>,
+    problem: Problem,
+}
+
+impl<'a> Controller<'a> {
+    fn new(options: &'a Options) -> Result<Self> {
+        let what = "the controller's authority is not a certificate";
+        let authority = CertificateDer::from_pem_slice(options.authority.as_bytes()).context(what)?;
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(authority).context(what)?;
+        let config = rustls::ClientConfig::builder()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        Ok(Self {
+            options,
+            tls: Arc::new(config).into(),
+            replica: Replica::Any,
+            connection: None,
+            problem: Problem::default(),
+        })
+    }
+
+    /// The next version and the files that differ, if there is one soon.
+    async fn poll(&mut self, version: &Version, outcome: Option<&Outcome>) -> Option<(Version, Files)> {
+        let is_substitute = self.replica == Replica::Substitute;
+        let poll = Poll {
+            version: version.clone(),
+            outcome: outcome.cloned(),
+            wait_seconds: if is_substitute || outcome.is_none() {
+                1
+            } else {
+                MAX_WAIT_SECONDS
+            },
+            stays: is_substitute || self.options.once,
+        };
+        let patience = Duration::from_secs(poll.wait_seconds) + ANSWER_TIMEOUT;
+        let answer = timeout(patience, self.send(&poll)).await;
+        let answer = answer.unwrap_or_else(|_| Err("it does not answer".to_owned()));
+        if is_substitute {
+            self.replica = Replica::Any;
+        }
+        match (answer, self.replica) {
+            (Ok(Answer::Changed { version, texts }), _) => {
+                self.problem.end();
+                return Some((version, texts));
+            }
+            (Ok(Answer::Unchanged), _) => self.problem.end(),
+            (Ok(Answer::Writer(_)) | Err(_), Replica::Writer(_)) => {
+                self.connection = None;
+                self.replica = Replica::Substitute;
+            }
+            (Ok(Answer::Writer(address)), _) => {
+                self.connection = None;
+                self.replica = Replica::Writer(address);
+            }
+            (Err(error), _) => {
+                let address = &self.options.controller;
+                self.problem
+                    .report(format!("no files from the controller at {address}: {error}"));
+                sleep(PAUSE).await;
+            }
+        }
+        None
+    }
+
+    /// Keeps the connection only if it has brought an answer.
+    async fn send(&mut self, poll: &Poll) -> Result<Answer> {
+        // Read each time, because the kubelet renews it.
+        let token = &self.options.token;
+        let token = fs::read_to_string(token).context(format_args!("cannot read {}", token.display()))?;
+        let mut connection = match self.connection.take() {
+            Some(connection) if !connection.is_closed() => connection,
+            _ => timeout(CONNECT_TIMEOUT, self.connect())
+                .await
+                .context("cannot connect")??,
+        };
+        let request = Request::post(PATH)
+            .header(header::HOST, SERVER_NAME)
+            .header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
+        let body = serde_json::to_vec(poll).context("cannot write the poll")?;
+        let (status, body) = exchange(&mut connection, request, body).await?;
+        if status != StatusCode::OK {
+            return Err(format!("{status}: {}", String::from_utf8_lossy(&body)));
+        }
+        self.connection = Some(connection);
+        serde_json::from_slice(&body).context("cannot read its answer")
+    }
+
+    async fn connect(&self) -> Result<Connection> {
+        let stream = match self.replica {
+            Replica::Writer(address) => TcpStream::connect(address).await,
+            Replica::Any | Replica::Substitute => TcpStream::connect(&self.options.controller).await,
+        };
+        let stream = stream.context("cannot connect")?;
+        stream.set_nodelay(true).context("cannot connect")?;
+        let name = ServerName::try_from(SERVER_NAME).context(SERVER_NAME)?;
+        start_http(self.tls.connect(name, stream).await.context("TLS")?).await
+    }
+}
+
+async fn reload(socket: &Path) -> Result<Outcome> {
+    #[derive(serde::Deserialize)]
+    struct Refusal {
+        text: String,
+    }
+
+    let mut connection = start_http(UnixStream::connect(socket).await.context("cannot connect")?).await?;
+    let request = Request::post("/api/v1/reload")
+        .header(header::HOST, "localhost")
+        .header("x-bellwether-admin", "1");
+    match exchange(&mut connection, request, b"{}".to_vec()).await? {
+        (StatusCode::OK, _) => Ok(Outcome::Loaded),
+        (StatusCode::UNPROCESSABLE_ENTITY, body) => {
+            let Refusal { text } = serde_json::from_slice(&body).context("cannot read the refusal")?;
+            // The other lines quote the files, which have values of other namespaces' routes and Secrets.
+            let first = text.lines().find(|line| line.starts_with("error"));
+            Ok(Outcome::Refused(first.unwrap_or("no reason given").to_owned()))
+        }
+        (status, _) => Err(status.to_string()),
+    }
+}
+
+async fn start_http(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Connection> {
+    let (connection, driver) = handshake(TokioIo::new(stream)).await.context("HTTP")?;
+    tokio::spawn(driver);
+    Ok(connection)
+}
+
+async fn exchange(
+    connection: &mut Connection,
+    head: http::request::Builder,
+    json: Vec<u8>,
+) -> Result<(StatusCode, Bytes)> {
+    let request = head
+        .header(header::CONTENT_TYPE, "application/json")
+        .body(json.into());
+    let request = request.context("cannot write the request")?;
+    connection.ready().await.context("HTTP")?;
+    let (head, body) = connection
+        .send_request(request)
+        .await
+        .context("HTTP")?
+        .into_parts();
+    Ok((head.status, body.collect().await.context("HTTP")?.to_bytes()))
+}

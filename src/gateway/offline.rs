@@ -1,0 +1,126 @@
+//! `translate`: what the controller would do with the objects in some files.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use bellwether_translate::workload::PodSettings;
+use bellwether_translate::{Objects, Settings, Translation, to_yaml, translate};
+use serde_json::{Map, Value, json};
+
+use crate::{Context as _, DEFAULT_CONTROLLER_NAME, DEFAULT_IMAGE, Result};
+
+/// As the proxy's for an invalid configuration.
+const NOT_ACCEPTED: u8 = 3;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exits with 3 if an object is not accepted, or has a reference that is not resolved.")]
+pub(crate) struct Options {
+    /// Manifests, with the GatewayClass and the Services and Secrets that they refer to; - is standard input
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Write the files and manifests of each Gateway into this new folder
+    #[arg(short, long, value_name = "FOLDER")]
+    output: Option<PathBuf>,
+    /// The `controllerName` of the GatewayClasses to translate
+    #[arg(long, default_value = DEFAULT_CONTROLLER_NAME, value_name = "NAME")]
+    controller_name: String,
+}
+
+pub(crate) fn run(options: &Options) -> Result<ExitCode> {
+    let mut objects = Objects::default();
+    for file in &options.files {
+        let text = read(file).context(format_args!("cannot read {}", file.display()))?;
+        objects
+            .read_manifests(&text)
+            .map_err(|error| format!("{}: {error}", file.display()))?;
+    }
+    let settings = Settings {
+        controller_name: options.controller_name.clone(),
+        pods: PodSettings {
+            image: DEFAULT_IMAGE.to_owned(),
+            ..PodSettings::default()
+        },
+    };
+    let translation = translate(&objects, &settings);
+
+    let mut report = Map::new();
+    for (key, status) in &translation.statuses {
+        let is_ours = objects
+            .get(key)
+            .is_some_and(|object| status.merge(object, "").is_some());
+        if is_ours {
+            report.insert(key.to_string(), status.to_json());
+        }
+    }
+    if report.is_empty() {
+        let name = &settings.controller_name;
+        return Err(format!(
+            "nothing to translate: add a GatewayClass with `controllerName: {name}`"
+        ));
+    }
+    for event in &translation.events {
+        let entry = report
+            .entry(event.object.to_string())
+            .or_insert_with(|| json!({}));
+        match &mut entry["warnings"] {
+            Value::Array(warnings) => warnings.push(json!(event.message)),
+            none => *none = json!([event.message]),
+        }
+    }
+    if let Some(folder) = &options.output {
+        write(folder, &translation)
+            .context(format_args!("cannot write the new folder {}", folder.display()))?;
+    }
+    let report = Value::Object(report);
+    std::io::stdout()
+        .write_all(to_yaml(&report).as_bytes())
+        .context("cannot print")?;
+    Ok(if has_fault(&report) {
+        NOT_ACCEPTED.into()
+    } else {
+        ExitCode::SUCCESS
+    })
+}
+
+fn read(file: &Path) -> std::io::Result<String> {
+    if file != Path::new("-") {
+        return fs::read_to_string(file);
+    }
+    let mut text = String::new();
+    std::io::stdin().read_to_string(&mut text)?;
+    Ok(text)
+}
+
+/// `Programmed` does not count, because there are no pods.
+fn has_fault(status: &Value) -> bool {
+    match (status["type"].as_str(), status) {
+        (Some("Accepted" | "ResolvedRefs"), _) => status["status"] == "False",
+        (Some("PartiallyInvalid" | "Conflicted"), _) => status["status"] == "True",
+        (_, Value::Object(fields)) => fields.values().any(has_fault),
+        (_, Value::Array(items)) => items.iter().any(has_fault),
+        _ => false,
+    }
+}
+
+fn write(output: &Path, translation: &Translation) -> std::io::Result<()> {
+    // Only for its owner, because there are private keys.
+    fs::DirBuilder::new().mode(0o700).create(output)?;
+    for (name, gateway) in &translation.gateways {
+        // No API server has checked these names.
+        let name = format!("{}_{}", name.namespace, name.name).replace('/', "_");
+        let folder = output.join(&name);
+        fs::create_dir(&folder)?;
+        for (name, file) in &gateway.files {
+            fs::write(folder.join(name), &*file.text)?;
+        }
+        let manifests: Vec<String> = gateway.manifests.iter().map(to_yaml).collect();
+        fs::write(
+            output.join(format!("{name}.manifests.yaml")),
+            manifests.join("---\n"),
+        )?;
+    }
+    Ok(())
+}

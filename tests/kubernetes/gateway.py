@@ -1,0 +1,352 @@
+#!/usr/bin/env python3
+"""The controller for Gateway API, installed by its chart on a real node: `node.py gateway.py`. See README.md."""
+
+import argparse
+import base64
+import contextlib
+import copy
+import http.client
+import json
+import os
+import re
+import signal
+import ssl
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import guide
+from control_plane import ROOT, Json, attempt, run, start, until
+from gateway_lab import CLASS, CONTROLLER, GROUP, SYSTEM, Lab, gateway, load, manifest, name_of, process_of, request, route
+from gateway_manifests import Manifests
+from gateway_patroni import switchover
+
+PARTS = ["guide", "manifests", "secrets", "isolation", "other_controller", "refusal", "ingress", "rights", "replacement"]
+SLOW_PARTS = ["changes", "outage", "patroni"]
+HTTP = {"name": "http", "protocol": "HTTP", "port": 80}
+HTTPS = {"name": "https", "protocol": "HTTPS", "port": 443, "tls": {"certificateRefs": [{"name": "shop"}]}}
+SHOP, HOST = "shop/shop", "shop.test"
+
+
+class Trial(Lab):
+    shop_address = ""
+
+    def shop(self) -> str:
+        """The address of a Gateway that the parts share, under Pod Security `restricted`."""
+        if not self.shop_address:
+            namespace = manifest("Namespace", "shop")
+            namespace["metadata"]["labels"] = {"pod-security.kubernetes.io/enforce": "restricted"}
+            self.apply(namespace)
+            self.backend("shop/app")
+            self.secret(SHOP, HOST)
+            self.apply(gateway(SHOP, HTTP, HTTPS), route(SHOP, "shop", HOST, "app"))
+            self.shop_address = self.address(SHOP)
+        return self.shop_address
+
+    def serves(self, claim: str, name: str) -> None:
+        """Adds a route, and waits for its first response."""
+        self.apply(route(f"shop/{name}", "shop", f"{name}.test", "app"))
+        self.soon(claim, lambda: request(self.shop(), f"{name}.test").status == 200)
+
+    def controllers(self) -> list[Json]:
+        return [pod for pod in self.items("Pod", SYSTEM) if "deletionTimestamp" not in pod["metadata"]]
+
+    def writer(self) -> Json:
+        def holder() -> Json | None:
+            address = self.get("Lease", f"{SYSTEM}/{CONTROLLER}")["spec"]["holderIdentity"].rpartition(":")[0]
+            return next((pod for pod in self.controllers() if pod["status"].get("podIP") == address), None)
+
+        return until("a controller that holds the Lease", holder)
+
+    def logged(self, claim: str, pattern: str) -> None:
+        logs = Path("/var/log/pods")
+        self.soon(claim, lambda: any(re.search(pattern, log.read_text()) for log in logs.glob(f"{SYSTEM}_*/*/*.log")))
+
+    def scale(self, replicas: int) -> None:
+        self.patch("Deployment", f"{SYSTEM}/{CONTROLLER}", {"spec": {"replicas": replicas}})
+        until(f"{replicas} controllers", lambda: len(self.items("Pod", SYSTEM)) == replicas)
+        run(f"kubectl -n {SYSTEM} rollout status deployment/{CONTROLLER} --timeout 180s")
+
+    def writes(self) -> int:
+        """As the API server counts them, failed ones too. Nobody else on the node uses server-side apply."""
+        with self.api.open("GET", "/metrics") as response:
+            metrics = response.read().decode()
+        lines = re.findall(r'\napiserver_request_total\{(.*verb="(?:POST|PUT|PATCH|APPLY|DELETE)".*)\} (\d+)', metrics)
+        return sum(int(count) for labels, count in lines if re.search('group="(gateway|networking)|verb="APPLY"', labels))
+
+    def guide(self) -> None:
+        """The five commands of docs/gateway.md"""
+        sections = dict(section.split("\n", 1) for section in (ROOT / "docs/gateway.md").read_text().split("\n## "))
+        commands = re.findall(r"^    (\S.*)", sections["A first route"], re.MULTILINE)
+        variables: list[str] = []
+        for command in commands:
+            guide.follow(command, variables)
+        self.check("five commands lead to a served route", len(commands) == 5)
+        self.has("GatewayClass", CLASS, "Accepted=True")
+        features = {feature["name"] for feature in self.get("GatewayClass", CLASS)["status"]["supportedFeatures"]}
+        self.check("the class names its features", features >= {"Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"}, features)
+        succeeded, output = attempt("kubectl exec deployment/web-bellwether -c bellwether -- bellwether explain http://hello.example.com/")
+        self.check("the proxy's commands work in its pod", succeeded and "default/hello" in output, output)
+
+    def manifests(self) -> None:
+        """Manifests of the conformance suite, with real requests"""
+        Manifests(self).run()
+        for item in self.items("Gateway", "gateway-conformance-infra"):
+            self.delete("Gateway", name_of(item))
+
+    def secrets(self) -> None:
+        """A Secret is rotated, broken, mended and deleted"""
+        address = self.shop()
+
+        def served() -> str:
+            return request(address, HOST, port=443, tls=self.tls).certificate
+
+        rotated = self.secret(SHOP, HOST)
+        self.soon("a rotated certificate is served", lambda: served() == rotated)
+        self.patch("Secret", SHOP, {"stringData": {"tls.crt": "broken"}})
+        self.has("Gateway", SHOP, "https:ResolvedRefs=False/InvalidCertificateRef")
+        self.serves("a broken Secret holds up no route", "beside-broken")
+        self.check("and its last good certificate is still served", served() == rotated)
+        self.delete("Secret", SHOP)
+        self.soon("a deleted one is not", lambda: not attempt(f"curl -sk --max-time 30 --resolve {HOST}:443:{address} https://{HOST}/")[0])
+        mended = self.secret(SHOP, HOST)
+        self.has("Gateway", SHOP, "https:ResolvedRefs=True", "Programmed=True")
+        self.soon("a new one is", lambda: served() == mended)
+
+    def poll(self, token: str) -> tuple[int, str]:
+        """As `follow` does."""
+        authority = base64.b64decode(self.get("Secret", f"{SYSTEM}/{CONTROLLER}")["data"]["ca.crt"]).decode()
+        tls = ssl.create_default_context(cadata=authority)
+        tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        poll = {"version": {"stamp": {"generation": 0, "listener_sets": 0}, "hashes": {}}, "wait_seconds": 0, "stays": True}
+        with contextlib.closing(http.client.HTTPConnection(self.writer()["status"]["podIP"], 8443, timeout=30)) as connection:
+            connection.connect()
+            connection.sock = tls.wrap_socket(connection.sock, server_hostname="bellwether-gateway")
+            connection.request("POST", "/v1/files", json.dumps(poll), {"authorization": f"Bearer {token}"} if token else {})
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+
+    def isolation(self) -> None:
+        """A pod gets only the files of its own Gateway, and has no rights"""
+        def token(account: str) -> str:
+            return run(f"kubectl -n shop create token {account} --audience bellwether-gateway").strip()
+
+        self.shop()
+        self.apply(manifest("ConfigMap", "shop/none", data={"replicas": "0"}), manifest("ServiceAccount", "shop/taken-bellwether"))
+        parameters = {"parametersRef": {"group": "", "kind": "ConfigMap", "name": "none"}}
+        self.apply(gateway("shop/other", infrastructure=parameters), route("shop/other", "other", "other.test", "app"))
+        self.apply(gateway("shop/taken"))
+        self.soon("a Gateway's account gets its files", lambda: self.exists("Deployment", "shop/other-bellwether")
+                  and "other.test" in self.poll(token("other-bellwether"))[1])
+        own, other = self.poll(token("shop-bellwether"))[1], self.poll(token("other-bellwether"))[1]
+        self.check("and only these", "PRIVATE KEY" in own and "other.test" not in own and "PRIVATE KEY" not in other and HOST not in other)
+        self.check("without pods it is not programmed", "Programmed=True" not in self.conditions("Gateway", "shop/other"))
+        self.check("another account gets none", self.poll(token("default"))[0] == 403)
+        self.check("nor does a caller without a token", self.poll("")[0] == 401)
+        self.check("nor one with the token of the proxy", self.poll(self.api.token_of("shop", "shop-bellwether"))[0] == 401)
+
+        rights = [run(f"kubectl -n shop auth can-i --list --as system:serviceaccount:shop:{name}")
+                  for name in ["shop-bellwether", "default"]]
+        self.check("the account has no more rights than any other", rights[0] == rights[1] and "secrets" not in rights[0], rights[0])
+
+        self.soon("an account that exists is not taken over, and an Event says so",
+                  lambda: any("ServiceAccount shop/taken-bellwether exists" in event["message"] for event in self.items("Event", "shop")))
+        self.check("it gets neither pods nor files",
+                   not self.exists("Deployment", "shop/taken-bellwether") and self.poll(token("taken-bellwether"))[0] == 403)
+        self.delete("Gateway", "shop/taken")
+
+        self.patch("Service", "shop/other-bellwether", {"spec": {"selector": {"bellwether/gateway": "shop-bellwether"}}})
+        self.soon("a change to a Gateway's Service is undone",
+                  lambda: self.get("Service", "shop/other-bellwether")["spec"]["selector"] == {"bellwether/gateway": "other-bellwether"})
+        self.patch("Gateway", "shop/other", {"spec": {"gatewayClassName": "theirs"}})
+        self.soon("a Gateway that moves to another class loses what was made for it",
+                  lambda: not any(self.exists(kind, "shop/other-bellwether") for kind in ["Deployment", "Service", "ServiceAccount"]))
+
+    def other_controller(self) -> None:
+        """Entries of another controller in the status of a route stay"""
+        def parents() -> list[Json]:
+            return self.get("HTTPRoute", "shop/shared")["status"]["parents"]
+
+        self.shop()
+        self.apply(route("shop/shared", "theirs", "shared.test", "app"))
+        condition = {"type": "Accepted", "status": "True", "reason": "Theirs", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"}
+        theirs = {"controllerName": "example.com/other", "conditions": [condition],
+                  "parentRef": {"group": GROUP, "kind": "Gateway", "name": "theirs"}}
+        self.patch("HTTPRoute", "shop/shared", {"status": {"parents": [theirs]}}, "/status")
+        self.patch("HTTPRoute", "shop/shared", {"spec": {"parentRefs": [{"name": "theirs"}, {"name": "shop"}]}})
+        self.soon("our entry joins theirs", lambda: len(parents()) == 2 and theirs in parents())
+        self.patch("HTTPRoute", "shop/shared", {"status": {"parents": [theirs]}}, "/status")
+        self.soon("it comes back when they overwrite it", lambda: len(parents()) == 2 and theirs in parents())
+        self.patch("HTTPRoute", "shop/shared", {"spec": {"parentRefs": [{"name": "theirs"}]}})
+        self.soon("and goes with its parent", lambda: parents() == [theirs])
+
+    def refusal(self) -> None:
+        """A proxy cannot bind a new port, and later can"""
+        address = self.shop()
+        [pod] = self.pods(SHOP)
+        squatter = start("squatter", f"nsenter --net --target {process_of(pod)} python3 -m http.server 8081 --directory deploy")
+        until("the port to be taken", lambda: request(pod["status"]["podIP"], port=8081))
+        with load(address, HOST) as results:
+            self.apply(gateway(SHOP, HTTP, HTTPS, {"name": "more", "protocol": "HTTP", "port": 8081}))
+            self.soon("the status has the proxy's reason", lambda: "error[E" in json.dumps(self.get("Gateway", SHOP)["status"]))
+            self.has("Gateway", SHOP, "Programmed=False")
+            squatter.kill()
+            squatter.wait()
+            self.address(SHOP, 8081)
+        self.check("the new listener serves when its port is free", request(address, HOST, port=8081).echo.get("backend") == "app")
+        self.check("no request failed", set(results) == {200}, results)
+        self.check("no pod was replaced", list(map(name_of, self.pods(SHOP))) == [name_of(pod)])
+
+    def ingress(self) -> None:
+        """An Ingress is served, and gets an address and Events"""
+        address = self.shop()
+        parameters = {"apiGroup": GROUP, "kind": "Gateway", "scope": "Namespace", "namespace": "shop", "name": "shop"}
+        path = {"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "app", "port": {"number": 80}}}}
+        rule = {"host": "old.test", "http": {"paths": [path]}}
+        ingress = manifest("Ingress", "shop/old", spec={"ingressClassName": "shop", "rules": [rule]})
+        ingress["metadata"]["annotations"] = {"nginx.ingress.kubernetes.io/proxy-buffer-size": "8k"}
+        self.apply(manifest("IngressClass", "shop", spec={"controller": "bellwether.dev/gateway", "parameters": parameters}), ingress)
+        self.soon("an Ingress is served", lambda: request(address, "old.test").status == 200)
+        self.soon("it has the address", lambda: address in json.dumps(self.get("Ingress", "shop/old")["status"]))
+        self.soon("an Event names an annotation without effect",
+                  lambda: any("proxy-buffer-size" in event["message"] for event in self.items("Event", "shop")))
+
+    @contextlib.contextmanager
+    def without_right(self, verb: str, resource: str) -> Iterator[None]:
+        role = f"{SYSTEM}:{CONTROLLER}"
+        rules = self.get("ClusterRole", role)["rules"]
+        fewer = copy.deepcopy(rules)
+        rule = next(rule for rule in fewer if resource in rule["resources"])
+        rule["resources"].remove(resource)
+        fewer.append(rule | {"resources": [resource], "verbs": [each for each in rule["verbs"] if each != verb]})
+        self.patch("ClusterRole", role, {"rules": [rule for rule in fewer if rule["verbs"] and rule["resources"]]})
+        try:
+            yield
+        finally:
+            self.patch("ClusterRole", role, {"rules": rules})
+
+    def rights(self) -> None:
+        """Missing rights are named, and harm no traffic"""
+        address = self.shop()
+        with load(address, HOST) as results:
+            with self.without_right("patch", "httproutes/status"), self.without_right("get", "secrets"):
+                rotated = self.secret(SHOP, HOST)
+                self.logged("the right to read a Secret is named", 'a right is missing: .*cannot get resource "secrets"')
+                self.serves("routes are still delivered", "without-rights")
+                self.logged("the right to write status is named", 'a right is missing: .*cannot patch resource "httproutes/status"')
+                self.check("the old certificate stays", request(address, HOST, port=443, tls=self.tls).certificate != rotated)
+            self.has("HTTPRoute", "shop/without-rights", "Accepted=True")
+            self.soon("the Secret is read again", lambda: request(address, HOST, port=443, tls=self.tls).certificate == rotated)
+
+            with self.without_right("list", "httproutes"):
+                writer = name_of(self.writer())
+                self.delete("Pod", next(name_of(pod) for pod in self.controllers() if name_of(pod) != writer))
+                self.logged("the right to list routes is named", 'a right is missing: .*cannot list resource "httproutes"')
+                [new] = [pod for pod in self.controllers() if name_of(pod) != writer]
+                address_of_new = until("its address", lambda: self.get("Pod", name_of(new))["status"].get("podIP"))
+                self.check("a controller without all lists serves nothing",
+                           "not all objects" in run(f"curl -sk https://{address_of_new}:8443/readyz"))
+            self.scale(2)
+        self.check("no request failed", set(results) == {200}, results)
+
+    def replacement(self) -> None:
+        """Under load the controller is killed, and all its pods are replaced; nothing is written without a change"""
+        address = self.shop()
+        for item in self.items("Gateway"):
+            if item["spec"]["gatewayClassName"] == CLASS:
+                self.has("Gateway", name_of(item), "Programmed=True")
+        with load(address, HOST) as results:
+            before = self.writes()
+            writer = self.writer()
+            process = process_of(writer)
+            # Stopped first, so that it can neither give up the Lease nor start again.
+            os.kill(process, signal.SIGSTOP)
+            self.api.call("DELETE", f"/api/v1/namespaces/{SYSTEM}/pods/{writer['metadata']['name']}", {"gracePeriodSeconds": 0})
+            os.kill(process, signal.SIGKILL)
+            self.serves("a route is delivered after the writing controller was killed", "after-kill")
+            self.has("HTTPRoute", "shop/after-kill", "Accepted=True")
+            self.check("the route and its status are counted as writes", self.writes() >= before + 2)
+            routes = sum(item["spec"]["parentRefs"][0]["name"] == "shop" for item in self.items("HTTPRoute", "shop"))
+            until("the count of routes", lambda: self.get("Gateway", SHOP)["status"]["listeners"][0]["attachedRoutes"] >= routes)
+
+            self.scale(0)
+            self.check("without a controller the Gateway serves", request(address, "after-kill.test").status == 200)
+            before = self.writes()
+            self.scale(2)
+            self.writer()
+            # Longer than a pod's poll and the controller's retries.
+            time.sleep(12)
+            self.check("new controllers write nothing while nothing changes", self.writes() == before, self.writes() - before)
+            self.serves("and deliver the next change", "after-replacement")
+        self.check(f"none of {results.total()} requests failed", set(results) == {200}, results)
+
+    def changes(self) -> None:
+        """Under load routes and endpoints change, and `helm upgrade` adds pods and replaces them"""
+        address = self.shop()
+        with load(address, HOST) as results:
+            statuses = set()
+            for number in range(20):
+                self.backend(f"shop/app-{number}")
+                self.apply(route(SHOP, "shop", HOST, f"app-{number}"))
+                self.apply(route(f"shop/new-{number}", "shop", f"new-{number}.test", f"app-{number}"))
+                end = time.monotonic() + 120
+                while (status := request(address, f"new-{number}.test").status) != 200 and time.monotonic() < end:
+                    statuses.add(status)
+                statuses.add(status)
+            self.check("new routes answer 404 and then 200", statuses - {404} == {200}, statuses)
+            old = name_of(self.pods(SHOP)[0])
+            since = self.get("Gateway", SHOP)["status"]["conditions"]
+            run(f"helm upgrade {CONTROLLER} deploy/helm/bellwether-gateway -n {SYSTEM} --wait --set parameters.replicas=2 "
+                "--set parameters.memory_limit=0.5Gi --set parameters.trusted_proxies={203.0.113.0/24,203.0.113.7}")
+            self.soon("parameters of the class replace the pods", lambda: len(self.pods(SHOP)) == 2 and not self.exists("Pod", old))
+            now = self.get("Gateway", SHOP)["status"]["conditions"]
+            self.check("the Gateway was programmed all the time", now == since, now)
+            self.patch("ConfigMap", f"{SYSTEM}/{CONTROLLER}", {"data": {"replicas": "two"}})
+            self.has("GatewayClass", CLASS, "Accepted=False/InvalidParameters")
+            self.serves("invalid parameters hold up no route", "beside-invalid")
+            self.patch("ConfigMap", f"{SYSTEM}/{CONTROLLER}", {"data": {"replicas": "2"}})
+            self.has("GatewayClass", CLASS, "Accepted=True")
+        self.check(f"none of {results.total()} requests failed", set(results) == {200}, results)
+
+    def outage(self) -> None:
+        """Under load the API server is killed and started again"""
+        with load(self.shop(), HOST) as results:
+            self.api.kill_server()
+            self.logged("the controller gives up the Lease", "no replica is known to write")
+            self.api.start_server()
+            self.serves("a route is delivered after the outage", "after-outage")
+            self.has("HTTPRoute", "shop/after-outage", "Accepted=True")
+            self.has("Gateway", SHOP, "Programmed=True")
+        self.check(f"none of {results.total()} requests failed", set(results) == {200}, results)
+
+    def patroni(self) -> None:
+        """A TCPRoute follows PostgreSQL under Patroni through a switchover"""
+        switchover(self)
+
+
+def main() -> int:
+    every = PARTS + SLOW_PARTS
+    summary = "\n".join(f"  {name:18}{getattr(Trial, name).__doc__}" for name in every)
+    parser = argparse.ArgumentParser(description=__doc__, epilog=f"parts:\n{summary}", formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--controller", type=Path, default=ROOT / "target/debug/bellwether-gateway", help="goes into the image")
+    parser.add_argument("parts", nargs="*", metavar="PART", choices=[*every, "all"], help=f"by default all but {', '.join(SLOW_PARTS)}")
+    options = parser.parse_args()
+    parts = every if "all" in options.parts else [name for name in every if name in (options.parts or PARTS)]
+    began = time.monotonic()
+    trial = Trial(options.controller.resolve())
+    if "guide" not in parts:
+        trial.install()
+    for name in parts:
+        print(f"--- {name} ({time.monotonic() - began:.0f} s)", flush=True)
+        try:
+            getattr(trial, name)()
+        except (RuntimeError, OSError) as error:
+            trial.check(f"{name} runs to its end", False, f"{error!r}\n{attempt('kubectl get pods --all-namespaces')[1]}")
+        trial.keep_logs()
+    print(f"{trial.failed} failed ({time.monotonic() - began:.0f} s)")
+    return int(trial.failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
