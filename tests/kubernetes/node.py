@@ -55,7 +55,9 @@ def prepare_namespaces() -> None:
 
 def write_credentials(folder: Path) -> None:
     names = f"IP:{HOST},IP:10.96.0.1,DNS:kubernetes.default.svc"
-    run(f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName={names} -keyout api.key -out api.crt")
+    # rustls does not take the certificate of an authority as a server's.
+    run(f"""openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName={names}
+        -addext basicConstraints=critical,CA:FALSE -keyout api.key -out api.crt""")
     # Only a node may ask for the certificates of its pods.
     for file, user, group in [("kubeconfig", "admin", "system:masters"), ("kubelet.conf", f"system:node:{NAME}", "system:nodes")]:
         token = secrets.token_hex()
