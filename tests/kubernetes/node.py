@@ -55,7 +55,9 @@ def prepare_namespaces() -> None:
 
 def write_credentials(folder: Path) -> None:
     names = f"IP:{HOST},IP:10.96.0.1,DNS:kubernetes.default.svc"
-    run(f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName={names} -keyout api.key -out api.crt")
+    # rustls does not take the certificate of an authority as a server's.
+    run(f"""openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName={names}
+        -addext basicConstraints=critical,CA:FALSE -keyout api.key -out api.crt""")
     # Only a node may ask for the certificates of its pods.
     for file, user, group in [("kubeconfig", "admin", "system:masters"), ("kubelet.conf", f"system:node:{NAME}", "system:nodes")]:
         token = secrets.token_hex()
@@ -164,6 +166,7 @@ def outside(options: argparse.Namespace) -> int:
         "PATH": f"{folder}/bin:{programs.search_path(options.programs)}:{os.environ['PATH']}:/usr/sbin:/sbin",
         "HOME": str(folder), "KUBECONFIG": str(folder / "kubeconfig"), "TERM": os.environ.get("TERM", "dumb"), "PS1": f"{NAME}# ",
         "NODE_FOLDER": str(folder), "NODE_PROGRAMS": str(options.programs), "PYTHONDONTWRITEBYTECODE": "1",
+        "GATEWAY_API_DATA": os.environ.get("GATEWAY_API_DATA", ""),
     }
     unshare = "unshare --net --mount --pid --uts --ipc --cgroup --fork --kill-child --mount-proc"
     again = [sys.executable, __file__, "--inside", "--binary", binary, "--programs", options.programs, "--", *options.command]
