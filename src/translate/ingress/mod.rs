@@ -18,11 +18,12 @@ use crate::gateway::{Gateway, class};
 use crate::kind::{Kind, Name};
 use crate::lookup::Lookup;
 use crate::objects::{Object, Spec};
+use crate::policy::{self, allow};
 use crate::route::share::{Action, Class, Hosts, Match, Needs, Share};
 use crate::route::{self, Parents, Routed};
 use crate::status::Fault;
 use crate::yaml::{keys, set_within};
-use crate::{host, output, policy};
+use crate::{host, output};
 
 /// Certificates are validated over plain HTTP here.
 const ACME_PATH: &str = "/.well-known/acme-challenge";
@@ -368,15 +369,11 @@ impl<'a> Ingress<'_, 'a> {
             needs,
             keeps_port: false,
         };
-        // They stand with the keys of policies, where the check knows about files, and replace those.
-        for (key, value) in settings.route.clone() {
-            let block = if key == "rewrite" {
-                &mut action.keys
-            } else {
-                &mut action.policy
-            };
-            block.insert(key, value);
-        }
+        // They join the keys of policies, where the check knows about files.
+        let mut own = settings.route.clone();
+        action.keys.extend(own.shift_remove_entry("rewrite"));
+        allow::narrow(&mut own, action.policy.get("allow"))?;
+        action.policy.extend(own);
         if let Some((key, value)) = rewrite.clone()? {
             set_within(&mut action.keys, "rewrite", key, value);
         }
@@ -400,9 +397,11 @@ impl<'a> Ingress<'_, 'a> {
             let mut needs = Needs::default();
             let mut tcp = keys(json!({ "cluster": self.cluster(backend, &usage, &mut needs)? }));
             tcp.extend(policy::of_stream(&mut self.scope, self.object, None).map_err(|fault| fault.message)?);
-            if let Some(allow) = settings.route.get("allow") {
+            let mut own = settings.route.clone();
+            allow::narrow(&mut own, tcp.get("allow"))?;
+            if let Some(allow) = own.get("allow") {
                 let addresses =
-                    policy::addresses(allow).ok_or("a connection that is passed through cannot log in")?;
+                    allow::addresses(allow).ok_or("a connection that is passed through cannot log in")?;
                 tcp.insert("allow".to_owned(), addresses);
             }
             self.scope.lookup.memory.checker.tcp(&tcp, &needs.clusters)?;

@@ -155,6 +155,7 @@ fn with_tls(
         names.insert(host, Some(format!("{start}{}", tcp(Some(stream)))));
     }
     let has_https = names.values().any(Option::is_none);
+
     if names.len() > 1 || names.values().any(Option::is_some) {
         text += "    sni:\n";
         for (host, rest) in names {

@@ -1,8 +1,10 @@
 //! `BellwetherPolicy`: keys of the proxy for Gateways, routes, rules and Services.
 //!
-//! Each key comes from the narrowest target that has it, and there from the oldest policy. An invalid policy is left out,
-//! unless that could open a route or send writes to a replica: then what it targets is closed.
+//! Each key comes from the narrowest target that has it, and there from the oldest policy; but the `allow` of a Gateway always
+//! holds too. An invalid policy is left out, unless that could open a route or send writes to a replica: then what it targets
+//! is closed.
 
+pub(crate) mod allow;
 mod crd;
 mod permitted;
 mod references;
@@ -57,8 +59,15 @@ pub(crate) fn of_rule(
 ) -> Result<(Keys, Needs), Fault> {
     let mut merged = Merged::default();
     merged.add(route, &rule_names(route), rule, Purpose::Requests, scope);
-    merged.add(scope.gateway.object, &[], None, Purpose::Requests, scope);
-    merged.finish()
+    let inherited = of_gateway(scope);
+    let (mut keys, mut needs) = merged.finish()?;
+    let (inherited, inherited_needs) = inherited?;
+    allow::narrow(&mut keys, inherited.get("allow")).map_err(Fault::unsupported)?;
+    for (key, value) in inherited {
+        keys.entry(key).or_insert(value);
+    }
+    needs.extend(inherited_needs);
+    Ok((keys, needs))
 }
 
 /// Keys of `tcp`. Of the Gateway's policies only `allow` applies.
@@ -71,21 +80,19 @@ pub(crate) fn of_stream(
     own.add(route, &rule_names(route), rule, Purpose::Connections, scope);
     let inherited = of_gateway(scope);
     let (mut keys, _) = own.finish()?;
-    if let Some(allow) = inherited?.get("allow") {
-        keys.entry("allow").or_insert_with(|| allow.clone());
-    }
+    allow::narrow(&mut keys, inherited?.0.get("allow")).map_err(Fault::unsupported)?;
     if let Some(allow) = keys.get_mut("allow") {
         let message = "`allow` asks for more than addresses, which a connection cannot show";
-        *allow = addresses(allow).ok_or_else(|| Fault::unsupported(message))?;
+        *allow = allow::addresses(allow).ok_or_else(|| Fault::unsupported(message))?;
     }
     Ok(keys)
 }
 
 /// Also gives its policies their status while it has no route.
-pub(crate) fn of_gateway(scope: &mut Scope<'_, '_>) -> Result<Keys, Fault> {
+pub(crate) fn of_gateway(scope: &mut Scope<'_, '_>) -> Result<(Keys, Needs), Fault> {
     let mut merged = Merged::default();
     merged.add(scope.gateway.object, &[], None, Purpose::Requests, scope);
-    merged.finish().map(|(keys, _)| keys)
+    merged.finish()
 }
 
 /// Keys of the cluster for a port.
@@ -122,27 +129,6 @@ fn rule_names(route: &Object) -> Vec<&str> {
             .collect(),
         _ => Vec::new(),
     }
-}
-
-/// `allow` as `tcp` has it; none if it has other conditions.
-pub(crate) fn addresses(allow: &Value) -> Option<Value> {
-    fn collect(written: &Value, all: &mut Vec<Value>) -> Option<()> {
-        match written {
-            Value::Array(items) => items.iter().try_for_each(|item| collect(item, all)),
-            Value::Object(entry) if entry.len() == 1 => collect(entry.get("client_ip")?, all),
-            Value::String(_) => {
-                all.push(written.clone());
-                Some(())
-            }
-            _ => None,
-        }
-    }
-    if *allow == false || allow == "off" {
-        return Some(false.into());
-    }
-    let mut all = Vec::new();
-    collect(allow, &mut all)?;
-    (!all.is_empty()).then(|| all.into())
 }
 
 #[derive(Default)]
@@ -265,7 +251,7 @@ fn resolve(policy: &Object, purpose: Purpose, scope: &mut Scope<'_, '_>) -> Resu
             ));
         }
         if let Some(allow) = own.get_mut("allow") {
-            *allow = addresses(allow).ok_or("for connections `allow` must be a list of addresses")?;
+            *allow = allow::addresses(allow).ok_or("for connections `allow` must be a list of addresses")?;
         }
         // Whether `consistency` can be kept depends on the backend, and is checked with the route.
         let mut tcp = keys(json!({ "cluster": crate::route::stream::NO_BACKEND }));
