@@ -16,6 +16,7 @@
 )]
 #![allow(unreachable_pub, reason = "one binary; nothing is public")]
 
+mod accept_queues;
 mod acme;
 mod acme_dns;
 mod admission;

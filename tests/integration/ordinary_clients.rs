@@ -13,7 +13,7 @@ use crate::support::frames::{
 use crate::support::h2::{H2, collect, uri, write};
 use crate::support::proxy::{Proxy, proxy, to, with};
 use crate::support::upstream::Upstream;
-use crate::support::{background, eventually, eventually_async, soon};
+use crate::support::{eventually, eventually_async, soon};
 
 async fn with_limits(limits: &str, upstream: &Upstream) -> Proxy {
     let listener = format!("web: {{ address: \"127.0.0.1:0\", limits: {{ {limits} }} }}");
@@ -121,91 +121,6 @@ async fn a_refused_upload_that_stalls_is_reset_without_an_error() {
         .expect("the proxy reads");
     assert_eq!(client.outcome(1).await, Some(413));
     assert_eq!(client.first(RST_STREAM).await.expect("a reset").payload, [0; 4]);
-}
-
-/// A server with a queue of two, which accepts a connection every 50 ms and closes it after one response.
-fn with_short_queue() -> (SocketAddr, tokio::task::JoinHandle<std::io::Result<()>>) {
-    let _runtime = background().enter();
-    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
-    socket
-        .bind(SocketAddr::from(([127, 0, 0, 1], 0)))
-        .expect("a free port");
-    let listener = socket.listen(2).expect("it listens");
-    let address = listener.local_addr().expect("an address");
-    let serving = background().spawn(async move {
-        loop {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-            let (mut stream, _) = listener.accept().await?;
-            tokio::spawn(async move {
-                if stream.read(&mut [0; 4096]).await? > 0 {
-                    stream
-                        .write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
-                        .await?;
-                }
-                std::io::Result::Ok(())
-            });
-        }
-    });
-    (address, serving)
-}
-
-#[tokio::test]
-async fn a_page_with_many_images_loads_from_a_server_with_a_short_queue() {
-    // The control: a timeout that is written is a hard limit. A sidecar leaves the request to other pods. A short
-    // `timeout` is left to the service.
-    for (cluster, loads) in [
-        ("", true),
-        ("    connect_timeout: 200ms\n", false),
-        ("profile: sidecar\n", false),
-        ("defaults: { route: { timeout: 20s } }\n", false),
-    ] {
-        let (address, serving) = with_short_queue();
-        let proxy = proxy(&with("    retry: off\n", cluster, &[address])).await;
-        let mut client = H2::connect(proxy.web()).await;
-        let mut images = Vec::new();
-        for _ in 0..50 {
-            let request = Request::get(uri("/image")).body(()).expect("a request");
-            images.push(client.start(request, true).await.0);
-        }
-        let mut statuses = Vec::new();
-        for image in images {
-            statuses.push(collect(image).await.expect("a response").status);
-        }
-        assert_eq!(
-            statuses.iter().all(|status| *status == 200),
-            loads,
-            "{statuses:?}"
-        );
-        serving.abort();
-    }
-}
-
-#[tokio::test]
-async fn requests_do_not_wait_in_a_full_queue_if_they_have_another_way() {
-    let idle = Upstream::named("idle");
-    for has_fallback in [false, true] {
-        let (address, serving) = with_short_queue();
-        let config = match has_fallback {
-            true => with(
-                "    fallback: { when: [retry_exhausted, no_endpoint, breaker_open], direct_response: { body: idle } }\n",
-                "",
-                &[address],
-            ),
-            false => with(
-                "",
-                "    load_balancing: round_robin\n    outlier_detection: off\n",
-                &[address, idle.address()],
-            ),
-        };
-        let proxy = proxy(&config).await;
-        // The short queue would need six seconds for its share.
-        let requests = (0..240).map(|_| crate::support::client::get(proxy.web(), "/"));
-        let answers = futures_util::future::join_all(requests).await;
-        assert!(answers.iter().all(|answer| answer.status == 200));
-        let elsewhere = answers.iter().filter(|answer| answer.text() == "idle").count();
-        assert!(elsewhere > 120, "{has_fallback}: {elsewhere}");
-        serving.abort();
-    }
 }
 
 #[tokio::test]
