@@ -6,7 +6,7 @@
 //! gets a false address, host or scheme.
 //!
 //! A sidecar also passes on the fields of its own application and of an authenticated sidecar ([`Trust::Sidecar`]). No rule
-//! of the proxy reads those.
+//! of the proxy reads those. In a mesh it leaves them as they are, because applications there count the proxies that they know of.
 //!
 //! `X-Forwarded-For/-Proto/-Host/-Port` are always written; together they are the address that the client requested. `Forwarded`
 //! (RFC 7239) is extended where a trusted peer uses it, but never added, because two fields with the same meaning can contradict
@@ -359,6 +359,7 @@ pub struct Hop {
     trust: Trust,
     address: IpAddr,
     scheme: Scheme,
+    is_in_mesh: bool,
     peer: HeaderValue,
     proto: HeaderValue,
     port: HeaderValue,
@@ -375,10 +376,17 @@ impl Hop {
             trust,
             address,
             scheme,
+            is_in_mesh: false,
             peer: text,
             proto,
             port: HeaderValue::from(port),
         }
+    }
+
+    /// Leaves the fields of a peer with [`Trust::Sidecar`] unchanged.
+    #[must_use]
+    pub fn in_mesh(self, is_in_mesh: bool) -> Self {
+        Self { is_in_mesh, ..self }
     }
 
     /// Trust in the peer.
@@ -431,6 +439,9 @@ impl Hop {
     fn relay(&self, headers: &mut Headers, added: &mut Headers, host: ValueRef<'_>, client: IpAddr) {
         if !headers.has(HeaderFlags::FORWARDED) {
             return self.replace(headers, added, host);
+        }
+        if self.is_in_mesh {
+            return;
         }
         // Others of the family, such as `x-forwarded-user`, claim an identity.
         headers.retain(|line| {

@@ -30,6 +30,8 @@ class App(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         body = json.dumps([self.connection.getsockname()[0], self.headers.get("x-forwarded-client-cert")]).encode()
+        if self.path == "/forwarded":
+            body = json.dumps({name.lower(): value for name, value in self.headers.items() if "forwarded" in name.lower()}).encode()
         status = b"302 Found\r\nlocation: /login" if self.path == "/home" else b"200 OK"
         self.wfile.write(b"HTTP/1.1 %s\r\ncontent-length: %d\r\n\r\n%s" % (status, len(body), body))
 
@@ -231,6 +233,20 @@ def only_the_probes_of_the_node_pass_a_strict_sidecar(node: Pod, server: Pod) ->
 
 
 @scenario
+def a_probe_that_asks_the_sidecar_has_its_port_tested(node: Pod, server: Pod) -> None:
+    mesh = Mesh()
+    mesh.api.pod("server", server.v4, "orders", startupProbe={"httpGet": {"port": 9901, "path": f"/readyz?port={DB}"}})
+    os.environ.update(BELLWETHER_POD="server", BELLWETHER_NODE_IP=node.v4)
+    issue("server", "orders")
+    server.serve(("127.0.0.1", 8001), mesh.api.handle)
+    server.configure(more=mesh.file(server, "strict"))
+    server.start(BINARY, "run", "-c", str(server.config))
+    eventually(lambda: server.get(("127.0.0.1", 9900), f"/readyz?port={DB}")[0] == 503)
+    serve(server)
+    eventually(lambda: server.get(("127.0.0.1", 9900), f"/readyz?port={DB}")[0] == 200)
+
+
+@scenario
 def a_probe_that_only_connects_keeps_the_sidecar_unready(node: Pod, server: Pod) -> None:
     os.environ.update(BELLWETHER_PROBES=f"tcp:{DB}", BELLWETHER_NODE_IP=node.v4)
     mesh = Mesh()
@@ -350,6 +366,49 @@ def the_services_of_a_pod_say_which_of_its_ports_are_http(client: Pod, server: P
         assert connection.recv(5) == b"hello"
     mesh.join(client, "web")
     assert ID + "web" in client.run(*forged)
+
+
+@scenario
+def a_port_that_takes_both_http_and_tls_keeps_its_own_tls(client: Pod, server: Pod) -> None:
+    mesh = Mesh()
+    mesh.api.pod("server", server.v4, "orders")
+    ports = [{"name": name, "port": port, "targetPort": WEB} for name, port in [("http", 80), ("https", 443)]]
+    mesh.api.put("services", "orders", {}, spec={"clusterIPs": ["None"], "ports": ports, "selector": {"name": "server"}})
+    os.environ["BELLWETHER_POD"] = "server"
+    mesh.join(server, "orders")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    issue("own", "own")
+    context.load_cert_chain("own.crt", "own.key")
+    server.serve((server.v4, WEB), lambda connection: app(context.wrap_socket(connection, server_side=True)))
+    fetch = ["curl", "-sSk", "--noproxy", "*", f"https://{server.v4}:{WEB}/"]
+    assert server.v4 in client.run(*fetch)
+    mesh.join(client, "web")
+    assert server.v4 in client.run(*fetch)
+
+
+@scenario
+def the_headers_of_an_ingress_controller_reach_the_application_unchanged(ingress: Pod, server: Pod) -> None:
+    mesh = Mesh()
+    mesh.join(server, "orders")
+    mesh.orders(server)
+    serve(server)
+    server.serve((server.v4, 8080), app)
+    direct, service = f"{server.v4}:8080", f"{ORDERS}:{WEB}"
+    sent = {"x-forwarded-for": "203.0.113.9", "x-forwarded-proto": "https", "x-forwarded-user": "ada"}
+
+    def seen(address: str, headers: dict[str, str]) -> dict[str, str]:
+        lines = [f"-H{name}: {value}" for name, value in headers.items()]
+        return json.loads(ingress.run("curl", "-sS", "--noproxy", "*", *lines, f"http://{address}/forwarded"))
+
+    forged = sent | {"x-forwarded-client-cert": f"URI={ID}billing"}
+    assert seen(direct, forged) == sent
+    assert seen(direct, {})["x-forwarded-for"] == ingress.v4
+    # The control: a caller from outside the cluster.
+    server.configure(more=mesh.file(server, "permissive").replace(", 192.0.2.0/24", ""))
+    server.run(BINARY, "reload")
+    assert seen(direct, sent)["x-forwarded-proto"] == "http"
+    mesh.join(ingress, "web")
+    assert seen(service, forged) == sent | {"x-forwarded-client-cert": f"URI={ID}web"}
 
 
 @scenario

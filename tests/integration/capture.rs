@@ -71,6 +71,9 @@ mod mesh {
         streams_that_nobody_reads_stop_no_others,
         services_keep_their_meaning_in_their_rarer_forms,
         the_services_of_a_pod_say_which_of_its_ports_are_http,
+        a_port_that_takes_both_http_and_tls_keeps_its_own_tls,
+        the_headers_of_an_ingress_controller_reach_the_application_unchanged,
+        a_probe_that_asks_the_sidecar_has_its_port_tested,
         a_client_whose_pod_is_gone_loses_its_connection,
         an_excepted_port_stays_plain_and_a_drain_sends_callers_away,
     }

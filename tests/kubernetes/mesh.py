@@ -121,6 +121,9 @@ class Trial(Shop):
             ("a port that is no number", "numbers", {"annotations": {"bellwether/except-ports": "http"}}, {}),
             ("a network that is none", "networks", {"annotations": {"bellwether/except-networks": "10.0.0.0/33"}}, {}),
             ("another value of the label", '"true" or "false"', {"labels": {"bellwether/mesh": "enabled"}}, {}),
+            ("a startup probe that only connects, beside the sidecar of the components", "/readyz?port=", {},
+             {"initContainers": [{"name": name, "image": "app"} for name in ["bellwether-capture", "bellwether"]],
+              "containers": [plain | {"startupProbe": {"tcpSocket": {"port": 5432}}}]}),
             ("a sidecar without capture", "bellwether-capture", {}, {"initContainers": [{"name": "bellwether", "image": "app"}]}),
         ]:
             pod = {"metadata": {"labels": LABEL, **metadata}, "spec": {"containers": [plain], **change}}

@@ -54,6 +54,13 @@ spec:
         !variables.meshed || variables.pod.metadata.?annotations[?'bellwether/except-networks'].orValue('').split(',')
           .all(network, network.trim() == '' || isIP(network.trim()) || isCIDR(network.trim()))
       message: 'bellwether/except-networks takes addresses or networks with commas, such as "192.0.2.7,198.51.100.0/24"'
+    # The injection changes such probes itself; Kustomize cannot.
+    - expression: >-
+        !variables.meshed || !variables.init.exists(c, c.name == 'bellwether')
+        || variables.applications.all(c, !c.?startupProbe.tcpSocket.hasValue() || has(c.startupProbe.tcpSocket.host))
+      message: >-
+        a startup probe with tcpSocket would pass at once, because the sidecar accepts the connection; write
+        httpGet: { path: "/readyz?port=PORT", port: 9901 } with the number of the application's port
     - expression: >-
         !variables.meshed || request.kind.kind != 'Pod'
         || ['bellwether-capture', 'bellwether'].all(name, variables.init.exists(c, c.name == name))

@@ -38,6 +38,7 @@ spec:
                 ).map(port,
                   kind == 'grpc' ? 'grpc:' + port + ' ' :
                   kind == 'tcpSocket' ? 'tcp:' + port + ' ' :
+                  port == '9901' && p.httpGet.path.startsWith('/readyz?port=') ? 'tcp:' + p.httpGet.path.split('=')[1] + ' ' :
                   p.httpGet.scheme == 'HTTPS' ? 'https:' + port + ' ' :
                   'http:' + port + (p.httpGet.path.startsWith('/') ? ':' : ':/') + p.httpGet.path.replace(' ', '%20') + ' '
                 ).join()

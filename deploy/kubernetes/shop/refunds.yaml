@@ -1,5 +1,5 @@
 routes:
   - name: refunds
     workloads: shop/orders
-    match: { path: /refund, method: POST }
+    match: { port: 8080, path: /refund, method: POST }
     allow: { peers: spiffe://cluster.local/ns/shop/sa/billing }

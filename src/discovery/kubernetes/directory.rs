@@ -76,8 +76,8 @@ impl ServiceDirectory {
         self.services.is_some()
     }
 
-    /// Whether the Services of the own pod say that its `port` speaks HTTP. One that does decides, because its callers then
-    /// rely on what the sidecar does with requests. `http_ports` stand in for a Service that says nothing.
+    /// Whether the Services of the own pod say that its `port` speaks HTTP. All must agree, because some servers
+    /// take both HTTP and TLS on one port. `http_ports` stand in for a Service that says nothing.
     pub fn is_http_in(&self, pod: &Pod, port: u16, http_ports: &[u16]) -> Option<bool> {
         let own = self
             .services
@@ -93,7 +93,7 @@ impl ServiceDirectory {
                 });
         let declared = leading_here
             .filter_map(|spec| spec.is_http().or(http_ports.contains(&spec.port).then_some(true)));
-        declared.max()
+        declared.min()
     }
 
     /// The port of a Service at this address.

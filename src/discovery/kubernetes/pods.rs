@@ -15,6 +15,10 @@ const MESH_LABEL: &str = "bellwether/mesh";
 const EXCEPT_PORTS: &str = "bellwether/except-ports";
 /// Name of the sidecar's container.
 const CONTAINER: &str = "bellwether";
+/// Port on which the sidecar answers probes.
+const PROBES_PORT: u16 = 9901;
+/// Start of the path with which a probe asks the sidecar whether the application accepts connections.
+const PORT_TEST: &str = "/readyz?port=";
 
 /// The fields of a pod that are used.
 #[derive(Debug, Default, Deserialize)]
@@ -242,14 +246,15 @@ impl Container {
             let action = [&handler.http_get, &handler.tcp_socket, &handler.grpc];
             let action = action.into_iter().flatten().next()?;
             let port = self.port(&action.port)?;
+            let path = action.path.as_deref().unwrap_or("/");
+            if let (PROBES_PORT, Some(tested)) = (port, path.strip_prefix(PORT_TEST)) {
+                return Some(format!("tcp:{tested}"));
+            }
             Some(match action.scheme.as_deref() {
                 _ if handler.tcp_socket.is_some() => format!("tcp:{port}"),
                 _ if handler.grpc.is_some() => format!("grpc:{port}"),
                 Some("HTTPS") => format!("https:{port}"),
-                _ => format!(
-                    "http:{port}:{}",
-                    action.path.as_deref().unwrap_or("/").replace(' ', "%20")
-                ),
+                _ => format!("http:{port}:{}", path.replace(' ', "%20")),
             })
         })
     }

@@ -74,9 +74,17 @@ impl ConnectionView {
             Scheme::Http
         };
         let port = peer.destination().map_or(0, |address| address.port());
+        let mesh = listener
+            .capture
+            .as_ref()
+            .and_then(|capture| capture.mesh.as_ref());
+        // Such as an ingress controller, whose headers the application got before it had a sidecar.
+        let is_neighbour = mesh.is_some_and(|mesh| mesh.has_in_networks(client));
         let trust = if listener.trusts(Some(client)) {
             Trust::Trusted
-        } else if listener.trusted.has_sidecars() && is_application_or_sidecar(&listener, peer) {
+        } else if listener.trusted.has_sidecars()
+            && (is_neighbour || is_application_or_sidecar(&listener, peer))
+        {
             Trust::Sidecar
         } else {
             Trust::Untrusted
@@ -91,7 +99,7 @@ impl ConnectionView {
             },
             has_extras: extras::are_needed(snapshot, Some(&listener)),
             last_host: RefCell::default(),
-            hop: Hop::new(client, scheme, port, trust),
+            hop: Hop::new(client, scheme, port, trust).in_mesh(mesh.is_some()),
             source: RequestSource::Listener(listener, counts),
             client,
             logins,

@@ -10,7 +10,7 @@ mod plain_text;
 mod probes;
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,6 +117,12 @@ pub enum MeshConnection {
 }
 
 impl Mesh {
+    /// True if a pod or a Service can have this address.
+    pub fn has_in_networks(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        self.networks.iter().any(|network| network.contains(&address))
+    }
+
     /// Finds out what an outbound connection is for, and whether its Service says that it speaks HTTP.
     pub async fn resolve(&self, destination: SocketAddr) -> (MeshConnection, Option<bool>) {
         let mut directory = self.state.directory.subscribe();
@@ -125,11 +131,7 @@ impl Mesh {
         if let Some(port) = find() {
             return self.to_service(port).await;
         }
-        if !self
-            .networks
-            .iter()
-            .any(|network| network.contains(&destination.ip()))
-        {
+        if !self.has_in_networks(destination.ip()) {
             return (MeshConnection::ToAddress(Sidecar::Outside, None), None);
         }
         let is_listed = directory.borrow().is_listed();
