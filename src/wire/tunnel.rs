@@ -3,6 +3,7 @@
 //! Each direction ends on its own: when one side closes its half, the other direction goes on until it ends too, or until no byte
 //! has moved in either direction for the idle time. A direction holds one buffer, and only while there are bytes in it.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -18,6 +19,11 @@ use bellwether_net::wheel::Wheel;
 
 /// Size of the buffer of one direction.
 const BUFFER: usize = 16 * 1024;
+
+thread_local! {
+    /// Buffer that all tunnels of a worker read into. It is replaced only if a slow receiver still has a part of it.
+    static SPARE: Cell<BytesMut> = Cell::default();
+}
 
 /// Time limit for a last message and the end of the stream after it.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -36,7 +42,8 @@ pub enum Tunnel {
 pub struct ConnectionTunnel {
     io: Io,
     early: Bytes,
-    pending: Bytes,
+    /// Bytes that are not yet written; empty while TLS may still hold the last of them.
+    pending: Option<Bytes>,
     /// Error with which reading has ended.
     read_error: Option<io::Error>,
 }
@@ -47,7 +54,7 @@ impl Tunnel {
         Self::Stream(Box::new(ConnectionTunnel {
             io,
             early,
-            pending: Bytes::new(),
+            pending: None,
             read_error: None,
         }))
     }
@@ -59,14 +66,13 @@ impl Tunnel {
                 if !stream.early.is_empty() {
                     return Poll::Ready(Ok(Some(std::mem::take(&mut stream.early))));
                 }
-                let mut buffer = BytesMut::with_capacity(BUFFER);
-                let count = ready!(tokio_util::io::poll_read_buf(
-                    Pin::new(&mut stream.io),
-                    cx,
-                    &mut buffer
-                ))
-                .map_err(|error| stream.read_error.insert(error).kind())?;
-                Poll::Ready(Ok((count > 0).then(|| buffer.freeze())))
+                let mut buffer = SPARE.take();
+                buffer.reserve(BUFFER);
+                let read = tokio_util::io::poll_read_buf(Pin::new(&mut stream.io), cx, &mut buffer);
+                let bytes = (!buffer.is_empty()).then(|| buffer.split().freeze());
+                SPARE.set(buffer);
+                ready!(read).map_err(|error| stream.read_error.insert(error).kind())?;
+                Poll::Ready(Ok(bytes))
             }
             Self::Http2(stream) => stream.poll_read(cx),
         }
@@ -76,7 +82,7 @@ impl Tunnel {
     fn start_write(&mut self, bytes: Bytes) -> io::Result<()> {
         match self {
             Self::Stream(stream) => {
-                stream.pending = bytes;
+                stream.pending = Some(bytes);
                 Ok(())
             }
             Self::Http2(stream) => stream.start_write(bytes),
@@ -87,17 +93,19 @@ impl Tunnel {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Stream(stream) => {
-                if stream.pending.is_empty() {
+                let Some(pending) = &mut stream.pending else {
                     return Poll::Ready(Ok(()));
-                }
-                while !stream.pending.is_empty() {
-                    let count = ready!(Pin::new(&mut stream.io).poll_write(cx, &stream.pending))?;
+                };
+                while !pending.is_empty() {
+                    let count = ready!(Pin::new(&mut stream.io).poll_write(cx, pending))?;
                     if count == 0 {
                         return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
                     }
-                    stream.pending.advance(count);
+                    pending.advance(count);
                 }
-                Pin::new(&mut stream.io).poll_flush(cx)
+                let flushed = ready!(Pin::new(&mut stream.io).poll_flush(cx));
+                stream.pending = None;
+                Poll::Ready(flushed)
             }
             Self::Http2(stream) => stream.poll_ready(cx),
         }
@@ -331,10 +339,9 @@ fn poll_direction(
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
     use std::rc::Rc;
 
-    use tokio::io::AsyncWriteExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::task::JoinHandle;
 
     use super::*;
@@ -369,6 +376,28 @@ mod tests {
 
     fn heard(text: &str, closed: bool) -> (String, bool) {
         (text.to_owned(), closed)
+    }
+
+    #[test]
+    fn bytes_that_tls_holds_reach_a_slow_receiver_without_further_ones() {
+        run(|tools| async move {
+            let (mut client, near) = memory::pair(CAPACITY);
+            let (mut endpoint, far) = memory::pair(CAPACITY);
+            // Like TLS, this takes more than the socket has room for.
+            let far = Io::boxed(tokio::io::BufWriter::with_capacity(4 * BUFFER, far));
+            let wheel = tools.wheel.clone();
+            tokio::task::spawn_local(async move {
+                let [mut near, mut far] = [near, far].map(|io| Tunnel::stream(io, Bytes::new()));
+                copy(&mut near, &mut far, &wheel, None, &mut ()).await
+            });
+            let mut message = [7; 2 * CAPACITY];
+            client.write_all(&message).await.unwrap();
+            sleep(secs(1)).await;
+            tokio::select! {
+                read = endpoint.read_exact(&mut message) => assert_eq!(read.unwrap(), 2 * CAPACITY),
+                () = sleep(secs(10)) => panic!("the end of the message is stuck"),
+            }
+        });
     }
 
     #[test]
