@@ -230,24 +230,24 @@ impl RequestClock {
     /// Time left for the service, over all attempts.
     #[must_use]
     pub fn left(&self, now: Moment) -> Option<Duration> {
-        let due = [
-            self.limits.timeout.map(|timeout| self.service.plus(timeout)),
-            self.limits.deadline.map(|deadline| self.arrived.plus(deadline)),
-        ];
-        due.into_iter().flatten().min().map(|due| due.since(now))
+        let timeout = self.limits.timeout.map(|timeout| self.service.plus(timeout));
+        sooner(timeout, self.deadline()).map(|due| due.since(now))
+    }
+
+    fn deadline(&self) -> Option<Moment> {
+        self.limits.deadline.map(|deadline| self.arrived.plus(deadline))
     }
 
     /// Time by which the response to the present attempt must have begun. While content is still to come, only the
     /// client's own deadline is certain.
     #[must_use]
     pub fn answer_due(&self, has_content: bool) -> Option<Moment> {
-        let is_certain = self.is_whole || !has_content;
-        let due = [
-            (self.limits.timeout.filter(|_| is_certain)).map(|timeout| self.service.plus(timeout)),
-            (self.try_.filter(|_| is_certain)).map(|(since, share)| since.plus(share)),
-            self.limits.deadline.map(|deadline| self.arrived.plus(deadline)),
-        ];
-        due.into_iter().flatten().min()
+        if has_content && !self.is_whole {
+            return self.deadline();
+        }
+        let timeout = self.limits.timeout.map(|timeout| self.service.plus(timeout));
+        let attempt = self.try_.map(|(since, share)| since.plus(share));
+        sooner(sooner(timeout, attempt), self.deadline())
     }
 
     /// Begins an attempt with the time limit `share`, or ends one if that is `None`. Either way it is the service's turn
@@ -393,6 +393,11 @@ fn due_after(since: Moment, value: Option<Duration>, limit: fn(Duration) -> Time
         at: since.plus(value),
         limit: limit(value),
     })
+}
+
+/// The earlier of two times, as far as there are any. Cheaper than an iterator, on the way of every request.
+fn sooner(one: Option<Moment>, other: Option<Moment>) -> Option<Moment> {
+    one.map_or(other, |one| Some(other.map_or(one, |other| one.min(other))))
 }
 
 /// The earlier of two limits; the first if they end together.
