@@ -36,6 +36,8 @@ def prepare(folder: Path) -> None:
                   "-addext", f"subjectAltName=URI:{spiffe_id(name)}"]
         files = ["-keyout", f"{folder}/{name}.key", "-out", f"{folder}/{name}.crt"]
         run("openssl", "req", "-x509", *key, "-subj", f"/O={name}", *files, *(issued if name != "ca" else []))
+    (folder / "load").mkdir()
+    (folder / "load").chmod(0o777)
     (folder / "request").write_bytes(load.grpc_message(37))
     (folder / "call.grpc").write_bytes(load.grpc_message(100))
     (folder / "types").write_text("application/grpc grpc\n")
@@ -67,7 +69,8 @@ class Direct:
 
     def request(self, port: str, connections: int, core: str) -> list[int]:
         """The times of the requests of one turn, in microseconds. All must succeed."""
-        times = self.folder / "times"
+        # Not beside the files that the sidecars watch, where each line would wake them.
+        times = self.folder / "load" / "times"
         times.unlink(missing_ok=True)
         kind = ["-d", f"{self.folder}/request", *(f"-H{header}" for header in load.GRPC)] if port == "grpc" else ["--h1"]
         url = f"http://{self.address}:{PORTS[port]}/call.grpc"
