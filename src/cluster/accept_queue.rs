@@ -54,9 +54,10 @@ pub(super) fn time_left() -> Duration {
     TIME_LEFT.try_with(|left| *left).unwrap_or(Duration::MAX)
 }
 
-/// Longest wait for room in an accept queue; zero if there is none.
+/// Longest wait for room in an accept queue; zero if there is none. A cluster with a leader has none: further tries would keep the
+/// probes out of the queue, and a waiting write would miss a pause.
 pub(super) fn longest_wait(cluster: &Cluster) -> Duration {
-    match cluster.settings.waits_for_accept {
+    match cluster.settings.waits_for_accept && cluster.leadership.is_none() {
         true => time_left().saturating_sub(LEFT_TO_SERVICE).min(WAIT_AT_MOST),
         false => Duration::ZERO,
     }
@@ -169,12 +170,10 @@ impl Dial<'_> {
         &self.endpoint.state.accept_queue
     }
 
-    /// Time of the last accepted connection, unless that was long before this one began. Nothing is concluded from it in a cluster
-    /// with a leader: further tries would keep the probes out of the queue, and a waiting write would miss a pause.
+    /// Time of the last accepted connection, unless that was long before this one began.
     fn last_accept(&self) -> Option<Moment> {
         let nanos = self.queue().accepted.load(Ordering::Relaxed);
-        let accepted =
-            (nanos != 0 && self.cluster.leadership.is_none()).then(|| Moment::from_nanos(nanos))?;
+        let accepted = (nanos != 0).then(|| Moment::from_nanos(nanos))?;
         (self.started.since(accepted) < self.cluster.settings.connect_timeout).then_some(accepted)
     }
 
@@ -186,7 +185,11 @@ impl Dial<'_> {
                 Ok(io)
             }
             // A Unix socket reports its full queue.
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock && self.last_accept().is_some() => {
+            Err(error)
+                if error.kind() == io::ErrorKind::WouldBlock
+                    && self.last_accept().is_some()
+                    && !self.longest_wait.is_zero() =>
+            {
                 pending().await
             }
             Err(error) => Err(error),
