@@ -133,8 +133,16 @@ async fn start(batch: Rc<Batch>, windows: Windows) -> Result<Http2Connection, h2
                 }
             }
         });
-        if let Err(error) = ended.await {
-            tracing::debug!(%error, "an HTTP/2 connection to an endpoint ended");
+        match ended.await {
+            Err(error) if error.is_remote() && error.reason() == Some(Reason::ENHANCE_YOUR_CALM) => {
+                tracing::warn!(
+                    %error,
+                    help = "it takes the proxy for one client: raise its limit on cancelled requests, or write `protocol: http1`",
+                    "an endpoint has ended an HTTP/2 connection with the requests of all its clients"
+                );
+            }
+            Err(error) => tracing::debug!(%error, "an HTTP/2 connection to an endpoint ended"),
+            Ok(()) => {}
         }
         seen.closed.set(true);
     });
