@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::breakers::{InTheWay, in_the_way};
 use super::explain_edge::{self, EdgeNote};
-use super::inspect::ActionView;
+use super::inspect::{ActionView, ClusterShare};
 use super::limits;
 use super::placement::{self, Placement};
 use bellwether_cluster::{Cluster, Endpoint, health};
@@ -248,6 +248,12 @@ pub fn explain(
         edge: Vec::new(),
         result: String::new(),
     };
+    // A client takes the name for its handshake from the address.
+    let name = uri.host().unwrap_or(&host);
+    if let Some(result) = by_name(listener, snapshot, name, &host, peer) {
+        explanation.result = result;
+        return Ok(explanation);
+    }
     let path = match listener.path_to_match(uri.path()) {
         Ok(path) => path,
         Err(error) => {
@@ -296,6 +302,44 @@ pub fn explain(
         None => not_found(&mut explanation, snapshot, listener, &view),
     }
     Ok(explanation)
+}
+
+/// Result for a request that `sni` keeps from the routes, on a connection that asks for `name`.
+fn by_name(
+    listener: &Listener,
+    snapshot: &Snapshot,
+    name: &str,
+    host: &str,
+    client: IpAddr,
+) -> Option<String> {
+    let table = listener.sni.as_ref()?;
+    let Some(tcp) = listener.tcp_for(Some(name)) else {
+        let refusal =
+            || format!("would be refused with 421: {host} and {name} belong to different entries of `sni`");
+        return table.is_misdirected(host, Some(name)).then(refusal);
+    };
+    let shares = ClusterShare::of_tcp(tcp, snapshot);
+    let used = shares.iter().filter(|share| share.share > 0.0);
+    let clusters: Vec<&str> = used.map(|share| share.cluster.as_str()).collect();
+    if clusters.is_empty() {
+        return Some(format!("would be reset: no entry of `sni` takes {name}"));
+    }
+    if !tcp.allow.admit(client) {
+        return Some(format!("would be reset: `tcp.allow` does not admit {client}"));
+    }
+    let entry = table.find(Some(name)).filter(|entry| entry.tcp.is_some());
+    let is_terminated = entry.map_or(listener.tls.is_some(), |entry| entry.terminate.is_some());
+    let how = if is_terminated { "decrypted" } else { "as they are" };
+    let by = entry.map_or_else(
+        || "`tcp`".to_owned(),
+        |entry| format!("`sni` entry {}", entry.label),
+    );
+    let names = clusters.join(" or ");
+    let is_usable = |candidate: &EndpointChoice| candidate.excluded.is_none();
+    Some(match candidates(snapshot, &clusters).iter().any(is_usable) {
+        true => format!("{by} would pass the bytes, {how}, to cluster {names}"),
+        false => format!("would be reset: cluster {names} of {by} has no endpoint that may be used"),
+    })
 }
 
 fn fields(asked: &BTreeMap<String, HeaderValues>) -> Result<Headers, QuestionError> {
@@ -364,10 +408,14 @@ fn found(
         ActionView::DirectResponse { status } => {
             explanation.result = format!("would be answered with {status}");
         }
+        ActionView::Forward { clusters, statuses } if clusters.iter().all(|share| share.share <= 0.0) => {
+            let statuses: Vec<String> = statuses.iter().map(|share| share.status.to_string()).collect();
+            explanation.result = format!("would be answered with {}", statuses.join(" or "));
+        }
         ActionView::Forward { .. } if route.action.clusters().is_empty() => {
             "would be sent to what was called".clone_into(&mut explanation.result);
         }
-        ActionView::Forward { clusters } => {
+        ActionView::Forward { clusters, .. } => {
             let used = clusters.iter().filter(|share| share.share > 0.0);
             let names: Vec<&str> = used.map(|share| share.cluster.as_str()).collect();
             explanation.candidates = candidates(snapshot, &names);
@@ -646,11 +694,11 @@ impl Explanation {
                 _ = writeln!(text, "          {}", case.requests.join(", "));
             }
         }
-        let ActionView::Forward { clusters } = &route.action else {
+        let ActionView::Forward { clusters, statuses } = &route.action else {
             return;
         };
         for share in clusters {
-            let part = if clusters.len() > 1 {
+            let part = if clusters.len() + statuses.len() > 1 {
                 format!("  {:.1}% of requests", share.share * 100.0)
             } else {
                 String::new()
@@ -668,6 +716,14 @@ impl Explanation {
             if let Some(placement) = placements.find(|p| p.cluster == share.cluster) {
                 placement.write(text);
             }
+        }
+        for share in statuses {
+            _ = writeln!(
+                text,
+                "status    {}  {:.1}% of requests",
+                share.status,
+                share.share * 100.0
+            );
         }
         let timeout = route
             .timeout_seconds

@@ -21,7 +21,9 @@ use super::problem::{self, Problem};
 use bellwether_cluster::{self as cluster, Cluster, Endpoint, Protocol};
 use bellwether_net::proxy_protocol::{Presence, ProxyVersion};
 use bellwether_route::MatchSettings;
-use bellwether_snapshot::{Action, Direction, Listener, Route, Snapshot, Target};
+use bellwether_snapshot::shares::Share;
+use bellwether_snapshot::sni::SniEntry;
+use bellwether_snapshot::{Action, ClusterId, Direction, Listener, Route, Snapshot, Target, Tcp};
 
 /// Available paths, which the root of the API lists.
 const PATHS: &[&str] = &[
@@ -122,6 +124,30 @@ struct ListenerView<'a> {
     routes: Vec<&'a str>,
     /// Cluster to which a TCP listener forwards.
     cluster: Option<&'a str>,
+    /// Its clusters, if it has several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    weighted_clusters: Vec<ClusterShare>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sni: Vec<SniView>,
+}
+
+#[derive(Debug, Serialize)]
+struct SniView {
+    /// None for all other names.
+    names: Option<Vec<String>>,
+    /// Empty if the listener serves the connections.
+    clusters: Vec<ClusterShare>,
+    terminate: bool,
+}
+
+impl SniView {
+    fn new(entry: &SniEntry, snapshot: &Snapshot) -> Self {
+        Self {
+            names: (entry.names.as_ref()).map(|names| names.iter().map(ToString::to_string).collect()),
+            clusters: (entry.tcp.as_ref()).map_or_else(Vec::new, |tcp| ClusterShare::of_tcp(tcp, snapshot)),
+            terminate: entry.terminate.is_some(),
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -143,7 +169,7 @@ struct CertificateView {
 impl<'a> ListenerView<'a> {
     fn new(listener: &'a Listener, snapshot: &'a Snapshot) -> Self {
         let protocols = [
-            (listener.tcp.is_some(), "tcp"),
+            (listener.all_tcp().next().is_some(), "tcp"),
             (listener.http1.is_some(), "http1"),
             (listener.http2.is_some(), "http2"),
         ];
@@ -162,6 +188,7 @@ impl<'a> ListenerView<'a> {
                 None if tls.settings().spiffe.is_some() => "required",
                 None => "off",
                 Some(auth) if auth.required => "required",
+                Some(auth) if auth.is_lenient => "lenient",
                 Some(_) => "optional",
             },
         });
@@ -190,11 +217,16 @@ impl<'a> ListenerView<'a> {
                 .filter_map(|index| snapshot.routes.get(*index as usize))
                 .map(|route| &*route.name)
                 .collect(),
-            cluster: listener
-                .tcp
-                .as_ref()
-                .and_then(|tcp| snapshot.cluster(tcp.cluster))
-                .map(|cluster| &*cluster.name),
+            cluster: match listener.tcp.as_ref().map(|tcp| tcp.target.clusters()) {
+                Some([id]) => snapshot.cluster(*id).map(|cluster| &*cluster.name),
+                Some(_) | None => None,
+            },
+            weighted_clusters: (listener.tcp.as_ref())
+                .filter(|tcp| tcp.target.clusters().len() > 1)
+                .map_or_else(Vec::new, |tcp| ClusterShare::of_tcp(tcp, snapshot)),
+            sni: (listener.sni.iter().flat_map(|table| table.entries()))
+                .map(|entry| SniView::new(entry, snapshot))
+                .collect(),
         }
     }
 }
@@ -228,7 +260,11 @@ struct RouteView<'a> {
     action: ActionView,
     timeout_seconds: Option<f64>,
     retries: u32,
+    /// The first mirror.
     mirror: Option<String>,
+    /// All mirrors, if there are several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    mirrors: Vec<String>,
     in_flight: u64,
     max_in_flight: Option<u32>,
 }
@@ -241,6 +277,9 @@ pub enum ActionView {
     Forward {
         /// Clusters with their shares.
         clusters: Vec<ClusterShare>,
+        /// Shares to which the proxy responds itself.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        statuses: Vec<StatusShare>,
     },
     /// Sends the request to a cluster that the proxy replicates.
     Replicate {
@@ -272,37 +311,63 @@ pub struct ClusterShare {
     pub share: f64,
 }
 
+impl ClusterShare {
+    pub(super) fn of_tcp(tcp: &Tcp, snapshot: &Snapshot) -> Vec<Self> {
+        Self::all(tcp.target.clusters(), |index| tcp.target.share(index), snapshot)
+    }
+
+    fn all(clusters: &[ClusterId], share: impl Fn(usize) -> f64, snapshot: &Snapshot) -> Vec<Self> {
+        let one = |(index, id): (usize, &ClusterId)| Self {
+            cluster: snapshot
+                .cluster(*id)
+                .map_or("?", |cluster| &cluster.name)
+                .to_owned(),
+            share: share(index),
+        };
+        clusters.iter().enumerate().map(one).collect()
+    }
+}
+
+/// Share of a route's requests that get a status.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct StatusShare {
+    /// Status of the response.
+    pub status: u16,
+    /// Share, from 0.0 to 1.0.
+    pub share: f64,
+}
+
 impl ActionView {
     pub(super) fn new(action: &Action, snapshot: &Snapshot) -> Self {
-        let name = |id| {
-            snapshot
-                .cluster(id)
-                .map_or("?", |cluster: &Arc<Cluster>| &cluster.name)
-        };
         match action {
             Action::Forward(Target::Replicated(replicated)) => Self::Replicate {
                 cluster: replicated.cluster.name.to_string(),
                 rule: replicated.describe(),
             },
             Action::Forward(Target::Cluster(id) | Target::Among(id, _)) => Self::Forward {
-                clusters: vec![ClusterShare {
-                    cluster: name(*id).to_owned(),
-                    share: 1.0,
-                }],
+                clusters: ClusterShare::all(&[*id], |_| 1.0, snapshot),
+                statuses: Vec::new(),
             },
             Action::Forward(Target::Called) => Self::Forward {
                 clusters: vec![ClusterShare {
                     cluster: bellwether_snapshot::capture::PASSED.to_owned(),
                     share: 1.0,
                 }],
+                statuses: Vec::new(),
             },
             Action::Forward(Target::Split { split, clusters, .. }) => Self::Forward {
-                clusters: clusters
-                    .iter()
-                    .enumerate()
-                    .map(|(index, id)| ClusterShare {
-                        cluster: name(*id).to_owned(),
-                        share: split.share(index),
+                clusters: ClusterShare::all(clusters, |index| split.share(index), snapshot),
+                statuses: Vec::new(),
+            },
+            Action::Forward(Target::Shares(shares)) => Self::Forward {
+                clusters: ClusterShare::all(&shares.clusters, |index| shares.split.share(index), snapshot),
+                statuses: (shares.entries.iter().enumerate())
+                    .filter_map(|(index, entry)| match entry {
+                        Share::Status(direct) => Some(StatusShare {
+                            status: direct.status().as_u16(),
+                            share: shares.split.share(index),
+                        }),
+                        Share::Cluster { .. } => None,
                     })
                     .collect(),
             },
@@ -368,6 +433,11 @@ fn wants(settings: &MatchSettings) -> Vec<String> {
 
 impl<'a> RouteView<'a> {
     fn new(route: &'a Route, origin: &'a str, snapshot: &'a Snapshot) -> Self {
+        let mirrors = route
+            .mirror
+            .iter()
+            .filter_map(|mirror| snapshot.cluster(mirror.cluster));
+        let mirrors: Vec<_> = mirrors.map(|cluster| cluster.name.to_string()).collect();
         Self {
             name: &route.name,
             origin,
@@ -376,11 +446,8 @@ impl<'a> RouteView<'a> {
             action: ActionView::new(&route.action, snapshot),
             timeout_seconds: route.timeout.map(|timeout| timeout.as_secs_f64()),
             retries: route.retry.as_ref().map_or(0, |retry| retry.policy.num_retries),
-            mirror: route
-                .mirror
-                .as_ref()
-                .and_then(|mirror| snapshot.cluster(mirror.cluster))
-                .map(|cluster| cluster.name.to_string()),
+            mirror: mirrors.first().cloned(),
+            mirrors: if mirrors.len() > 1 { mirrors } else { Vec::new() },
             in_flight: route.metrics.in_flight(),
             max_in_flight: route.max_in_flight,
         }

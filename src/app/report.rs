@@ -103,14 +103,24 @@ fn listener_line(listener: &Listener, snapshot: &Snapshot, sockets: &Sockets) ->
         (None, Some(_)) => "https",
         (None, None) => "http",
         (Some(_), Some(_)) => "tls",
+        (Some(_), None) if listener.sni.is_some() => "tls",
         (Some(_), None) => "tcp",
     };
     let local = sockets
         .of(&listener.name)
         .map_or_else(|| listener.address.to_string(), |open| open.local.to_string());
-    let to = |tcp: &Tcp| {
-        let cluster = snapshot.cluster(tcp.cluster);
-        format!("-> {}", cluster.map_or("?", |cluster| &cluster.name))
+    let to = |tcp: &Tcp| match tcp.target.clusters() {
+        [] => "passthrough".to_owned(),
+        [id] => format!(
+            "-> {}",
+            snapshot.cluster(*id).map_or("?", |cluster| &cluster.name)
+        ),
+        several => format!("-> {} clusters by weight", several.len()),
+    };
+    let by_name = match listener.all_tcp().filter(|(entry, _)| entry.is_some()).count() {
+        0 => String::new(),
+        1 => ", 1 destination by SNI".to_owned(),
+        count => format!(", {count} destinations by SNI"),
     };
     let what = match (&listener.tcp, &listener.http1, &listener.http2) {
         (Some(tcp), _, _) => to(tcp),
@@ -122,7 +132,7 @@ fn listener_line(listener: &Listener, snapshot: &Snapshot, sockets: &Sockets) ->
         format!(" for captured ports {:?}", capture.http_ports)
     });
     format!(
-        "  listen   {:<8} {scheme}://{local}   {what}{captured}",
+        "  listen   {:<8} {scheme}://{local}   {what}{by_name}{captured}",
         listener.name
     )
 }
@@ -138,6 +148,7 @@ fn route_line(route: &Route, snapshot: &Snapshot) -> String {
         Action::Forward(Target::Split { clusters, .. }) => {
             format!("{} clusters by weight", clusters.len())
         }
+        Action::Forward(Target::Shares(shares)) => format!("{} shares by weight", shares.entries.len()),
         Action::Transaction(_) => "a transaction".to_owned(),
         Action::Redirect(_) => "a redirect".to_owned(),
         Action::AcmeChallenge(_) => "responses to ACME challenges".to_owned(),

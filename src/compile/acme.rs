@@ -195,7 +195,7 @@ fn authority(directory: &str, storage: &Path) -> AcmeAuthority {
     }
 }
 
-/// Hosts of the listener's routes that none of its `certificates` is used for.
+/// Hosts of the listener's routes, and names that its `sni` terminates, that none of its `certificates` is used for.
 fn hosts_without_file<'a>(
     name: &str,
     listener: &Listener,
@@ -207,10 +207,13 @@ fn hosts_without_file<'a>(
         None => names_in_file(&certificate.cert.path),
     });
     let covered: Vec<String> = covered.collect();
+    let own = cx.document.config.listeners.get(name);
+    let entries = own.into_iter().flat_map(|own| own.sni_entries());
+    let terminated = entries.filter(|entry| entry.terminate.value);
     let routes = cx.document.config.routes.iter();
     routes
         .filter(|route| {
-            listener.tcp.is_none()
+            listener.serves_http()
                 && cx.workload.has(route)
                 && route::is_attached(
                     route,
@@ -221,6 +224,7 @@ fn hosts_without_file<'a>(
                 )
         })
         .flat_map(|route| route.matches.host.iter().flat_map(|hosts| hosts.iter()))
+        .chain(terminated.flat_map(|entry| entry.names.iter().flat_map(|names| names.iter())))
         .filter(|host| {
             let host = host.0.trim_end_matches('.').to_ascii_lowercase();
             !covered.iter().any(|own| covers(own, &host))

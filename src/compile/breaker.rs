@@ -36,9 +36,7 @@ pub(super) fn plans(cx: &CompileContext<'_>) -> BreakerPlans {
         else {
             continue;
         };
-        let one = route.cluster.iter().map(|name| name.value.as_str());
-        let several = route.weighted_clusters.iter().flat_map(|map| map.iter());
-        for name in one.chain(several.map(|(name, _)| name.value.as_str())) {
+        for name in route.cluster_names().map(|name| name.as_str()) {
             let Some(id) = cx.clusters.get(name) else { continue };
             let of_cluster = plans.entry(*id).or_default();
             if !of_cluster.contains(&plan) {

@@ -27,7 +27,7 @@ pub(super) fn of_listener(
     let unrouted = Arc::new(route(PASSED, cx));
     let recorder = cx.registry.recorder();
     let tcp = || Tcp {
-        cluster: ClusterId::CALLED,
+        target: bellwether_snapshot::TcpTarget::Cluster(ClusterId::CALLED),
         allow: AllowedNetworks(None),
         idle_timeout: None,
         terms: LeaderTerms {

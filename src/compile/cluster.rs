@@ -201,8 +201,7 @@ fn retry_budget(written: &written::RetryBudget) -> budget::BudgetSettings {
 
 /// True if a TCP listener uses the cluster, whose endpoints then need not speak HTTP.
 fn carries_tcp(name: &str, cx: &CompileContext<'_>) -> bool {
-    let mut listeners = cx.document.config.listeners.iter();
-    listeners.any(|(_, listener)| listener.tcp.as_ref().is_some_and(|tcp| tcp.cluster.value == name))
+    cx.behind_tcp.contains(name)
 }
 
 /// Settings for detecting silent endpoints. A cluster with a leader has them by default: writes cannot go elsewhere, so

@@ -69,7 +69,7 @@ fn cors(written: &Cors, grpc_web: bool, cx: &mut CompileContext<'_>) -> CorsRule
         origins: once(
             cx,
             |shared| &mut shared.origins,
-            (written.origins.span, credentials),
+            (written.origins.span, must_name_origins(written)),
             |cx| origins(written, cx),
         ),
         methods: once(
@@ -118,6 +118,10 @@ fn cors(written: &Cors, grpc_web: bool, cx: &mut CompileContext<'_>) -> CorsRule
     }
 }
 
+fn must_name_origins(written: &Cors) -> bool {
+    written.credentials.value && !written.insecure_any_origin.value
+}
+
 fn origins(written: &Cors, cx: &mut CompileContext<'_>) -> Arc<[String]> {
     let mut origins = Vec::new();
     if written.origins.is_empty() {
@@ -130,7 +134,7 @@ fn origins(written: &Cors, cx: &mut CompileContext<'_>) -> Arc<[String]> {
     }
     for origin in written.origins.iter() {
         match origin_pattern(origin) {
-            Ok(pattern) if pattern == "*" && written.credentials.value => cx.error(
+            Ok(pattern) if pattern == "*" && must_name_origins(written) => cx.error(
                 "E0632",
                 "`credentials` cannot be allowed for every origin",
                 origin.span,

@@ -21,7 +21,7 @@ use bellwether_message::redirect::RedirectedRequest;
 use bellwether_message::template::TemplateValues;
 use bellwether_route::RequestView;
 use bellwether_snapshot::edge::AccessRule;
-use bellwether_snapshot::{Action, Listener, Route, Snapshot};
+use bellwether_snapshot::{Action, Listener, Route, Snapshot, Tcp};
 
 /// Client address in all tests.
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -83,6 +83,9 @@ fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
     let Some(listener) = arrives(test, &uri, snapshot, out) else {
         return;
     };
+    if let Some(tcp) = listener.tcp_for(uri.host()).filter(|_| listener.sni.is_some()) {
+        return passed_by_name(test, listener, tcp, snapshot, out);
+    }
     let connection = listener.described_facts(&uri, test.peer.as_ref().map(|peer| peer.as_str()));
     let view = RequestView {
         connection: &connection,
@@ -130,6 +133,40 @@ fn run(test: &Sp<Test>, snapshot: &Snapshot, out: &mut Diagnostics) {
         },
     };
     compare(&test.expect, &asks, path, found, snapshot, &mut report);
+}
+
+/// Runs a test whose connection `sni` passes on as bytes. Only a cluster can be expected of it.
+fn passed_by_name(test: &Test, listener: &Listener, tcp: &Tcp, snapshot: &Snapshot, out: &mut Diagnostics) {
+    let mut report = ExpectationReport {
+        request: &test.request.value,
+        refuses_peer: false,
+        explain: format!(
+            "listener `{}` does not read the requests for this name (`sni`)",
+            listener.name
+        ),
+        out,
+    };
+    let Some(name) = &test.expect.cluster else {
+        let message = format!("test `{}` fails: the request takes no route", report.request);
+        let problem =
+            Diagnostic::error("E0510", message).at(test.expect.span, "only a `cluster` can be expected");
+        return report.out.push(problem.note(report.explain));
+    };
+    let clusters = tcp
+        .target
+        .clusters()
+        .iter()
+        .filter_map(|id| snapshot.cluster(*id));
+    let names: Vec<&str> = clusters.map(|cluster| &*cluster.name).collect();
+    if !names.contains(&name.as_str()) {
+        report.differs("cluster", name.span, name, names.first().copied());
+    }
+    if let Some(route) = &test.expect.route {
+        report.differs("route", route.span, route, None);
+    }
+    if let Some(status) = &test.expect.status {
+        report.differs("status", status.span, &status.value.to_string(), None);
+    }
 }
 
 /// True if every entry of the route's `allow` asks for another peer.

@@ -34,7 +34,9 @@ mod replication;
 mod route;
 mod samples;
 mod session;
+mod shares;
 mod sharing;
+mod tcp;
 mod telemetry;
 #[cfg(test)]
 #[path = "../../tests/integration/support/pki.rs"]
@@ -121,6 +123,8 @@ struct CompileContext<'a> {
     login_clusters: Vec<&'a bellwether_config::Sp<String>>,
     /// Clusters to which an inbound listener leads.
     behind_inbound: std::collections::HashSet<&'a str>,
+    /// Clusters to which a listener passes bytes.
+    behind_tcp: std::collections::HashSet<&'a str>,
     /// True if the proxy has just started, so that endpoints get their full share at once.
     at_start: bool,
 }
@@ -160,6 +164,7 @@ impl<'a> CompileContext<'a> {
             key_files: allow::KeyFiles::new(),
             login_clusters: allow::login_clusters(document),
             behind_inbound: route::clusters_behind_inbound(document, &workload).collect(),
+            behind_tcp: document.config.tcp_clusters().map(|name| name.as_str()).collect(),
             workload,
             at_start: generation <= 1,
         }

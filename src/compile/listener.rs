@@ -6,7 +6,7 @@ use bellwether_core::limit::ClientLimit;
 use bellwether_core::turn::BodyRate;
 
 use super::route::{CompiledRoute, is_attached};
-use super::{CompileContext, acme, address, capture, policy, tls};
+use super::{CompileContext, acme, address, capture, tcp, tls};
 use bellwether_config::listener as written;
 use bellwether_config::units::WordOr;
 use bellwether_config::{Profile, Sp};
@@ -17,7 +17,7 @@ use bellwether_net::tls::{AcmeSettings, Alpn};
 use bellwether_route::RouteTable;
 use bellwether_snapshot::passed::{PassedDemand, PassedRule};
 use bellwether_snapshot::resolve::refuses;
-use bellwether_snapshot::{Action, LeaderTerms, Listener, Target, Tcp};
+use bellwether_snapshot::{Action, Listener, Target};
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::http2;
 
@@ -42,12 +42,17 @@ fn one(
     cx: &mut CompileContext<'_>,
 ) -> Option<Listener> {
     let tcp = match &listener.tcp {
-        Some(written) => Some(Arc::new(tcp(name, written, cx)?)),
+        Some(written) => Some(Arc::new(tcp::settings(name, written, cx)?)),
+        None if listener.serves_http() => None,
+        None => Some(Arc::new(tcp::unrouted(name, cx))),
+    };
+    let sni = match &listener.sni {
+        Some(entries) => Some(Box::new(tcp::by_name(name, entries, cx)?)),
         None => None,
     };
     // A TCP listener has no requests and no routes.
     let speaks =
-        |protocol| listener.tcp.is_none() && listener.protocols.iter().any(|known| known.value == protocol);
+        |protocol| listener.serves_http() && listener.protocols.iter().any(|known| known.value == protocol);
     let (http1, http2) = (speaks(written::Protocol::Http1), speaks(written::Protocol::Http2));
     let alpn = [(http2, Alpn::Http2), (http1, Alpn::Http1)];
     let alpn: Vec<Alpn> = alpn
@@ -72,6 +77,7 @@ fn one(
         address: address(&listener.address.value),
         direction: listener.direction.value,
         tcp,
+        sni,
         capture: capture::of_listener(&name.value, listener, cx),
         http1: http1.then(|| Arc::new(http1_settings(listener))),
         http2: http2.then(|| Arc::new(http2_settings(listener))),
@@ -150,7 +156,7 @@ fn route_table(
     });
     let (indices, matches) = challenges
         .chain(attached.map(|(_, made)| made))
-        .filter(|_| listener.tcp.is_none())
+        .filter(|_| listener.serves_http())
         .filter_map(|made| made.map(|(index, made)| (index, made.matches.clone())))
         .unzip::<u32, _, Vec<_>, Vec<_>>();
     match RouteTable::new(matches) {
@@ -192,20 +198,6 @@ fn passed_rules(routes: &[&CompiledRoute]) -> Box<[PassedRule]> {
 fn only_restricts(route: &bellwether_snapshot::Route) -> bool {
     matches!(route.action, Action::Forward(Target::Called))
         && route.edge.as_ref().is_some_and(|edge| edge.allow.is_some())
-}
-
-fn tcp(name: &Sp<String>, written: &written::ListenerTcp, cx: &mut CompileContext<'_>) -> Option<Tcp> {
-    Some(Tcp {
-        cluster: cx.cluster(&written.cluster)?,
-        idle_timeout: written.idle_timeout.value,
-        terms: LeaderTerms {
-            operation: written.operation.value,
-            policy: policy::consistency(&written.consistency),
-            on_leader_change: written.on_leader_change.value,
-        },
-        allow: super::allow::networks(Some(&written.allow.0).filter(|networks| !networks.is_empty())),
-        metrics: cx.registry.recorder().tcp(&name.value),
-    })
 }
 
 /// All routes, each with its index in the snapshot; none for those that could not be compiled.

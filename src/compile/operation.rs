@@ -57,9 +57,7 @@ pub(super) fn rules(
 
 /// Rule about content that follows from the system behind a route.
 pub(super) fn by_system(route: &Route, cx: &CompileContext<'_>) -> Option<ContentRule> {
-    let several = route.weighted_clusters.iter();
-    let several = several.flat_map(|map| map.iter().map(|(name, _)| name));
-    let mut names = route.cluster.iter().chain(several);
+    let mut names = route.cluster_names();
     let clusters = &cx.document.effective.clusters;
     let is_webdis = names.any(|name| {
         let cluster = cx

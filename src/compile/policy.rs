@@ -51,6 +51,7 @@ pub(super) fn retry(policy: &written::Policy) -> Option<Retry> {
                 Some(WordOr::Word(_)) => PerTry::Auto,
                 Some(WordOr::Value(timeout)) => PerTry::After(timeout),
             },
+            backoff_min: retry.backoff.min.value,
             backoff_base: retry.backoff.base.value,
             backoff_max: retry.backoff.max.value,
             retry_after_max: retry.retry_after_max.value,

@@ -9,7 +9,7 @@ use bellwether_core::turn;
 
 use super::sharing::once;
 use super::workload::Workload;
-use super::{CompileContext, allow, breaker, cluster, edge, operation, policy, session, transaction};
+use super::{CompileContext, allow, breaker, edge, operation, policy, session, shares, transaction};
 use bellwether_config::check::empty_condition;
 use bellwether_config::diagnostic::{SourceFiles, Span};
 use bellwether_config::edge::StatusOr;
@@ -17,7 +17,7 @@ use bellwether_config::effective::{built_in_route, login_route};
 use bellwether_config::listener::Direction;
 use bellwether_config::policy::{Fallback as WrittenFallback, Policy};
 use bellwether_config::route as written;
-use bellwether_config::units::{Auto, UrlPath, WordOr};
+use bellwether_config::units::{Auto, HostPatternText, UrlPath, WordOr};
 use bellwether_config::{Document, Sp};
 use bellwether_message::direct_response::{DirectContent, DirectResponse, DirectResponseError};
 use bellwether_message::edits::HeaderEdits;
@@ -27,8 +27,8 @@ use bellwether_message::reverse::ReverseMode;
 use bellwether_message::rewrite::{PathRewrite, Rewrite, RewriteError};
 use bellwether_message::{path, readings};
 use bellwether_route::{
-    ConnectionMatch, GrpcMatch, HostPattern, MatchSettings, PathMatch, Pattern, PatternInput, ValueMatch,
-    WeightedSplit,
+    ConnectionMatch, GrpcMatch, HostPattern, HostPatternError, MatchSettings, PathMatch, Pattern,
+    PatternInput, ValueMatch,
 };
 use bellwether_snapshot::edge::EdgeRules;
 use bellwether_snapshot::unchanged::Unchanged as _;
@@ -105,13 +105,9 @@ pub(super) fn clusters_behind_inbound<'a>(
         .routes
         .iter()
         .filter(move |route| workload.has(route) && is_inbound(route));
-    let of_tcp = inbound().filter_map(|(_, listener)| Some(listener.tcp.as_ref()?.cluster.as_str()));
-    routes.flat_map(|route| clusters_of(route)).chain(of_tcp)
-}
-
-fn clusters_of(route: &written::Route) -> impl Iterator<Item = &str> {
-    let weighted = route.weighted_clusters.iter().flat_map(|all| all.iter());
-    (route.cluster.iter().chain(weighted.map(|(name, _)| name))).map(|name| name.as_str())
+    let tcp = inbound().flat_map(|(_, listener)| listener.all_tcp());
+    let of_routes = routes.flat_map(|route| route.cluster_names());
+    (of_routes.chain(tcp.flat_map(|tcp| tcp.cluster_names()))).map(|name| name.as_str())
 }
 
 /// True if the listener has this route. A route without `listeners` belongs to all inbound ones, and one with an empty
@@ -165,11 +161,15 @@ fn one(
     let name = name(index, route);
     let matches = matches(&route.matches, policy.grpc_web.value, cx);
     let response_headers = policy::edits(policy.response_headers.as_ref(), cx);
-    let action =
-        super::replication::action(route, policy, cx).or_else(|| action(&name, route, &response_headers, cx));
-    let rewrite = route.rewrite.as_ref().map(|written| rewrite(written, cx));
-    let mirror = route.mirror.as_ref().and_then(|written| mirror(written, cx));
     let request_headers = policy::edits(policy.request_headers.as_ref(), cx);
+    let action = super::replication::action(route, policy, cx)
+        .or_else(|| action(&name, route, &response_headers, cx))
+        .or_else(|| shares::target(route, &request_headers, cx).map(Action::Forward));
+    let rewrite = route.rewrite.as_ref().map(|written| rewrite(written, cx));
+    let mirror = route
+        .mirrors()
+        .filter_map(|written| mirror(written, cx))
+        .collect();
     let retry = policy::retry(policy).map(|retry| cx.shared.retries.share(retry));
     let (mut matches, action) = (matches?, action?);
     let state = cx.registry.route(&name);
@@ -237,7 +237,8 @@ fn guarded_edge(
     action: &Action,
     cx: &mut CompileContext<'_>,
 ) -> Option<Box<EdgeRules>> {
-    let mut edge = edge::rules(policy, action, cx)?;
+    let has_shares = matches!(action, Action::Forward(Target::Shares(_)));
+    let mut edge = edge::rules(policy, action, cx).or_else(|| has_shares.then(Box::default))?;
     if edge.allow.is_some() && empty_condition(&route.matches, &cx.out.sources).is_some() {
         edge.allow = Some(Arc::new([]));
     }
@@ -292,17 +293,9 @@ fn matches(
     let mut fine = true;
     let mut matches = MatchSettings::default();
     for host in written.host.iter().flat_map(|hosts| hosts.iter()) {
-        match HostPattern::parse(&host.0) {
-            Ok(host) => matches.hosts.push(host),
-            Err(error) => {
-                fine = false;
-                cx.error(
-                    "E0306",
-                    format!("`{}` is not a host", host.0),
-                    host.span,
-                    error.to_string(),
-                );
-            }
+        match host_pattern(host, cx) {
+            Some(host) => matches.hosts.push(host),
+            None => fine = false,
         }
     }
     matches.path = path_match(written, cx).unwrap_or_else(|| {
@@ -338,6 +331,18 @@ fn matches(
     matches.client_ip = networks.map(|network| network.0).collect();
     matches.connection = connection_match(written);
     fine.then_some(matches)
+}
+
+pub(super) fn host_pattern(host: &Sp<HostPatternText>, cx: &mut CompileContext<'_>) -> Option<HostPattern> {
+    let report = |error: HostPatternError| {
+        cx.error(
+            "E0306",
+            format!("`{}` is not a host", host.0),
+            host.span,
+            error.to_string(),
+        );
+    };
+    HostPattern::parse(&host.0).map_err(report).ok()
 }
 
 fn connection_match(written: &written::RouteMatch) -> Option<Box<ConnectionMatch>> {
@@ -424,6 +429,7 @@ fn value_match(written: &Sp<written::ValueMatch>, cx: &mut CompileContext<'_>) -
         })
 }
 
+/// Action of a route, unless it is `weighted_clusters`.
 fn action(
     name: &str,
     route: &Sp<written::Route>,
@@ -444,25 +450,8 @@ fn action(
     if let Some(name) = &route.cluster {
         return cx.cluster(name).map(|id| Action::Forward(Target::Cluster(id)));
     }
-    if cx.document.config.passes_on(route) {
-        return Some(Action::Forward(Target::Called));
-    }
     // Any other route without an action is reported by the check of the configuration.
-    let weighted = route.weighted_clusters.as_ref()?;
-    let clusters: Vec<_> = weighted.iter().map(|(name, _)| cx.cluster(name)).collect();
-    let clusters: Option<Box<[_]>> = clusters.into_iter().collect();
-    let keys = cluster::hash_keys(route.split_key.as_ref()).into();
-    match WeightedSplit::new(weighted.iter().map(|(name, weight)| (&name.value, weight.value))) {
-        Ok(split) => Some(Action::Forward(Target::Split {
-            split,
-            clusters: clusters?,
-            keys,
-        })),
-        Err(error) => {
-            cx.error("E0507", error.to_string(), weighted.span, "");
-            None
-        }
-    }
+    (cx.document.config.passes_on(route)).then_some(Action::Forward(Target::Called))
 }
 
 fn redirect(written: &Sp<Arc<written::Redirect>>, cx: &mut CompileContext<'_>) -> Option<Redirect> {

@@ -48,9 +48,7 @@ pub(super) fn plans(cx: &mut CompileContext<'_>) -> SessionPlans {
             continue;
         };
         let terms = Arc::new(terms);
-        let one = route.cluster.iter().map(|name| name.value.as_str());
-        let several = route.weighted_clusters.iter().flat_map(|map| map.iter());
-        for name in one.chain(several.map(|(name, _)| name.value.as_str())) {
+        for name in route.cluster_names().map(|name| name.as_str()) {
             if let Some(id) = cx.clusters.get(name) {
                 plans.clusters.entry(*id).or_insert_with(|| Arc::clone(&terms));
             }

@@ -13,6 +13,7 @@ use bellwether_config::{Sp, advice};
 use bellwether_net::tls::{
     AcmeSettings, Alpn, CertificateFacts, CertificateSource, ClientAuth, ClientSettings, ClientTls, Identity,
     Material, MinVersion, NamePattern, ServerSettings, ServerTls, TlsProblem, TlsProblemKind as Kind,
+    names_in_file,
 };
 
 /// Time before the expiry of a certificate from which on there is a warning, in seconds.
@@ -46,6 +47,7 @@ pub(super) fn server(
         files.extend(crl);
         ClientAuth {
             required: auth.mode.value == ClientAuthMode::Require,
+            is_lenient: auth.mode.value == ClientAuthMode::Lenient,
             ca: auth.ca.path.clone(),
             crl: crl.iter().map(|file| file.path.clone()).collect(),
             allowed_names: auth.allowed_names.as_ref().map(|names| {
@@ -67,6 +69,12 @@ pub(super) fn server(
         Ok(made) => {
             for (facts, certificate) in made.certificates().iter().zip(tls.files()) {
                 warn_of_end(facts, certificate.cert.span, cx);
+                for name in &facts.uncovered {
+                    let warning = Diagnostic::warning("W0607", not_valid_for(name))
+                        .at(certificate.cert.span, valid_for(&names_in_file(&facts.file)))
+                        .help("it is still presented for that name in `sni`, and clients that verify it refuse the connection");
+                    cx.out.push(warning);
+                }
             }
             cx.certificates.push(Certificates::Server {
                 owner,
@@ -193,6 +201,7 @@ pub(super) fn mutual(
         spiffe: None,
         client_auth: Some(ClientAuth {
             required: true,
+            is_lenient: false,
             ca: ca.path.clone(),
             crl: Vec::new(),
             allowed_names: name.as_ref().map(|name| vec![NamePattern::new(name)]),
@@ -211,6 +220,20 @@ pub(super) fn mutual(
     let (client, server) = made
         .map_err(|problems| report(&problems, &[cert, key, ca], written.key, cx))
         .ok()?;
+    // The other proxies verify this name.
+    if let Some(name) = server
+        .certificates()
+        .iter()
+        .find_map(|facts| facts.uncovered.first())
+    {
+        cx.error(
+            "E0607",
+            not_valid_for(name),
+            cert.span,
+            valid_for(&names_in_file(&cert.path)),
+        );
+        return None;
+    }
     if let Some(facts) = client.identity() {
         warn_of_end(&facts, cert.span, cx);
     }
@@ -229,6 +252,17 @@ const fn min_version(written: TlsVersion) -> MinVersion {
     match written {
         TlsVersion::Tls12 => MinVersion::Tls12,
         TlsVersion::Tls13 => MinVersion::Tls13,
+    }
+}
+
+fn not_valid_for(name: &str) -> String {
+    format!("the certificate is not valid for `{name}`")
+}
+
+fn valid_for(names: &[String]) -> String {
+    match names {
+        [] => "it has no DNS name".to_owned(),
+        names => format!("it is for {}", names.join(", ")),
     }
 }
 
@@ -366,8 +400,7 @@ fn describe(problem: &TlsProblem, at: Span) -> Diagnostic {
             )
             .help(format!("`openssl x509 -noout -dates -in {file}` shows it")),
         Kind::NameNotCovered { name, certificate } => {
-            Diagnostic::error("E0607", format!("the certificate is not valid for `{name}`"))
-                .at(at, format!("it is for {}", certificate.join(", ")))
+            Diagnostic::error("E0607", not_valid_for(name)).at(at, valid_for(certificate))
         }
         Kind::NoNames => Diagnostic::error("E0607", "the certificate has no DNS name")
             .at(at, "no client would ever be given it")

@@ -158,6 +158,7 @@ pub const CODES: &[(&str, &str)] = &[
     ("W0504", "a leader without an epoch"),
     ("W0505", "an unused cluster or policy"),
     ("W0506", "an outbound listener that no route takes"),
+    ("W0507", "a cluster with an empty list of endpoints"),
     ("W0508", "an upstream whose certificate is not verified"),
     (
         "W0509",
@@ -174,6 +175,7 @@ pub const CODES: &[(&str, &str)] = &[
     ("W0571", "a shared rate limit on a route without a name"),
     ("W0601", "a certificate that has expired or will soon"),
     ("W0602", "files of the proxy's identity that cannot be used now"),
+    ("W0607", "a certificate that is used for a name that it lacks"),
     ("W0625", "an address at which not all captured connections arrive"),
     ("W0626", "captured connections to other ports beside mutual TLS"),
     (

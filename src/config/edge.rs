@@ -202,6 +202,8 @@ object! {
         expose: Sp<Many<HeaderName>> = "[]";
         /// allows requests with cookies; not with `origins: "*"`
         credentials: Sp<bool> = "false";
+        /// allows `credentials` with `origins: "*"`, so that every site can act as the user
+        insecure_any_origin: Sp<bool> = "false";
         /// time for which browsers remember a preflight
         max_age: Sp<Duration> = "10m";
     }

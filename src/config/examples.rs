@@ -35,6 +35,8 @@ const BLOCKS: &[(&str, &str)] = &[
     ("discovery.dns", "{ name: app.internal:8080 }"),
     ("discovery.file", "{ path: endpoints.yaml }"),
     ("discovery.kubernetes", "{ service: app, port: http }"),
+    ("listener.tcp", "{ cluster: app }"),
+    ("listener.sni", "{ names: db.example, tcp: { cluster: app } }"),
     ("listener.tls", "{ certificates: [{ cert: tls/cert.pem, key: tls/key.pem }] }"),
     ("leader.http", "{ path: /leader }"),
     ("leader.grpc", "{ health: app.Leader }"),

@@ -144,6 +144,7 @@ pub const JOBS: &[KnownJob] = &[
     job("listener", "eab acme_eab external_account_key", "tls: { acme: { email: ops@shop.example, external_account: { key_id: my-key-id, hmac_key: bXktaG1hYy1rZXk } } }", Sample),
     job("listener", "dns_challenge acme_dns", "tls: { acme: { email: ops@shop.example, dns: { rfc2136: { server: 192.0.2.53, key_name: acme-key, secret: bXktdHNpZy1rZXk= } } } }", Sample),
     job("listener", "mode stream tcp_proxy", "tcp: { cluster: app }", Sample),
+    job("listener", "ssl_preread req_ssl_sni", "sni: [{ names: db.example, tcp: { cluster: app } }]", Sample),
     job("listener", "set_real_ip_from trusted_ips", "trusted_proxies: 10.0.0.0/8", Words("trusted_proxies: @")),
     job("listener", "real_ip_header client_ip_headers", "client_ip_header: x-real-ip", Choice(&[("proxy_protocol", "proxy_protocol: required"), ("*", "client_ip_header: @")])),
     job("listener", "keepalive_timeout timeout_http_keep_alive", "timeouts: { keep_alive: 75s }", Into("timeouts: { keep_alive: @ }")),

@@ -137,6 +137,22 @@ impl Config {
         own.chain(bundles).chain(self.defaults.route.as_deref())
     }
 
+    /// Header edits at every place where they are written.
+    pub fn written_header_edits(&self) -> impl Iterator<Item = &route::HeaderEdits> {
+        let weighted = self
+            .routes
+            .iter()
+            .filter_map(|route| route.weighted_clusters.as_ref());
+        let of_shares = (weighted.flat_map(|map| map.iter())).flat_map(|(_, entry)| entry.header_edits());
+        (self.written_policies().flat_map(policy::Policy::header_edits)).chain(of_shares)
+    }
+
+    /// Names of the clusters to which listeners pass bytes.
+    pub fn tcp_clusters(&self) -> impl Iterator<Item = &Sp<String>> {
+        let all = self.listeners.iter().flat_map(|(_, listener)| listener.all_tcp());
+        all.flat_map(|tcp| tcp.cluster_names())
+    }
+
     /// True for a route without an action whose listeners all take captured connections: it passes requests on to their
     /// original destination.
     #[must_use]
@@ -146,7 +162,7 @@ impl Config {
             .iter()
             .filter(|(name, listener)| match &route.listeners {
                 Some(names) => names.iter().any(|named| named.value == name.value),
-                None => listener.tcp.is_none() && listener.direction.value == listener::Direction::Inbound,
+                None => listener.serves_http() && listener.direction.value == listener::Direction::Inbound,
             });
         let captures = |(_, listener): (_, &Sp<Listener>)| listener.original_destination.value.is_some();
         !route.has_action() && listeners.next().is_some_and(captures) && listeners.all(captures)

@@ -7,9 +7,9 @@ use http::HeaderName;
 
 use super::edge::AllowList;
 use super::policy::Consistency;
-use super::table::{Many, Sp, object, words};
+use super::table::{List, Many, Map, Sp, object, words};
 use super::tls::{ClientAuthMode, ListenerTls};
-use super::units::{Auto, ByteRate, Cidr, ConfigAddress, Size, WordOr};
+use super::units::{Auto, ByteRate, Cidr, ConfigAddress, HostPatternText, Size, WordOr};
 
 words! {
     /// Direction of the traffic, seen from the application.
@@ -52,6 +52,8 @@ object! {
         tcp: Option<Sp<ListenerTcp>> = none;
         /// TLS for clients
         tls: Sp<Option<ListenerTls>> = "off";
+        /// [treats connections by the name](sni.md) that their TLS handshake asks for
+        sni: Option<Sp<List<SniEntry>>> = none;
         /// v1/v2, only from `trusted_proxies`
         proxy_protocol: Sp<ProxyProtocolIn> = "off";
         /// peers whose X-Forwarded-*, Forwarded, PROXY header and x-bellwether-* are believed; `[]` also ends the trust between sidecars
@@ -88,8 +90,10 @@ object! {
 object! {
     /// A layer-4 listener.
     ListenerTcp = "listener.tcp" {
-        /// cluster that gets the connections
-        cluster: Sp<String> = req;
+        /// cluster that gets the connections; this or `weighted_clusters` is required
+        cluster: Option<Sp<String>> = none;
+        /// name → weight; each connection goes to one of them
+        weighted_clusters: Option<Sp<Map<u32>>> = none;
         /// addresses that may connect; other connections are closed
         allow: Sp<AllowList<Cidr>> = "off";
         /// for clusters with a `leader`: write = leader, read = per `consistency`
@@ -100,6 +104,28 @@ object! {
         idle_timeout: Sp<Option<Duration>> = "1h" in (1, u32::MAX);
         /// close = reset connections to a former leader, like HAProxy's `on-marked-down shutdown-sessions`
         on_leader_change: Sp<OnLeaderChange> = "close";
+    }
+}
+
+impl ListenerTcp {
+    /// Names of the clusters that get the connections.
+    pub fn cluster_names(&self) -> impl Iterator<Item = &Sp<String>> {
+        let weighted = self.weighted_clusters.iter().flat_map(|map| map.iter());
+        self.cluster.iter().chain(weighted.map(|(name, _)| name))
+    }
+}
+
+object! {
+    /// Connections that ask for certain names. The most specific name counts. A bare value is `names`.
+    SniEntry = "listener.sni", short names {
+        /// exact or `"*.example.com"`
+        names: Option<Sp<Many<HostPatternText>>> = none as "all others, and no name";
+        /// passes the connections on as bytes
+        tcp: Option<Sp<ListenerTcp>> = none as "the listener serves them";
+        /// ends TLS with the listener's `tls`, and passes on the decrypted bytes
+        terminate: Sp<bool> = "false";
+        /// protocols that `terminate` negotiates, such as `postgresql`
+        alpn: Option<Sp<Many<String>>> = none;
     }
 }
 
@@ -144,6 +170,24 @@ object! {
 }
 
 impl Listener {
+    /// True if the listener has requests and routes.
+    #[must_use]
+    pub const fn serves_http(&self) -> bool {
+        self.tcp.is_none() && (self.sni.is_none() || self.tls.value.is_some())
+    }
+
+    /// Entries of `sni`.
+    #[must_use]
+    pub fn sni_entries(&self) -> &[Sp<SniEntry>] {
+        self.sni.as_ref().map_or(&[], |list| &list.0)
+    }
+
+    /// The listener's own `tcp`, and those in `sni`.
+    pub fn all_tcp(&self) -> impl Iterator<Item = &Sp<ListenerTcp>> {
+        let by_name = self.sni_entries().iter().filter_map(|entry| entry.tcp.as_ref());
+        self.tcp.iter().chain(by_name)
+    }
+
     /// True if the listener is for calls to the application, and serves only clients with a certificate.
     #[must_use]
     pub fn is_closed_by_certificates(&self) -> bool {

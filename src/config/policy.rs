@@ -191,9 +191,11 @@ object! {
 object! {
     /// Wait before a retry.
     Backoff = "backoff" {
+        /// the least wait before every retry; the random wait is added to it
+        min: Sp<Duration> = "0s" in (0, 3_600_000);
         /// grows with each retry; the first retry on another endpoint is immediate
         base: Sp<Duration> = "25ms";
-        /// the longest wait
+        /// the longest random wait
         max: Sp<Duration> = "250ms";
     }
 }

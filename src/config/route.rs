@@ -34,7 +34,7 @@ object! {
         /// exactly one of cluster, weighted_clusters, redirect, direct_response, transaction; none passes a captured request on to what was called
         cluster: Option<Sp<String>> = none;
         /// name → weight
-        weighted_clusters: Option<Sp<Map<u32>>> = none;
+        weighted_clusters: Option<Sp<Map<WeightedCluster>>> = none;
         /// requests with the same key go to the same cluster
         split_key: Option<Sp<Many<HashKey>>> = none as "random";
         /// redirects to another URL
@@ -48,7 +48,7 @@ object! {
         /// change the request before it is sent
         rewrite: Option<Sp<Arc<Rewrite>>> = none;
         /// sends copies elsewhere; their responses are ignored, and failures do not count
-        mirror: Option<Sp<Mirror>> = none;
+        mirror: Option<Sp<Many<Mirror>>> = none;
         /// name in `policies`
         policy_name @ "policy": Option<Sp<String>> = none;
         ..policy: Policy;
@@ -61,6 +61,44 @@ impl Route {
     pub const fn has_action(&self) -> bool {
         let forwards = self.cluster.is_some() || self.weighted_clusters.is_some();
         forwards || self.redirect.is_some() || self.direct_response.is_some() || self.transaction.is_some()
+    }
+
+    /// Names in `weighted_clusters` that stand for clusters.
+    pub fn weighted_names(&self) -> impl Iterator<Item = &Sp<String>> {
+        let entries = self.weighted_clusters.iter().flat_map(|map| map.iter());
+        entries.filter_map(|(name, entry)| entry.status.is_none().then_some(name))
+    }
+
+    /// Names of the clusters to which the action forwards.
+    pub fn cluster_names(&self) -> impl Iterator<Item = &Sp<String>> {
+        self.cluster.iter().chain(self.weighted_names())
+    }
+
+    /// Entries of `mirror`.
+    pub fn mirrors(&self) -> impl Iterator<Item = &Sp<Mirror>> {
+        self.mirror.iter().flat_map(|all| all.iter())
+    }
+}
+
+object! {
+    /// A share of a route's requests. A bare number is `weight`.
+    WeightedCluster = "route.weighted_cluster", short weight {
+        /// share, relative to the other entries
+        weight: Sp<u32> = req;
+        /// changes to the requests of this share, after those of the route
+        request_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
+        /// changes to the responses of this cluster, after those of the route
+        response_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
+        /// responds with this status; the name of the entry is then not that of a cluster
+        status: Option<Sp<u32>> = none in (400, 599);
+    }
+}
+
+impl WeightedCluster {
+    /// Header edits of both directions.
+    pub fn header_edits(&self) -> impl Iterator<Item = &HeaderEdits> {
+        let both = self.request_headers.iter().chain(&self.response_headers);
+        both.filter_map(|edits| edits.value.as_deref())
     }
 }
 

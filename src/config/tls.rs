@@ -12,7 +12,7 @@ words! {
 
 words! {
     /// Requirement of client certificates.
-    ClientAuthMode: "mode", "modes" { Require = "require", Optional = "optional" }
+    ClientAuthMode: "mode", "modes" { Require = "require", Optional = "optional", Lenient = "lenient" }
 }
 
 object! {
@@ -139,7 +139,7 @@ object! {
 object! {
     /// Certificates of clients.
     ClientAuth = "tls.client_auth" {
-        /// makes client certificates required or optional
+        /// optional = also clients without a certificate; lenient = also those with an invalid one, which gives them no identity
         mode: Sp<ClientAuthMode> = "require";
         /// authorities that sign the certificates of clients, or these certificates themselves if there is no `crl`
         ca: Sp<FilePath> = req;

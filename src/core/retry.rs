@@ -45,6 +45,8 @@ pub struct RetryPolicy {
     pub on: RetryOn,
     /// Time limit of one attempt.
     pub per_try: PerTry,
+    /// Pause before every retry, to which the random one is added.
+    pub backoff_min: Duration,
     /// Longest pause before the first retry that waits; doubled for each further one.
     pub backoff_base: Duration,
     /// Longest pause of all.
@@ -693,18 +695,20 @@ impl<'p> RetryState<'p> {
         self.unseen += 1;
         let reached = self.reached.take().map(|index| index as usize);
         let or_same = reached.filter(|index| *index != end.endpoint);
-        Ok((Duration::ZERO, RetryTarget::Other { or_same }))
+        Ok((policy.backoff_min, RetryTarget::Other { or_same }))
     }
 
     /// The pause before the next retry: as long as the endpoint asked for, else none before the first and full jitter before
-    /// further ones, which spreads a herd widest for the same mean wait.
+    /// further ones, which spreads a herd widest for the same mean wait. Never less than `backoff_min`.
     fn pause(&self, policy: &RetryPolicy, pushback: Option<Pushback>, rng: &mut Prng) -> Duration {
         match pushback {
-            Some(Pushback::After(wait)) => wait.mul_f64(1.0 + PUSHBACK_JITTER * rng.unit()),
-            Some(Pushback::Never) | None if self.retries == 0 => Duration::ZERO,
+            Some(Pushback::After(wait)) => {
+                (wait.max(policy.backoff_min)).mul_f64(1.0 + PUSHBACK_JITTER * rng.unit())
+            }
+            Some(Pushback::Never) | None if self.retries == 0 => policy.backoff_min,
             Some(Pushback::Never) | None => {
                 let longest = exponential(policy.backoff_base, self.retries + 1, policy.backoff_max);
-                longest.mul_f64(rng.unit())
+                policy.backoff_min.saturating_add(longest.mul_f64(rng.unit()))
             }
         }
     }
@@ -735,6 +739,7 @@ mod tests {
                 ..RetryOn::default()
             },
             per_try: PerTry::Auto,
+            backoff_min: Duration::ZERO,
             backoff_base: 25 * MILLI,
             backoff_max: 250 * MILLI,
             retry_after_max: 1000 * MILLI,

@@ -57,6 +57,9 @@ fn matches(pattern: &str, origin: &str) -> bool {
     let Some((scheme, domain)) = pattern.split_once('*') else {
         return pattern == origin;
     };
+    if scheme.is_empty() {
+        return true;
+    }
     let labels = origin
         .strip_prefix(scheme)
         .and_then(|rest| rest.strip_suffix(domain));
@@ -72,9 +75,9 @@ pub fn is_preflight(method: &Method, request: &Headers) -> bool {
 }
 
 impl CorsRules {
-    /// True if pages of every origin are allowed.
+    /// True if pages of every origin get the same response. Browsers refuse that for requests with cookies.
     pub fn is_public(&self) -> bool {
-        self.origins.iter().any(|origin| origin == "*")
+        self.origins.iter().any(|origin| origin == "*") && !self.credentials
     }
 
     /// Value of `Access-Control-Allow-Origin` for a request; none if its origin is not allowed.
@@ -117,7 +120,12 @@ impl CorsRules {
         let mut response = Response::new(Bytes::new());
         *response.status_mut() = StatusCode::NO_CONTENT;
         let headers = response.headers_mut();
-        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, method.to_value());
+        // With all methods, one preflight serves for all. Browsers take `*` literally in requests with cookies.
+        let listed = (self.methods.iter().all(|method| method != "*"))
+            .then(|| self.methods.join(", ").try_into().ok())
+            .flatten();
+        let methods = listed.unwrap_or_else(|| method.to_value());
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
         if let (false, Ok(names)) = (asked.is_empty(), asked.join(", ").try_into()) {
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
         }

@@ -70,6 +70,17 @@ impl HeaderEdits {
         })
     }
 
+    /// Edits with the effect of these, followed by `next`.
+    #[must_use]
+    pub fn then(&self, next: &Self) -> Self {
+        let lasts = |(name, _): &&(HeaderName, EditValue)| next.replaced().all(|other| other != name);
+        Self {
+            remove: self.remove.iter().chain(&next.remove).cloned().collect(),
+            set: self.set.iter().filter(lasts).chain(&next.set).cloned().collect(),
+            add: self.add.iter().filter(lasts).chain(&next.add).cloned().collect(),
+        }
+    }
+
     /// True if there are no edits.
     pub fn is_empty(&self) -> bool {
         self.remove.is_empty() && self.set.is_empty() && self.add.is_empty()

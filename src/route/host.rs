@@ -130,6 +130,31 @@ fn canonical<'b>(host: &str, buffer: &'b mut [u8; LONGEST]) -> Option<&'b [u8]> 
     Some(out)
 }
 
+/// Numbers by host pattern, in which the most specific pattern counts: the name itself, then the longest wildcard.
+#[derive(Debug, Default)]
+pub struct HostMap {
+    exact: HashMap<Box<[u8]>, usize, Quick>,
+    suffix: HashMap<Box<[u8]>, usize, Quick>,
+}
+
+impl HostMap {
+    /// Adds a pattern.
+    pub fn insert(&mut self, pattern: &HostPattern, number: usize) {
+        match pattern {
+            HostPattern::Exact(name) => self.exact.insert(name.as_bytes().into(), number),
+            HostPattern::Suffix(name) => self.suffix.insert(name.as_bytes().into(), number),
+        };
+    }
+
+    /// Number of the most specific pattern that matches a host.
+    pub fn get(&self, host: &str) -> Option<usize> {
+        let mut buffer = [0; LONGEST];
+        let name = canonical(host, &mut buffer)?;
+        let by_suffix = || memchr::memchr_iter(b'.', name).find_map(|dot| self.suffix.get(&name[dot + 1..]));
+        self.exact.get(name).or_else(by_suffix).copied()
+    }
+}
+
 /// Host patterns of a table.
 #[derive(Debug)]
 pub(super) struct Hosts {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use bellwether_headers::Headers;
 use http::Method;
 
-pub use self::host::{HostPattern, HostPatternError};
+pub use self::host::{HostMap, HostPattern, HostPatternError};
 pub use self::key::{HashKey, HashKeyError, KeySource, bucket_hash, combined_hash, first_hash, key_parts};
 pub use self::path::{PathMatch, PathMatchError};
 pub use self::pattern::{Pattern, PatternError, PatternInput};

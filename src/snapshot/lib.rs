@@ -19,6 +19,8 @@ pub mod replication;
 pub mod resolve;
 pub mod route;
 mod shared_rate;
+pub mod shares;
+pub mod sni;
 pub mod step_route;
 pub mod tcp;
 mod traces;
@@ -43,7 +45,7 @@ pub use guard::{ActiveBreaker, Breakers, Guards};
 pub use rate::RateLimit;
 pub use registry::StateStore;
 pub use shared_rate::SharedLimits;
-pub use tcp::{LeaderTerms, Tcp};
+pub use tcp::{LeaderTerms, Tcp, TcpTarget};
 pub use traces::TraceSettings;
 
 use bellwether_core::Mode;
@@ -165,10 +167,15 @@ impl Snapshot {
         let port = uri
             .port_u16()
             .or(secure.map(|secure| if secure { 443 } else { 80 }));
-        let mut all = self.listeners.iter().filter(|listener| listener.tcp.is_none());
-        let mut of_scheme = all
-            .clone()
-            .filter(|listener| secure.is_none_or(|secure| listener.tls.is_some() == secure));
+        let takes_name = |listener: &Listener| {
+            let entry = listener.sni_entry(uri.host()).filter(|_| secure == Some(true));
+            entry.is_some() || (listener.sni.is_some() && listener.address.port() == port)
+        };
+        let mut all =
+            (self.listeners.iter()).filter(|listener| listener.tcp.is_none() || takes_name(listener));
+        let mut of_scheme = all.clone().filter(|listener| {
+            secure.is_none_or(|secure| (listener.tls.is_some() || listener.sni.is_some()) == secure)
+        });
         of_scheme
             .clone()
             .find(|listener| port.is_some() && listener.address.port() == port)
@@ -203,6 +210,8 @@ pub struct Listener {
     pub direction: Direction,
     /// Settings of a TCP listener, which passes bytes through and has no routes; none for HTTP.
     pub tcp: Option<Arc<Tcp>>,
+    /// Treatment of connections by the name in their handshake; none if all are treated alike.
+    pub sni: Option<Box<sni::SniTable>>,
     /// Settings of `original_destination`; none if it is off.
     pub capture: Option<Arc<Capture>>,
     /// Settings of HTTP/1.1; none if it is off.

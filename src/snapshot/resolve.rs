@@ -7,7 +7,7 @@
 use http::{Method, header};
 
 use super::unchanged::Unchanged as _;
-use super::{Action, Listener, Route, Snapshot};
+use super::{Action, Listener, Route, Snapshot, Target};
 use bellwether_message::path::{self, PathDifference, PathError};
 use bellwether_message::readings;
 use bellwether_route::{MatchSettings, PathMatch, RequestView, ValueMatch};
@@ -237,6 +237,7 @@ impl Listener {
                 && !has_login(route)
                 && !has_limits(route)
                 && route.rewrite.is_none()
+                && !has_shares(route)
                 && route.request_headers.is_empty())
     }
 
@@ -329,10 +330,15 @@ fn promises_alike(a: &Route, b: &Route) -> bool {
 fn forwards_alike(a: &Route, b: &Route) -> bool {
     matches!((&a.action, &b.action), (Action::Forward(_), Action::Forward(_)))
         && a.action.clusters() == b.action.clusters()
+        && (!(has_shares(a) || has_shares(b)) || a.action.is_unchanged(&b.action))
         && a.request_headers == b.request_headers
         && a.response_headers == b.response_headers
         && a.rewrite == b.rewrite
         && !a.rewrite.as_ref().is_some_and(|rewrite| rewrite.changes_path())
+}
+
+fn has_shares(route: &Route) -> bool {
+    matches!(route.action, Action::Forward(Target::Shares(_)))
 }
 
 /// True if a route forwards every request, so that another spelling gains a client nothing.

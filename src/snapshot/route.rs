@@ -17,6 +17,7 @@ use http::{HeaderName, Method, StatusCode};
 use parking_lot::Mutex;
 
 use super::edge::EdgeRules;
+use super::shares::Share;
 use super::transaction::TransactionRoute;
 use super::{Breakers, ClusterId, FailureWhen, RateLimit, SharedLimits};
 use bellwether_cluster::EndpointState;
@@ -43,8 +44,8 @@ pub struct Route {
     pub edge: Option<Box<EdgeRules>>,
     /// Changes to the path and host that the service sees.
     pub rewrite: Option<Box<Rewrite>>,
-    /// Copies of requests to another cluster.
-    pub mirror: Option<Mirror>,
+    /// Copies of requests to other clusters.
+    pub mirror: Box<[Mirror]>,
     /// Edits of request headers on the way to the service.
     pub request_headers: HeaderEdits,
     /// Edits of response headers on the way to the client.
@@ -129,6 +130,8 @@ pub enum Target {
         /// Keys that select the cluster, so that equal values always lead to the same one; chosen at random without keys.
         keys: Box<[HashKey]>,
     },
+    /// The same, with edits or a status for some shares. The route has `edge`, so its requests take the general path.
+    Shares(Box<super::shares::Shares>),
 }
 
 impl Action {
@@ -138,6 +141,7 @@ impl Action {
             Self::Forward(Target::Cluster(id) | Target::Among(id, _)) => std::slice::from_ref(id),
             Self::Forward(Target::Replicated(route)) => std::slice::from_ref(&route.cluster.id),
             Self::Forward(Target::Split { clusters, .. }) => clusters,
+            Self::Forward(Target::Shares(shares)) => &shares.clusters,
             Self::Forward(Target::Called)
             | Self::Redirect(_)
             | Self::Direct(_)
@@ -252,6 +256,7 @@ impl Retry {
                 num_retries: 1,
                 on,
                 per_try: PerTry::Off,
+                backoff_min: Duration::ZERO,
                 backoff_base: Duration::ZERO,
                 backoff_max: Duration::ZERO,
                 retry_after_max: Duration::ZERO,
@@ -377,7 +382,7 @@ impl Route {
             action: Action::Forward(target),
             edge: None,
             rewrite: None,
-            mirror: None,
+            mirror: Box::default(),
             request_headers: HeaderEdits::default(),
             response_headers: HeaderEdits::default(),
             timeout: None,
@@ -457,6 +462,16 @@ impl Route {
             return Some(None);
         };
         Seat::take(Arc::clone(&self.state), request_class, priority.share(limit)).map(Some)
+    }
+
+    /// Edits of the requests of a share, by its index; those of the route for none.
+    pub fn request_edits(&self, share: Option<usize>) -> &HeaderEdits {
+        if let (Some(index), Action::Forward(Target::Shares(shares))) = (share, &self.action)
+            && let Some(Share::Cluster { request_headers, .. }) = shares.entries.get(index)
+        {
+            return request_headers;
+        }
+        &self.request_headers
     }
 
     /// True if the fallback can send requests to another cluster.

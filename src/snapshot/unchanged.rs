@@ -100,6 +100,7 @@ impl Unchanged for Target {
         match (self, before) {
             (Self::Cluster(new), Self::Cluster(old)) => new == old,
             (Self::Called, Self::Called) => true,
+            (Self::Shares(new), Self::Shares(old)) => new == old,
             (
                 Self::Split {
                     split,

@@ -295,6 +295,7 @@ const UNSEEN: &[&str] = &[
     "telemetry.access_log.include", "telemetry.access_log.redact", "replicate_etcd.password", "replicate_etcd.user",
     "listener.tls.spiffe", "route.conflicts", "route.transaction.answer", "tls.client_auth.crl", "transactions.postgres.url",
     "acme.dns.command", "identity.ca", "identity.cert", "identity.key", "route.workloads", "runtime.workload",
+    "cors.insecure_any_origin", "listener.sni.alpn", "listener.sni.terminate",
     // Not in the description of a snapshot.
     "acme.dns.rfc2136.secret", "acme.external_account.hmac_key",
     "endpoint.labels", "runtime.session_keys",

@@ -560,3 +560,22 @@ async fn a_connection_that_is_given_back_serves_who_waits_for_a_new_one() {
     served.write_all(answer).await.expect("answered");
     assert_eq!(second.answer().await.status, 200);
 }
+
+#[tokio::test]
+async fn no_retry_comes_before_the_least_wait() {
+    // A wait that does not fit into the timeout leaves no retry.
+    for (least, attempts) in [("0s", 2), ("1h", 1)] {
+        let failing = Upstream::answers(503, "later");
+        let route = format!("    retry: {{ backoff: {{ min: {least} }} }}\n");
+        let proxy = proxy(&with(&route, "", &[failing.address()])).await;
+        assert_eq!(get(proxy.web(), "/").await.status, 503);
+        assert_eq!(failing.requests(), attempts);
+    }
+    let failing = Upstream::answers(503, "later");
+    let route = "    retry: { num_retries: 2, backoff: { min: 300ms } }\n";
+    let proxy = proxy(&with(route, "", &[failing.address()])).await;
+    let began = std::time::Instant::now();
+    get(proxy.web(), "/").await;
+    assert_eq!(failing.requests(), 3);
+    assert!(began.elapsed().as_millis() >= 590);
+}

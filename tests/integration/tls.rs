@@ -603,3 +603,67 @@ async fn a_renegotiation_is_refused_with_an_alert() {
     });
     assert!(soon("the client to give up", refused).await.expect("no panic"));
 }
+
+#[tokio::test]
+async fn a_lenient_listener_serves_invalid_certificates_without_an_identity() {
+    let upstream = Upstream::echo();
+    let (mut ca, mut other) = (Authority::new("ca"), Authority::new("other"));
+    let shop = ca.issue("shop", &["shop.example"]);
+    let member = ca.issue("member", &["spiffe://prod/web"]);
+    let forged = other.issue("forged", &["spiffe://prod/web"]);
+    let config = |mode: &str| {
+        let auth = format!(
+            "      client_auth: {{ mode: {mode}, ca: {} }}\n",
+            ca.ca().display()
+        );
+        listening(&(certificates(&[&shop]) + &auth), upstream.address()).replace(
+            "routes:\n",
+            "routes:\n  - { match: { peer: 'spiffe://prod/web' }, direct_response: { status: 201 } }\n",
+        ) + "defaults: { route: { request_headers: { set: { x-peer: 'is {tls_peer}' } } } }\n"
+    };
+    let proxy = proxy(&config("optional")).await;
+    let forger = tls::client(ca.ca(), Some(&forged), &[]);
+    get(&proxy, "shop.example", &forger)
+        .await
+        .expect_err("the control");
+
+    proxy.reload(&config("lenient")).await;
+    let member = tls::client(ca.ca(), Some(&member), &[]);
+    let nobody = tls::client(ca.ca(), None, &[]);
+    // The second round resumes the sessions of the first.
+    for _ in 0..2 {
+        assert_eq!(
+            get(&proxy, "shop.example", &member).await.expect("valid").status,
+            201
+        );
+        for client in [&forger, &nobody] {
+            let answer = get(&proxy, "shop.example", client).await.expect("accepted");
+            assert_eq!(answer.echoed("x-peer").as_deref(), Some("is"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_may_lack_its_name_but_does_not_replace_one_that_has_it() {
+    let upstream = Upstream::answers(200, "ok");
+    let mut ca = Authority::new("ca");
+    let shop = ca.issue("shop", &["other.example"]);
+    let lines = certificates(&[&shop]).replace(" }", ", sni: shop.example }");
+    let proxy = proxy(&listening(&lines, upstream.address())).await;
+    assert!(proxy.stderr().contains("W0607"), "{}", proxy.stderr());
+    let config = tls::client(ca.ca(), None, &[]);
+    let is_valid = || async { get(&proxy, "shop.example", &config).await.is_ok() };
+    assert!(!is_valid().await);
+
+    ca.issue("shop", &["shop.example"]);
+    eventually_async("the right certificate is shown", is_valid).await;
+    ca.issue("shop", &["wrong.example"]);
+    eventually("the wrong one is reported", || {
+        proxy.stderr().contains("wrong.example")
+    })
+    .await;
+    let fresh = tls::client(ca.ca(), None, &[]);
+    get(&proxy, "shop.example", &fresh)
+        .await
+        .expect("the right one stays");
+}

@@ -89,13 +89,19 @@ fn sample_unrouted(snapshot: &Snapshot, state: &BoardState, facts: &mut StatusFa
 }
 
 fn of_tcp_listeners(snapshot: &Snapshot, usage: &mut [ClusterUsage], facts: &mut StatusFacts) {
-    for listener in &snapshot.listeners {
-        let Some(tcp) = &listener.tcp else { continue };
-        let (index, counts) = (tcp.cluster.0 as usize, tcp.metrics.sample());
-        usage[index].is_needed = true;
-        usage[index].requests += u64::from(counts.requests);
+    let listeners = snapshot.listeners.iter();
+    for (listener, (entry, tcp)) in listeners.flat_map(|own| own.all_tcp().map(move |tcp| (own, tcp))) {
+        let counts = tcp.metrics.sample();
+        for id in tcp.target.clusters() {
+            usage[id.0 as usize].is_needed = true;
+            usage[id.0 as usize].requests += u64::from(counts.requests);
+        }
+        let name = || match entry {
+            Some(entry) => format!("{}/{}", listener.name, entry.label),
+            None => listener.name.to_string(),
+        };
         if counts.rejected > 0 {
-            let subject = format!("Listener {}", listener.name);
+            let subject = format!("Listener {}", name());
             facts.notices.push(rejected(
                 None,
                 subject,
@@ -104,11 +110,17 @@ fn of_tcp_listeners(snapshot: &Snapshot, usage: &mut [ClusterUsage], facts: &mut
             ));
         }
         if counts.failed > 0 {
-            usage[index].has_failing_route = true;
+            let cluster = match tcp.target.clusters() {
+                [id] => {
+                    usage[id.0 as usize].has_failing_route = true;
+                    snapshot.cluster(*id)
+                }
+                _ => None,
+            };
             facts.routes.push(RouteFacts {
-                name: format!("listener {}", listener.name),
+                name: format!("listener {}", name()),
                 is_listener: true,
-                cluster: Some(snapshot.clusters[index].name.to_string()),
+                cluster: cluster.map(|cluster| cluster.name.to_string()),
                 ..failures(&tcp.metrics.recent, counts)
             });
         }

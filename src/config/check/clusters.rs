@@ -159,8 +159,12 @@ fn endpoints(name: &str, cluster: &Sp<Cluster>, out: &mut Diagnostics) {
     }
     if list.is_empty() {
         out.push(
-            Diagnostic::error("E0206", format!("cluster `{name}` has no endpoint"))
-                .at(list.span, "the list is empty; write at least one address"),
+            Diagnostic::warning("W0507", format!("cluster `{name}` has no endpoint"))
+                .at(
+                    list.span,
+                    "its requests get 503, and its TCP connections are reset",
+                )
+                .help(advice!("write " Set("endpoints: [127.0.0.1:9001]"))),
         );
     } else if list.iter().all(|endpoint| endpoint.weight.value == 0) {
         let at = list.first().map_or(list.span, |endpoint| endpoint.weight.span);

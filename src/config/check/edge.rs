@@ -182,8 +182,8 @@ fn tcp(config: &Config, out: &mut Diagnostics) {
         .route
         .as_ref()
         .is_some_and(|policy| !policy.allow.0.is_empty());
-    for (name, listener) in config.listeners.iter() {
-        let Some(tcp) = &listener.tcp else { continue };
+    let listeners = config.listeners.iter();
+    for (name, tcp) in listeners.flat_map(|(name, listener)| listener.all_tcp().map(move |tcp| (name, tcp))) {
         if closes_routes && !tcp.allow.is_written() && !out.has_errors_within(tcp.span) {
             out.push(
                 Diagnostic::error(
@@ -197,11 +197,8 @@ fn tcp(config: &Config, out: &mut Diagnostics) {
                 .help("give `tcp` its own `allow`: addresses, or `off` to admit every client"),
             );
         }
-        if config
-            .clusters
-            .get(&tcp.cluster)
-            .is_some_and(|cluster| cluster.sticky.is_some())
-        {
+        let mut clusters = tcp.cluster_names().filter_map(|name| config.clusters.get(name));
+        if clusters.any(|cluster| cluster.sticky.is_some()) {
             out.push(
                 Diagnostic::warning(
                     "W0630",

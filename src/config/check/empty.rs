@@ -29,7 +29,13 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     }
     leaders(config, out);
     for (name, listener) in config.listeners.iter() {
-        if let (Some(at), None) = (empty(Some(&listener.protocols)), &listener.tcp) {
+        for entry in listener.sni_entries() {
+            if let Some(at) = empty(entry.names.as_ref()) {
+                let help = "fill it in, or remove the key if the entry is for all other names";
+                warn("names", at, "this entry takes no connection", help, out);
+            }
+        }
+        if let Some(at) = empty(Some(&listener.protocols)).filter(|_| listener.serves_http()) {
             let effect = format!("listener `{}` serves nobody", name.value);
             warn("protocols", at, &effect, "fill it in, or remove the key", out);
         }

@@ -3,7 +3,6 @@
 use http::HeaderName;
 
 use super::super::diagnostic::{Diagnostic, Diagnostics};
-use super::super::policy::Policy;
 use super::super::route::HeaderEdits;
 use super::super::table::{Map, Sp};
 use super::super::units::is_token;
@@ -23,7 +22,7 @@ const OURS: [&str; 9] = [
 ];
 
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
-    for edits in config.written_policies().flat_map(Policy::header_edits) {
+    for edits in config.written_header_edits() {
         edited(edits, out);
     }
     for route in config.routes.iter() {

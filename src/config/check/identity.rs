@@ -137,7 +137,7 @@ fn listeners(config: &Config, index: usize, route: &Sp<Route>, policy: &Policy, 
         return;
     };
     let mut attached = config.listeners.iter().filter(|(name, listener)| {
-        listener.tcp.is_none()
+        listener.serves_http()
             && route
                 .listeners
                 .as_ref()

@@ -8,15 +8,22 @@ use super::super::suggest;
 use super::super::table::{Lower, ShownValue, Sp, Word as _};
 use super::super::units::{ConfigAddress, ConfigHost, Scalar as _};
 use super::super::{Config, advice};
-use super::{cluster_exists, fleet, promises};
+use super::{Alternatives, cluster_exists, fleet, promises, sni};
 use crate::Cause;
 
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     addresses(config, out);
     admin(config, out);
     for (name, listener) in config.listeners.iter() {
-        if let Some(tcp) = &listener.tcp {
-            byte_stream(config, &name.value, listener, tcp, out);
+        // With a `tls` that could not be read, a listener for HTTPS would seem to be one for bytes.
+        let is_for_bytes =
+            listener.tcp.is_some() || (!listener.serves_http() && !out.has_errors_within(listener.span));
+        sni::check(&name.value, listener, out);
+        for tcp in listener.all_tcp() {
+            byte_stream(config, &name.value, tcp, out);
+        }
+        if is_for_bytes {
+            bytes_only(&name.value, listener, out);
         }
         client_ip_header(listener, out);
         let named = |route: &super::super::route::Route| {
@@ -51,19 +58,46 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
 /// True if the listener would respond 404 to everything without a route.
 fn needs_routes(listener: &Listener) -> bool {
     let capture = listener.original_destination.value.as_ref();
-    listener.tcp.is_none() && capture.is_none_or(|capture| capture.unrouted.value == PassOrRefuse::Refuse)
+    let passes_bytes = !listener.serves_http() || listener.all_tcp().next().is_some();
+    !passes_bytes && capture.is_none_or(|capture| capture.unrouted.value == PassOrRefuse::Refuse)
 }
 
-/// Checks a TCP listener: its cluster, and that it has no settings or guarantees that need HTTP.
-fn byte_stream(config: &Config, name: &str, listener: &Listener, tcp: &ListenerTcp, out: &mut Diagnostics) {
-    cluster_exists(
-        config,
-        &format!("listener `{name}`"),
-        "sends to",
-        &tcp.cluster,
-        out,
-    );
-    bytes_only(name, listener, out);
+/// Checks a `tcp`: its clusters, and that it has no guarantees that need HTTP.
+fn byte_stream(config: &Config, name: &str, tcp: &Sp<ListenerTcp>, out: &mut Diagnostics) {
+    let choice = Alternatives {
+        what: "`tcp`",
+        plural: "targets",
+        keys: &["cluster", "weighted_clusters"],
+        written: &[
+            tcp.cluster.as_ref().map(|field| field.key),
+            tcp.weighted_clusters.as_ref().map(|field| field.key),
+        ],
+    };
+    if out.has_errors_within(tcp.span) {
+        choice.at_most_one(out);
+    } else {
+        choice.exactly_one(tcp.key, out);
+    }
+    for cluster in tcp.cluster_names() {
+        cluster_exists(config, &format!("listener `{name}`"), "sends to", cluster, out);
+    }
+    if let Some(weights) = &tcp.weighted_clusters
+        && !out.has_errors_within(weights.span)
+        && weights.iter().all(|(_, weight)| weight.value == 0)
+    {
+        let at = weights
+            .entries
+            .first()
+            .map_or(weights.key, |entry| entry.value.span);
+        out.push(
+            Diagnostic::error(
+                "E0507",
+                format!("every cluster of listener `{name}` has weight 0"),
+            )
+            .at(at, "no cluster would get a connection")
+            .help("give at least one cluster a weight of 1 or more"),
+        );
+    }
     promises::bounded(&tcp.consistency, out);
     let policy = &tcp.consistency.policy;
     if promises::needs_session(policy.value) {
@@ -82,7 +116,7 @@ fn client_ip_header(listener: &Listener, out: &mut Diagnostics) {
     let Some(name) = listener
         .client_ip_header
         .as_ref()
-        .filter(|_| listener.tcp.is_none())
+        .filter(|_| listener.serves_http())
     else {
         return;
     };

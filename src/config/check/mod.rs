@@ -25,6 +25,7 @@ mod raft;
 mod replicate;
 mod routes;
 mod shadow;
+mod sni;
 mod surprises;
 mod transaction_risks;
 mod transactions;
@@ -188,7 +189,7 @@ fn unused(config: &Config, out: &mut Diagnostics) {
     }
     for route in config.routes.iter() {
         clusters.extend(route.cluster.as_ref().map(|name| name.as_str()));
-        clusters.extend(route.mirror.as_ref().map(|mirror| mirror.cluster.as_str()));
+        clusters.extend(route.mirrors().map(|mirror| mirror.cluster.as_str()));
         clusters.extend(
             route
                 .weighted_clusters
@@ -202,13 +203,7 @@ fn unused(config: &Config, out: &mut Diagnostics) {
         clusters.extend(steps.map(|step| step.cluster.as_str()));
         policies.extend(route.policy_name.as_ref().map(|name| name.as_str()));
     }
-    clusters.extend(
-        config
-            .listeners
-            .iter()
-            .filter_map(|(_, listener)| listener.tcp.as_ref())
-            .map(|tcp| tcp.cluster.as_str()),
-    );
+    clusters.extend(config.tcp_clusters().map(|name| name.as_str()));
     if config.mesh.value.is_some() {
         // Captured calls to their Services use them.
         let of_services = config.clusters.iter().filter(|(_, cluster)| {

@@ -15,26 +15,19 @@ use super::super::{Config, Sp, advice};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
     for (route, policy) in config.routes.iter().zip(&effective.policies) {
-        let weighted = route.weighted_clusters.iter();
-        let weighted = weighted.flat_map(|map| map.iter().map(|(name, _)| name));
-        for cluster in route.cluster.iter().chain(weighted) {
+        for cluster in route.cluster_names() {
             promise(config, effective, &policy.consistency, cluster, Spoken::Http, out);
         }
     }
     let tcp = config
         .listeners
         .iter()
-        .filter_map(|(_, listener)| listener.tcp.as_ref());
+        .flat_map(|(_, listener)| listener.all_tcp());
     // Levels with sessions are refused on TCP listeners in any case.
     for tcp in tcp.filter(|tcp| !needs_session(tcp.consistency.policy.value)) {
-        promise(
-            config,
-            effective,
-            &tcp.consistency,
-            &tcp.cluster,
-            Spoken::Bytes,
-            out,
-        );
+        for cluster in tcp.cluster_names() {
+            promise(config, effective, &tcp.consistency, cluster, Spoken::Bytes, out);
+        }
     }
 }
 

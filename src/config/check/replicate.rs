@@ -32,11 +32,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
         stores(replicate, out);
     }
     let find = |name: &Sp<String>| replicated.iter().find(|(known, ..)| *known == name.value);
-    let tcp = config
-        .listeners
-        .iter()
-        .filter_map(|(_, listener)| listener.tcp.as_ref());
-    let mut indirect: Vec<&Sp<String>> = tcp.map(|tcp| &tcp.cluster).collect();
+    let mut indirect: Vec<&Sp<String>> = config.tcp_clusters().collect();
     for (route, policy) in config.routes.iter().zip(&effective.policies) {
         let found = route.cluster.as_ref().and_then(find);
         if let Some((_, cluster, replicate)) = found {
@@ -57,13 +53,8 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                     .help(advice!("remove " RemoveMarked("it"))),
             );
         }
-        indirect.extend(
-            route
-                .weighted_clusters
-                .iter()
-                .flat_map(|map| map.iter().map(|(name, _)| name)),
-        );
-        indirect.extend(route.mirror.iter().map(|mirror| &mirror.cluster));
+        indirect.extend(route.weighted_names());
+        indirect.extend(route.mirrors().map(|mirror| &mirror.cluster));
         indirect.extend(
             policy
                 .fallback
@@ -110,6 +101,14 @@ fn members(cluster: &Cluster, out: &mut Diagnostics) {
                     "an endpoint would miss the writes of the time in which it is not listed",
                 )
                 .help("list them under `endpoints`; host names may change their addresses"),
+        );
+    }
+    if let Some(endpoints) = cluster.endpoints.as_ref().filter(|all| all.is_empty())
+        && !out.has_errors_within(endpoints.span)
+    {
+        out.push(
+            Diagnostic::error("E0206", "`replicate` has no endpoint")
+                .at(endpoints.span, "the list is empty; write at least one address"),
         );
     }
     if let Some(endpoints) = cluster.endpoints.as_ref().filter(|all| all.len() > MAX_ENDPOINTS) {

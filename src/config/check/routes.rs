@@ -80,7 +80,7 @@ fn action(config: &Config, name: &str, route: &Sp<Route>, out: &mut Diagnostics)
     }
     if let Some(weights) = &route.weighted_clusters
         && !out.has_errors_within(weights.span)
-        && weights.iter().all(|(_, weight)| weight.value == 0)
+        && weights.iter().all(|(_, entry)| entry.weight.value == 0)
     {
         let at = weights
             .entries
@@ -92,6 +92,7 @@ fn action(config: &Config, name: &str, route: &Sp<Route>, out: &mut Diagnostics)
                 .help("give at least one cluster a weight of 1 or more"),
         );
     }
+    statuses_of_shares(route, out);
     if let Some(rewrite) = &route.rewrite {
         let written = [
             rewrite.path_prefix.as_ref().map(|field| field.key),
@@ -127,6 +128,20 @@ fn action(config: &Config, name: &str, route: &Sp<Route>, out: &mut Diagnostics)
         );
     }
     grpc(config, route, out);
+}
+
+fn statuses_of_shares(route: &Route, out: &mut Diagnostics) {
+    for (name, entry) in route.weighted_clusters.iter().flat_map(|map| map.iter()) {
+        let Some(status) = &entry.status else { continue };
+        for edits in entry.request_headers.iter().chain(&entry.response_headers) {
+            let message = format!("share `{}` has a `status` and edits of headers", name.value);
+            out.push(
+                Diagnostic::error("E0209", message)
+                    .at(edits.key, advice!("remove " RemoveMarked("it")))
+                    .also(status.key, "no cluster gets these requests"),
+            );
+        }
+    }
 }
 
 fn needs_prefix(at: Span, matched: &RouteMatch, out: &mut Diagnostics) {
@@ -227,10 +242,13 @@ fn references(config: &Config, name: &str, route: &Route, out: &mut Diagnostics)
     if let Some(cluster) = &route.cluster {
         cluster_exists(config, &who, "sends to", cluster, out);
     }
-    for (cluster, _) in route.weighted_clusters.iter().flat_map(|map| map.iter()) {
-        cluster_exists(config, &who, "sends to", cluster, out);
+    for (name, entry) in route.weighted_clusters.iter().flat_map(|map| map.iter()) {
+        // The key that could not be read may be `status`.
+        if entry.status.is_none() && !out.has_errors_within(entry.span) {
+            cluster_exists(config, &who, "sends to", name, out);
+        }
     }
-    if let Some(mirror) = &route.mirror {
+    for mirror in route.mirrors() {
         cluster_exists(config, &who, "mirrors to", &mirror.cluster, out);
     }
     for listener in route.listeners.iter().flat_map(|names| names.iter()) {
@@ -248,10 +266,10 @@ fn references(config: &Config, name: &str, route: &Route, out: &mut Diagnostics)
                 &names(&config.listeners),
                 out,
             );
-        } else if let Some(tcp) = config
-            .listeners
-            .get(&listener.value)
-            .and_then(|known| known.tcp.as_ref())
+        } else if let Some(known) = config.listeners.get(&listener.value)
+            && !known.serves_http()
+            && let Some(key) =
+                (known.tcp.as_ref().map(|tcp| tcp.key)).or(known.sni.as_ref().map(|sni| sni.key))
         {
             let message = format!(
                 "route `{name}` listens on `{}`, which is not an HTTP listener",
@@ -260,7 +278,7 @@ fn references(config: &Config, name: &str, route: &Route, out: &mut Diagnostics)
             out.push(
                 Diagnostic::error("E0514", message)
                     .at(listener.span, "a TCP listener has connections and no requests")
-                    .also(tcp.key, "it passes them on from here"),
+                    .also(key, "it passes them on from here"),
             );
         }
     }
@@ -329,11 +347,7 @@ fn matches(matched: &Sp<RouteMatch>, out: &mut Diagnostics) {
 /// E0508: gRPC needs HTTP/2.
 fn grpc(config: &Config, route: &Route, out: &mut Diagnostics) {
     let Some(grpc) = &route.matches.grpc else { return };
-    let weighted = route
-        .weighted_clusters
-        .iter()
-        .flat_map(|map| map.iter().map(|(name, _)| name));
-    for name in route.cluster.iter().chain(weighted) {
+    for name in route.cluster_names() {
         let Some(cluster) = config.clusters.get(name) else {
             continue;
         };

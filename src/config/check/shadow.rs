@@ -27,7 +27,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     let inbound: BTreeSet<&str> = config
         .listeners
         .iter()
-        .filter(|(_, listener)| listener.direction.value == Direction::Inbound && listener.tcp.is_none())
+        .filter(|(_, listener)| listener.direction.value == Direction::Inbound && listener.serves_http())
         .map(|(name, _)| name.as_str())
         .collect();
     let listeners = |route: &Route| -> BTreeSet<String> {

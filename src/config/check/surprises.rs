@@ -9,7 +9,6 @@ use super::super::route::Route;
 use super::super::table::{Map, Sp};
 use super::super::units::{ConfigAddress, Scalar as _};
 use super::super::{Advice, Document, advice, flow, jobs};
-use crate::policy::Policy;
 use crate::telemetry::{AccessLog, AccessLogFormat};
 
 /// Adds the notices about a valid configuration.
@@ -19,7 +18,7 @@ pub fn surprises(document: &Document, out: &mut Diagnostics) {
         patterns(route, out);
         texts(route, out);
     }
-    for edits in config.written_policies().flat_map(Policy::header_edits) {
+    for edits in config.written_header_edits() {
         values(edits.set.as_ref(), out);
         values(edits.add.as_ref(), out);
     }
@@ -113,7 +112,7 @@ fn shared_limits(document: &Document, out: &mut Diagnostics) {
 fn plain_http(document: &Document, out: &mut Diagnostics) {
     let config = &document.config;
     for (name, listener) in config.listeners.iter() {
-        if is_https_port(&listener.address) && !listener.tls.is_written() && listener.tcp.is_none() {
+        if is_https_port(&listener.address) && !listener.tls.is_written() && listener.serves_http() {
             out.push(
                 Diagnostic::notice(
                     "H0713",
@@ -127,11 +126,7 @@ fn plain_http(document: &Document, out: &mut Diagnostics) {
             );
         }
     }
-    let tcp: Vec<&str> = config
-        .listeners
-        .iter()
-        .filter_map(|(_, listener)| Some(listener.tcp.as_ref()?.cluster.as_str()))
-        .collect();
+    let tcp: Vec<&str> = config.tcp_clusters().map(|name| name.as_str()).collect();
     for (name, cluster) in &document.effective.clusters {
         // A TCP listener passes the TLS of its clients through.
         if !tcp.contains(&name.as_str()) {

@@ -238,6 +238,7 @@ impl AcmeName {
             facts: CertificateFacts {
                 file: self.file.clone(),
                 names: vec![self.name.clone()],
+                uncovered: Vec::new(),
                 id: None,
                 not_before: certified.not_before,
                 not_after: certified.not_after,

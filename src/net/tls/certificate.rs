@@ -32,6 +32,8 @@ pub struct CertificateFacts {
     pub file: PathBuf,
     /// SNI names for which it is used; patterns such as `*.example.com` as written.
     pub names: Vec<String>,
+    /// Those of `names` for which it is not valid.
+    pub uncovered: Vec<String>,
     /// SPIFFE ID, if it is an SVID.
     pub id: Option<String>,
     /// Begin of its validity, in seconds since 1970.

@@ -54,6 +54,16 @@ impl PeerChain {
         Duration::from_secs(self.not_after().saturating_add(1)).saturating_sub(now)
     }
 
+    /// Verifies the chain of a client.
+    pub(super) fn verify(&self, verifier: &dyn ClientCertVerifier) -> Result<(), rustls::Error> {
+        let (own, issuers) = self
+            .certificates
+            .split_first()
+            .ok_or(rustls::Error::NoCertificatesPresented)?;
+        verifier.verify_client_cert(own, issuers, UnixTime::now())?;
+        Ok(())
+    }
+
     /// Verifies the chain of a client again, if it has expired or the rules have changed since the last time.
     pub(super) fn verify_again(
         &self,
@@ -64,11 +74,7 @@ impl PeerChain {
         if self.trust_version.load(Ordering::Relaxed) == trust_version && now.as_secs() <= self.not_after() {
             return Ok(());
         }
-        let (own, issuers) = self
-            .certificates
-            .split_first()
-            .ok_or(rustls::Error::NoCertificatesPresented)?;
-        verifier.verify_client_cert(own, issuers, now)?;
+        self.verify(verifier)?;
         self.not_after
             .store(next_expiry(&self.certificates, now), Ordering::Relaxed);
         self.trust_version.store(trust_version, Ordering::Relaxed);

@@ -320,6 +320,7 @@ impl ClientMaterial {
             .map(|(certified, source)| CertificateFacts {
                 file: source.cert.clone(),
                 names: certified.names,
+                uncovered: Vec::new(),
                 id: certified.id,
                 not_before: certified.not_before,
                 not_after: certified.not_after,

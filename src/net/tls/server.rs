@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -50,6 +50,12 @@ pub struct ServerSettings {
     pub alpn: Vec<Alpn>,
 }
 
+impl ServerSettings {
+    fn is_lenient(&self) -> bool {
+        self.client_auth.as_ref().is_some_and(|auth| auth.is_lenient)
+    }
+}
+
 /// Certificate chain and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateSource {
@@ -66,6 +72,8 @@ pub struct CertificateSource {
 pub struct ClientAuth {
     /// True if a certificate is required. Otherwise it is verified if one is sent.
     pub required: bool,
+    /// True if a client with an invalid certificate is accepted like one without any.
+    pub is_lenient: bool,
     /// PEM file with the authorities that are trusted for clients.
     pub ca: PathBuf,
     /// PEM files with revocation lists. If there are any, every issuer in a client's chain needs one, as with OpenSSL's
@@ -174,21 +182,41 @@ impl ServerTls {
     /// # Errors
     /// The reason of the failure; the connection is closed then, after an alert where the protocol has one.
     pub async fn accept(&self, io: Io) -> Result<(Io, TlsInfo), HandshakeError> {
+        self.accept_with(io, None).await
+    }
+
+    /// As [`Self::accept`]; `alpn` replaces the protocols of the settings.
+    ///
+    /// # Errors
+    /// As [`Self::accept`].
+    pub async fn accept_with(
+        &self,
+        io: Io,
+        alpn: Option<&[Vec<u8>]>,
+    ) -> Result<(Io, TlsInfo), HandshakeError> {
         if let Some(spiffe) = &self.settings.spiffe {
             Box::pin(spiffe.identity.require()).await?;
         }
         let live = self.live.load_full();
         let trust_version = self.trust_version(&live);
-        let config = Arc::clone(&live.config);
+        let mut config = Arc::clone(&live.config);
+        if let Some(alpn) = alpn {
+            Arc::make_mut(&mut config).alpn_protocols = alpn.to_vec();
+        }
         let stream = match self.settings.acme.as_ref().and_then(|_| self.acme()) {
             None => TlsAcceptor::from(config).accept(io).await?,
             Some(acme) => Box::pin(acme.challenges.accept(io, config)).await?,
         };
         let (_, session) = stream.get_ref();
-        let info = TlsInfo::new(session, session.server_name(), trust_version);
+        let mut info = TlsInfo::new(session, session.server_name(), trust_version);
         if let Some(chain) = &info.chain {
-            live.sessions.expiry.note(chain);
-            self.check_client(Some(&info))?;
+            if self.settings.is_lenient() && chain.verify(&*live.verifier).is_err() {
+                info.chain = None;
+                info.peer_names = Arc::from([]);
+            } else {
+                live.sessions.expiry.note(chain);
+                self.check_client(Some(&info))?;
+            }
         }
         Ok((Io::tls_server(stream), info))
     }
@@ -318,6 +346,13 @@ fn handshake_config(
     if let Some(spiffe) = &settings.spiffe {
         return spiffe.server(settings.min_version, &settings.alpn);
     }
+    let verifier = match settings.is_lenient() {
+        true => Arc::new(AnyClients {
+            chain: verifier,
+            algorithms: provider().signature_verification_algorithms,
+        }),
+        false => verifier,
+    };
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(settings.min_version.protocol_versions())?
         .with_client_cert_verifier(verifier)
@@ -355,8 +390,10 @@ impl LoadedCertificates {
                 .certified_key(&source.cert, &source.key, &provider, known)
                 .and_then(|certified| {
                     let names = sni_names(source, &certified, index == 0)?;
+                    let in_use = instead.map(|old| &old.certificates[index]);
                     let facts = CertificateFacts {
                         file: source.cert.clone(),
+                        uncovered: uncovered(&names, &certified, in_use)?,
                         names,
                         id: certified.id,
                         not_before: certified.not_before,
@@ -426,7 +463,7 @@ fn refused(error: &rustls::Error) -> Vec<TlsProblem> {
     }]
 }
 
-/// SNI names of a certificate: the configured ones, which the certificate must cover, or its own.
+/// SNI names of a certificate: the configured ones, or its own.
 fn sni_names(
     source: &CertificateSource,
     certified: &Certified,
@@ -445,18 +482,34 @@ fn sni_names(
             Ok(certified.names.clone())
         };
     }
-    let mut names = Vec::with_capacity(source.names.len());
-    for name in &source.names {
-        let lower = name.to_ascii_lowercase();
-        if !certified.names.iter().any(|own| covers(own, &lower)) {
-            return Err(problem(TlsProblemKind::NameNotCovered {
-                name: name.clone(),
+    Ok(source
+        .names
+        .iter()
+        .map(|name| name.to_ascii_lowercase())
+        .collect())
+}
+
+/// Those of `names` for which a certificate is not valid. It cannot replace one that is `in_use` and valid for such a name.
+fn uncovered(
+    names: &[String],
+    certified: &Certified,
+    in_use: Option<&CertificateFacts>,
+) -> Result<Vec<String>, TlsProblem> {
+    let is_covered = |name: &str| certified.names.iter().any(|own| covers(own, name));
+    let uncovered: Vec<String> = names.iter().filter(|name| !is_covered(name)).cloned().collect();
+    if let Some(in_use) = in_use
+        && let Some(lost) = uncovered.iter().find(|name| !in_use.uncovered.contains(name))
+    {
+        return Err(TlsProblem {
+            file: in_use.file.clone(),
+            material: Material::Certificate,
+            kind: TlsProblemKind::NameNotCovered {
+                name: lost.clone(),
                 certificate: certified.names.clone(),
-            }));
-        }
-        names.push(lower);
+            },
+        });
     }
-    Ok(names)
+    Ok(uncovered)
 }
 
 /// True if the certificate's name covers `name`. RFC 6125 §6.4.3: `*` is exactly one label, the leftmost.
@@ -624,6 +677,39 @@ impl ClientCertVerifier for NamedClients {
     }
 
     signature::methods!(of chain);
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chain.supported_verify_schemes()
+    }
+}
+
+/// Accepts every certificate whose key the client has. [`ServerTls::accept_with`] verifies it after the handshake, also that of
+/// a resumed session, and forgets an invalid one.
+#[derive(Debug)]
+struct AnyClients {
+    chain: Arc<dyn ClientCertVerifier>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ClientCertVerifier for AnyClients {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.chain.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    signature::methods!(with algorithms);
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.chain.supported_verify_schemes()

@@ -62,6 +62,7 @@ pub(super) fn as_client(authority: &Authority, issued: &Issued) -> ClientSetting
 pub(super) fn asking(authority: &Authority) -> ClientAuth {
     ClientAuth {
         required: true,
+        is_lenient: false,
         ca: authority.ca().to_owned(),
         crl: vec![],
         allowed_names: None,
@@ -728,16 +729,14 @@ fn names_are_checked_and_all_problems_are_told_at_once() {
         found,
         [
             (nameless.cert, TlsProblemKind::NoNames),
-            (
-                good.cert,
-                TlsProblemKind::NameNotCovered {
-                    name: "x.y.a.test".to_owned(),
-                    certificate: vec!["*.a.test".to_owned()]
-                }
-            ),
             (ca.folder().join("none"), TlsProblemKind::NotFound),
         ]
     );
+    settings.certificates.remove(1);
+    settings.client_auth = None;
+    let loaded = ServerTls::load(&settings).unwrap().certificates();
+    assert!(loaded[1].uncovered.is_empty());
+    assert_eq!(loaded[2].uncovered, ["x.y.a.test"]);
 }
 
 #[test]

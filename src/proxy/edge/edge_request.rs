@@ -31,6 +31,8 @@ pub(crate) struct EdgeRequest {
     pub(crate) cookies: Vec<HeaderValue>,
     /// Endpoint that the sticky cookie names in the current cluster.
     pub(crate) sticky: Option<StickyEndpoint>,
+    /// Index of the share of `weighted_clusters` whose edits the request gets.
+    pub(crate) share: Option<usize>,
     pub(crate) edits: ResponseEdits,
 }
 
@@ -68,6 +70,7 @@ impl EdgeRequest {
             scheme,
             user: None,
             admitted_by: 0,
+            share: None,
             identity: match rules.is_to_login_service {
                 true => for_proxy()
                     .map(|line| (header::PROXY_AUTHORIZATION, line))

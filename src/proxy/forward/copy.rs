@@ -31,7 +31,7 @@ use bellwether_cluster::{Ask, Cluster, Picked, Tried};
 use bellwether_headers::Headers;
 use bellwether_message::grpc;
 use bellwether_message::replay::ReplayUpload;
-use bellwether_snapshot::{FailureWhen, Route};
+use bellwether_snapshot::{FailureWhen, Mirror, Route};
 
 /// Time limit of a copy.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -148,9 +148,8 @@ impl Copied {
     }
 }
 
-/// Sends a copy to the mirror of the route, if there is one, and ignores the result.
-pub(crate) fn mirror(cx: &RequestCx, route: &Route, request: &UpstreamRequest<'_>) {
-    let Some(mirror) = &route.mirror else { return };
+/// Sends a copy to a mirror, and ignores the result.
+pub(crate) fn mirror(cx: &RequestCx, mirror: &Mirror, request: &UpstreamRequest<'_>) {
     if request.upgrade.is_some() || !cx.worker.rng.borrow_mut().chance(mirror.share) {
         return;
     }

@@ -16,5 +16,6 @@ pub(crate) mod request_head;
 pub(crate) mod response_head;
 pub(crate) mod retry_advice;
 pub(crate) mod reverse;
+pub(crate) mod shares;
 pub(crate) mod sidecar;
 pub(crate) mod upgrade;

@@ -91,7 +91,9 @@ impl<'a> RequestHead<'a> {
         if route.rewrite.is_some() {
             entered.announce_prefix(route, headers);
         }
+        let mut edits = &route.request_headers;
         if let Some(edge) = &cx.edge {
+            edits = route.request_edits(edge.share);
             // Once more, because names such as `x-forwarded-user` have just been removed.
             edge.write_identity(headers);
         }
@@ -101,10 +103,10 @@ impl<'a> RequestHead<'a> {
             let word = HeaderValue::from_static(route.priority.name());
             added.append(admit::PRIORITY, word);
         }
-        if !route.request_headers.is_empty() {
+        if !edits.is_empty() {
             headers.append_all(&std::mem::take(&mut added));
             cx.refusal.format = Some(reply::format(headers));
-            route.request_headers.apply(headers, &request.template_values(cx));
+            edits.apply(headers, &request.template_values(cx));
         }
         Ok(Self {
             request,

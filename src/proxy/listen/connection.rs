@@ -14,7 +14,7 @@ use bellwether_core::{Moment, Prng};
 use bytes::BytesMut;
 
 use super::refusal::{ConnectionRefusal, ConnectionStep, RefusalCause};
-use super::{ConnectionPlace, ListenerCounts, capture};
+use super::{ConnectionPlace, ListenerCounts, capture, sni};
 use crate::permit::{ConnectionPermit, RouteRefusal};
 use crate::{Frontend, Worker, tcp};
 use bellwether_cluster::connect;
@@ -163,15 +163,24 @@ async fn begin(
         io = Box::pin(read_proxy_header(io, presence, &timer, &mut peer)).await?;
     }
     take_place(&worker, &listener, &mut io, &peer, place)?;
+    let mut named = None;
+    if listener.sni.as_ref().is_some_and(|table| table.passes_bytes()) {
+        let (rest, chosen, asked) = Box::pin(sni::choose(io, &listener, &timer, &worker, &mut peer)).await?;
+        (io, named) = (rest, Some(asked));
+        if let sni::Chosen::Entry(settings) = chosen {
+            let serving = tcp::serve(worker, source, listener, settings, io, peer, named);
+            return Ok(Rest::Bytes(Box::pin(serving)));
+        }
+    }
     let mut chosen = peer.tls.as_ref().and_then(|tls| tls.alpn);
     if let Some(tls) = &listener.tls {
-        (io, chosen) = Box::pin(secure(io, tls, &timer, &worker, &mut peer)).await?;
+        (io, chosen) = Box::pin(secure(io, tls, None, &timer, &worker, &mut peer)).await?;
     }
     if let Some(settings) = &listener.tcp {
         let settings = Arc::clone(settings);
 
         return Ok(Rest::Bytes(Box::pin(tcp::serve(
-            worker, source, listener, settings, io, peer,
+            worker, source, listener, settings, io, peer, named,
         ))));
     }
     let http2 = match (&listener.http1, &listener.http2, chosen) {
@@ -222,7 +231,7 @@ fn bytes(
     let world = Rc::new(capture.toward(destination, role.as_deref(), source));
     Ok(Rest::Bytes(Box::pin(async move {
         let _role = role;
-        tcp::serve(worker, world, listener, settings, io, peer).await
+        tcp::serve(worker, world, listener, settings, io, peer, None).await
     })))
 }
 
@@ -336,15 +345,16 @@ async fn read_proxy_header(
     Ok(rest)
 }
 
-/// Performs the TLS handshake. Returns the protocol that was negotiated, if any.
+/// Performs the TLS handshake, with `alpn` in place of the usual protocols. Returns the protocol that was negotiated, if any.
 pub(super) async fn secure(
     io: Io,
     tls: &ServerTls,
+    alpn: Option<&[Vec<u8>]>,
     timer: &Timer,
     worker: &Worker,
     peer: &mut PeerInfo,
 ) -> Result<(Io, Option<Alpn>), ConnectionRefusal> {
-    let accepted = within(timer, tls.accept(io)).await;
+    let accepted = within(timer, tls.accept_with(io, alpn)).await;
     let result = accepted.as_ref().map_or(TlsResult::Timeout, connect::tls_result);
     worker.metrics.tls_handshake(worker.id, Side::Downstream, result);
     match accepted {

@@ -169,7 +169,7 @@ impl Captured<'_> {
         peer: &mut PeerInfo,
         timer: &Timer,
     ) -> Result<Option<Entered>, ConnectionRefusal> {
-        let (mut io, payload) = secure(io, self.mesh.tls.server(), timer, self.worker, peer).await?;
+        let (mut io, payload) = secure(io, self.mesh.tls.server(), None, timer, self.worker, peer).await?;
         // A caller cannot evade the routes of a port by calling it TCP.
         let is_http = self.is_http_port || payload == Some(Alpn::MeshHttp);
         if is_http

@@ -9,6 +9,7 @@ pub(crate) mod frontend;
 pub mod listener;
 mod mesh;
 pub mod refusal;
+mod sni;
 #[cfg(test)]
 mod tests;
 

@@ -171,7 +171,7 @@ pub(crate) fn enter(
     }
     let host = host_of(cx, &uri, headers, version)?;
     if view.has_extras {
-        extras::prepare(view, cx, &host, headers);
+        extras::prepare(view, cx, &host, headers)?;
     }
     check_form(cx, &uri, extended.is_some())?;
     let is_simple = path::is_simple(uri.path());

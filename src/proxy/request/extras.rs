@@ -1,5 +1,6 @@
 //! Steps before routing that only some listeners need. All others pay one branch for them.
 
+use bellwether_core::Reason;
 use http::{HeaderName, HeaderValue};
 
 use crate::request::cx::RequestCx;
@@ -27,13 +28,22 @@ pub(crate) fn are_needed(snapshot: &Snapshot, listener: Option<&Listener>) -> bo
                 || listener.trusted.has_own_header()
                 || listener.compresses
                 || listener.names_peer
+                || listener.sni.is_some()
         })
 }
 
 /// Keeps what the log and the routes will ask for, and brings the headers into the form that services know.
+///
+/// # Errors
+/// The host belongs to another entry of `sni` than the connection.
 #[cold]
 #[inline(never)]
-pub(crate) fn prepare(view: &ConnectionView, cx: &mut RequestCx, host: &str, headers: &mut Headers) {
+pub(crate) fn prepare(
+    view: &ConnectionView,
+    cx: &mut RequestCx,
+    host: &str,
+    headers: &mut Headers,
+) -> Result<(), Reason> {
     let is_logged = !view.snapshot.access_fields.is_empty();
     if is_logged {
         cx.record.host = Some(host.into());
@@ -42,7 +52,7 @@ pub(crate) fn prepare(view: &ConnectionView, cx: &mut RequestCx, host: &str, hea
         }
     }
     let Some(listener) = view.listener() else {
-        return;
+        return Ok(());
     };
     // Also from trusted proxies: the application takes it for what this proxy has verified.
     if listener.names_peer && headers.has(HeaderFlags::FORWARDED) {
@@ -57,6 +67,11 @@ pub(crate) fn prepare(view: &ConnectionView, cx: &mut RequestCx, host: &str, hea
     // A write may take another route than the read that was compressed.
     if listener.compresses && !cx.method.is_safe() {
         etag::restore(headers);
+    }
+    let server_name = || cx.peer.tls.as_ref()?.server_name.as_deref();
+    match &listener.sni {
+        Some(table) if table.is_misdirected(host, server_name()) => Err(Reason::Misdirected),
+        Some(_) | None => Ok(()),
     }
 }
 

@@ -16,7 +16,7 @@ use super::{Request, admit, enter, fleet};
 use crate::edge::{self, challenge};
 use crate::forward::body::Body;
 use crate::forward::response_head::ClientResponse;
-use crate::forward::{attempts, fallback};
+use crate::forward::{attempts, fallback, shares};
 use crate::worker::Worker;
 use crate::{replication, transaction};
 use bellwether_headers::Headers;
@@ -147,6 +147,9 @@ async fn act(
     let local = match &route.action {
         Action::Forward(Target::Replicated(replicated)) => {
             return replication::serve(request, cx, replicated, headers).await;
+        }
+        Action::Forward(Target::Shares(all)) => {
+            return Box::pin(shares::forward(request, cx, all, headers)).await;
         }
         Action::Forward(target) => {
             return attempts::attempts(request, cx, target, headers)

@@ -47,13 +47,22 @@ use bellwether_net::tls::{Alpn, MESH_CONNECTED};
 use bellwether_net::{Io, PeerInfo};
 use bellwether_route::{HashKey, KeySource, combined_hash};
 use bellwether_snapshot::cell::World;
-use bellwether_snapshot::{Listener, Snapshot, Tcp};
+use bellwether_snapshot::{ClusterId, Listener, Snapshot, Tcp, TcpTarget};
 use bellwether_telemetry::{AccessRecord, Direction};
 use bellwether_wire::ExchangeError;
 use bellwether_wire::tunnel::{self, Carried, Side, Tunnel, TunnelDecision, TunnelEnd, TunnelObserver};
 
 /// Hash key of connections, unless the cluster is configured with one that connections have.
 const OF_CLIENT: &[HashKey] = &[HashKey::ClientIp];
+
+/// What a listener with `sni` knows of a connection.
+#[derive(Debug)]
+pub struct NamedConnection {
+    /// Name that the client asks for.
+    pub(crate) name: Option<Box<str>>,
+    /// Label of the entry that has taken it; none if the listener serves it.
+    pub(crate) entry: Option<Arc<str>>,
+}
 
 /// Serves a connection to its end. Returns the refusal, if that end is due to a route.
 pub async fn serve(
@@ -63,11 +72,14 @@ pub async fn serve(
     tcp: Arc<Tcp>,
     io: Io,
     peer: PeerInfo,
+    named: Option<Rc<NamedConnection>>,
 ) -> Option<Box<RouteRefusal>> {
     let mut client = Leg::new(io, &[]);
     let cut = worker.cut_off.join();
     let mut permit = ConnectionPermit::new(&worker, Arc::clone(&listener), Rc::new(peer.clone()), true);
+    permit.named.clone_from(&named);
     let mut cx = ConnectionCx::new(worker, listener, tcp, peer);
+    cx.named = named;
     if !cx.tcp.allow.admit(cx.client_ip) {
         cx.reason = Some(Reason::Denied);
         return None;
@@ -146,6 +158,7 @@ struct ConnectionCx {
     listener: Arc<Listener>,
     tcp: Arc<Tcp>,
     peer: PeerInfo,
+    named: Option<Rc<NamedConnection>>,
     client_ip: IpAddr,
     started: Moment,
     attempts: u32,
@@ -175,6 +188,7 @@ impl ConnectionCx {
             // The reason if the connection is dropped before another one is known.
             reason: Some(Reason::Draining),
             cause: None,
+            named: None,
             worker,
             listener,
             tcp,
@@ -189,9 +203,32 @@ impl ConnectionCx {
         self.carry(client, connected).await
     }
 
+    fn choose_cluster(&mut self) -> Result<ClusterId, Reason> {
+        match &self.tcp.target {
+            TcpTarget::Cluster(id) => Ok(*id),
+            TcpTarget::Split(split, clusters) => {
+                let choice = split.by_draw(self.worker.rng.borrow_mut().next_u64());
+                clusters.get(choice).copied().ok_or(Reason::NoUpstream)
+            }
+            TcpTarget::Unrouted => {
+                self.phase = Phase::Route;
+                self.cause = Some(match self.server_name() {
+                    Some(name) => format!("no entry of `sni` takes {name}").into(),
+                    None => "no entry of `sni` takes a connection without a name".into(),
+                });
+                Err(Reason::NoRoute)
+            }
+        }
+    }
+
+    /// Name that the client asks for, on a listener with `sni`.
+    fn server_name(&self) -> Option<&str> {
+        self.named.as_ref()?.name.as_deref()
+    }
+
     /// Finds an endpoint that takes the connection.
     async fn connect(&mut self, world: &Snapshot, client: &Leg) -> Result<Connected, Reason> {
-        let cluster = world.cluster(self.tcp.cluster).ok_or(Reason::NoUpstream)?;
+        let cluster = world.cluster(self.choose_cluster()?).ok_or(Reason::NoUpstream)?;
         let cluster = Arc::clone(cluster);
         check_overload(&self.worker, Priority::Normal)?;
         let worker = Rc::clone(&self.worker);
@@ -446,12 +483,13 @@ impl ConnectionCx {
                 .get(*index)
                 .map_or("", |endpoint| &*endpoint.label)
         });
+        let entry = self.named.as_ref().and_then(|named| named.entry.as_deref());
         let values = TemplateValues {
             client_ip: self.client_ip,
-            host: "",
+            host: self.server_name().unwrap_or(""),
             path: "",
             request_id: "",
-            route: "",
+            route: entry.unwrap_or(""),
             cluster,
             endpoint,
             tls_peer: self.tls_peer().unwrap_or(""),
@@ -478,6 +516,7 @@ impl ConnectionCx {
         let record = AccessRecord {
             time: u64::try_from(started.as_micros()).unwrap_or(0),
             listener: &self.listener.name,
+            route: entry.unwrap_or(""),
             cluster,
             endpoint,
             protocol: "TCP",

@@ -69,7 +69,7 @@ impl Group {
             .set_members(&leadership.settings, &ids, tools.wheel.now());
         let tcp = Tcp {
             allow: bellwether_snapshot::edge::AllowedNetworks(None),
-            cluster: of_listener.cluster,
+            target: bellwether_snapshot::TcpTarget::Cluster(of_listener.target.clusters()[0]),
             idle_timeout: of_listener.idle_timeout,
             terms: LeaderTerms {
                 operation,
@@ -158,7 +158,7 @@ impl Group {
         };
         let listener = Arc::clone(&self.world.listeners[0]);
         let (worker, world) = (Rc::clone(&self.worker), Rc::clone(&self.world));
-        let serving = serve(worker, world, listener, Arc::clone(&self.tcp), io, peer);
+        let serving = serve(worker, world, listener, Arc::clone(&self.tcp), io, peer, None);
         tokio::task::spawn_local(serving);
         Raw { io: client }
     }

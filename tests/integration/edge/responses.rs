@@ -216,3 +216,26 @@ async fn a_client_that_sends_its_whole_upload_first_gets_the_refusal() {
     client.send("a".repeat(SIZE)).await;
     client.answer().await.is_refusal(413, "body_too_large");
 }
+
+#[tokio::test]
+async fn a_preflight_lists_all_methods_and_any_origin_may_get_credentials_by_an_explicit_key() {
+    let app = Upstream::named("app");
+    for (settings, methods, origin) in [
+        ("methods: [GET, PUT]", "GET, PUT", "*"),
+        (
+            "methods: '*', credentials: true, insecure_any_origin: true",
+            "PUT",
+            "https://app.example",
+        ),
+    ] {
+        let proxy = proxy(&config(&format!("cors: {{ origins: '*', {settings} }}"), &app)).await;
+        let fields = format!("{ORIGIN}access-control-request-method: PUT\r\n");
+        let answer = ask(proxy.web(), "OPTIONS", "/", &fields, b"").await;
+        assert_eq!(answer.fields.get("access-control-allow-methods"), Some(methods));
+        let answer = ask(proxy.web(), "GET", "/", ORIGIN, b"").await;
+        assert_eq!(answer.fields.get("access-control-allow-origin"), Some(origin));
+        for name in ["access-control-allow-credentials", "vary"] {
+            assert_eq!(answer.fields.get(name).is_some(), origin != "*", "{name}");
+        }
+    }
+}

@@ -275,6 +275,7 @@ pub fn usual_retry() -> RetryPolicy {
         },
         per_try: PerTry::Auto,
         backoff_base: millis(25),
+        backoff_min: millis(0),
         backoff_max: millis(250),
         retry_after_max: seconds(1),
     }

@@ -516,19 +516,21 @@ impl<'a> Forwarding<'a> {
         };
         self.count_retry(cx, result);
         cx.lease = self.lease.take().map(Box::new);
-        if self.request.route.mirror.is_some() || self.cluster.wants_rehearsals() {
+        if !self.request.route.mirror.is_empty() || self.cluster.wants_rehearsals() {
             self.send_copies(cx);
         }
         self.forward(cx, response)
     }
 
-    /// Sends copies of an answered request to the mirror, and to an endpoint that is out.
+    /// Sends copies of an answered request to the mirrors, and to an endpoint that is out.
     fn send_copies(&self, cx: &RequestCx) {
         if cx.is_probe() || !cx.worker.tools.connection_level().allows_mirrors() {
             return;
         }
         let request = self.head.upstream();
-        copy::mirror(cx, self.request.route, &request);
+        for mirror in &self.request.route.mirror {
+            copy::mirror(cx, mirror, &request);
+        }
         if *request.method == Method::GET
             && !self.is_write()
             && request.upgrade.is_none()
@@ -564,6 +566,8 @@ fn choose_cluster(
     match target {
         Target::Cluster(id) | Target::Among(id, _) => Ok(*id),
         Target::Called => Ok(ClusterId::CALLED),
+        // `shares::forward` has chosen before.
+        Target::Shares(_) => Err(Reason::Internal),
         Target::Replicated(replicated) => Ok(replicated.cluster.id),
         Target::Split {
             split,

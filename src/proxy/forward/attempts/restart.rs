@@ -54,7 +54,8 @@ impl<'a> Forwarding<'a> {
 
     fn pause_for_return(&mut self, cx: &RequestCx) -> Option<Duration> {
         // A fallback or a calling proxy has other endpoints, and a group waits by its own rules.
-        let own_via = usize::from(!self.request.route.request_headers.is_empty());
+        let share = cx.edge.as_ref().and_then(|edge| edge.share);
+        let own_via = usize::from(!self.request.route.request_edits(share).is_empty());
         if !self.was_refused
             || self.among.is_some()
             || (self.request.route.fallback.is_some() && !cx.upstream.is_fallback)

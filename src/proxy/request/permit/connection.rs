@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::schedule::ReviewSchedule;
+use crate::tcp::NamedConnection;
 use crate::worker::Worker;
 use bellwether_net::PeerInfo;
 use bellwether_net::tls::{HandshakeError, HandshakeFailure};
@@ -69,6 +70,8 @@ pub struct ConnectionPermit {
     is_passed: bool,
     /// True if a strict mesh has accepted it, which in plain text it does only for probes.
     began_strict: bool,
+    /// Set for bytes on a listener that has read the name.
+    pub(crate) named: Option<Rc<NamedConnection>>,
     schedule: ReviewSchedule,
 }
 
@@ -85,6 +88,7 @@ impl ConnectionPermit {
             began_strict: listener.inbound_mesh().is_some_and(|mesh| mesh.is_strict),
             listener,
             peer,
+            named: None,
             schedule: ReviewSchedule::default(),
         })
     }
@@ -144,8 +148,20 @@ impl ConnectionPermit {
         let client = peer
             .client()
             .map_or(IpAddr::from([127, 0, 0, 1]), |address| address.ip());
-        if listener.tcp.as_ref().is_some_and(|tcp| !tcp.allow.admit(client)) {
+        let tcp = match &self.named {
+            Some(named) => listener.tcp_for(named.name.as_deref()),
+            None => listener.tcp.as_ref(),
+        };
+        if tcp.is_some_and(|tcp| !tcp.allow.admit(client)) {
             return Err(Withdrawal::Address);
+        }
+        // The listener's `tls` is not for a connection that is passed through, unless its name is terminated by now.
+        if let Some(named) = &self.named
+            && named.entry.is_some()
+            && peer.tls.is_none()
+            && (listener.sni_entry(named.name.as_deref())).is_none_or(|entry| entry.terminate.is_none())
+        {
+            return Ok(());
         }
         if let Some(tls) = &listener.tls
             && let Some(left) = tls.check_client(peer.tls.as_ref()).map_err(Withdrawal::Tls)?
