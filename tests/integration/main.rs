@@ -16,6 +16,7 @@
 )]
 #![allow(unreachable_pub, reason = "one binary; nothing is public")]
 
+mod accept_queues;
 mod acme;
 mod acme_dns;
 mod admission;
@@ -74,9 +75,11 @@ mod retries;
 mod routing;
 mod secrets;
 mod sessions;
+mod shares;
 mod shortages;
 mod sidecar_trust;
 mod smuggling;
+mod sni;
 mod spiffe;
 mod status;
 mod status_incidents;
