@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use bellwether_net::tls::{check_authorities, check_certificate};
 use serde_json::{Value, json};
 
 use crate::api::{Namespaces, Reference};
@@ -323,7 +324,7 @@ fn read_certificate(secret: &Object) -> Result<Certificate, String> {
         return Err("it needs `tls.crt` and `tls.key`".to_owned());
     };
     let pem = format!("{chain}\n{key}");
-    let names = check_certificate(&pem).map_err(|problem| problem.to_string())?;
+    let names = check_certificate(&pem).map_err(|problem| format!("`tls.crt` or `tls.key` {problem}"))?;
     Ok(Certificate {
         pem: Attachment::new(&pem, "pem"),
         names: names.into(),
@@ -343,15 +344,4 @@ pub(crate) fn parent_reference(written: &Reference, kind: Kind) -> Value {
         reference["port"] = json!(port);
     }
     reference
-}
-
-// Until the proxy's loader takes PEM from memory.
-fn check_certificate(pem: &str) -> Result<Vec<String>, &'static str> {
-    check_authorities(pem).map(|()| Vec::new())
-}
-
-fn check_authorities(pem: &str) -> Result<(), &'static str> {
-    pem.contains("BEGIN CERTIFICATE")
-        .then_some(())
-        .ok_or("holds no certificate")
 }

@@ -99,6 +99,28 @@ pub fn names_in_file(path: &Path) -> Vec<String> {
     found.flat_map(|names| names.dns).collect()
 }
 
+/// Loads a text with a certificate chain and its key as if it were a file, and returns the names of the certificate.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn check_certificate(pem: &str) -> Result<Vec<String>, Kind> {
+    let path = Path::new("beside it");
+    let loaded = CertificateFiles::holding(path, pem).certified_key(path, path, &super::provider(), &[]);
+    loaded
+        .map(|certified| certified.names)
+        .map_err(|problem| problem.kind)
+}
+
+/// Loads a text with authorities as if it were a file.
+///
+/// # Errors
+/// Why none of them can be used.
+pub fn check_authorities(pem: &str) -> Result<(), Kind> {
+    let path = Path::new("authorities");
+    let loaded = CertificateFiles::holding(path, pem).authorities(path);
+    loaded.map(drop).map_err(|problem| problem.kind)
+}
+
 /// Key identifier of a certificate's issuer, and the bytes of its serial number as they are encoded.
 pub(super) fn issuer_and_serial(certificate: &CertificateDer<'_>) -> Option<(Vec<u8>, Vec<u8>)> {
     let parsed = parse(certificate).ok()?;

@@ -38,7 +38,7 @@ pub use acme::{
 };
 pub use acme_dns::{AcmeDns, DnsMethod, DnsUpdates, TsigAlgorithm};
 pub(crate) use certificate::end_point_hash;
-pub use certificate::{CertificateFacts, names_in_file};
+pub use certificate::{CertificateFacts, check_authorities, check_certificate, names_in_file};
 pub use chain::PeerChain;
 pub use challenge::AcmeChallenges;
 pub use client::{ClientSettings, ClientTls, Identity, forget_system_roots};
