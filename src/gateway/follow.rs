@@ -29,7 +29,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Beyond the time for which the controller may wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(250);
+const MAX_PAUSE: Duration = Duration::from_secs(4);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -172,6 +173,8 @@ struct Controller<'a> {
     tls: TlsConnector,
     replica: Replica,
     connection: Option<Connection>,
+    /// After the next failure.
+    pause: Duration,
     problem: Problem,
 }
 
@@ -189,6 +192,7 @@ impl<'a> Controller<'a> {
             tls: Arc::new(config).into(),
             replica: Replica::Any,
             connection: None,
+            pause: PAUSE,
             problem: Problem::default(),
         })
     }
@@ -198,7 +202,7 @@ impl<'a> Controller<'a> {
         let is_substitute = self.replica == Replica::Substitute;
         let poll = Poll {
             version: version.clone(),
-            outcome: outcome.cloned(),
+            outcome: outcome.map(summary),
             wait_seconds: if is_substitute || outcome.is_none() {
                 1
             } else {
@@ -212,12 +216,13 @@ impl<'a> Controller<'a> {
         if is_substitute {
             self.replica = Replica::Any;
         }
+        if answer.is_ok() {
+            self.problem.end();
+            self.pause = PAUSE;
+        }
         match (answer, self.replica) {
-            (Ok(Answer::Changed { version, texts }), _) => {
-                self.problem.end();
-                return Some((version, texts));
-            }
-            (Ok(Answer::Unchanged), _) => self.problem.end(),
+            (Ok(Answer::Changed { version, texts }), _) => return Some((version, texts)),
+            (Ok(Answer::Unchanged), _) => {}
             (Ok(Answer::Writer(_)) | Err(_), Replica::Writer(_)) => {
                 self.connection = None;
                 self.replica = Replica::Substitute;
@@ -230,7 +235,8 @@ impl<'a> Controller<'a> {
                 let address = &self.options.controller;
                 self.problem
                     .report(format!("no files from the controller at {address}: {error}"));
-                sleep(PAUSE).await;
+                sleep(self.pause).await;
+                self.pause = (self.pause * 2).min(MAX_PAUSE);
             }
         }
         None
@@ -271,6 +277,15 @@ impl<'a> Controller<'a> {
     }
 }
 
+/// What goes into the Gateway's status. The further lines of a refusal quote the files.
+fn summary(outcome: &Outcome) -> Outcome {
+    let Outcome::Refused(text) = outcome else {
+        return Outcome::Loaded;
+    };
+    let first = text.lines().find(|line| line.starts_with("error"));
+    Outcome::Refused(first.unwrap_or("no reason given").to_owned())
+}
+
 async fn reload(socket: &Path) -> Result<Outcome> {
     #[derive(serde::Deserialize)]
     struct Refusal {
@@ -285,9 +300,7 @@ async fn reload(socket: &Path) -> Result<Outcome> {
         (StatusCode::OK, _) => Ok(Outcome::Loaded),
         (StatusCode::UNPROCESSABLE_ENTITY, body) => {
             let Refusal { text } = serde_json::from_slice(&body).context("cannot read the refusal")?;
-            // The other lines quote the files, which have values of other namespaces' routes and Secrets.
-            let first = text.lines().find(|line| line.starts_with("error"));
-            Ok(Outcome::Refused(first.unwrap_or("no reason given").to_owned()))
+            Ok(Outcome::Refused(text))
         }
         (status, _) => Err(status.to_string()),
     }

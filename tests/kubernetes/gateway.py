@@ -10,6 +10,7 @@ import json
 import os
 import re
 import signal
+import socket
 import ssl
 import sys
 import time
@@ -19,11 +20,11 @@ from pathlib import Path
 import guide
 from control_plane import ROOT, Json, attempt, run, start, until
 from gateway_lab import CLASS, CONTROLLER, GROUP, SYSTEM, Lab, gateway, load, manifest, name_of, process_of, request, route
-from gateway_manifests import Manifests
+from gateway_manifests import Manifests, Traffic
 from gateway_patroni import switchover
 
 PARTS = ["guide", "manifests", "secrets", "isolation", "other_controller", "refusal", "ingress", "rights", "replacement"]
-SLOW_PARTS = ["changes", "outage", "patroni"]
+SLOW_PARTS = ["changes", "outage", "patroni", "every_status"]
 HTTP = {"name": "http", "protocol": "HTTP", "port": 80}
 HTTPS = {"name": "https", "protocol": "HTTPS", "port": 443, "tls": {"certificateRefs": [{"name": "shop"}]}}
 SHOP, HOST = "shop/shop", "shop.test"
@@ -60,8 +61,7 @@ class Trial(Lab):
         return until("a controller that holds the Lease", holder)
 
     def logged(self, claim: str, pattern: str) -> None:
-        logs = Path("/var/log/pods")
-        self.soon(claim, lambda: any(re.search(pattern, log.read_text()) for log in logs.glob(f"{SYSTEM}_*/*/*.log")))
+        self.soon(claim, lambda: re.search(pattern, self.controller_logs()))
 
     def scale(self, replicas: int) -> None:
         self.patch("Deployment", f"{SYSTEM}/{CONTROLLER}", {"spec": {"replicas": replicas}})
@@ -91,7 +91,7 @@ class Trial(Lab):
 
     def manifests(self) -> None:
         """Manifests of the conformance suite, with real requests"""
-        Manifests(self).run()
+        Traffic(self).run()
         for item in self.items("Gateway", "gateway-conformance-infra"):
             self.delete("Gateway", name_of(item))
 
@@ -185,8 +185,9 @@ class Trial(Lab):
         """A proxy cannot bind a new port, and later can"""
         address = self.shop()
         [pod] = self.pods(SHOP)
-        squatter = start("squatter", f"nsenter --net --target {process_of(pod)} python3 -m http.server 8081 --directory deploy")
-        until("the port to be taken", lambda: request(pod["status"]["podIP"], port=8081))
+        listen = "import signal, socket; held = socket.create_server(('', 8081)); signal.pause()"
+        squatter = start("squatter", f'nsenter --net --target {process_of(pod)} python3 -c "{listen}"')
+        until("the port to be taken", lambda: socket.create_connection((pod["status"]["podIP"], 8081), 1).close() is None)
         with load(address, HOST) as results:
             self.apply(gateway(SHOP, HTTP, HTTPS, {"name": "more", "protocol": "HTTP", "port": 8081}))
             self.soon("the status has the proxy's reason", lambda: "error[E" in json.dumps(self.get("Gateway", SHOP)["status"]))
@@ -324,17 +325,23 @@ class Trial(Lab):
         """A TCPRoute follows PostgreSQL under Patroni through a switchover"""
         switchover(self)
 
+    def every_status(self) -> None:
+        """The API server accepts our status for every manifest of the conformance suite"""
+        self.install("--set parameters.replicas=0")
+        Manifests(self).check_every_status()
+
 
 def main() -> int:
     every = PARTS + SLOW_PARTS
     summary = "\n".join(f"  {name:18}{getattr(Trial, name).__doc__}" for name in every)
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"parts:\n{summary}", formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--controller", type=Path, default=ROOT / "target/debug/bellwether-gateway", help="goes into the image")
+    parser.add_argument("--channel", choices=["standard", "experimental"], default="standard", help="of the definitions")
     parser.add_argument("parts", nargs="*", metavar="PART", choices=[*every, "all"], help=f"by default all but {', '.join(SLOW_PARTS)}")
     options = parser.parse_args()
     parts = every if "all" in options.parts else [name for name in every if name in (options.parts or PARTS)]
     began = time.monotonic()
-    trial = Trial(options.controller.resolve())
+    trial = Trial(options.controller.resolve(), options.channel)
     if "guide" not in parts:
         trial.install()
     for name in parts:

@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import socket
+import socketserver
 import ssl
 import sys
 import threading
@@ -18,7 +19,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
@@ -122,7 +123,7 @@ def load(address: str, host: str, port: int = 80) -> Iterator[collections.Counte
 
 
 class Lab:
-    def __init__(self, controller: Path) -> None:
+    def __init__(self, controller: Path, channel: str = "standard") -> None:
         self.api = ControlPlane()
         if not os.environ.get("GATEWAY_API_DATA"):
             sys.exit("set GATEWAY_API_DATA to a folder with `crd` and `conformance` of Gateway API; see tests/kubernetes/README.md")
@@ -135,7 +136,7 @@ class Lab:
         self.grpc_servers: list[grpc.Server] = []
         with ThreadPoolExecutor() as pool:
             image = pool.submit(images.load_bellwether, self.api.folder / "bin/bellwether", images.GATEWAY, controller)
-            run(f"kubectl create -f {self.data}/crd/standard")
+            run("kubectl create " + " ".join(f"-f {file}" for file in self.data.glob(f"crd/{channel}/gateway.*.yaml")))
             run("kubectl wait --for condition=Established crd --all --timeout 180s")
             image.result()
         os.chdir(self.api.folder)
@@ -257,7 +258,8 @@ class Lab:
                 self.end_headers()
                 self.wfile.write(body)
 
-        server = ThreadingHTTPServer((HOST, 0), Echo)
+        server = socketserver.ThreadingTCPServer((HOST, 0), Echo)
+        server.daemon_threads = True
         server.socket.listen(128)
         server.handle_error = lambda *_: None
         if tls_host:
@@ -266,7 +268,7 @@ class Lab:
             context.load_cert_chain("echo.pem")
             server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
         threading.Thread(target=server.serve_forever, args=[60], daemon=True).start()
-        return server.server_port
+        return server.server_address[1]
 
     def grpc_echo(self, backend: str) -> int:
         class EveryMethod(grpc.GenericRpcHandler):
@@ -296,6 +298,9 @@ class Lab:
     def pods(self, gateway: str) -> list[Json]:
         namespace, _, name = gateway.partition("/")
         return self.items("Pod", namespace, f"{GROUP}/gateway-name={name}")
+
+    def controller_logs(self) -> str:
+        return "".join(log.read_text() for log in Path("/var/log/pods").glob(f"{SYSTEM}_*/*/*.log"))
 
     def keep_logs(self) -> None:
         for log in itertools.chain(*(Path("/var/log/pods").glob(f"*bellwether*/{name}/*.log") for name in ["controller", "f*", "bell*"])):

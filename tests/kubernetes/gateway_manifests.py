@@ -5,6 +5,8 @@ Servers of the test take the place of the suite's Deployments.
 
 import collections
 import contextlib
+import functools
+import re
 from collections.abc import Iterator
 
 import grpc
@@ -16,7 +18,8 @@ from gateway_lab import CLASS, POOL, Lab, manifest, name_of, request
 INFRA, WEB = "gateway-conformance-infra", "gateway-conformance-web-backend"
 TLS_HOST = "abc.example.com"
 USABLE, UNUSABLE = str(POOL[200]), "203.0.113.1"
-PLACEHOLDERS = {"{GATEWAY_CLASS_NAME}": CLASS, "PLACEHOLDER_UNUSABLE_ADDRS": UNUSABLE, "PLACEHOLDER_USABLE_ADDRS": USABLE}
+PLACEHOLDERS = {"{GATEWAY_CLASS_NAME}": CLASS, "{GATEWAY_CONTROLLER_NAME}": "bellwether.dev/gateway",
+                "PLACEHOLDER_UNUSABLE_ADDRS": UNUSABLE, "PLACEHOLDER_USABLE_ADDRS": USABLE}
 
 
 class Manifests:
@@ -25,8 +28,6 @@ class Manifests:
         self.apply("base/manifests")
         lab.secret(f"{INFRA}/tls-validity-checks-certificate", "example.org", "second-example.org", "*.wildcard.org", "https-listener.org")
         lab.apply(manifest("ConfigMap", f"{INFRA}/tls-checks-ca-certificate", data={"ca.crt": lab.authority.certificate}))
-        self.plain = lab.address(f"{INFRA}/same-namespace")
-        self.secure = lab.address(f"{INFRA}/same-namespace-with-https-listener", 443)
 
     def apply(self, file: str) -> list[Json]:
         text = (self.lab.data / f"conformance/{file}.yaml").read_text()
@@ -34,7 +35,7 @@ class Manifests:
             text = text.replace(placeholder, value)
         items = [item for item in yaml.safe_load_all(text) if item and item["kind"] != "Deployment"]
         for item in items:
-            app = item["spec"].pop("selector")["app"] if item["kind"] == "Service" else None
+            app = item["spec"].pop("selector", {}).get("app") if item["kind"] == "Service" else None
             self.lab.apply(item)
             if app:
                 self.lab.endpoints(name_of(item), {port.get("name", ""): self.server(app, port) for port in item["spec"]["ports"]})
@@ -46,14 +47,35 @@ class Manifests:
         return self.lab.echo(app, TLS_HOST if port["targetPort"] == 8443 else "")
 
     @contextlib.contextmanager
-    def applied(self, *tests: str) -> Iterator[None]:
+    def applied(self, *tests: str) -> Iterator[list[Json]]:
         items = [item for test in tests for item in self.apply(f"tests/{test}")]
         try:
-            yield
+            yield items
         finally:
             for item in items:
-                if self.lab.exists(item["kind"], name_of(item)):
+                if item["kind"] != "Namespace" and self.lab.exists(item["kind"], name_of(item)):
                     self.lab.delete(item["kind"], name_of(item))
+
+    def check_every_status(self) -> None:
+        kinds = ["Gateway", "ListenerSet", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"]
+        earlier = set(self.lab.controller_logs().splitlines())
+        # Retries are in the experimental channel only.
+        tests = [file.stem for file in self.lab.data.glob("conformance/tests/*.yaml") if not re.search("udp|retry", file.stem)]
+        for test in sorted(tests):
+            with self.applied(test) as items:
+                for item in items:
+                    if item["kind"] in kinds:
+                        until(f"{name_of(item)} of {test}", functools.partial(self.lab.conditions, item["kind"], name_of(item)), 60)
+        refused = set(re.findall(".*cannot write.*", self.lab.controller_logs())) - earlier
+        refused = {line for line in refused if "not deleted yet" not in line and "solved" not in line}
+        self.lab.check(f"no write is refused for {len(tests)} manifests", not refused, refused)
+
+
+class Traffic(Manifests):
+    def __init__(self, lab: Lab) -> None:
+        super().__init__(lab)
+        self.plain = lab.address(f"{INFRA}/same-namespace")
+        self.secure = lab.address(f"{INFRA}/same-namespace-with-https-listener", 443)
 
     def reaches(self, backend: str, path: str = "/", **headers: str) -> Json:
         def echo() -> Json:

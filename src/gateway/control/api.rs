@@ -25,6 +25,13 @@ impl Error {
         Self { code: None, text }
     }
 
+    pub(super) fn conflict(text: String) -> Self {
+        Self {
+            code: Some(409),
+            text,
+        }
+    }
+
     pub(super) fn is_not_found(&self) -> bool {
         self.code == Some(404)
     }

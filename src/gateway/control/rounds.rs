@@ -283,7 +283,9 @@ impl Rounds {
             return;
         };
         // The owner of a Gateway cannot read this log.
-        if let Target::Workload(gateway) = &target {
+        if let Target::Workload(gateway) = &target
+            && !error.is_conflict()
+        {
             let event = Event {
                 object: gateway.of(Kind::Gateway),
                 reason: NOT_APPLIED,

@@ -133,14 +133,16 @@ impl Workloads {
     /// UIDs of the pods to which a Gateway's Service sends connections.
     pub(super) fn ready_pods(&self, gateway: &Name) -> Vec<&str> {
         let service = workload::name(&gateway.name);
-        let first = Name::new(&gateway.namespace, "");
+        // Kubernetes names a slice after its Service, and may cut that name short.
+        let prefix: String = service.chars().take(50).collect();
+        let first = Name::new(&gateway.namespace, &prefix);
         let slices = self
             .0
             .get(&Part::EndpointSlice)
             .into_iter()
             .flat_map(|slices| slices.range(&first..));
         slices
-            .take_while(|(name, _)| name.namespace == gateway.namespace)
+            .take_while(|(name, _)| name.namespace == gateway.namespace && name.name.starts_with(&prefix))
             .filter(|(_, slice)| slice["metadata"]["labels"]["kubernetes.io/service-name"] == service)
             .filter_map(|(_, slice)| slice["endpoints"].as_array())
             .flatten()

@@ -109,7 +109,17 @@ fn unless_overtaken(written: Result<Value, Error>) -> Result<(), Error> {
 async fn apply(client: &Client, part: Part, name: &Name, manifest: &Value) -> Result<(), Error> {
     let path = api::path(&part.resource(), name);
     if let Some(live) = api::get(client, &path).await? {
-        if workloads::owner(&live) != workloads::owner(manifest) {
+        let owner = workloads::owner(&live);
+        let gateway = workloads::owner(manifest);
+        if owner != gateway {
+            if owner
+                .zip(gateway)
+                .is_some_and(|(owner, gateway)| owner.0 == gateway.0)
+            {
+                return Err(Error::conflict(format!(
+                    "{part:?} {name} of an earlier Gateway is not deleted yet"
+                )));
+            }
             let text = format!(
                 "{part:?} {name} exists and does not belong to this Gateway; delete it, or rename the Gateway"
             );
