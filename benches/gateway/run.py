@@ -113,12 +113,11 @@ class Bench:
         return figures
 
     def traefik(self, program: str) -> Figures:
-        """Without its default pause of two seconds between changes, and with more requests to the API server than by default."""
+        """Without its default pause of two seconds between changes."""
         self.lab.apply(manifest("GatewayClass", "traefik", spec={"controllerName": "traefik.io/gateway-controller"}))
         self.listen("traefik", "traefik")
         process = start("traefik", f"""{program} --entrypoints.web.address={HOST}:{PORT} --providers.kubernetesgateway
-            --providers.providersthrottleduration=0s --providers.kubernetesgateway.qps=500 --providers.kubernetesgateway.burst=1000
-            --global.checknewversion=false --global.sendanonymoususage=false""")
+            --providers.providersthrottleduration=0s --global.checknewversion=false --global.sendanonymoususage=false""")
         until("Traefik", lambda: socket.create_connection((HOST, PORT), 1).close() is None)
         return self.measure("traefik", HOST, process.pid)
 

@@ -56,6 +56,12 @@ class Manifests:
                 if item["kind"] != "Namespace" and self.lab.exists(item["kind"], name_of(item)):
                     self.lab.delete(item["kind"], name_of(item))
 
+    def has_parent(self, item: Json) -> bool:
+        """A route without one is nobody's."""
+        names = [(to.get("kind", "Gateway"), f"{to.get('namespace', item['metadata']['namespace'])}/{to['name']}")
+                 for to in item["spec"].get("parentRefs", [])]
+        return not names or any(self.lab.exists(*name) for name in names)
+
     def check_every_status(self) -> None:
         kinds = ["Gateway", "ListenerSet", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"]
         earlier = set(self.lab.controller_logs().splitlines())
@@ -64,7 +70,7 @@ class Manifests:
         for test in sorted(tests):
             with self.applied(test) as items:
                 for item in items:
-                    if item["kind"] in kinds:
+                    if item["kind"] in kinds and self.has_parent(item):
                         until(f"{name_of(item)} of {test}", functools.partial(self.lab.conditions, item["kind"], name_of(item)), 60)
         refused = set(re.findall(".*cannot write.*", self.lab.controller_logs())) - earlier
         refused = {line for line in refused if "not deleted yet" not in line and "solved" not in line}
