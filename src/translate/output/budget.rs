@@ -6,14 +6,19 @@
 use std::collections::HashSet;
 use std::ops::AddAssign;
 
+use bellwether_route::{Pattern, PatternInput};
+use regex_automata::meta;
+use serde_json::Value;
+
 use super::endpoints::Clusters;
 use crate::route::share::Share;
 use crate::status::Fault;
+use crate::yaml::Keys;
 
-/// Each is well below the proxy's own; see docs/limits.md.
+/// Each is below the proxy's own; see docs/limits.md.
 const LIMIT: Cost = Cost {
     text: 24 << 20,
-    path_regexes: 12 << 20,
+    path_regexes: 15 << 20,
     regexes: 256 << 20,
 };
 
@@ -34,6 +39,30 @@ impl AddAssign for Cost {
 }
 
 impl Cost {
+    /// Of the regexes in the `match` and in the other keys of a route.
+    pub(crate) fn of_regexes(conditions: &Keys, action: &Keys) -> Self {
+        let compile = |text: &Value, input| Pattern::for_input(text.as_str()?, input).ok();
+        let size = |text: &Value, input| compile(text, input).map_or(0, |pattern| pattern.memory_usage());
+        let values = ["headers", "query"]
+            .into_iter()
+            .filter_map(|key| conditions.get(key)?.as_object());
+        let of_values = values
+            .flat_map(Keys::values)
+            .map(|value| size(&value["regex"], PatternInput::Text));
+        let of_rewrite = action
+            .get("rewrite")
+            .map(|rewrite| size(&rewrite["regex"]["pattern"], PatternInput::Path));
+        let path = conditions
+            .get("path_regex")
+            .and_then(|text| compile(text, PatternInput::Path));
+        let of_path = path.as_ref().map_or(0, Pattern::memory_usage);
+        Self {
+            text: 0,
+            path_regexes: path.as_ref().map_or(0, size_while_built),
+            regexes: of_path + of_values.sum::<usize>() + 2 * of_rewrite.unwrap_or(0),
+        }
+    }
+
     /// The greatest share of a limit, in 2^-20.
     fn load(self) -> usize {
         let part = |used: usize, limit: usize| used.div_ceil(limit >> 20);
@@ -45,6 +74,23 @@ impl Cost {
     fn fits(self) -> bool {
         self.load() <= 1 << 20
     }
+}
+
+/// The limit for all paths of a listener applies to their automaton while it is built, which can be many times as large as the
+/// result. The library does not tell that size, so this finds a limit that is just enough.
+fn size_while_built(pattern: &Pattern) -> usize {
+    const MOST: usize = 2 << 20;
+    let text = pattern.as_compiled();
+    let is_enough = |limit: &usize| {
+        let config = meta::Config::new().nfa_size_limit(Some(*limit)).utf8_empty(false);
+        meta::Builder::new().configure(config).build(&text).is_ok()
+    };
+    let first = (pattern.memory_usage() / 4).max(512);
+    let limits = std::iter::successors(Some(first), |limit| Some(limit + limit / 2));
+    limits
+        .take_while(|limit| *limit < MOST)
+        .find(is_enough)
+        .unwrap_or(MOST)
 }
 
 pub(crate) fn fault() -> Fault {

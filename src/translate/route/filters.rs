@@ -207,11 +207,10 @@ fn cors(written: &api::Cors) -> Value {
     if !written.expose_headers.is_empty() {
         cors.insert("expose".to_owned(), json!(written.expose_headers));
     }
-    if written.allow_credentials {
-        cors.insert("credentials".to_owned(), true.into());
-        if has_any(&written.allow_origins) {
-            cors.insert("insecure_any_origin".to_owned(), true.into());
-        }
+    // Written even if false, or that of a policy would apply.
+    cors.insert("credentials".to_owned(), written.allow_credentials.into());
+    if written.allow_credentials && has_any(&written.allow_origins) {
+        cors.insert("insecure_any_origin".to_owned(), true.into());
     }
     cors.into()
 }

@@ -4,8 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bellwether_route::{Pattern, PatternInput};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::backend::{Cluster, Scope};
 use crate::kind::Name;
@@ -234,7 +233,7 @@ impl Share {
             line(&keys).into()
         };
         let conditions: Arc<str> = line(&matched.keys).into();
-        let regexes = regex_cost(&matched.keys, &action.keys);
+        let regexes = Cost::of_regexes(&matched.keys, &action.keys);
         let usual = text(0);
         for (host, ports) in hosts {
             // Metrics and breakers go by the name, so it has no more parts than it needs to be unique.
@@ -283,35 +282,5 @@ impl Share {
         if let Some((_, needs)) = tcp.filter(|_| !hosts.is_empty()) {
             self.needs.extend(needs);
         }
-    }
-}
-
-/// Memory of the compiled regexes of a route.
-fn regex_cost(conditions: &Keys, action: &Keys) -> Cost {
-    let size = |pattern: &Value, input| {
-        let pattern = pattern
-            .as_str()
-            .and_then(|text| Pattern::for_input(text, input).ok());
-        // A literal needs no automaton alone, but does among others.
-        pattern.map_or(0, |pattern| {
-            pattern.memory_usage().max(32 * pattern.as_str().len())
-        })
-    };
-    let values = ["headers", "query"]
-        .into_iter()
-        .filter_map(|key| conditions.get(key)?.as_object());
-    let of_values = values
-        .flat_map(Keys::values)
-        .map(|value| size(&value["regex"], PatternInput::Text));
-    let of_rewrite = action
-        .get("rewrite")
-        .map(|rewrite| size(&rewrite["regex"]["pattern"], PatternInput::Path));
-    let paths = conditions
-        .get("path_regex")
-        .map_or(0, |pattern| size(pattern, PatternInput::Path));
-    Cost {
-        text: 0,
-        path_regexes: paths,
-        regexes: paths + of_values.sum::<usize>() + 2 * of_rewrite.unwrap_or(0),
     }
 }

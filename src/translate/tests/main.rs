@@ -1,0 +1,17 @@
+//! Tests of the translator, without a cluster.
+
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::print_stderr,
+    reason = "a helper of a test fails the test, and a test says why it was left out"
+)]
+
+mod cases;
+mod precedence;
+mod properties;
+mod requests;
+mod rounds;
+mod status;
+mod suite;
+mod support;
