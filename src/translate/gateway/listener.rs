@@ -158,6 +158,16 @@ impl<'a> Listener<'a> {
             .is_some_and(|fault| fault.reason.ends_with("Conflict"))
     }
 
+    /// At least as many bytes as it adds to the root file.
+    fn text_size(&self) -> usize {
+        let own = 128 + self.host().len();
+        let names = self
+            .certificates
+            .iter()
+            .flat_map(|certificate| certificate.names.iter());
+        own * (1 + self.certificates.len()) + names.map(|name| name.len() + 4).sum::<usize>()
+    }
+
     fn conflict_with(&self, other: &Self) -> Option<Fault> {
         let reason = if self.spec.port != other.spec.port {
             return None;
@@ -228,6 +238,15 @@ pub(super) fn add_all<'a>(
     for (mut listener, conflict) in own.into_iter().zip(conflicts) {
         listener.refusal = listener.refusal.take().or(conflict);
         let has_certificates = listener.read_certificates(lookup);
+        if listener.refusal.is_none() {
+            match gateway.room.checked_sub(listener.text_size()) {
+                Some(rest) => gateway.room = rest,
+                None => {
+                    let message = "the listeners of the Gateway and their certificates have too many names";
+                    listener.refusal = Some(Fault::new("TooManyListeners", message));
+                }
+            }
+        }
         if let (Some(protocol), None) = (listener.protocol, &listener.refusal) {
             take_port(gateway, &mut listener, protocol, lookup);
         }

@@ -18,6 +18,9 @@ use crate::status::Fault;
 use crate::translation::Stamp;
 use crate::workload::Parameters;
 
+/// Bytes of the root file for listeners. With what routes may add, it stays below the proxy's limit for a file.
+const MAX_LISTENER_TEXT: usize = 3 << 20;
+
 pub(crate) struct Gateway<'a> {
     pub(crate) object: &'a Object,
     pub(crate) spec: &'a api::Gateway,
@@ -32,6 +35,8 @@ pub(crate) struct Gateway<'a> {
     /// Shown to backends.
     pub(crate) client_certificate: Option<Certificate>,
     pub(crate) client_certificate_fault: Option<Fault>,
+    /// What is left of `MAX_LISTENER_TEXT`.
+    room: usize,
 }
 
 /// A Gateway or ListenerSet.
@@ -66,6 +71,7 @@ impl<'a> Gateway<'a> {
             addresses: addresses(spec),
             client_certificate,
             client_certificate_fault,
+            room: MAX_LISTENER_TEXT,
         };
         gateway.add(object, Ok(&spec.listeners), lookup);
         for set in lookup.about(Kind::ListenerSet, object.name()) {

@@ -140,6 +140,24 @@ fn regexes_that_are_too_large_together_cost_only_their_own_routes() {
 }
 
 #[test]
+fn a_listener_whose_certificates_would_fill_the_root_file_is_refused_alone() {
+    let names: Vec<String> = (0..1000)
+        .map(|number| format!("{}{number}.example.com", "a".repeat(50)))
+        .collect();
+    let (chain, key) = support::certificate(&names.join(" "));
+    let mut documents = gateway();
+    let references = vec![json!({ "name": "many" }); 64];
+    let listener = json!({ "name": "https", "port": 443, "protocol": "HTTPS", "tls": { "certificateRefs": references } });
+    let listeners = &mut documents.last_mut().expect("a Gateway")["spec"]["listeners"];
+    listeners.as_array_mut().expect("a list").insert(0, listener);
+    documents.push(json!({ "kind": "Secret", "metadata": { "name": "many" }, "stringData": { "tls.crt": chain, "tls.key": key } }));
+    let translation = support::translate(&documents);
+    let compiled = support::compile(&support::texts(edge(&translation))).expect("the files compile");
+    assert!(compiled.snapshot.listener("port-80").is_some());
+    assert!(support::describe(&translation).contains("Accepted=False TooManyListeners"));
+}
+
+#[test]
 fn long_routes_are_continued_in_further_files_in_their_order() {
     let mut documents = gateway();
     for number in 0..40 {
