@@ -24,7 +24,7 @@ from gateway_manifests import Manifests, Traffic
 from gateway_patroni import switchover
 
 PARTS = ["guide", "manifests", "secrets", "isolation", "other_controller", "refusal", "ingress", "rights", "replacement"]
-SLOW_PARTS = ["changes", "outage", "patroni", "every_status"]
+SLOW_PARTS = ["changes", "outage", "patroni", "lease", "operations", "every_status"]
 HTTP = {"name": "http", "protocol": "HTTP", "port": 80}
 HTTPS = {"name": "https", "protocol": "HTTPS", "port": 443, "tls": {"certificateRefs": [{"name": "shop"}]}}
 SHOP, HOST = "shop/shop", "shop.test"
@@ -222,7 +222,11 @@ class Trial(Lab):
         rule["resources"].remove(resource)
         fewer.append(rule | {"resources": [resource], "verbs": [each for each in rule["verbs"] if each != verb]})
         self.patch("ClusterRole", role, {"rules": [rule for rule in fewer if rule["verbs"] and rule["resources"]]})
+        name, _, subresource = resource.partition("/")
+        account = f"system:serviceaccount:{SYSTEM}:{CONTROLLER}"
         try:
+            question = f"kubectl auth can-i {verb} {name} --subresource={subresource} --all-namespaces --as {account}"
+            until("the right to end", lambda: not attempt(question)[0])
             yield
         finally:
             self.patch("ClusterRole", role, {"rules": rules})
@@ -253,23 +257,27 @@ class Trial(Lab):
 
     def replacement(self) -> None:
         """Under load the controller is killed, and all its pods are replaced; nothing is written without a change"""
+        def attached() -> int:
+            return self.get("Gateway", SHOP)["status"]["listeners"][0]["attachedRoutes"]
+
         address = self.shop()
         for item in self.items("Gateway"):
             if item["spec"]["gatewayClassName"] == CLASS:
                 self.has("Gateway", name_of(item), "Programmed=True")
         with load(address, HOST) as results:
             before = self.writes()
+            routes = attached()
             writer = self.writer()
             process = process_of(writer)
             # Stopped first, so that it can neither give up the Lease nor start again.
             os.kill(process, signal.SIGSTOP)
             self.api.call("DELETE", f"/api/v1/namespaces/{SYSTEM}/pods/{writer['metadata']['name']}", {"gracePeriodSeconds": 0})
-            os.kill(process, signal.SIGKILL)
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(process, signal.SIGKILL)
             self.serves("a route is delivered after the writing controller was killed", "after-kill")
             self.has("HTTPRoute", "shop/after-kill", "Accepted=True")
             self.check("the route and its status are counted as writes", self.writes() >= before + 2)
-            routes = sum(item["spec"]["parentRefs"][0]["name"] == "shop" for item in self.items("HTTPRoute", "shop"))
-            until("the count of routes", lambda: self.get("Gateway", SHOP)["status"]["listeners"][0]["attachedRoutes"] >= routes)
+            until("the count of routes", lambda: attached() > routes)
 
             self.scale(0)
             self.check("without a controller the Gateway serves", request(address, "after-kill.test").status == 200)
@@ -324,6 +332,67 @@ class Trial(Lab):
     def patroni(self) -> None:
         """A TCPRoute follows PostgreSQL under Patroni through a switchover"""
         switchover(self)
+
+    def lease(self) -> None:
+        """A TCPRoute follows a Lease, which the proxy watches with the right that the policy's status asks for"""
+        def hold(member: str) -> None:
+            now = time.strftime("%Y-%m-%dT%H:%M:%S.000000Z", time.gmtime())
+            self.apply(manifest("Lease", "default/db", spec={"holderIdentity": member, "leaseDurationSeconds": 600, "renewTime": now}))
+
+        members = {"db-1": "192.0.2.31", "db-2": "192.0.2.32"}
+        for member, address in members.items():
+            run(f"ip address add {address}/24 dev eth0")
+            self.echo(member, address=(address, 8080))
+        self.apply(manifest("Service", "default/db", spec={"ports": [{"port": 80}]}))
+        self.endpoints("default/db", {"": 8080}, members)
+        leader = {"kubernetes_lease": {"name": "db"}}
+        policy = {"targetRefs": [{"group": "", "kind": "Service", "name": "db"}], "cluster": {"leader": leader}}
+        rules = [{"backendRefs": [{"name": "db", "port": 80}]}]
+        self.apply(manifest("BellwetherPolicy", "default/db", spec=policy), gateway("default/db", HTTP | {"protocol": "TCP"}),
+                   manifest("TCPRoute", "default/db", spec={"parentRefs": [{"name": "db"}], "rules": rules}))
+        commands = self.soon("the policy's status has commands", lambda: re.findall(
+            r"kubectl [^`;&\"]+", json.dumps(self.get("BellwetherPolicy", "default/db").get("status"))))
+        for command in commands:
+            run(command)
+        hold("db-1")
+        address = self.address("default/db")
+        for member in members:
+            hold(member)
+            self.soon(f"connections reach {member} when it holds the Lease",
+                      lambda member=member: all(request(address).echo["backend"] == member for _ in range(10)))
+
+    def operations(self) -> None:
+        """What docs/gateway.md says about checks, definitions, the controller's certificate and removal"""
+        address = self.shop()
+        manifests = run("helm template deploy/helm/bellwether-gateway")
+        printed = run(f"{self.controller} translate - deploy/kubernetes/gateway/hello.yaml", manifests)
+        self.check("the chart and the example are translated without a cluster", "HTTPRoute default/hello" in printed, printed)
+
+        run("kubectl delete crd bellwetherpolicies.gateway.bellwether.dev")
+        self.logged("a missing definition is named", "BellwetherPolicy is not watched")
+        run("kubectl apply --server-side --force-conflicts -f deploy/helm/bellwether-gateway/crds")
+        run("kubectl wait --for condition=Established crd --all")
+        policy = {"targetRefs": [{"group": GROUP, "kind": "HTTPRoute", "name": "shop"}], "route": {"timeout": "50s"}}
+        self.apply(manifest("BellwetherPolicy", SHOP, spec=policy))
+        self.has("BellwetherPolicy", SHOP, "Accepted=True")
+
+        with load(address, HOST) as results:
+            old = list(map(name_of, self.pods(SHOP)))
+            self.delete("Secret", f"{SYSTEM}/{CONTROLLER}")
+            run(f"kubectl -n {SYSTEM} rollout restart deployment/{CONTROLLER}")
+            self.soon("a new certificate of the controller replaces the pods", lambda: not any(self.exists("Pod", pod) for pod in old))
+            self.serves("which get routes", "new-certificate")
+            run(f"helm uninstall {CONTROLLER} -n {SYSTEM} --wait")
+            until("the end of the controller", lambda: not self.items("Pod", SYSTEM))
+            self.check("pods outlive the chart", request(address, HOST).status == 200)
+            self.install()
+            self.serves("and follow a new installation", "new-installation")
+        self.check(f"none of {results.total()} requests failed", set(results) == {200}, results)
+
+        self.apply(gateway(SHOP, HTTP | {"protocol": "UDP"}))
+        self.soon("a Gateway that is not accepted loses its Deployment", lambda: not self.exists("Deployment", f"{SHOP}-bellwether"))
+        self.apply(gateway(SHOP, HTTP, HTTPS))
+        self.check("and keeps its address", self.address(SHOP) == address)
 
     def every_status(self) -> None:
         """The API server accepts our status for every manifest of the conformance suite"""

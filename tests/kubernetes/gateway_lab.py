@@ -128,6 +128,7 @@ class Lab:
         if not os.environ.get("GATEWAY_API_DATA"):
             sys.exit("set GATEWAY_API_DATA to a folder with `crd` and `conformance` of Gateway API; see tests/kubernetes/README.md")
         self.data = Path(os.environ["GATEWAY_API_DATA"]).resolve()
+        self.controller = controller
         self.failed = 0
         self.authority = Authority()
         self.tls = ssl.create_default_context(cadata=self.authority.certificate)
@@ -240,7 +241,7 @@ class Lab:
         self.apply(manifest("Secret", name, type="kubernetes.io/tls", stringData=entries))
         return entries["tls.crt"]
 
-    def echo(self, backend: str, tls_host: str = "") -> int:
+    def echo(self, backend: str, tls_host: str = "", address: tuple[str, int] = (HOST, 0)) -> int:
         """Starts a server on the node that answers with its name and the request. Returns its port."""
         seen = self.seen
 
@@ -258,7 +259,7 @@ class Lab:
                 self.end_headers()
                 self.wfile.write(body)
 
-        server = socketserver.ThreadingTCPServer((HOST, 0), Echo)
+        server = socketserver.ThreadingTCPServer(address, Echo)
         server.daemon_threads = True
         server.socket.listen(128)
         server.handle_error = lambda *_: None
