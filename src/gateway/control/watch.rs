@@ -143,7 +143,7 @@ async fn served(client: &Client, kind: Kind) -> Result<Option<ApiResource>, api:
     Ok(None)
 }
 
-/// Ends when the API server no longer has this resource.
+/// Ends when the API server may no longer have this resource.
 async fn watch<K, T>(
     api: Api<K>,
     resource: &ApiResource,
@@ -171,6 +171,8 @@ async fn watch<K, T>(
             Ok(Event::InitDone) => Update::All(std::mem::take(&mut list)),
             Ok(Event::Apply(object)) => Update::Put(read(object)),
             Ok(Event::Delete(object)) => Update::Remove(read(object)),
+            // How `kube` reports the plain 404 of a definition or version that has been removed.
+            Err(watcher::Error::WatchFailed(kube::Error::SerdeError(_))) => return,
             Err(error) => {
                 let error = explain(&error);
                 match error.code {
