@@ -13,8 +13,8 @@ import sys
 from control_plane import ROOT, ControlPlane, attempt, until
 
 SECTIONS = ["A mesh in Kubernetes", "Without capture"]
-#: The node is a cluster already, and has the image.
-LEFT_OUT = ("docker ", "kind ")
+#: This script runs inside that command.
+LEFT_OUT = "tests/kubernetes/node.py "
 
 
 def follow(line: str, variables: list[str]) -> None:
