@@ -400,7 +400,7 @@ def the_headers_of_an_ingress_controller_reach_the_application_unchanged(ingress
         lines = [f"-H{name}: {value}" for name, value in headers.items()]
         return json.loads(ingress.run("curl", "-sS", "--noproxy", "*", *lines, f"http://{address}/forwarded"))
 
-    forged = sent | {"x-forwarded-client-cert": f"URI={ID}billing"}
+    forged = sent | dict.fromkeys(["x-forwarded-client-cert", "x-forwarded-client_cert"], f"URI={ID}billing")
     assert seen(direct, forged) == sent
     assert seen(direct, {})["x-forwarded-for"] == ingress.v4
     # The control: a caller from outside the cluster.

@@ -3,8 +3,6 @@ imagePullSecrets: []
 replicas: 2
 podAnnotations: {}
 podLabels: {}
-# User and group of the proxy. Choose another if the pods get the sidecar of a mesh, which has this one.
-user: 64102
 
 # As in a container. The configuration reads variables with ${NAME}.
 env: []

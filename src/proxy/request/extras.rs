@@ -56,7 +56,7 @@ pub(crate) fn prepare(
     };
     // Also from trusted proxies: the application takes it for what this proxy has verified.
     if listener.names_peer && headers.has(HeaderFlags::FORWARDED) {
-        headers.remove(&CLIENT_CERT);
+        headers.remove_every_spelling(&CLIENT_CERT);
     }
     listener
         .trusted

@@ -79,8 +79,8 @@ spec:
           resources: {{ toJson .Values.resources }}
           securityContext:
             runAsNonRoot: true
-            runAsUser: {{ .Values.user | default 64102 | int }}
-            runAsGroup: {{ .Values.user | default 64102 | int }}
+            runAsUser: 64102
+            runAsGroup: 64102
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
