@@ -21,7 +21,7 @@ use tokio::task::coop::unconstrained;
 
 use super::address::SocketAddress;
 use super::proxy_protocol::Proxied;
-use super::tls::{ClientStream, ServerStream, TlsInfo};
+use super::tls::{Alpn, ClientStream, ServerStream, TlsInfo};
 
 /// A connected, bidirectional stream of bytes.
 pub struct Io(IoKind);
@@ -198,6 +198,20 @@ impl Io {
                 .map_err(|_gone| Self(IoKind::Gone)),
             other => Err(Self(other)),
         }
+    }
+
+    /// True if the peer is a sidecar of a mesh.
+    pub fn is_of_mesh(&self) -> bool {
+        let protocol = match &self.0 {
+            IoKind::TlsServer(stream) => stream.get_ref().1.alpn_protocol(),
+            IoKind::TlsClient(stream) => stream.get_ref().1.alpn_protocol(),
+            IoKind::Prefixed(prefixed) => return prefixed.io.is_of_mesh(),
+            IoKind::Tcp(_) | IoKind::Unix(_) | IoKind::Boxed(_) | IoKind::Gone => None,
+        };
+        matches!(
+            protocol.and_then(Alpn::from_wire),
+            Some(Alpn::MeshHttp | Alpn::MeshTcp)
+        )
     }
 
     /// Makes the coming close a reset (RST instead of FIN), for incomplete responses whose end is the end of the connection.

@@ -71,8 +71,15 @@ impl Tunnel {
                 let read = tokio_util::io::poll_read_buf(Pin::new(&mut stream.io), cx, &mut buffer);
                 let bytes = (!buffer.is_empty()).then(|| buffer.split().freeze());
                 SPARE.set(buffer);
-                ready!(read).map_err(|error| stream.read_error.insert(error).kind())?;
-                Poll::Ready(Ok(bytes))
+                Poll::Ready(match ready!(read) {
+                    Ok(_) => Ok(bytes),
+                    // Many programs close without TLS's close_notify, and a reset would destroy what their peer has yet to
+                    // read. A sidecar does so only when it dies.
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && !stream.io.is_of_mesh() => {
+                        Ok(None)
+                    }
+                    Err(error) => Err(stream.read_error.insert(error).kind().into()),
+                })
             }
             Self::Http2(stream) => stream.poll_read(cx),
         }

@@ -432,6 +432,29 @@ async fn tls_ends_here_and_begins_anew_towards_the_endpoint() {
 }
 
 #[tokio::test]
+async fn a_close_without_close_notify_loses_nothing() {
+    let mut ca = Authority::new("ca");
+    let server = tls::server(&ca.issue("back", &["back.example"]), None, &[]);
+    let upstream = Upstream::each(move |peer| {
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(&server));
+        async move {
+            let mut stream = acceptor.accept(peer.reader.io).await?;
+            stream.write_all(&vec![b'x'; 1 << 20]).await?;
+            stream.flush().await
+        }
+    });
+    let cluster = format!(
+        "    tls: {{ server_name: back.example, ca: {} }}\n",
+        ca.ca().display()
+    );
+    let proxy = proxy(&passing("", "", &cluster, &[upstream.address()])).await;
+    let mut client = TcpStream::connect(proxy.listener("db"))
+        .await
+        .expect("a connection");
+    assert_eq!(rest(&mut client).await.expect("an end").len(), 1 << 20);
+}
+
+#[tokio::test]
 async fn a_listener_has_its_limits() {
     let upstream = named("u");
     for limits in [

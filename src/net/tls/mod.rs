@@ -79,7 +79,7 @@ impl Alpn {
         }
     }
 
-    fn from_wire(name: &[u8]) -> Option<Self> {
+    pub(crate) fn from_wire(name: &[u8]) -> Option<Self> {
         [Self::Http2, Self::Http1, Self::MeshHttp, Self::MeshTcp]
             .into_iter()
             .find(|protocol| protocol.as_str().as_bytes() == name)
