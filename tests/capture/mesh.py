@@ -379,11 +379,18 @@ def a_port_that_takes_both_http_and_tls_keeps_its_own_tls(client: Pod, server: P
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     issue("own", "own")
     context.load_cert_chain("own.crt", "own.key")
-    server.serve((server.v4, WEB), lambda connection: app(context.wrap_socket(connection, server_side=True)))
-    fetch = ["curl", "-sSk", "--noproxy", "*", f"https://{server.v4}:{WEB}/"]
-    assert server.v4 in client.run(*fetch)
+
+    def both(connection: socket.socket) -> None:
+        app(context.wrap_socket(connection, server_side=True) if connection.recv(1, socket.MSG_PEEK) == b"\x16" else connection)
+
+    def callers() -> list[str | None]:
+        forged = ["curl", "-sSk", "--noproxy", "*", "-H", "x-forwarded-client-cert: forged"]
+        return [json.loads(client.run(*forged, f"{scheme}://{server.v4}:{WEB}/"))[1] for scheme in ("https", "http")]
+
+    server.serve((server.v4, WEB), both)
+    assert callers() == ["forged", None]
     mesh.join(client, "web")
-    assert server.v4 in client.run(*fetch)
+    assert callers() == ["forged", f"URI={ID}web"]
 
 
 @scenario

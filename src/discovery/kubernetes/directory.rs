@@ -39,6 +39,24 @@ struct Services {
     near: BTreeMap<String, Arc<Service>>,
 }
 
+/// What a port of the own pod speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortProtocol {
+    /// HTTP without TLS.
+    Http,
+    /// Anything.
+    Tcp,
+    /// Its Services disagree, as for a server that takes both on one port. Only TLS goes unparsed, so that routes still hold.
+    HttpOrTls,
+}
+
+impl PortProtocol {
+    /// For a port about which there is one statement.
+    pub const fn from_is_http(is_http: bool) -> Self {
+        if is_http { Self::Http } else { Self::Tcp }
+    }
+}
+
 /// A TCP port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts of the Service")]
@@ -76,9 +94,8 @@ impl ServiceDirectory {
         self.services.is_some()
     }
 
-    /// Whether the Services of the own pod say that its `port` speaks HTTP. All must agree, because some servers
-    /// take both HTTP and TLS on one port. `http_ports` stand in for a Service that says nothing.
-    pub fn is_http_in(&self, pod: &Pod, port: u16, http_ports: &[u16]) -> Option<bool> {
+    /// What the Services of the own pod say that its `port` speaks. `http_ports` stand in for a Service that says nothing.
+    pub fn protocol_in(&self, pod: &Pod, port: u16, http_ports: &[u16]) -> Option<PortProtocol> {
         let own = self
             .services
             .as_ref()?
@@ -93,7 +110,13 @@ impl ServiceDirectory {
                 });
         let declared = leading_here
             .filter_map(|spec| spec.is_http().or(http_ports.contains(&spec.port).then_some(true)));
-        declared.min()
+        declared.map(PortProtocol::from_is_http).reduce(|one, other| {
+            if one == other {
+                one
+            } else {
+                PortProtocol::HttpOrTls
+            }
+        })
     }
 
     /// The port of a Service at this address.

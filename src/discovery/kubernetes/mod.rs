@@ -22,7 +22,7 @@ use bellwether_core::backoff::exponential;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub use self::directory::{CalledPort, ServiceDirectory, follow_services};
+pub use self::directory::{CalledPort, PortProtocol, ServiceDirectory, follow_services};
 pub use self::pods::{Pod, PodSidecar};
 use self::requests::{ApiRequests, ObjectList, Resource, WatchEvent, WatchFailure};
 pub use self::service::{KubernetesService, ServiceFollower};

@@ -10,6 +10,7 @@ use super::mesh::{Captured, Entered};
 use super::refusal::{ConnectionRefusal, RefusalCause};
 use crate::Worker;
 use bellwether_net::{Io, PeerInfo, capture};
+use bellwether_snapshot::mesh::PortProtocol;
 use bellwether_snapshot::{Capture, Listener};
 
 /// Replaces the local address in `peer` by the original destination, and takes the steps of a mesh. None if the client has left.
@@ -22,7 +23,7 @@ pub(super) async fn classify(
 ) -> Result<Option<Entered>, ConnectionRefusal> {
     let destination = destination(settings, &io, peer).map_err(|cause| refuse(&mut io, cause, peer))?;
     peer.local = destination.into();
-    let mut is_http_port = settings.http_ports.contains(&destination.port());
+    let is_http_port = settings.http_ports.contains(&destination.port());
     let Some(mesh) = &settings.mesh else {
         return Ok(Some(Entered {
             io,
@@ -30,17 +31,16 @@ pub(super) async fn classify(
             role: None,
         }));
     };
-    if settings.is_inbound {
-        is_http_port = mesh
-            .is_own_http_port(destination.port(), &settings.http_ports)
-            .await;
-    }
+    let protocol = match settings.is_inbound {
+        true => mesh.own_protocol(destination.port(), &settings.http_ports).await,
+        false => PortProtocol::from_is_http(is_http_port),
+    };
     let captured = Captured {
         worker,
         listener,
         mesh,
         destination,
-        is_http_port,
+        protocol,
     };
     captured.enter(io, peer).await
 }

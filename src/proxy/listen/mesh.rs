@@ -17,7 +17,7 @@ use crate::Worker;
 use bellwether_net::tls::{Alpn, MESH_CONNECTED, Opening};
 use bellwether_net::wheel::Timer;
 use bellwether_net::{Io, PeerInfo};
-use bellwether_snapshot::mesh::{Mesh, MeshConnection, PlainText, ProbedPort};
+use bellwether_snapshot::mesh::{Mesh, MeshConnection, PlainText, PortProtocol, ProbedPort};
 use bellwether_snapshot::{Direction, Listener};
 
 /// Silence after which a client is taken to wait for its server.
@@ -39,11 +39,20 @@ pub(super) struct Captured<'a> {
     pub(super) listener: &'a Listener,
     pub(super) mesh: &'a Mesh,
     pub(super) destination: SocketAddr,
-    /// True if the port is one of `http_ports`; for an inbound connection the Services of this pod come first.
-    pub(super) is_http_port: bool,
+    /// By `http_ports`; for an inbound connection the Services of this pod come first.
+    pub(super) protocol: PortProtocol,
 }
 
 impl Captured<'_> {
+    /// True if a connection that begins like this is parsed as HTTP.
+    const fn is_http(&self, opening: Opening) -> bool {
+        match self.protocol {
+            PortProtocol::Http => true,
+            PortProtocol::Tcp => false,
+            PortProtocol::HttpOrTls => matches!(opening, Opening::Plain),
+        }
+    }
+
     /// Takes the steps; none if the client has left without a byte.
     pub(super) async fn enter(
         &self,
@@ -56,7 +65,7 @@ impl Captured<'_> {
         let (role, is_http) = self.mesh.resolve(self.destination).await;
         Ok(Some(Entered {
             io,
-            is_http: is_http.unwrap_or(self.is_http_port),
+            is_http: is_http.unwrap_or(self.is_http(Opening::Plain)),
             role: Some(role),
         }))
     }
@@ -79,7 +88,7 @@ impl Captured<'_> {
         let is_ours = match opening {
             Opening::Mesh => true,
             // Any other client with a certificate of the mesh, unless the TLS may be the application's own.
-            Opening::Tls => !probed.by_tls && (self.is_http_port || self.mesh.is_strict),
+            Opening::Tls => !probed.by_tls && (self.is_http(opening) || self.mesh.is_strict),
             Opening::Plain => false,
         };
         if is_ours {
@@ -111,13 +120,13 @@ impl Captured<'_> {
         }
         Ok(Some(Entered {
             io,
-            is_http: self.is_http_port,
+            is_http: self.is_http(opening),
             role: Some(MeshConnection::Plain(used)),
         }))
     }
 
     const fn longest_silence(&self, probed: ProbedPort) -> Duration {
-        if self.is_http_port || probed.by_request || probed.by_tls {
+        if self.is_http(Opening::Plain) || probed.by_request || probed.by_tls {
             self.listener.handshake_timeout
         } else if probed.by_connect || self.mesh.is_strict {
             PROBE
@@ -171,12 +180,20 @@ impl Captured<'_> {
     ) -> Result<Option<Entered>, ConnectionRefusal> {
         let (mut io, payload) = secure(io, self.mesh.tls.server(), None, timer, self.worker, peer).await?;
         // A caller cannot evade the routes of a port by calling it TCP.
-        let is_http = self.is_http_port || payload == Some(Alpn::MeshHttp);
-        if is_http
-            && payload == Some(Alpn::MeshTcp)
-            && (io.write_u8(MESH_CONNECTED).await.is_err() || io.flush().await.is_err())
-        {
-            return Ok(None);
+        let mut is_http = self.is_http(Opening::Plain) || payload == Some(Alpn::MeshHttp);
+        if is_http && payload == Some(Alpn::MeshTcp) {
+            if io.write_u8(MESH_CONNECTED).await.is_err() || io.flush().await.is_err() {
+                return Ok(None);
+            }
+            if self.protocol == PortProtocol::HttpOrTls {
+                let mut seen = BytesMut::new();
+                let Some(opening) = self.read_opening(&mut io, &mut seen, timer).await else {
+                    return Ok(None);
+                };
+                (io, is_http) = (io.prefixed(seen.freeze()), self.is_http(opening));
+                // The caller must not be told a second time that it is connected.
+                peer.tls.iter_mut().for_each(|tls| tls.alpn = None);
+            }
         }
         Ok(Some(Entered {
             io,

@@ -24,6 +24,7 @@ pub use self::followed::{FollowState, FollowedService, FollowedServices};
 pub use self::plain_text::{PlainText, PlainTextLog, PlainTextUse};
 pub use self::probes::{KubeletProbes, ProbedPort};
 use super::{ClusterId, Route};
+pub use bellwether_discovery::kubernetes::PortProtocol;
 use bellwether_discovery::kubernetes::{CalledPort, Pod, ServiceDirectory};
 use bellwether_net::tls::{MeshTls, Sidecar};
 use bellwether_remote::kubernetes::KubernetesApi;
@@ -151,15 +152,15 @@ impl Mesh {
         (self.to_address(&name, destination.port(), sidecar), None)
     }
 
-    /// True if inbound connections to this port are parsed as HTTP whatever their callers say: by the Services of this pod, or
-    /// else by `http_ports`.
-    pub async fn is_own_http_port(&self, port: u16, http_ports: &[u16]) -> bool {
+    /// How inbound connections to this port are parsed whatever their callers say: by the Services of this pod, or else by
+    /// `http_ports`.
+    pub async fn own_protocol(&self, port: u16, http_ports: &[u16]) -> PortProtocol {
         // Less than the kubelet waits for a probe.
         drop(timeout(Duration::from_millis(500), self.state.answered()).await);
         let own = self.state.own_pod.borrow();
         let declared = (own.pod.as_ref())
-            .and_then(|pod| self.state.directory.borrow().is_http_in(pod, port, http_ports));
-        declared.unwrap_or_else(|| http_ports.contains(&port))
+            .and_then(|pod| self.state.directory.borrow().protocol_in(pod, port, http_ports));
+        declared.unwrap_or_else(|| PortProtocol::from_is_http(http_ports.contains(&port)))
     }
 
     async fn to_service(&self, port: CalledPort) -> (MeshConnection, Option<bool>) {
