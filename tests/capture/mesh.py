@@ -379,11 +379,18 @@ def a_port_that_takes_both_http_and_tls_keeps_its_own_tls(client: Pod, server: P
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     issue("own", "own")
     context.load_cert_chain("own.crt", "own.key")
-    server.serve((server.v4, WEB), lambda connection: app(context.wrap_socket(connection, server_side=True)))
-    fetch = ["curl", "-sSk", "--noproxy", "*", f"https://{server.v4}:{WEB}/"]
-    assert server.v4 in client.run(*fetch)
+
+    def both(connection: socket.socket) -> None:
+        app(context.wrap_socket(connection, server_side=True) if connection.recv(1, socket.MSG_PEEK) == b"\x16" else connection)
+
+    def callers() -> list[str | None]:
+        forged = ["curl", "-sSk", "--noproxy", "*", "-H", "x-forwarded-client-cert: forged"]
+        return [json.loads(client.run(*forged, f"{scheme}://{server.v4}:{WEB}/"))[1] for scheme in ("https", "http")]
+
+    server.serve((server.v4, WEB), both)
+    assert callers() == ["forged", None]
     mesh.join(client, "web")
-    assert server.v4 in client.run(*fetch)
+    assert callers() == ["forged", f"URI={ID}web"]
 
 
 @scenario
@@ -400,7 +407,7 @@ def the_headers_of_an_ingress_controller_reach_the_application_unchanged(ingress
         lines = [f"-H{name}: {value}" for name, value in headers.items()]
         return json.loads(ingress.run("curl", "-sS", "--noproxy", "*", *lines, f"http://{address}/forwarded"))
 
-    forged = sent | {"x-forwarded-client-cert": f"URI={ID}billing"}
+    forged = sent | dict.fromkeys(["x-forwarded-client-cert", "x-forwarded-client_cert"], f"URI={ID}billing")
     assert seen(direct, forged) == sent
     assert seen(direct, {})["x-forwarded-for"] == ingress.v4
     # The control: a caller from outside the cluster.
