@@ -86,7 +86,7 @@ class Trial(Lab):
         self.has("GatewayClass", CLASS, "Accepted=True")
         features = {feature["name"] for feature in self.get("GatewayClass", CLASS)["status"]["supportedFeatures"]}
         self.check("the class names its features", features >= {"Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"}, features)
-        succeeded, output = attempt("kubectl exec deployment/web-bellwether -c bellwether -- bellwether explain GET http://hello.example.com/")
+        succeeded, output = attempt(re.findall(r"kubectl exec .*", sections["Status and logs"])[0])
         self.check("the proxy's commands work in its pod", succeeded and "default/hello" in output, output)
 
     def manifests(self) -> None:

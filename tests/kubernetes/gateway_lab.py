@@ -285,7 +285,8 @@ class Lab:
     def endpoints(self, service: str, ports: dict[str, int], addresses: dict[str, str] | None = None) -> None:
         """For a Service without a selector. `addresses` are by the name of a pod."""
         namespace = service.partition("/")[0]
-        endpoints = [{"addresses": [address], "targetRef": {"kind": "Pod", "namespace": namespace, "name": pod}}
+        endpoints = [{"addresses": [address], "conditions": {"ready": True},
+                      "targetRef": {"kind": "Pod", "namespace": namespace, "name": pod}}
                      for pod, address in (addresses or {"echo": HOST}).items()]
         item = manifest("EndpointSlice", service, addressType="IPv4", endpoints=endpoints,
                         ports=[{"name": name, "port": port} for name, port in ports.items()])
