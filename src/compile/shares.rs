@@ -57,7 +57,7 @@ fn share(
                     "this answer is not possible",
                     status.span,
                     error.to_string(),
-                )
+                );
             })
             .ok();
     }

@@ -239,6 +239,10 @@ struct CopyDirection {
     to: Side,
     read_done: bool,
     finished: bool,
+    /// True if a write has failed because the receiver has reset the connection without ending it first.
+    met_reset: bool,
+    /// True if the sender has done so. A socket reports that only once, so a read would take it for an end.
+    is_cut: bool,
 }
 
 impl CopyDirection {
@@ -248,6 +252,8 @@ impl CopyDirection {
             to,
             read_done: false,
             finished: false,
+            met_reset: false,
+            is_cut: false,
         }
     }
 }
@@ -275,6 +281,7 @@ pub async fn copy(
         let first = poll_direction(cx, client, endpoint, &mut up, &mut carried.up, |bytes| {
             watch.client_said(bytes);
         });
+        down.is_cut = up.met_reset;
         let second = poll_direction(cx, endpoint, client, &mut down, &mut carried.down, |bytes| {
             watch.said(bytes);
         });
@@ -318,10 +325,17 @@ fn poll_direction(
             return Ok(());
         }
         match to.poll_ready(cx) {
-            Poll::Ready(result) => result.map_err(|_broken| at_to)?,
+            Poll::Ready(Ok(())) => {}
+            Poll::Ready(Err(error)) => {
+                state.met_reset = error.kind() == io::ErrorKind::ConnectionReset;
+                return Err(at_to);
+            }
             Poll::Pending => return Ok(()),
         }
         if state.read_done {
+            if state.is_cut {
+                return Err(at_from);
+            }
             match to.poll_finish(cx) {
                 Poll::Ready(result) => result.map_err(|_broken| at_to)?,
                 Poll::Pending => return Ok(()),

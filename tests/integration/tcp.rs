@@ -455,6 +455,27 @@ async fn a_close_without_close_notify_loses_nothing() {
 }
 
 #[tokio::test]
+async fn an_endpoint_that_dies_during_an_upload_has_not_finished() {
+    let upstream = Upstream::each(|peer| async move {
+        // Until the proxy waits with a write, which then is the first to learn of the reset.
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        peer.reset();
+        Ok(())
+    });
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let mut client = TcpStream::connect(proxy.listener("db"))
+        .await
+        .expect("a connection");
+    let chunk = vec![0; 1 << 20];
+    soon("the failure", async {
+        while client.write_all(&chunk).await.is_ok() {}
+    })
+    .await;
+    let line = proxy.logged(|line| line["listener"] == "db").await;
+    assert_eq!(line["reason"], "upstream_reset", "{line}");
+}
+
+#[tokio::test]
 async fn a_listener_has_its_limits() {
     let upstream = named("u");
     for limits in [
