@@ -139,7 +139,7 @@ impl Rounds {
                 self.is_outdated |= self.objects.put(object);
             }
             Change::Objects(_, Update::Remove(object)) => {
-                self.is_outdated |= self.objects.remove(object.key())
+                self.is_outdated |= self.objects.remove(object.key());
             }
             Change::Versions(kind, update) => {
                 self.listed_kinds.insert(kind);

@@ -84,12 +84,12 @@ pub(crate) fn files(
         bucket.dedup_by_key(|cluster| cluster.fingerprint);
         let lines = bucket.into_iter().map(|cluster| clusters.line(cluster));
         folder.include("clusters", &format!("{index:02x}"), lines, |line, text| {
-            text.push_str(&line)
+            text.push_str(&line);
         });
     }
     let policies: BTreeSet<_> = needs().flat_map(|needs| &needs.policies).collect();
     folder.include("policies", "all", policies, |(name, keys), text| {
-        text.extend(["  ", name, ": { ", keys, " }\n"])
+        text.extend(["  ", name, ": { ", keys, " }\n"]);
     });
     needs().for_each(|needs| folder.attach(&needs.files));
     folder.attach(&listeners.files);

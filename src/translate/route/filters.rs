@@ -56,7 +56,7 @@ impl Filters<'_> {
                     )));
                 }
                 "RequestRedirect" => {
-                    self.redirect(filter.request_redirect.as_deref().ok_or_else(missing)?)?
+                    self.redirect(filter.request_redirect.as_deref().ok_or_else(missing)?)?;
                 }
                 "URLRewrite" => {
                     for (key, value) in url(filter.url_rewrite.as_deref().ok_or_else(missing)?)? {

@@ -108,7 +108,7 @@ fn places(value: &Value, at: &str, all: &mut Vec<String>) {
 /// Returns the index of the document that it has changed.
 fn damage(
     documents: &mut [Value],
-    place: &Index,
+    place: Index,
     value: &Value,
     is_fair: impl Fn(&Value, &str) -> bool,
 ) -> usize {
@@ -143,7 +143,7 @@ proptest! {
     fn any_objects_give_files_that_compile(name in select(&cases::ALL[..]), damages in damages(4)) {
         let mut documents = support::case(name);
         for (place, value) in &damages {
-            damage(&mut documents, place, value, |_, _| true);
+            damage(&mut documents, *place, value, |_, _| true);
         }
         let translation = support::translate(&documents);
         support::compile_all(&translation).map_err(TestCaseError::fail)?;
@@ -171,7 +171,7 @@ proptest! {
             guest["spec"]["parentRefs"] = json!([{ "name": "edge", "namespace": "default", "sectionName": "guests" }]);
         }
         for (place, value) in &damages {
-            damage(&mut guests, place, value, |guest, at| keeps_names(guest, at) && !at.starts_with("/spec/parentRefs"));
+            damage(&mut guests, *place, value, |guest, at| keeps_names(guest, at) && !at.starts_with("/spec/parentRefs"));
         }
         documents.extend(guests);
         let after = support::translate(&documents);
@@ -217,7 +217,7 @@ proptest! {
             keeps_names(document, at) && document["certificate"].is_null() && document["kind"] != "GatewayClass"
         };
         for (place, value) in &damages {
-            let index = damage(&mut documents, place, value, is_fair);
+            let index = damage(&mut documents, *place, value, is_fair);
             objects.put(support::object(&documents[index]).expect("a known kind"));
             prop_assert_eq!(translator.translate(&objects, &BTreeMap::new()), support::translate(&documents));
         }
