@@ -38,6 +38,8 @@ enum IoKind {
     TlsClient(Box<ClientStream>),
     Boxed(Box<dyn IoStream>),
     Prefixed(Box<Prefixed>),
+    /// Socket whose reset a write has met. It reports that only once, so a read would take it for an end.
+    Reset(Box<Io>),
     /// Placeholder while an empty prefix is being removed; never visible to a caller.
     Gone,
 }
@@ -103,6 +105,7 @@ impl Io {
             IoKind::TlsServer(stream) => return stream.get_ref().0.has_peer_closed(),
             IoKind::TlsClient(stream) => return stream.get_ref().0.has_peer_closed(),
             IoKind::Prefixed(prefixed) => return prefixed.io.has_peer_closed(),
+            IoKind::Reset(_) => return true,
             IoKind::Boxed(_) | IoKind::Gone => return false,
         }];
         rustix::event::poll(&mut asked, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
@@ -206,7 +209,7 @@ impl Io {
             IoKind::TlsServer(stream) => stream.get_ref().1.alpn_protocol(),
             IoKind::TlsClient(stream) => stream.get_ref().1.alpn_protocol(),
             IoKind::Prefixed(prefixed) => return prefixed.io.is_of_mesh(),
-            IoKind::Tcp(_) | IoKind::Unix(_) | IoKind::Boxed(_) | IoKind::Gone => None,
+            IoKind::Tcp(_) | IoKind::Unix(_) | IoKind::Boxed(_) | IoKind::Reset(_) | IoKind::Gone => None,
         };
         matches!(
             protocol.and_then(Alpn::from_wire),
@@ -224,7 +227,7 @@ impl Io {
             IoKind::TlsServer(stream) => stream.get_mut().0.abort(),
             IoKind::TlsClient(stream) => stream.get_mut().0.abort(),
             IoKind::Prefixed(prefixed) => prefixed.io.abort(),
-            IoKind::Unix(_) | IoKind::Boxed(_) | IoKind::Gone => {}
+            IoKind::Unix(_) | IoKind::Boxed(_) | IoKind::Reset(_) | IoKind::Gone => {}
         }
     }
 
@@ -241,7 +244,7 @@ impl Io {
             IoKind::TlsServer(stream) => stream.get_ref().0.acknowledge(),
             IoKind::TlsClient(stream) => stream.get_ref().0.acknowledge(),
             IoKind::Prefixed(prefixed) => prefixed.io.acknowledge(),
-            IoKind::Unix(_) | IoKind::Boxed(_) | IoKind::Gone => {}
+            IoKind::Unix(_) | IoKind::Boxed(_) | IoKind::Reset(_) | IoKind::Gone => {}
         }
     }
 
@@ -255,7 +258,7 @@ impl Io {
         match &self.0 {
             IoKind::Tcp(stream) => return stream.readable().await,
             IoKind::Unix(stream) => return stream.readable().await,
-            IoKind::Prefixed(_) => return Ok(()),
+            IoKind::Prefixed(_) | IoKind::Reset(_) => return Ok(()),
             IoKind::TlsServer(_) | IoKind::TlsClient(_) | IoKind::Boxed(_) | IoKind::Gone => {}
         }
         let mut byte = [0; 1];
@@ -280,6 +283,26 @@ impl Io {
         match pin!(unconstrained(read)).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(result) => result.map(|()| buffer.filled().len()),
             Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+
+    /// Passes on the result of a write, and keeps a reset for the reader.
+    #[inline]
+    fn written(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Err(error)) = &result {
+            self.keep_reset(error);
+        }
+        result
+    }
+
+    #[cold]
+    fn keep_reset(&mut self, error: &io::Error) {
+        // After the peer's own end the error is a broken pipe.
+        if error.kind() == io::ErrorKind::ConnectionReset
+            && matches!(self.0, IoKind::Tcp(_) | IoKind::Unix(_))
+        {
+            let io = std::mem::replace(self, Self(IoKind::Gone));
+            self.0 = IoKind::Reset(Box::new(io));
         }
     }
 
@@ -310,6 +333,7 @@ impl fmt::Debug for Io {
             IoKind::TlsClient(_) => "Io::TlsClient",
             IoKind::Boxed(_) => "Io::Boxed",
             IoKind::Prefixed(_) => "Io::Prefixed",
+            IoKind::Reset(_) => "Io::Reset",
             IoKind::Gone => "Io::Gone",
         })
     }
@@ -340,6 +364,14 @@ impl AsyncRead for Io {
                 this.read_prefix(buf);
                 Poll::Ready(Ok(()))
             }
+            IoKind::Reset(io) => {
+                let before = buf.remaining();
+                std::task::ready!(Pin::new(io).poll_read(cx, buf))?;
+                Poll::Ready(match before > 0 && buf.remaining() == before {
+                    true => Err(io::ErrorKind::ConnectionReset.into()),
+                    false => Ok(()),
+                })
+            }
             IoKind::Gone => Poll::Ready(Err(gone())),
         }
     }
@@ -348,7 +380,7 @@ impl AsyncRead for Io {
 /// Forwards a write method to the inner stream; a prefix concerns reading only.
 macro_rules! forward {
     ($io:expr, $stream:ident => $call:expr, $gone:expr) => {
-        match &mut $io.get_mut().0 {
+        match &mut $io.0 {
             IoKind::Tcp(inner) => {
                 let $stream = Pin::new(inner);
                 $call
@@ -373,6 +405,10 @@ macro_rules! forward {
                 let $stream = Pin::new(&mut inner.io);
                 $call
             }
+            IoKind::Reset(inner) => {
+                let $stream = Pin::new(inner);
+                $call
+            }
             IoKind::Gone => $gone,
         }
     };
@@ -380,15 +416,17 @@ macro_rules! forward {
 
 impl AsyncWrite for Io {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        forward!(self, stream => stream.poll_write(cx, buf), Poll::Ready(Err(gone())))
+        let this = self.get_mut();
+        let result = forward!(this, stream => stream.poll_write(cx, buf), Poll::Ready(Err(gone())));
+        this.written(result)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        forward!(self, stream => stream.poll_flush(cx), Poll::Ready(Err(gone())))
+        forward!(self.get_mut(), stream => stream.poll_flush(cx), Poll::Ready(Err(gone())))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        forward!(self, stream => stream.poll_shutdown(cx), Poll::Ready(Err(gone())))
+        forward!(self.get_mut(), stream => stream.poll_shutdown(cx), Poll::Ready(Err(gone())))
     }
 
     fn poll_write_vectored(
@@ -396,7 +434,9 @@ impl AsyncWrite for Io {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        forward!(self, stream => stream.poll_write_vectored(cx, bufs), Poll::Ready(Err(gone())))
+        let this = self.get_mut();
+        let result = forward!(this, stream => stream.poll_write_vectored(cx, bufs), Poll::Ready(Err(gone())));
+        this.written(result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -406,7 +446,7 @@ impl AsyncWrite for Io {
             IoKind::TlsClient(stream) => stream.is_write_vectored(),
             IoKind::Boxed(stream) => stream.is_write_vectored(),
             IoKind::Prefixed(prefixed) => prefixed.io.is_write_vectored(),
-            IoKind::Gone => false,
+            IoKind::Reset(_) | IoKind::Gone => false,
         }
     }
 }
@@ -514,6 +554,23 @@ mod tests {
         assert_eq!(server.idle_state(), IdleState::Quiet);
         drop(client);
         assert_eq!(server.idle_state(), IdleState::Closed);
+    }
+
+    #[tokio::test]
+    async fn a_reset_that_a_write_has_met_is_no_end_for_the_reader() {
+        for has_ended in [false, true] {
+            let (mut client, mut server) = tcp_pair().await;
+            server.write_all(b"half").await.unwrap();
+            if has_ended {
+                server.shutdown().await.unwrap();
+            }
+            server.abort();
+            drop(server);
+            while client.write_all(b"more").await.is_ok() {}
+            let mut text = Vec::new();
+            assert_eq!(client.read_to_end(&mut text).await.is_ok(), has_ended);
+            assert_eq!(text, b"half");
+        }
     }
 
     #[tokio::test]

@@ -239,10 +239,6 @@ struct CopyDirection {
     to: Side,
     read_done: bool,
     finished: bool,
-    /// True if a write has failed because the receiver has reset the connection without ending it first.
-    met_reset: bool,
-    /// True if the sender has done so. A socket reports that only once, so a read would take it for an end.
-    is_cut: bool,
 }
 
 impl CopyDirection {
@@ -252,8 +248,6 @@ impl CopyDirection {
             to,
             read_done: false,
             finished: false,
-            met_reset: false,
-            is_cut: false,
         }
     }
 }
@@ -281,14 +275,16 @@ pub async fn copy(
         let first = poll_direction(cx, client, endpoint, &mut up, &mut carried.up, |bytes| {
             watch.client_said(bytes);
         });
-        down.is_cut = up.met_reset;
         let second = poll_direction(cx, endpoint, client, &mut down, &mut carried.down, |bytes| {
             watch.said(bytes);
         });
         if carried != before {
             watch.moved(carried);
         }
-        match first.and(second) {
+        // A stream that is reset keeps what has arrived (RFC 9113 §8.1), and its reader learns of the reset after that.
+        let is_draining =
+            first == Err(Side::Endpoint) && matches!(endpoint, Tunnel::Http2(_)) && !down.finished;
+        match if is_draining { second } else { first.and(second) } {
             // The endpoint had finished; further bytes of the client have no receiver.
             Err(Side::Endpoint) if down.finished => return Poll::Ready(TunnelEnd::Finished),
             Err(side) => return Poll::Ready(TunnelEnd::Broken(side)),
@@ -326,16 +322,10 @@ fn poll_direction(
         }
         match to.poll_ready(cx) {
             Poll::Ready(Ok(())) => {}
-            Poll::Ready(Err(error)) => {
-                state.met_reset = error.kind() == io::ErrorKind::ConnectionReset;
-                return Err(at_to);
-            }
+            Poll::Ready(Err(_)) => return Err(at_to),
             Poll::Pending => return Ok(()),
         }
         if state.read_done {
-            if state.is_cut {
-                return Err(at_from);
-            }
             match to.poll_finish(cx) {
                 Poll::Ready(result) => result.map_err(|_broken| at_to)?,
                 Poll::Pending => return Ok(()),

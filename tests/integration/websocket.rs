@@ -499,6 +499,40 @@ async fn a_web_socket_over_http_1_reaches_an_http_2_upstream() {
     }
 }
 
+#[tokio::test]
+async fn the_last_message_arrives_although_its_stream_is_reset_behind_it() {
+    // More than the sockets on the way to the client take, so that the rest waits in the stream.
+    const CHUNK: usize = 16 << 10;
+    let (told, mut was_reset) = tokio::sync::mpsc::unbounded_channel();
+    let upstream = H2Upstream::each(move |_request, mut respond| {
+        let told = told.clone();
+        async move {
+            let mut send = respond.send_response(Response::new(()), false).expect("a stream");
+            let mut sent = 0;
+            let patience = std::time::Duration::from_secs(1);
+            loop {
+                send.reserve_capacity(CHUNK);
+                let room = std::future::poll_fn(|cx| send.poll_capacity(cx));
+                if tokio::time::timeout(patience, room).await.is_err() {
+                    break;
+                }
+                let count = send.capacity();
+                send.send_data(vec![0; count].into(), false).expect("a stream");
+                sent += count;
+            }
+            send.send_reset(h2::Reason::NO_ERROR);
+            tokio::time::sleep(patience / 4).await;
+            told.send(sent).expect("the test");
+        }
+    });
+    let proxy = proxy(&with("", "    protocol: http2\n", &[upstream.address()])).await;
+    let mut client = Client::connect(proxy.web()).await;
+    client.send(request("GET", "/", ASK, b"")).await;
+    assert_eq!(client.answer().await.status, 101);
+    let sent = soon("the reset", was_reset.recv()).await.expect("a count");
+    assert_eq!(client.until_closed().await.len(), sent);
+}
+
 /// A service over TLS that prefers HTTP/2 and takes WebSockets over HTTP/1.1 only, as most do; some without the latter.
 fn prefers_http_2(identity: &Issued, alpn: &[&str], shared: &Arc<AtomicUsize>) -> Upstream {
     let server = tls::server(identity, None, alpn);
