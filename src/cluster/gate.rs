@@ -112,10 +112,12 @@ impl RequestQueue {
                 told.as_mut().poll(task).map(|()| true)
             })
             .await;
+            // Before the clock, because a waiter is also put out when its time has passed.
+            let is_out = standing.told.out.load(Ordering::Relaxed);
             if !may_try || wheel.now() >= standing.spot.until() {
                 return Err(QueueRejection::Late);
             }
-            if standing.told.out.load(Ordering::Relaxed) {
+            if is_out {
                 return Err(QueueRejection::Full);
             }
         }
