@@ -138,6 +138,15 @@ impl Supervisor {
     }
 
     fn read_and_compile(&mut self) -> Result<NextConfig, Box<ReloadReport>> {
+        let baseline = self.plan.baseline.as_ref();
+        if let Some(changes) = baseline.and_then(|baseline| scratch::on_own_heap(|| baseline.read_changes()))
+        {
+            match self.compile(changes) {
+                // Advice needs the whole configuration.
+                Err(report) if report.outcome == ReloadOutcome::Refused => {}
+                result => return result,
+            }
+        }
         match scratch::on_own_heap(&mut self.load) {
             Ok(document) => self.compile(document),
             Err(diagnostics) => Err(Box::new(self.refusal(&diagnostics))),
@@ -166,9 +175,9 @@ impl Supervisor {
         let current = self.cell.load();
         let mut diagnostics = document.diagnostics.clone();
         compile::check_restart_only(&self.plan, &document, &mut diagnostics);
-        let registry = &self.registry;
+        let (registry, running) = (&self.registry, (&*current, &self.plan));
         let compiled =
-            scratch::on_own_heap(|| compile::compile_next(&document, registry, &current, &mut diagnostics));
+            scratch::on_own_heap(|| compile::compile_changes(&document, registry, running, &mut diagnostics));
         if let Some(compiled) = &compiled {
             compile::check_same_store(&current, &compiled.snapshot, &document, &mut diagnostics);
             copies::check_same_folders(&current, &compiled.snapshot, &document, &mut diagnostics);

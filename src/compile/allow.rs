@@ -316,11 +316,14 @@ fn login(written: &ForwardAuth, cx: &mut CompileContext<'_>) -> Option<LoginServ
         .login_clusters
         .iter()
         .position(|name| name.value == written.cluster.value)?;
-    let written_routes = config
-        .routes
-        .iter()
-        .filter(|route| cx.workload.has(route))
-        .count();
+    let written_routes = match cx.document.partial() {
+        Some(layout) => layout.count(bellwether_config::partial::Section::Routes),
+        None => config
+            .routes
+            .iter()
+            .filter(|route| cx.workload.has(route))
+            .count(),
+    };
     let route = u32::try_from(written_routes + position).ok()?;
     let host = written.host.as_ref().map(|host| HeaderValue::from_str(host));
     Some(LoginService {

@@ -169,8 +169,7 @@ impl BreakerSubject<'_> {
 
 /// True if the cluster has a leader.
 fn has_leader(id: ClusterId, cx: &CompileContext<'_>) -> bool {
-    let clusters = &cx.document.effective.clusters;
-    let cluster = clusters.get(id.0 as usize);
+    let cluster = cx.written_cluster(id);
     cluster.is_some_and(|(_, cluster)| cluster.leader.value.is_some())
 }
 

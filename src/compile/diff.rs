@@ -10,6 +10,7 @@ use std::hash::{Hash, Hasher as _};
 use std::sync::Arc;
 
 use bellwether_config::Document;
+use bellwether_config::partial::{Layout, Section};
 
 /// Names in a configuration, each with a hash of its settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,6 +48,32 @@ impl Outline {
                 .collect(),
         }
     }
+
+    /// The outline of a partial document, with the routes and clusters that it keeps from `running`.
+    pub(super) fn completed(self, layout: &Layout, running: &Self) -> Option<Self> {
+        let all = |section, read: Vec<_>, running: &[(Arc<str>, u64)]| {
+            layout.arrange(section, read.into_iter(), |index, _| {
+                running.get(index as usize).cloned()
+            })
+        };
+        Some(Self {
+            listeners: self.listeners,
+            routes: all(Section::Routes, self.routes, &running.routes)?,
+            clusters: all(Section::Clusters, self.clusters, &running.clusters)?,
+        })
+    }
+}
+
+type Named<'a> = &'a [(Arc<str>, u64)];
+
+/// Both lists without the entries with which they both begin or end.
+fn differing<'a>(old: Named<'a>, new: Named<'a>) -> (Named<'a>, Named<'a>) {
+    let first = old.iter().zip(new).take_while(|(a, b)| a == b).count();
+    let (old, new) = (&old[first..], &new[first..]);
+    let last = (old.iter().rev().zip(new.iter().rev()))
+        .take_while(|(a, b)| a == b)
+        .count();
+    (&old[..old.len() - last], &new[..new.len() - last])
 }
 
 fn hash(settings: &impl Hash) -> u64 {
@@ -70,9 +97,14 @@ pub struct ChangedNames {
 
 impl ChangedNames {
     fn between(old: &[(Arc<str>, u64)], new: &[(Arc<str>, u64)]) -> Self {
+        let all = new.len();
+        let (old, new) = differing(old, new);
         let before: HashMap<&str, u64> = old.iter().map(|(name, hash)| (&**name, *hash)).collect();
         let after: HashMap<&str, u64> = new.iter().map(|(name, hash)| (&**name, *hash)).collect();
-        let mut names = Self::default();
+        let mut names = Self {
+            kept: all - new.len(),
+            ..Self::default()
+        };
         for (name, hash) in new {
             match before.get(&**name) {
                 None => names.added.push(Arc::clone(name)),
@@ -135,11 +167,12 @@ pub fn between(old: &Outline, new: &Outline) -> SnapshotDiff {
         let both = names.filter(|name| others.contains(&***name));
         both.cloned().collect()
     };
+    let (before, after) = differing(&old.routes, &new.routes);
     SnapshotDiff {
         listeners: ChangedNames::between(&old.listeners, &new.listeners),
         routes: ChangedNames::between(&old.routes, &new.routes),
         clusters: ChangedNames::between(&old.clusters, &new.clusters),
-        reordered: common(&old.routes, &new.routes) != common(&new.routes, &old.routes),
+        reordered: common(before, after) != common(after, before),
     }
 }
 

@@ -20,12 +20,11 @@ use bellwether_snapshot::edge::{EdgeRules, ErrorPage};
 pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_>) -> Option<Box<EdgeRules>> {
     let (entries, fallback) = (&policy.allow.0, policy.fallback.value.as_deref());
     let last = fallback.and_then(|fallback| cx.clusters.get(fallback.cluster.as_ref()?.as_str()));
-    let clusters = &cx.document.effective.clusters;
     let mut reached = action
         .clusters()
         .iter()
         .chain(last)
-        .filter_map(|id| clusters.get(id.0 as usize));
+        .filter_map(|id| cx.written_cluster(*id));
     let grpc_web = policy.grpc_web.value;
     let rules = EdgeRules {
         is_sticky: reached.any(|(_, cluster)| cluster.sticky.is_some()),

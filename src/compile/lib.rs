@@ -19,11 +19,14 @@ mod edge;
 mod expectations;
 mod fleet;
 mod identity;
+mod kept;
 mod kubernetes;
 mod leader;
 mod listener;
 mod mesh;
 mod operation;
+#[cfg(test)]
+mod partial_tests;
 mod plan;
 mod policy;
 mod raft;
@@ -63,9 +66,11 @@ pub use samples::sample_requests;
 pub use transaction::check_same_store;
 pub use workload::Workload;
 
+use bellwether_config::cluster::Cluster;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
+use bellwether_config::partial::Section;
 use bellwether_config::units::{self, WordOr};
-use bellwether_config::{Advice, Document};
+use bellwether_config::{Advice, Document, Sp};
 use bellwether_net::Address;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::WorkloadIdentity;
@@ -97,6 +102,8 @@ struct CompileContext<'a> {
     contents: DefaultHasher,
     /// Index of each cluster, by name.
     clusters: HashMap<&'a str, ClusterId>,
+    /// The same indices in the order of the document, in which they ascend.
+    cluster_ids: Vec<u32>,
     /// TLS contexts whose files are to be watched, collected on the way.
     certificates: Vec<Certificates>,
     /// Circuit breakers that routes require for endpoints.
@@ -120,7 +127,7 @@ struct CompileContext<'a> {
     /// Files with the keys of token issuers, collected on the way.
     key_files: allow::KeyFiles,
     /// Clusters of login services.
-    login_clusters: Vec<&'a bellwether_config::Sp<String>>,
+    login_clusters: Vec<&'a Sp<String>>,
     /// Clusters to which an inbound listener leads.
     behind_inbound: std::collections::HashSet<&'a str>,
     /// Clusters to which a listener passes bytes.
@@ -139,8 +146,11 @@ impl<'a> CompileContext<'a> {
         diagnostics: &'a mut Diagnostics,
     ) -> Self {
         let effective = &document.effective;
-        let ids = (0_u32..).map(ClusterId);
-        let clusters = effective.clusters.iter().zip(ids);
+        let cluster_ids: Vec<u32> = match document.partial() {
+            Some(layout) => layout.indices(Section::Clusters).collect(),
+            None => (0..).take(effective.clusters.len()).collect(),
+        };
+        let clusters = effective.clusters.iter().zip(&cluster_ids);
         Self {
             running,
             shared: running.map(sharing::SharedSettings::after).unwrap_or_default(),
@@ -149,8 +159,9 @@ impl<'a> CompileContext<'a> {
             registry,
             out: diagnostics,
             clusters: clusters
-                .map(|((name, _), id)| (name.value.as_str(), id))
+                .map(|((name, _), id)| (name.value.as_str(), ClusterId(*id)))
                 .collect(),
+            cluster_ids,
             certificates: Vec::new(),
             guards: breaker::BreakerPlans::new(),
             fleet: None,
@@ -174,12 +185,18 @@ impl<'a> CompileContext<'a> {
         self.out.push(Diagnostic::error(code, message).at(at, label));
     }
 
+    /// Name and settings of a cluster.
+    fn written_cluster(&self, id: ClusterId) -> Option<&'a (Sp<String>, Cluster)> {
+        let position = self.cluster_ids.binary_search(&id.0).ok()?;
+        self.document.effective.clusters.get(position)
+    }
+
     fn cluster_name(&self, id: ClusterId) -> Option<&str> {
-        let (name, _) = self.document.effective.clusters.get(id.0 as usize)?;
+        let (name, _) = self.written_cluster(id)?;
         Some(name)
     }
 
-    fn cluster(&mut self, name: &bellwether_config::Sp<String>) -> Option<ClusterId> {
+    fn cluster(&mut self, name: &Sp<String>) -> Option<ClusterId> {
         let found = self.clusters.get(name.value.as_str()).copied();
         if found.is_none() {
             self.error(
@@ -222,6 +239,20 @@ pub fn compile_next(
     )
 }
 
+/// Like [`compile_next`], also for a document from [`Plan::baseline`] of `plan`, which belongs to `running`.
+pub fn compile_changes(
+    document: &Document,
+    registry: &StateStore,
+    (running, plan): (&Snapshot, &Plan),
+    diagnostics: &mut Diagnostics,
+) -> Option<Compiled> {
+    let mut compiled = compile_next(document, registry, running, diagnostics)?;
+    if let Some(layout) = document.partial() {
+        compiled.plan.outline = compiled.plan.outline.completed(layout, &plan.outline)?;
+    }
+    Some(compiled)
+}
+
 fn for_serving(
     document: &Document,
     registry: &StateStore,
@@ -232,8 +263,9 @@ fn for_serving(
     let workload = Workload::of(document);
     workload.require(document, out);
     let cx = CompileContext::new(document, registry, running, generation, workload.clone(), out);
-    let compiled = build(cx, generation)?;
+    let mut compiled = build(cx, generation)?;
     expectations::all(document, &compiled.snapshot, &workload, out);
+    compiled.plan.baseline = kept::baseline(document, &compiled, out);
     (!out.has_errors()).then_some(compiled)
 }
 
@@ -248,8 +280,8 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let voter = raft::voter(&mut cx);
     cx.sessions = session::plans(&mut cx);
     cx.replicated = replication::clusters(&mut cx);
-    let clusters = cluster::all(&mut cx);
-    let mut routes = route::all(&mut cx);
+    let clusters = kept::clusters(cluster::all(&mut cx), &cx)?;
+    let mut routes = kept::routes(route::all(&mut cx), &cx)?;
     let listeners = listener::all(&mut routes, &mut cx);
     let transactions = transaction::store(&mut cx);
     let telemetry = telemetry::all(&mut cx);
@@ -263,12 +295,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             generation,
             replication: replication::all(&mut cx),
             hash: hash(document, &cx.user_files, &cx.key_files),
-            mask: Arc::new(
-                document
-                    .diagnostics
-                    .secrets
-                    .mask(cx.running.map(|running| &*running.mask)),
-            ),
+            mask: Arc::new(mask(&routes, &clusters, &cx)),
             listeners: listeners.into(),
             routes: routes
                 .iter()
@@ -308,6 +335,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             access_output: telemetry.access_output,
             runtime: runtime(document),
             outline: diff::Outline::of(document),
+            baseline: None,
             profile: document.config.profile.value,
             files: document
                 .diagnostics
@@ -324,6 +352,19 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
         },
     };
     (!cx.out.has_errors()).then_some(compiled)
+}
+
+fn mask(
+    routes: &[Option<route::CompiledRoute>],
+    clusters: &[cluster::CompiledCluster],
+    cx: &CompileContext<'_>,
+) -> bellwether_config::Mask {
+    let mut secrets = cx.document.diagnostics.secrets.clone();
+    if cx.document.partial().is_some() {
+        let routes = routes.iter().flatten().map(|made| &*made.route.name);
+        secrets.publish_kept(routes.chain(clusters.iter().map(|made| &*made.cluster.name)));
+    }
+    secrets.mask(cx.running.map(|running| &*running.mask))
 }
 
 /// Compiles like [`compile`], but without links to running state: for `bellwether check`. **Blocks** on the files that it
@@ -490,8 +531,7 @@ fn runtime(document: &Document) -> RuntimeSettings {
 fn admin(cx: &mut CompileContext<'_>) -> Option<AdminSettings> {
     let document = cx.document;
     let written = document.config.admin.value.as_ref()?;
-    let token =
-        |token: Option<&bellwether_config::Sp<units::Secret>>| token.map(|token| Arc::from(token.reveal()));
+    let token = |token: Option<&Sp<units::Secret>>| token.map(|token| Arc::from(token.reveal()));
     let auth = written.auth.as_ref();
     Some(AdminSettings {
         address: address(&written.address.value),

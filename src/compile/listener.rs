@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bellwether_core::limit::ClientLimit;
 use bellwether_core::turn::BodyRate;
 
-use super::route::{CompiledRoute, is_attached};
+use super::route::{CompiledRoute, RouteSource, is_attached};
 use super::{CompileContext, acme, address, capture, tcp, tls};
 use bellwether_config::listener as written;
 use bellwether_config::units::WordOr;
@@ -140,24 +140,26 @@ fn route_table(
     // The route for ACME challenges follows the written ones in the snapshot, and precedes them in the table.
     // With TLS too, because a CDN in front may forward the challenge over HTTPS.
     let is_inbound = listener.direction.value == written::Direction::Inbound;
-    let challenges = compiled(routes).filter(|made| {
-        is_inbound && made.is_some_and(|(_, made)| matches!(made.route.action, Action::AcmeChallenge(_)))
-    });
-    let attached = written.iter().zip(compiled(routes)).filter(|(route, made)| {
-        let closes = made
-            .is_some_and(|(_, made)| super::route::closes(&made.route.action, made.route.edge.as_deref()));
-        is_attached(
-            route,
-            closes,
-            &name.value,
-            listener.direction.value,
-            &cx.out.sources,
-        )
+    let challenges = compiled(routes)
+        .filter(|(_, made)| is_inbound && matches!(made.route.action, Action::AcmeChallenge(_)))
+        .map(|(index, made)| (index, &made.matches));
+    let running = cx.running.and_then(|running| running.listener(&name.value));
+    let attached = compiled(routes).filter_map(|(index, made)| match made.source {
+        RouteSource::Document(at) => {
+            let closes = super::route::closes(&made.route.action, made.route.edge.as_deref());
+            let (direction, sources) = (listener.direction.value, &cx.out.sources);
+            is_attached(written.get(at)?, closes, &name.value, direction, sources)
+                .then_some((index, &made.matches))
+        }
+        RouteSource::Running(at) => {
+            let place = running?.routes.binary_search(&at).ok()?;
+            Some((index, running?.table.settings(place)?))
+        }
     });
     let (indices, matches) = challenges
-        .chain(attached.map(|(_, made)| made))
-        .filter(|_| listener.serves_http())
-        .filter_map(|made| made.map(|(index, made)| (index, made.matches.clone())))
+        .chain(attached)
+        .take_while(|_| listener.serves_http())
+        .map(|(index, matches)| (index, matches.clone()))
         .unzip::<u32, _, Vec<_>, Vec<_>>();
     match RouteTable::new(matches) {
         Ok(table) => Some((table, indices.into())),
@@ -200,15 +202,9 @@ fn only_restricts(route: &bellwether_snapshot::Route) -> bool {
         && route.edge.as_ref().is_some_and(|edge| edge.allow.is_some())
 }
 
-/// All routes, each with its index in the snapshot; none for those that could not be compiled.
-fn compiled(routes: &[Option<CompiledRoute>]) -> impl Iterator<Item = Option<(u32, &CompiledRoute)>> {
-    let mut next = 0_u32;
-    routes.iter().map(move |made| {
-        let made = made.as_ref()?;
-        let index = next;
-        next += 1;
-        Some((index, made))
-    })
+/// The routes that could be compiled, each with its index in the snapshot.
+fn compiled(routes: &[Option<CompiledRoute>]) -> impl Iterator<Item = (u32, &CompiledRoute)> {
+    (0..).zip(routes.iter().flatten())
 }
 
 fn http1_settings(listener: &written::Listener) -> http1::server::Http1Settings {

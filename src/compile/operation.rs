@@ -58,12 +58,11 @@ pub(super) fn rules(
 /// Rule about content that follows from the system behind a route.
 pub(super) fn by_system(route: &Route, cx: &CompileContext<'_>) -> Option<ContentRule> {
     let mut names = route.cluster_names();
-    let clusters = &cx.document.effective.clusters;
     let is_webdis = names.any(|name| {
         let cluster = cx
             .clusters
             .get(name.as_str())
-            .and_then(|id| clusters.get(id.0 as usize));
+            .and_then(|id| cx.written_cluster(*id));
         let leader = cluster.and_then(|(_, cluster)| cluster.leader.value.as_ref());
         let preset = leader.and_then(|leader| leader.preset.as_ref());
         preset.is_some_and(|preset| preset.value == Preset::Webdis)

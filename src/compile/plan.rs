@@ -50,6 +50,8 @@ pub struct Plan {
     pub contents: u64,
     /// Names and hashes with which the next reload is compared.
     pub outline: Outline,
+    /// Reads only what has changed; none if the next reload must read everything.
+    pub baseline: Option<config::partial::Baseline>,
 }
 
 /// A discovery task. Tasks that are equal need no restart.

@@ -40,11 +40,21 @@ const MAX_BODY_FILE: u64 = 1 << 20;
 /// A route and its conditions.
 pub(super) struct CompiledRoute {
     pub(super) route: Arc<Route>,
+    pub(super) source: RouteSource,
     pub(super) matches: MatchSettings,
     /// True if `match` or `allow` is written with a peer or a port, even an empty one, or if the route only restricts.
     pub(super) holds_for_bytes: bool,
     /// Position in the file.
     pub(super) origin: Box<str>,
+}
+
+/// Origin of a compiled route.
+#[derive(Clone, Copy)]
+pub(super) enum RouteSource {
+    /// Its index in the document; beyond the last for a built-in route.
+    Document(usize),
+    /// Its index in the running snapshot, whose listeners have its conditions.
+    Running(u32),
 }
 
 /// All routes, by index; none for those with errors, and for those of other workloads.
@@ -219,6 +229,7 @@ fn one(
             metrics: cx.registry.recorder().route(&name),
             name,
         }),
+        source: RouteSource::Document(index),
         matches,
         holds_for_bytes: names_peer_or_port(route, policy)
             || (!route.has_action() && !policy.allow.0.is_empty()),

@@ -83,6 +83,23 @@ impl Span {
         Self::new(FileId(self.file), self.start() + from, self.start() + to)
     }
 
+    /// The same range in another file.
+    pub(crate) const fn in_file(self, file: FileId) -> Self {
+        Self { file: file.0, ..self }
+    }
+
+    /// This span, extended over `other` if that is in the same file.
+    pub(crate) fn covering(self, other: Self) -> Self {
+        match self.file == other.file {
+            true => Self {
+                file: self.file,
+                start: self.start.min(other.start),
+                end: self.end.max(other.end),
+            },
+            false => self,
+        }
+    }
+
     /// True if `other` lies within this span.
     #[must_use]
     pub const fn contains(self, other: Self) -> bool {
@@ -232,6 +249,8 @@ pub struct SourceFiles {
     files: Vec<SourceFile>,
     /// Values in which a `${…}` without a default was blank, and whether one of those stood behind other text.
     pub(crate) blank_fills: std::collections::BTreeMap<Span, bool>,
+    /// Values that name a file.
+    pub(crate) paths: Vec<Span>,
 }
 
 impl SourceFiles {

@@ -27,6 +27,7 @@ pub mod json;
 pub mod leader;
 pub mod listener;
 pub mod mesh;
+pub mod partial;
 pub mod policy;
 pub mod process;
 pub mod read;
@@ -74,6 +75,17 @@ pub struct Document {
     pub diagnostics: Diagnostics,
     /// Inputs from which this document can be read again.
     pub recording: std::sync::Arc<read::ConfigRecording>,
+}
+
+impl Document {
+    /// All routes and clusters of the configuration, if this document lacks some of them.
+    #[must_use]
+    pub fn partial(&self) -> Option<&partial::Layout> {
+        self.recording
+            .layout
+            .as_ref()
+            .filter(|layout| layout.is_partial())
+    }
 }
 
 words! {

@@ -1,6 +1,6 @@
 //! Reading of a configuration into a [`Document`]: files, includes, and access to the environment and file system.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash as _, Hasher};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use bellwether_core::text;
 
 use super::diagnostic::{Diagnostic, Diagnostics, FileId, Severity, SourceFiles, Span};
 use super::inputs::RecordedInputs;
+use super::partial::{self, FileSummary, Layout, Section};
 use super::process::Admin;
 use super::table::{Cx, Lower};
 use super::yaml::{self, Allowance, Key, Node, NodeKind};
@@ -53,10 +54,12 @@ pub struct ConfigReader {
 /// The inputs of a valid configuration, which are much smaller than its [`Document`].
 #[derive(Debug)]
 pub struct ConfigRecording {
-    reader: ConfigReader,
+    pub(crate) reader: ConfigReader,
     name: String,
     path: Option<PathBuf>,
     bytes: Box<[u8]>,
+    /// None if a reload reads the configuration completely.
+    pub(crate) layout: Option<Layout>,
 }
 
 impl ConfigRecording {
@@ -71,6 +74,59 @@ impl ConfigRecording {
         self.reader
             .document(&self.name, self.path.as_deref(), &self.bytes)
             .ok()
+    }
+
+    /// Begins a new reading of the same main file.
+    pub(crate) fn next(&self) -> Option<Self> {
+        let bytes = file_bytes(self.path.as_ref()?, yaml::MAX_BYTES + 1).ok()?;
+        Some(Self {
+            reader: self.reader.afresh(),
+            name: self.name.clone(),
+            path: self.path.clone(),
+            bytes: bytes.into(),
+            layout: None,
+        })
+    }
+
+    /// The tree of all files, without the routes and clusters of those that are as in `known`.
+    pub(crate) fn parse(
+        &self,
+        known: &[FileSummary],
+        out: &mut Diagnostics,
+    ) -> Option<(Node, Vec<FileSummary>)> {
+        let mut files = IncludeReader::new(&self.reader, known, out);
+        let root = files.load(self.name.clone(), self.path.as_deref(), &self.bytes)?;
+        Some((root, files.summaries))
+    }
+
+    /// Lowers and checks a tree.
+    pub(crate) fn lower(mut self, root: Node, mut out: Diagnostics) -> Result<Document, Diagnostics> {
+        let written: Vec<Rc<str>> = match &root.kind {
+            NodeKind::Map(entries) => entries.iter().map(|(key, _)| key.name.clone()).collect(),
+            _ => Vec::new(),
+        };
+        let mut cx = Cx::new(&mut out, &self.reader);
+        if let Some(mut config) = Config::lower(&root, &mut cx) {
+            drop(root);
+            out.secrets.publish_names(&config);
+            effective::apply_profile(&mut config);
+            let effective = effective::resolve(&config, &mut out);
+            check::all(&config, &effective, &written, &mut out);
+            if !self.reader.every_block {
+                supported::check(&config, &mut out);
+            }
+            if !out.has_errors() {
+                self.layout = self.layout.and_then(|layout| layout.linked(&config, &effective));
+                return Ok(Document {
+                    config,
+                    effective,
+                    diagnostics: out,
+                    recording: Arc::new(self),
+                });
+            }
+        }
+        debug_assert!(out.has_errors(), "what cannot be lowered has been reported");
+        Err(invisible::blame(out))
     }
 }
 
@@ -169,45 +225,18 @@ impl ConfigReader {
 
     fn document(&self, name: &str, path: Option<&Path>, bytes: &[u8]) -> Result<Document, Diagnostics> {
         let mut out = Diagnostics::default();
-        let Some(root) = IncludeReader {
-            reader: self,
-            out: &mut out,
-            open: Vec::new(),
-            allowance: Allowance::CONFIGURATION,
-        }
-        .load(name.to_owned(), path, bytes) else {
+        let mut recording = ConfigRecording {
+            reader: self.clone(),
+            name: name.to_owned(),
+            path: path.map(Path::to_owned),
+            bytes: bytes.into(),
+            layout: None,
+        };
+        let Some((root, files)) = recording.parse(&[], &mut out) else {
             return Err(invisible::blame(out));
         };
-        let written: Vec<Rc<str>> = match &root.kind {
-            NodeKind::Map(entries) => entries.iter().map(|(key, _)| key.name.clone()).collect(),
-            _ => Vec::new(),
-        };
-        let mut cx = Cx::new(&mut out, self);
-        if let Some(mut config) = Config::lower(&root, &mut cx) {
-            drop(root);
-            out.secrets.publish_names(&config);
-            effective::apply_profile(&mut config);
-            let effective = effective::resolve(&config, &mut out);
-            check::all(&config, &effective, &written, &mut out);
-            if !self.every_block {
-                supported::check(&config, &mut out);
-            }
-            if !out.has_errors() {
-                return Ok(Document {
-                    config,
-                    effective,
-                    diagnostics: out,
-                    recording: Arc::new(ConfigRecording {
-                        reader: self.clone(),
-                        name: name.to_owned(),
-                        path: path.map(Path::to_owned),
-                        bytes: bytes.into(),
-                    }),
-                });
-            }
-        }
-        debug_assert!(out.has_errors(), "what cannot be lowered has been reported");
-        Err(invisible::blame(out))
+        recording.layout = path.and_then(|_| Layout::of(&root, files));
+        recording.lower(root, out)
     }
 
     /// Reads only the `admin` block, even if there are mistakes elsewhere in the file, so that commands can find the
@@ -219,13 +248,8 @@ impl ConfigReader {
         let bytes = file_bytes(path, yaml::MAX_BYTES + 1).ok()?;
         let tree = |bytes: &[u8]| {
             let mut out = Diagnostics::default();
-            let files = IncludeReader {
-                reader,
-                out: &mut out,
-                open: Vec::new(),
-                allowance: Allowance::CONFIGURATION,
-            };
-            let root = { files }.load(path.display().to_string(), Some(path), bytes)?;
+            let name = path.display().to_string();
+            let root = IncludeReader::new(reader, &[], &mut out).load(name, Some(path), bytes)?;
             Some((root, out))
         };
         // A line that is not YAML makes the whole tree unreadable, but rarely affects the `admin` block.
@@ -340,13 +364,66 @@ struct IncludeReader<'a> {
     /// Files that are being read, outermost first, to detect include cycles.
     open: Vec<PathBuf>,
     allowance: Allowance,
+    /// Files of the running configuration that need not be parsed again, by their hash.
+    known: HashMap<u64, FileSummary>,
+    /// Summary of each file so far.
+    summaries: Vec<FileSummary>,
 }
 
-impl IncludeReader<'_> {
+impl<'a> IncludeReader<'a> {
+    fn new(reader: &'a ConfigReader, known: &[FileSummary], out: &'a mut Diagnostics) -> Self {
+        let known = (0..)
+            .map(FileId)
+            .zip(known)
+            .filter(|(_, file)| file.has_only_items);
+        let known = known.map(|(id, file)| {
+            let skipped = Some(id);
+            (file.hash, FileSummary { skipped, ..*file })
+        });
+        Self {
+            reader,
+            out,
+            open: Vec::new(),
+            allowance: Allowance::CONFIGURATION,
+            known: known.collect(),
+            summaries: Vec::new(),
+        }
+    }
+
+    fn parse(&mut self, file: FileId, hash: u64) -> Option<Node> {
+        let problems = self.out.iter().count();
+        let (node, usage) =
+            (self.allowance).measure(|allowance| yaml::parse_within(file, self.out, allowance));
+        let has_only_items = match node.as_ref().map(|node| &node.kind) {
+            Some(NodeKind::Map(entries)) => {
+                (entries.iter()).all(|(key, _)| Section::of(key).is_some() || is_of_file(key))
+            }
+            _ => false,
+        };
+        self.summaries.push(FileSummary {
+            hash,
+            usage,
+            has_only_items: has_only_items && self.out.iter().count() == problems,
+            skipped: None,
+        });
+        node
+    }
+
+    /// Adds a file to the sources without parsing it, if it is known.
+    fn skip(&mut self, name: &str, path: &Path) -> Option<()> {
+        let bytes = (!self.known.is_empty())
+            .then(|| self.reader.bytes(path, yaml::MAX_BYTES + 1))?
+            .ok()?;
+        let known = self.known.remove(&partial::hash((Some(path), &*bytes)))?;
+        (self.summaries.len() < MAX_FILES && self.allowance.take(known.usage)).then_some(())?;
+        self.summaries.push(known);
+        self.text(name.to_owned(), Some(path.to_owned()), &bytes)
+            .map(drop)
+    }
+
     fn load(&mut self, name: String, path: Option<&Path>, bytes: &[u8]) -> Option<Node> {
         let file = self.text(name, path.map(Path::to_path_buf), bytes)?;
-        let node = yaml::parse_within(file, self.out, &mut self.allowance);
-        let node = match node {
+        let node = match self.parse(file, partial::hash((path, bytes))) {
             Some(Node {
                 kind: NodeKind::Empty,
                 ..
@@ -441,7 +518,8 @@ impl IncludeReader<'_> {
     }
 
     /// Adds the entries of the included files to those of the including one.
-    fn include(&mut self, key: &Key, include: &Node, mut entries: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
+    fn include(&mut self, key: &Key, include: &Node, entries: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
+        let mut included = Vec::new();
         let patterns: Vec<Node> = match &include.kind {
             NodeKind::List(list) => list.to_vec(),
             _ => vec![include.clone()],
@@ -474,13 +552,9 @@ impl IncludeReader<'_> {
                         .note("relative paths start at the directory of the file that includes"),
                 );
             }
-            for path in found {
-                if let Some(more) = self.one(&pattern, &path) {
-                    add(&mut entries, &more);
-                }
-            }
+            included.extend(found.iter().filter_map(|path| self.one(&pattern, path)));
         }
-        entries
+        join(entries, &included)
     }
 
     /// Name of an included file in messages: in the style of the including file's name, with the path from there.
@@ -504,6 +578,9 @@ impl IncludeReader<'_> {
             return None;
         }
         let shown = self.name_of(pattern.span, path);
+        if self.open.len() <= yaml::MAX_DEPTH && self.skip(&shown, path).is_some() {
+            return None;
+        }
         if self.open.contains(&self.reader.canonical(path)) {
             self.out.push(
                 Diagnostic::error("E0405", format!("`{shown}` includes itself"))
@@ -549,30 +626,40 @@ fn canonical(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_path_buf())
 }
 
-/// Adds the entries of an included file to the existing ones: maps are merged, lists are appended, and other keys are
+/// True for a key that concerns only its own file.
+fn is_of_file(key: &Key) -> bool {
+    &*key.name == "version" || key.name.starts_with("x-")
+}
+
+/// Adds the entries of included files to the existing ones: maps are merged, lists are appended, and other keys are
 /// kept twice, so that the reader of the block reports them.
-fn add(entries: &mut Vec<(Key, Node)>, more: &[(Key, Node)]) {
-    for (key, node) in more.iter() {
-        if matches!(&*key.name, "version" | "include") || key.name.starts_with("x-") {
-            continue;
-        }
-        let known = entries.iter_mut().find(|(known, _)| known.name == key.name);
-        let merged = known
-            .as_ref()
-            .and_then(|(_, known)| match (&known.kind, &node.kind, &*key.name) {
-                (NodeKind::Map(a), NodeKind::Map(b), "listeners" | "clusters" | "policies") => {
-                    Some(NodeKind::Map(a.iter().chain(b.iter()).cloned().collect()))
-                }
-                (NodeKind::List(a), NodeKind::List(b), "routes" | "tests") => {
-                    Some(NodeKind::List(a.iter().chain(b.iter()).cloned().collect()))
-                }
-                _ => None,
-            });
-        match (known, merged) {
-            (Some((_, known)), Some(kind)) => known.kind = kind,
+fn join(mut entries: Vec<(Key, Node)>, included: &[Rc<[(Key, Node)]>]) -> Vec<(Key, Node)> {
+    let mut maps: BTreeMap<usize, Vec<(Key, Node)>> = BTreeMap::new();
+    let mut lists: BTreeMap<usize, Vec<Node>> = BTreeMap::new();
+    let more = included.iter().flat_map(|entries| entries.iter());
+    for (key, node) in more.filter(|(key, _)| !is_of_file(key) && &*key.name != "include") {
+        let known = (entries.iter().enumerate()).find(|(_, (known, _))| known.name == key.name);
+        match (
+            known.map(|(at, (_, known))| (at, &known.kind)),
+            &node.kind,
+            &*key.name,
+        ) {
+            (Some((at, NodeKind::Map(a))), NodeKind::Map(b), "listeners" | "clusters" | "policies") => {
+                maps.entry(at).or_insert_with(|| a.to_vec()).extend_from_slice(b);
+            }
+            (Some((at, NodeKind::List(a))), NodeKind::List(b), "routes" | "tests") => {
+                lists.entry(at).or_insert_with(|| a.to_vec()).extend_from_slice(b);
+            }
             _ => entries.push((key.clone(), node.clone())),
         }
     }
+    for (at, map) in maps {
+        entries[at].1.kind = NodeKind::Map(map.into());
+    }
+    for (at, list) in lists {
+        entries[at].1.kind = NodeKind::List(list.into());
+    }
+    entries
 }
 
 /// Files that match a pattern, in alphabetical order. `*` and `?` stand for parts of a file name.

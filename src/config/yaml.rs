@@ -36,6 +36,13 @@ pub(crate) struct Allowance {
     bytes: usize,
 }
 
+/// Share of one file in an [`Allowance`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Usage {
+    values: usize,
+    bytes: usize,
+}
+
 impl Allowance {
     /// Limits for all files of a configuration.
     pub(crate) const CONFIGURATION: Self = Self::new(5 * MAX_NODES, 64 << 20);
@@ -49,6 +56,27 @@ impl Allowance {
             values: 0,
             bytes: 0,
         }
+    }
+
+    /// Runs `parse`, and tells how much of the allowance it has used.
+    pub(crate) fn measure<T>(&mut self, parse: impl FnOnce(&mut Self) -> T) -> (T, Usage) {
+        let (values, bytes) = (self.values, self.bytes);
+        let parsed = parse(self);
+        let usage = Usage {
+            values: self.values - values,
+            bytes: self.bytes - bytes,
+        };
+        (parsed, usage)
+    }
+
+    /// Charges a file that is not parsed again, if there is room for it.
+    pub(crate) const fn take(&mut self, usage: Usage) -> bool {
+        let (values, bytes) = (self.values + usage.values, self.bytes + usage.bytes);
+        let has_room = values <= self.max_values && bytes <= self.max_bytes;
+        if has_room {
+            (self.values, self.bytes) = (values, bytes);
+        }
+        has_room
     }
 
     /// Description of the limit that is passed, if there is one.

@@ -104,6 +104,39 @@ async fn the_api_shows_the_configuration_in_force_after_its_files_are_gone() {
 }
 
 #[tokio::test]
+async fn a_reload_that_reads_only_its_changes_serves_and_shows_everything() {
+    let (a, b) = (Upstream::named("a"), Upstream::named("b"));
+    let [at_a, at_b] = [&a, &b].map(|upstream| format!("endpoints: [{}]", upstream.address()));
+    let before = many(100, &at_a);
+    let proxy = proxy(&before).await;
+    // The first cluster goes, so another one takes its index.
+    let after = before
+        .replace(
+            "name: r0, match: { path: /0 }, cluster: c0",
+            "name: new, match: { path: /new }, cluster: c7",
+        )
+        .replace(&format!("  c0: {{ {at_a} }}\n"), "")
+        .replace(&format!("c7: {{ {at_a}"), &format!("c7: {{ {at_b}"));
+    proxy.reload(&after).await;
+    for (path, wanted) in [("/new", "b"), ("/7", "b"), ("/8", "a"), ("/99", "a")] {
+        assert_eq!(get(proxy.web(), path).await.text(), wanted, "{path}");
+    }
+    assert_eq!(get(proxy.web(), "/0").await.status, 404);
+    let shown = proxy.admin_get("/api/v1/config").await.text();
+    assert!(
+        shown.contains("name: r50") && shown.contains("name: new"),
+        "{shown}"
+    );
+
+    proxy.write(&after.replace("path: /new }", "path: /60 }"));
+    let refusal = proxy.admin_post("/api/v1/reload", "{}").await;
+    assert!(
+        refusal.text().contains("`new` and `r60` match the same"),
+        "{refusal:?}"
+    );
+}
+
+#[tokio::test]
 async fn the_shared_authorities_of_the_system_are_read_again_with_a_reload() {
     let authority = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
     let config = with("", "    tls: true\n", &[Upstream::echo().address()]);

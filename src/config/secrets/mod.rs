@@ -122,6 +122,18 @@ impl Secrets {
         self.public.extend(names);
     }
 
+    /// Marks names as public that a partial reading has left out.
+    pub fn publish_kept(&mut self, names: impl Iterator<Item = impl Into<String>>) {
+        if !self.values.is_empty() {
+            self.public.extend(names.map(Into::into));
+        }
+    }
+
+    /// Positions of the secret values.
+    pub(crate) fn places(&self) -> impl Iterator<Item = Span> {
+        self.values.keys().copied()
+    }
+
     /// Adds the secrets of another configuration, before this one is compared with it.
     pub fn include(&mut self, other: &Self) {
         self.foreign.extend(other.values.values().cloned());

@@ -25,7 +25,8 @@ use crate::translation::{File, ROOT_FILE};
 use crate::workload::{self, Parameters, PodSettings, Workload};
 use crate::yaml::{keys, line, scalar};
 
-const BUCKETS: usize = 256;
+/// A reload opens all files, and parses those that have changed.
+const BUCKETS: usize = 64;
 /// Size at which a file is continued in another one. The proxy limits the bytes and values of each.
 const MAX_FILE: usize = 1 << 20;
 
@@ -115,7 +116,7 @@ pub(crate) fn files(
 }
 
 fn bucket(name: &str) -> usize {
-    usize::from(xxh64(name.as_bytes(), 0).to_le_bytes()[0])
+    usize::from(xxh64(name.as_bytes(), 0).to_le_bytes()[0]) % BUCKETS
 }
 
 fn routes(gateway: &Gateway<'_>, shares: &[&Share], http: &BTreeSet<u16>, folder: &mut Folder<'_>) {
