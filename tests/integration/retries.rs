@@ -574,7 +574,7 @@ async fn no_retry_comes_before_the_least_wait() {
     let failing = Upstream::answers(503, "later");
     let route = "    retry: { num_retries: 2, backoff: { min: 300ms } }\n";
     let proxy = proxy(&with(route, "", &[failing.address()])).await;
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     get(proxy.web(), "/").await;
     assert_eq!(failing.requests(), 3);
     assert!(began.elapsed().as_millis() >= 590);
