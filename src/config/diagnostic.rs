@@ -247,6 +247,12 @@ impl SourceFile {
 #[derive(Clone, Debug, Default)]
 pub struct SourceFiles {
     files: Vec<SourceFile>,
+    pub(crate) noted: Box<NotedValues>,
+}
+
+/// Positions that are collected while values are lowered.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NotedValues {
     /// Values in which a `${…}` without a default was blank, and whether one of those stood behind other text.
     pub(crate) blank_fills: std::collections::BTreeMap<Span, bool>,
     /// Values that name a file.

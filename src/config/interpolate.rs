@@ -73,7 +73,7 @@ pub(crate) fn fill_in_parts(
             match value_of(inner, span, cx).and_then(|value| counted(value, cx)) {
                 Ok(value) => {
                     if value.trim().is_empty() && !inner.contains(":-") {
-                        *cx.out.sources.blank_fills.entry(span).or_default() |= !out.is_empty();
+                        *cx.out.sources.noted.blank_fills.entry(span).or_default() |= !out.is_empty();
                     }
                     out.push_str(&value);
                     let (name, default) = inner.split_once(":-").unwrap_or((inner, ""));

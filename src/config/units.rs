@@ -1993,7 +1993,7 @@ impl Lower for OutputPath {
 
 /// Actual path of a file, and the path as shown to people. They differ only in tests with their own root.
 fn resolve(written: &str, span: Span, cx: &mut Cx<'_>) -> (PathBuf, PathBuf) {
-    cx.out.sources.paths.push(span);
+    cx.out.sources.noted.paths.push(span);
     let shown = cx.out.sources.directory(span).join(written);
     let shown = std::path::absolute(&shown).unwrap_or(shown);
     let opened = if std::path::Path::new(written).is_absolute() {

@@ -124,13 +124,13 @@ fn path_without_secret(written: &RouteMatch, sources: &SourceFiles) -> Option<(&
     (exact.map(|path| ("path", path.span)))
         .chain(prefixes.map(|path| ("path_prefix", path.span)))
         .chain(written.path_regex.iter().map(|regex| ("path_regex", regex.span)))
-        .find(|(_, at)| sources.blank_fills.get(at) == Some(&true))
+        .find(|(_, at)| sources.noted.blank_fills.get(at) == Some(&true))
 }
 
 fn empty_value(written: &ValueMatch, sources: &SourceFiles) -> Option<(&'static str, Span)> {
     // An empty value can be asked for, as in `?debug`. One that was filled in is a missing secret, which every client knows.
     let is_missing = |text: &str, at: Span| {
-        sources.blank_fills.contains_key(&at) || (is_blank(text) && sources.slice(at).contains("${"))
+        sources.noted.blank_fills.contains_key(&at) || (is_blank(text) && sources.slice(at).contains("${"))
     };
     let exact = written
         .exact

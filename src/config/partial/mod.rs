@@ -39,7 +39,7 @@ impl Baseline {
         let layout = document.recording.layout.as_ref()?;
         // A named file can change, and a warning is repeated at every reload.
         let labels = (diagnostics.iter()).flat_map(|found| found.primary.iter().chain(&found.secondary));
-        let paths = diagnostics.sources.paths.iter().copied();
+        let paths = diagnostics.sources.noted.paths.iter().copied();
         let marks = Marks::new(labels.map(|label| label.span).chain(paths));
         if layout.defaults.is_some_and(|extent| marks.any_within(extent)) {
             return None;
