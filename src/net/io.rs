@@ -288,7 +288,7 @@ impl Io {
 
     /// Passes on the result of a write, and keeps a reset for the reader.
     #[inline]
-    fn written(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    pub(super) fn written(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Err(error)) = &result {
             self.keep_reset(error);
         }

@@ -92,7 +92,12 @@ impl Spliced {
     }
 
     /// Writes some of the bytes to a plain connection, and returns their number.
-    pub fn poll_write(&mut self, cx: &mut Context<'_>, to: &Io) -> Poll<io::Result<usize>> {
+    pub fn poll_write(&mut self, cx: &mut Context<'_>, to: &mut Io) -> Poll<io::Result<usize>> {
+        let result = self.poll_splice(cx, to);
+        to.written(result)
+    }
+
+    fn poll_splice(&mut self, cx: &mut Context<'_>, to: &Io) -> Poll<io::Result<usize>> {
         let (Some(pipe), Some(stream)) = (&self.pipe, to.as_tcp()) else {
             return Poll::Ready(Err(io::ErrorKind::Unsupported.into()));
         };
@@ -147,11 +152,24 @@ mod tests {
         assert_eq!(Spliced::read(&secret, 100).unwrap().len(), 6);
         let (mut io, mut peer) = arrived(b"public!").await;
         let mut spliced = Spliced::read(&io, 6).unwrap();
-        assert_eq!(poll_fn(|cx| spliced.poll_write(cx, &io)).await.unwrap(), 6);
+        assert_eq!(poll_fn(|cx| spliced.poll_write(cx, &mut io)).await.unwrap(), 6);
         let mut echo = [0; 6];
         peer.read_exact(&mut echo).await.unwrap();
         assert_eq!(&echo, b"public");
         assert_eq!(io.read_u8().await.unwrap(), b'!');
+    }
+
+    #[tokio::test]
+    async fn a_reset_that_a_splice_has_met_is_no_end_for_the_reader() {
+        let (from, _peer) = arrived(b"upload").await;
+        let (mut to, peer) = arrived(b"half").await;
+        Io::from(peer).abort();
+        while !to.has_peer_closed() {
+            tokio::task::yield_now().await;
+        }
+        let mut spliced = Spliced::read(&from, 6).unwrap();
+        poll_fn(|cx| spliced.poll_write(cx, &mut to)).await.unwrap_err();
+        to.read_to_end(&mut Vec::new()).await.unwrap_err();
     }
 
     #[tokio::test]

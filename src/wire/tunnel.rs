@@ -28,6 +28,9 @@ thread_local! {
 /// Time limit for a last message and the end of the stream after it.
 const FAREWELL: Duration = Duration::from_secs(1);
 
+/// Time for which the rest of a stream that is reset waits for a client that does not read.
+const DRAIN: Duration = Duration::from_secs(5);
+
 /// End of a tunnel.
 #[derive(Debug)]
 pub enum Tunnel {
@@ -267,6 +270,7 @@ pub async fn copy(
     if let Some(idle) = idle {
         timer.set(wheel.now().plus(idle));
     }
+    let mut was_draining = false;
     let ended = poll_fn(|cx| {
         if watch.wish(cx) == TunnelDecision::End {
             return Poll::Ready(TunnelEnd::Told);
@@ -291,12 +295,12 @@ pub async fn copy(
             Ok(()) if up.finished && down.finished => return Poll::Ready(TunnelEnd::Finished),
             Ok(()) => {}
         }
-        if let Some(idle) = idle {
-            if carried != before {
+        if let Some(idle) = if is_draining { Some(DRAIN) } else { idle } {
+            if std::mem::replace(&mut was_draining, is_draining) != is_draining || carried != before {
                 timer.set(wheel.now().plus(idle));
             }
             if timer.poll_expired(cx).is_ready() {
-                return Poll::Ready(TunnelEnd::Idle);
+                return Poll::Ready(first.map_or_else(TunnelEnd::Broken, |()| TunnelEnd::Idle));
             }
         }
         Poll::Pending

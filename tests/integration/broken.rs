@@ -146,6 +146,22 @@ async fn half_an_answer_of_http_1_1_is_half_an_answer() {
 }
 
 #[tokio::test]
+async fn a_refusal_without_a_length_may_end_with_a_reset() {
+    let upstream = Upstream::each(|mut peer| async move {
+        if peer.head().await?.is_some() {
+            peer.send(b"HTTP/1.1 401 Unauthorized\r\n\r\nlog in").await?;
+            peer.sent().await?;
+            peer.reset();
+        }
+        Ok(())
+    });
+    let proxy = to(upstream.address(), "").await;
+    let upload = Request::put(uri("/")).body(&b"unread"[..]).expect("a request");
+    let answer = H2::connect(proxy.web()).await.ask(upload).await;
+    assert_eq!((answer.status, answer.text().as_str()), (401, "log in"));
+}
+
+#[tokio::test]
 async fn half_an_answer_of_http_2_is_half_an_answer() {
     for length in [None, Some(10)] {
         for end in ENDS.into_iter().chain(length.map(|_| End::Stream)) {

@@ -526,11 +526,18 @@ async fn the_last_message_arrives_although_its_stream_is_reset_behind_it() {
         }
     });
     let proxy = proxy(&with("", "    protocol: http2\n", &[upstream.address()])).await;
-    let mut client = Client::connect(proxy.web()).await;
-    client.send(request("GET", "/", ASK, b"")).await;
-    assert_eq!(client.answer().await.status, 101);
-    let sent = soon("the reset", was_reset.recv()).await.expect("a count");
-    assert_eq!(client.until_closed().await.len(), sent);
+    for is_reading in [true, false] {
+        let mut client = Client::connect(proxy.web()).await;
+        client.send(request("GET", "/", ASK, b"")).await;
+        assert_eq!(client.answer().await.status, 101);
+        let sent = soon("the reset", was_reset.recv()).await.expect("a count");
+        if is_reading {
+            assert_eq!(client.until_closed().await.len(), sent);
+        } else {
+            let writing = async { while client.reader.io.write_all(&[0; CHUNK]).await.is_ok() {} };
+            soon("the end for a client that only writes", writing).await;
+        }
+    }
 }
 
 /// A service over TLS that prefers HTTP/2 and takes WebSockets over HTTP/1.1 only, as most do; some without the latter.

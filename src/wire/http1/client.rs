@@ -191,7 +191,7 @@ impl<B: Content> Http1Exchange<B> {
         }
         let is_tunnel = self.method == Method::CONNECT && status.is_success();
         self.keep_alive = response.keep_alive && response.framing != Framing::UntilClose && !is_tunnel;
-        self.decoder = BodyDecoder::of_answer(response.framing);
+        self.decoder = BodyDecoder::of_answer(response.framing, status);
         Ok(ReceivedHead::Final(ResponseParts { status, headers }))
     }
 

@@ -48,6 +48,8 @@ pub(super) enum BodyDecoder {
     Chunked(Box<chunked::ChunkedDecoder>),
     /// The message ends with the connection (responses only).
     UntilClose,
+    /// The same for an error response, which also ends with a reset: that is how a server closes on an upload that it refuses.
+    UntilReset,
 }
 
 impl BodyDecoder {
@@ -63,8 +65,9 @@ impl BodyDecoder {
     }
 
     /// As [`BodyDecoder::new`], for the content of a response.
-    pub(super) fn of_answer(framing: Framing) -> Self {
+    pub(super) fn of_answer(framing: Framing, status: http::StatusCode) -> Self {
         match framing {
+            Framing::UntilClose if status.as_u16() >= 400 => Self::UntilReset,
             Framing::Chunked => Self::Chunked(Box::new(chunked::ChunkedDecoder::of_answer(
                 chunked::ChunkedLimits::default(),
             ))),
@@ -86,7 +89,7 @@ impl BodyDecoder {
         match self {
             Self::Done | Self::Spent => Some(0),
             Self::Length(left) => Some(*left),
-            Self::Chunked(_) | Self::UntilClose => None,
+            Self::Chunked(_) | Self::UntilClose | Self::UntilReset => None,
         }
     }
 
@@ -94,7 +97,7 @@ impl BodyDecoder {
         match self {
             Self::Done | Self::Spent => SizeHint::with_exact(0),
             Self::Length(left) => SizeHint::with_exact(*left),
-            Self::Chunked(_) | Self::UntilClose => SizeHint::default(),
+            Self::Chunked(_) | Self::UntilClose | Self::UntilReset => SizeHint::default(),
         }
     }
 
@@ -112,7 +115,7 @@ impl BodyDecoder {
     fn want(&self) -> usize {
         match self {
             Self::Length(left) => usize::try_from(*left).unwrap_or(BODY_READ).clamp(1024, BODY_READ),
-            Self::Chunked(_) | Self::UntilClose => BODY_READ,
+            Self::Chunked(_) | Self::UntilClose | Self::UntilReset => BODY_READ,
             Self::Done | Self::Spent => HEAD_READ,
         }
     }
@@ -121,7 +124,7 @@ impl BodyDecoder {
     fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, BodyError> {
         match self {
             Self::Done | Self::Spent => Ok(None),
-            Self::Length(_) | Self::UntilClose if input.is_empty() => Ok(None),
+            Self::Length(_) | Self::UntilClose | Self::UntilReset if input.is_empty() => Ok(None),
             Self::Length(left) => {
                 let take = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());
                 *left -= take as u64;
@@ -131,7 +134,7 @@ impl BodyDecoder {
                 Ok(Some(Frame::data(input.split_to(take).freeze())))
             }
             Self::Chunked(_) => self.decode_chunk(input),
-            Self::UntilClose => Ok(Some(Frame::data(input.split().freeze()))),
+            Self::UntilClose | Self::UntilReset => Ok(Some(Frame::data(input.split().freeze()))),
         }
     }
 
@@ -170,6 +173,7 @@ impl BodyDecoder {
             }
             match ready!(poll_fill(cx, io, input, self.want())) {
                 Ok(1..) => {}
+                Err(_) if matches!(self, Self::UntilReset) => self.closed()?,
                 Ok(0) => return Poll::Ready(self.closed().err().map(Err)),
                 Err(error) => return Poll::Ready(Some(Err(read_error(error)))),
             }
@@ -178,7 +182,7 @@ impl BodyDecoder {
 
     /// Handles the end of the connection, which completes only a message without framing.
     fn closed(&mut self) -> Result<(), BodyError> {
-        let Self::UntilClose = self else {
+        let (Self::UntilClose | Self::UntilReset) = self else {
             return Err(BodyError::Truncated);
         };
         *self = Self::Done;
