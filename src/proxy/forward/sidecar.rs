@@ -55,7 +55,7 @@ pub(crate) fn report(
 fn is_only_attempt_over(cx: &RequestCx) -> bool {
     const MARGIN: Duration = Duration::from_millis(25);
     let now = cx.worker.tools.wheel.now();
-    cx.answer_due().is_some_and(|due| due.since(now) <= MARGIN)
+    cx.time.attempt_ends.since(now) <= MARGIN
         && cx.time.clock.borrow().left(now).is_none_or(|left| left > MARGIN)
 }
 

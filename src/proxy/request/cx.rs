@@ -156,6 +156,8 @@ pub(crate) struct TimeLimits {
     /// Runs out at the first limit.
     pub(crate) timer: Timer,
     pub(crate) clock: RefCell<RequestClock>,
+    /// End of the attempt's own limit, as the endpoint was told. In `clock` it moves on with the upload.
+    pub(crate) attempt_ends: Moment,
     /// Deadline that the client has set.
     pub(crate) client_deadline: Option<Duration>,
     /// The client's deadline applies; not so if its clock seems to be wrong.
@@ -300,6 +302,7 @@ impl RequestCx {
                 clock: RefCell::new(RequestClock::new(TurnLimits::NONE, started, started)),
                 client_deadline: None,
                 obeys_client: false,
+                attempt_ends: Moment::FAR_FUTURE,
             },
             upstream: UpstreamState::new(started, false),
             lease: None,

@@ -57,7 +57,10 @@ impl RequestCx {
     }
 
     /// Starts an attempt with this time limit of its own.
-    pub(crate) fn begin_attempt(&self, share: Option<Duration>) {
+    pub(crate) fn begin_attempt(&mut self, share: Option<Duration>) {
+        if let Some(share) = share {
+            self.time.attempt_ends = self.worker.tools.wheel.recent().plus(share);
+        }
         self.turn_to_service(share);
     }
 

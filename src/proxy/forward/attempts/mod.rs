@@ -418,7 +418,8 @@ impl<'a> Forwarding<'a> {
                 group_request.lease(&cx.worker, self.cluster, self.request.entered.upgrade.is_some());
         }
         let left = || sidecar::time_to_divide(cx, self.request.route);
-        cx.begin_attempt(self.retries.per_try_timeout(left));
+        let share = self.retries.per_try_timeout(left);
+        cx.begin_attempt(share);
         self.head.write_deadline(cx);
         cx.attempts += 1;
         cx.upstream.endpoint = u32::try_from(index).ok();
