@@ -142,19 +142,26 @@ fn action(
         });
     }
     action.keys.extend(edits);
+    // gRPC clients read the first as UNAVAILABLE.
+    let invalid = if route.key.kind == Kind::GrpcRoute {
+        503
+    } else {
+        500
+    };
     if action.keys.contains_key("redirect") {
         action.keys.shift_remove("mirror");
     } else if backends.iter().all(|backend| backend.cluster.is_none()) {
-        return Ok(Action::failure());
+        return Ok(Action::refusal(invalid));
     } else {
-        forward(&mut action, backends);
+        forward(&mut action, backends, invalid);
         timeouts(&mut action, &rule.timeouts)?;
         retry(&mut action, rule)?;
     }
     Ok(action)
 }
 
-fn forward(action: &mut Action, backends: Vec<Backend>) {
+/// `invalid` is the status for the share of an invalid backend.
+fn forward(action: &mut Action, backends: Vec<Backend>, invalid: u16) {
     let is_single = backends.len() == 1;
     for Backend {
         cluster,
@@ -167,7 +174,7 @@ fn forward(action: &mut Action, backends: Vec<Backend>) {
                 &mut action.keys,
                 "weighted_clusters",
                 "invalid",
-                json!({ "weight": weight, "status": 500 }),
+                json!({ "weight": weight, "status": invalid }),
             );
             continue;
         };

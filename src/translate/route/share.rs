@@ -163,8 +163,12 @@ pub(crate) struct Action {
 impl Action {
     /// For a rule that cannot be carried out. Without it, its requests would fall to a wider rule.
     pub(crate) fn failure() -> Self {
+        Self::refusal(500)
+    }
+
+    pub(crate) fn refusal(status: u16) -> Self {
         Self {
-            keys: keys(json!({ "direct_response": { "status": 500 } })),
+            keys: keys(json!({ "direct_response": { "status": status } })),
             ..Self::default()
         }
     }

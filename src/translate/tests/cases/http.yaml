@@ -53,3 +53,4 @@ spec:
     - backendRefs: [{ name: shop, port: 81 }]
     - matches: [{ method: { method: Get } }, { method: { service: shop.Cart, method: Add } }, { method: { type: RegularExpression, service: "shop\\..+" } }]
       backendRefs: [{ name: shop, port: 80 }]
+    - { matches: [{ method: { service: gone.Cart } }], backendRefs: [{ name: gone, port: 80 }] }
