@@ -123,7 +123,8 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
         },
         // The caller of a sidecar knows other pods.
         waits_for_accept: matches!(cluster.connect_timeout.value, WordOr::Word(_))
-            && cx.document.config.profile.value != bellwether_config::Profile::Sidecar,
+            && (cx.document.config.profile.value != bellwether_config::Profile::Sidecar
+                || !cx.behind_inbound.contains(name)),
         // From an inbound listener, a connection to the own pod is meant for the application, and would come back.
         is_to_sidecars: cluster.tls.value.is_some() && !cx.behind_inbound.contains(name),
         tcp_keepalive: pool.tcp_keepalive.value,
