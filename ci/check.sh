@@ -42,7 +42,8 @@ step "documentation"
 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
 
 step "examples"
-cargo build --locked --bin bellwether
+# The build of the tests has the executable; one of its own would have other features, and compile most crates again.
+cargo test --workspace --locked --no-run
 # The files for later versions may say "not supported by this version" (E0610), and nothing else. Certificates (E0601)
 # and secrets (E0310) of the examples are placeholders.
 for file in config/*.yaml; do
