@@ -239,7 +239,8 @@ pub fn compile_next(
     )
 }
 
-/// Like [`compile_next`], also for a document from [`Plan::baseline`] of `plan`, which belongs to `running`.
+/// Like [`compile_next`], also for a document from [`Plan::baseline`] of `plan`, which belongs to `running`. Such
+/// a document can be refused without an error; only a complete one then tells whether the configuration is valid.
 pub fn compile_changes(
     document: &Document,
     registry: &StateStore,
@@ -249,8 +250,9 @@ pub fn compile_changes(
     let mut compiled = compile_next(document, registry, running, diagnostics)?;
     if let Some(layout) = document.partial() {
         compiled.plan.outline = compiled.plan.outline.completed(layout, &plan.outline)?;
+        compiled.plan.pattern_bytes += plan.pattern_bytes;
     }
-    Some(compiled)
+    (compiled.plan.pattern_bytes <= sharing::MAX_PATTERN_BYTES).then_some(compiled)
 }
 
 fn for_serving(
@@ -336,6 +338,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             runtime: runtime(document),
             outline: diff::Outline::of(document),
             baseline: None,
+            pattern_bytes: cx.shared.pattern_bytes,
             profile: document.config.profile.value,
             files: document
                 .diagnostics

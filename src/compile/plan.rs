@@ -50,6 +50,8 @@ pub struct Plan {
     pub contents: u64,
     /// Names and hashes with which the next reload is compared.
     pub outline: Outline,
+    /// Size of the compiled regexes. After a partial reload it includes those that have been replaced.
+    pub(crate) pattern_bytes: usize,
     /// Reads only what has changed; none if the next reload must read everything.
     pub baseline: Option<config::partial::Baseline>,
 }

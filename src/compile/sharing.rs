@@ -24,7 +24,7 @@ use bellwether_snapshot::{Retry, Snapshot};
 /// Number of different values that are searched. The limit keeps compilation linear if all values differ.
 const MOST_VALUES: usize = 32;
 /// Greatest size of the compiled patterns of all routes and clusters, in bytes.
-const MAX_PATTERN_BYTES: usize = 512 << 20;
+pub(super) const MAX_PATTERN_BYTES: usize = 512 << 20;
 
 /// Settings that the routes and clusters of one compilation share.
 #[derive(Default)]
@@ -51,7 +51,7 @@ pub(super) struct SharedSettings {
     running_rules: Vec<Arc<[AccessRule]>>,
     running_patterns: Patterns,
     patterns: Patterns,
-    pattern_bytes: usize,
+    pub(super) pattern_bytes: usize,
 }
 
 /// All that the rules of an `operation` are made from.

@@ -124,7 +124,7 @@ impl Secrets {
 
     /// Marks names as public that a partial reading has left out.
     pub fn publish_kept(&mut self, names: impl Iterator<Item = impl Into<String>>) {
-        if !self.values.is_empty() {
+        if self.values.values().any(|value| value.shown.is_some()) {
             self.public.extend(names.map(Into::into));
         }
     }
