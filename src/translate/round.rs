@@ -19,7 +19,7 @@ use crate::output::{self, budget};
 use crate::route::share::Share;
 use crate::route::{self, Parents, Routed};
 use crate::status::{Fault, Status, condition};
-use crate::translation::{File, GatewayOutput, Proxies, Settings, Translation};
+use crate::translation::{Event, File, GatewayOutput, Proxies, Settings, Translation};
 use crate::workload::{self, Parameters};
 use crate::{ingress, policy};
 
@@ -131,6 +131,11 @@ impl Translator {
                 .gateways
                 .extend(output.map(|output| (name.clone(), output)));
 
+            let displaced = output::displaced(gateway, &shares).into_iter();
+            translation
+                .events
+                .extend(displaced.map(|at| not_passed_through(routes[members[at].0])));
+
             let mut attached_routes = vec![0; gateway.listeners.len()];
             shares
                 .iter()
@@ -163,7 +168,9 @@ impl Translator {
         statuses.extend(of_policies(objects, &notes, &controller));
         translation.statuses = statuses.into_iter().collect();
         translation.wanted = notes.iter().flat_map(|notes| &notes.wanted).cloned().collect();
-        translation.events = notes.iter().flat_map(|notes| &notes.events).cloned().collect();
+        translation
+            .events
+            .extend(notes.iter().flat_map(|notes| &notes.events).cloned());
         self.memory.keep_only(&translation.wanted);
         self.clusters.sweep();
         translation
@@ -248,6 +255,7 @@ impl Translator {
             files: output::files(
                 gateway,
                 &parameters,
+                &self.settings.pods,
                 shares,
                 &mut clusters,
                 &files.unwrap_or_default(),
@@ -279,6 +287,14 @@ fn addresses<'a>(gateway: &Name, objects: &'a Objects) -> &'a [String] {
     match objects.get(&key).map(|service| &service.spec) {
         Some(Spec::Service(service)) => &service.addresses,
         _ => &[],
+    }
+}
+
+fn not_passed_through(ingress: &Object) -> Event {
+    Event {
+        object: ingress.key.clone(),
+        reason: "HostnameConflict",
+        message: "`ssl-passthrough` is not applied to a host that an older route or Ingress has".to_owned(),
     }
 }
 

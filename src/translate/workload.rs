@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use aws_lc_rs::hmac;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bellwether_config::units::Cidr;
 use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
@@ -41,6 +43,8 @@ pub struct PodSettings {
     pub controller_address: String,
     /// The certificate of the controller's authority, as PEM.
     pub controller_authority: String,
+    /// Known to all replicas of the controller and nobody else. Without it, each pod signs cookies with a key of its own.
+    pub secret: Option<Vec<u8>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -206,19 +210,22 @@ pub(crate) fn manifests(workload: &Workload<'_>, settings: &PodSettings) -> Vec<
 }
 
 /// Keys of the root file beside `include`, `listeners`, `routes`, `clusters` and `defaults`.
-pub(crate) fn root_keys(_parameters: &Parameters) -> Map<String, Value> {
+pub(crate) fn root_keys(settings: &PodSettings, uid: &str) -> Map<String, Value> {
     let metrics = json!({ "address": format!(":{METRICS_PORT}"), "zeros": "minimal" });
     let drain = json!({ "min": "15s", "max": "60s" });
+    let mut runtime = json!({ "reload": { "watch": false }, "drain": drain });
+    if let Some(secret) = &settings.secret {
+        // The owner of a Gateway can read its key, which must not tell that of another.
+        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), uid.as_bytes());
+        runtime["session_keys"] = BASE64_STANDARD.encode(key).into();
+    }
     Map::from_iter([
         (
             "admin".to_owned(),
             json!({ "address": format!("unix:{ADMIN_SOCKET}") }),
         ),
         ("telemetry".to_owned(), json!({ "metrics": metrics })),
-        (
-            "runtime".to_owned(),
-            json!({ "reload": { "watch": false }, "drain": drain }),
-        ),
+        ("runtime".to_owned(), runtime),
     ])
 }
 

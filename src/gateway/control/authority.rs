@@ -19,6 +19,8 @@ pub(super) struct Authority {
     /// What pods trust, as PEM.
     pub(super) certificate: String,
     pub(super) tls: TlsAcceptor,
+    /// The private key, which is the one secret that all replicas share.
+    pub(super) key: Vec<u8>,
 }
 
 pub(super) async fn load_or_create(client: &kube::Client, name: &str) -> Result<Authority> {
@@ -82,6 +84,7 @@ fn read(secret: Value) -> Result<Authority> {
         .with_no_client_auth()
         .with_single_cert(chain, key);
     Ok(Authority {
+        key: entry("tls.key")?.to_vec(),
         certificate: String::from_utf8_lossy(entry("ca.crt")?).into_owned(),
         tls: Arc::new(config.context("`tls.crt`")?).into(),
     })

@@ -99,6 +99,7 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
                 options.port
             ),
             controller_authority: authority.certificate,
+            secret: Some(authority.key),
         },
     };
 

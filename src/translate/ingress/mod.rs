@@ -22,7 +22,7 @@ use crate::policy::{self, allow};
 use crate::route::share::{Action, Class, Hosts, Match, Needs, Share};
 use crate::route::{self, Parents, Routed};
 use crate::status::Fault;
-use crate::yaml::{keys, set_within};
+use crate::yaml::{digest, keys, set_within};
 use crate::{host, output};
 
 /// Certificates are validated over plain HTTP here.
@@ -165,6 +165,21 @@ impl<'a> Ingress<'_, 'a> {
                 }
                 let action = action(self, &backends);
                 self.add(&name, &hosts, &matched, &action);
+                let restricts = settings
+                    .as_ref()
+                    .is_none_or(|settings| settings.route.contains_key("allow"))
+                    || action.policy.contains_key("allow");
+                if restricts
+                    && self
+                        .scope
+                        .lookup
+                        .memory
+                        .checker
+                        .conditions(&matched.keys)
+                        .is_err()
+                {
+                    self.add(&name, &hosts, &plain_start(&path.path), &Action::failure());
+                }
             }
             let root = rule
                 .http
@@ -338,7 +353,21 @@ impl<'a> Ingress<'_, 'a> {
             .filter(|name| !name.is_empty())
             .map_or(number, Port::Named);
         let name = Name::new(self.object.namespace(), &service.name);
-        let cluster = self.scope.cluster(self.object, &name, port, usage);
+        let mut usage = usage.clone();
+        if let Some(Value::String(cookie)) = usage
+            .preferred
+            .get_mut("sticky")
+            .map(|sticky| &mut sticky["cookie"])
+        {
+            // The cookie is for the whole host, where that of another backend would replace it.
+            let number = service
+                .port
+                .name
+                .clone()
+                .unwrap_or_else(|| service.port.number.unwrap_or(0).to_string());
+            *cookie = format!("{cookie}-{:08x}", digest(&format!("{name}/{number}")) >> 96);
+        }
+        let cluster = self.scope.cluster(self.object, &name, port, &usage);
         Ok(needs.cluster(cluster.map_err(|fault| fault.message)?))
     }
 
@@ -474,6 +503,19 @@ impl<'a> Canary<'a> {
         };
         vec![("canary", with(test), self.backend)]
     }
+}
+
+/// Takes all that a regex which cannot be used may have been meant for, so that it does not fall to a wider path.
+fn plain_start(path: &str) -> Match {
+    let text = path.trim_start_matches('^');
+    let plain = text
+        .split(|sign| "\\$.|?*+()[]{}".contains(sign))
+        .next()
+        .unwrap_or_default();
+    let folder = &plain[..plain.rfind('/').unwrap_or(0)];
+    let mut matched = Match::regex(&format!("(?i){}(?:/.*)?", regex_syntax::escape(folder)));
+    (matched.rank.class, matched.rank.path) = (Class::Prefix, Reverse(path.len()));
+    matched
 }
 
 /// A key of `rewrite` and its value, or why `rewrite-target` cannot be honoured.

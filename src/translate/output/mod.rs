@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use xxhash_rust::xxh64::xxh64;
 
 use self::endpoints::Clusters;
+pub(crate) use self::ports::displaced;
 use crate::gateway::Gateway;
 use crate::host;
 use crate::lookup::Attachment;
@@ -62,6 +63,7 @@ pub(crate) fn manifests(
 pub(crate) fn files(
     gateway: &Gateway<'_>,
     parameters: &Parameters,
+    settings: &PodSettings,
     shares: &[&Share],
     clusters: &mut Clusters<'_>,
     before: &BTreeMap<String, File>,
@@ -96,7 +98,7 @@ pub(crate) fn files(
     folder.attach(&listeners.files);
 
     let mut root = String::new();
-    for (key, value) in workload::root_keys(parameters) {
+    for (key, value) in workload::root_keys(settings, gateway.object.uid()) {
         root += &format!("{}\n", line(&keys(json!({ key: value }))));
     }
     match listeners.text.is_empty() {

@@ -30,7 +30,49 @@ pub(super) struct Listeners {
 struct Claims<'a> {
     /// That of the oldest route for each name.
     streams: BTreeMap<&'a str, &'a Stream>,
+    /// Names of the routes for requests, if an Ingress passes connections through beside them.
+    hosts: BTreeSet<&'a str>,
     certificates: Vec<(&'a str, &'a Certificate)>,
+}
+
+/// The claims on each port, and the indexes of the shares whose connections are not passed through, because an older one serves
+/// that name. `shares` has the oldest first.
+fn claims<'a>(gateway: &Gateway<'_>, shares: &[&'a Share]) -> (BTreeMap<u16, Claims<'a>>, BTreeSet<usize>) {
+    let is_on_https = |stream: &&Stream| {
+        let listener = gateway.listener_for(stream.port, &stream.host);
+        listener.is_some_and(|index| gateway.listeners[index].protocol == Some(Protocol::Https))
+    };
+    let streams = shares.iter().flat_map(|share| &share.streams);
+    let shared: BTreeSet<u16> = streams.filter(is_on_https).map(|stream| stream.port).collect();
+    let mut claims: BTreeMap<u16, Claims<'_>> = BTreeMap::new();
+    let mut displaced = BTreeSet::new();
+    for (index, share) in shares.iter().enumerate() {
+        for stream in &share.streams {
+            let claims = claims.entry(stream.port).or_default();
+            if is_on_https(&stream) && claims.hosts.contains(stream.host.as_str()) {
+                displaced.insert(index);
+            } else {
+                claims.streams.entry(&stream.host).or_insert(stream);
+            }
+        }
+        for entry in &share.entries {
+            for port in entry.ports.iter().filter(|port| shared.contains(port)) {
+                claims.entry(*port).or_default().hosts.insert(&entry.host);
+            }
+        }
+        for (port, host, certificate) in &share.certificates {
+            claims
+                .entry(*port)
+                .or_default()
+                .certificates
+                .push((host, certificate));
+        }
+    }
+    (claims, displaced)
+}
+
+pub(crate) fn displaced(gateway: &Gateway<'_>, shares: &[&Share]) -> BTreeSet<usize> {
+    claims(gateway, shares).1
 }
 
 pub(super) fn kind(gateway: &Gateway<'_>, port: &Port<'_>) -> PortKind {
@@ -47,24 +89,7 @@ pub(super) fn kind(gateway: &Gateway<'_>, port: &Port<'_>) -> PortKind {
 
 /// `shares` has the oldest first.
 pub(super) fn write(gateway: &Gateway<'_>, parameters: &Parameters, shares: &[&Share]) -> Listeners {
-    let mut claims: BTreeMap<u16, Claims<'_>> = BTreeMap::new();
-    for share in shares {
-        for stream in &share.streams {
-            claims
-                .entry(stream.port)
-                .or_default()
-                .streams
-                .entry(&stream.host)
-                .or_insert(stream);
-        }
-        for (port, host, certificate) in &share.certificates {
-            claims
-                .entry(*port)
-                .or_default()
-                .certificates
-                .push((host, certificate));
-        }
-    }
+    let (mut claims, _) = claims(gateway, shares);
     let mut all = Listeners::default();
     for (number, port) in &gateway.ports {
         if !port
@@ -153,6 +178,12 @@ fn with_tls(
         let is_terminated = stream.is_terminated && stream.tcp.is_some();
         let start = if is_terminated { "terminate: true, " } else { "" };
         names.insert(host, Some(format!("{start}{}", tcp(Some(stream)))));
+    }
+    // A wildcard that is passed through leaves the narrower names of other routes alone.
+    for host in claims.hosts.iter().filter(|_| serves_https) {
+        if host::covering(host).any(|wider| claims.streams.contains_key(wider.as_str())) {
+            names.entry(host).or_default();
+        }
     }
     let has_https = names.values().any(Option::is_none);
 

@@ -221,6 +221,19 @@ fn resolve(policy: &Object, purpose: Purpose, scope: &mut Scope<'_, '_>) -> Resu
     let (Spec::Policy(spec), None) = (&policy.spec, &policy.problem) else {
         return Err(policy.problem.clone().unwrap_or_default());
     };
+    let has_target = |is_service| {
+        spec.target_refs
+            .iter()
+            .any(|to| to.is(Kind::Service) == is_service)
+    };
+    if spec.route.is_some() && !has_target(false) {
+        return Err(
+            "`route` needs a Gateway, route or Ingress as target; a Service takes `cluster`".to_owned(),
+        );
+    }
+    if spec.cluster.is_some() && !has_target(true) {
+        return Err("`cluster` needs a Service as target; other targets take `route`".to_owned());
+    }
     if purpose == Purpose::Cluster {
         let written = spec
             .cluster
@@ -243,6 +256,10 @@ fn resolve(policy: &Object, purpose: Purpose, scope: &mut Scope<'_, '_>) -> Resu
         .as_ref()
         .ok_or("a policy for a Gateway, route or Ingress needs `route`")?;
     let mut own = permitted::copy(written, permitted::ROUTE)?;
+    // kubectl reads a bare `off` as false.
+    if let Some(allow) = own.get_mut("allow").filter(|allow| **allow == false) {
+        *allow = "off".into();
+    }
     if purpose == Purpose::Connections {
         if let Some(key) = own.keys().find(|key| !STREAM_KEYS.contains(&key.as_str())) {
             return Err(format!(

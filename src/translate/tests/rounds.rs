@@ -245,3 +245,20 @@ fn parameters_that_become_invalid_keep_their_last_good_value() {
     assert_eq!(rounds.put(&parameters("nonsense")), (vec![], 0));
     assert!(support::describe(&rounds.last).contains("Accepted=False InvalidParameters"));
 }
+
+#[test]
+fn the_pods_of_a_gateway_sign_cookies_with_one_key_that_no_other_gateway_has() {
+    let key = |uid: &str| {
+        let mut documents = support::case("http");
+        let gateway = documents
+            .iter_mut()
+            .find(|document| document["kind"] == "Gateway");
+        gateway.expect("a Gateway")["metadata"]["uid"] = uid.into();
+        let translation = support::translate(&documents);
+        let root = &support::edge(&translation).files[bellwether_translate::ROOT_FILE].text;
+        let line = root.lines().find(|line| line.contains("session_keys"));
+        line.expect("a key").to_owned()
+    };
+    assert_eq!(key("one"), key("one"));
+    assert_ne!(key("one"), key("two"));
+}

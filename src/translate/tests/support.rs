@@ -22,7 +22,10 @@ pub(crate) const CONTROLLER: &str = "example.com/bellwether";
 pub(crate) fn settings() -> Settings {
     Settings {
         controller_name: CONTROLLER.to_owned(),
-        pods: PodSettings::default(),
+        pods: PodSettings {
+            secret: Some(b"secret".to_vec()),
+            ..PodSettings::default()
+        },
     }
 }
 

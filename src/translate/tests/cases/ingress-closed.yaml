@@ -40,3 +40,12 @@ spec: { rules: [{ host: neighbour.example.com }], defaultBackend: { service: { n
 kind: Ingress
 metadata: { name: digest, annotations: { nginx.ingress.kubernetes.io/auth-type: digest } }
 spec: { rules: [{ host: digest.example.com }], defaultBackend: { service: { name: shop, port: { number: 80 } } } }
+---
+kind: Ingress
+metadata:
+  name: look-ahead
+  annotations: { nginx.ingress.kubernetes.io/use-regex: "true", nginx.ingress.kubernetes.io/whitelist-source-range: 10.0.0.0/8 }
+spec:
+  rules:
+    - host: ahead.example.com
+      http: { paths: [{ path: "/admin/(?!login)", pathType: ImplementationSpecific, backend: { service: { name: shop, port: { number: 80 } } } }] }

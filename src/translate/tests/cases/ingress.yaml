@@ -66,3 +66,10 @@ spec: { defaultBackend: { service: { name: idle, port: { number: 80 } } } }
 kind: Ingress
 metadata: { name: theirs }
 spec: { ingressClassName: nginx, defaultBackend: { service: { name: shop, port: { number: 80 } } } }
+---
+# Younger than the Ingresses whose hosts it would take.
+kind: Ingress
+metadata: { name: wide, creationTimestamp: "2099-01-01T00:00:00Z", annotations: { nginx.ingress.kubernetes.io/ssl-passthrough: "true" } }
+spec:
+  rules: [{ host: "*.example.com" }, { host: shop.example.com }]
+  defaultBackend: { service: { name: idle, port: { number: 80 } } }

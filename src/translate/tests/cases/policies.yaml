@@ -93,3 +93,15 @@ spec: { targetRefs: [{ group: gateway.networking.k8s.io, kind: HTTPRoute, name: 
 kind: BellwetherPolicy
 metadata: { name: apart }
 spec: { targetRefs: [{ group: gateway.networking.k8s.io, kind: HTTPRoute, name: shop, sectionName: apart }], route: { allow: 192.0.2.1 } }
+---
+kind: Service
+metadata: { name: both }
+spec: { ports: [{ port: 80 }] }
+---
+kind: HTTPRoute
+metadata: { name: both }
+spec: { parentRefs: [{ name: edge }], hostnames: [both.example.com], rules: [{ backendRefs: [{ name: both, port: 80 }] }] }
+---
+kind: BellwetherPolicy
+metadata: { name: both-blocks }
+spec: { targetRefs: [{ group: "", kind: Service, name: both }], route: { allow: 10.0.0.0/8 }, cluster: { connect_timeout: 2s } }
