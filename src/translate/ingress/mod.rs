@@ -165,19 +165,14 @@ impl<'a> Ingress<'_, 'a> {
                 }
                 let action = action(self, &backends);
                 self.add(&name, &hosts, &matched, &action);
-                let restricts = settings
-                    .as_ref()
-                    .is_none_or(|settings| settings.route.contains_key("allow"))
-                    || action.policy.contains_key("allow");
-                if restricts
-                    && self
-                        .scope
-                        .lookup
-                        .memory
-                        .checker
-                        .conditions(&matched.keys)
-                        .is_err()
-                {
+                let is_refused = self
+                    .scope
+                    .lookup
+                    .memory
+                    .checker
+                    .conditions(&matched.keys)
+                    .is_err();
+                if is_refused && (settings.is_none() || self.has_own_restriction(&action)) {
                     self.add(&name, &hosts, &plain_start(&path.path), &Action::failure());
                 }
             }
@@ -209,6 +204,13 @@ impl<'a> Ingress<'_, 'a> {
             self.add_redirect(&name, host, &hosts, &matched, "/");
             self.add(&name, &hosts, &matched, &action);
         }
+    }
+
+    /// The `allow` of the Gateway does not count, because wider paths have it too.
+    fn has_own_restriction(&mut self, action: &Action) -> bool {
+        let inherited = policy::of_gateway(&mut self.scope).unwrap_or_default().0;
+        (action.policy.get("allow"))
+            .is_some_and(|allow| allow != "off" && Some(allow) != inherited.get("allow"))
     }
 
     fn warn(&mut self, reason: &'static str, message: String) {
@@ -505,16 +507,19 @@ impl<'a> Canary<'a> {
     }
 }
 
-/// Takes all that a regex which cannot be used may have been meant for, so that it does not fall to a wider path.
+/// Takes the paths that begin as a regex does which cannot be used, so that they do not fall to a wider path.
 fn plain_start(path: &str) -> Match {
     let text = path.trim_start_matches('^');
-    let plain = text
-        .split(|sign| "\\$.|?*+()[]{}".contains(sign))
-        .next()
-        .unwrap_or_default();
-    let folder = &plain[..plain.rfind('/').unwrap_or(0)];
-    let mut matched = Match::regex(&format!("(?i){}(?:/.*)?", regex_syntax::escape(folder)));
-    (matched.rank.class, matched.rank.path) = (Class::Prefix, Reverse(path.len()));
+    let (plain, rest) = text.split_at(
+        text.find(|sign| "\\$.|?*+()[]{}".contains(sign))
+            .unwrap_or(text.len()),
+    );
+    // These signs make the character before them optional.
+    let plain = plain
+        .strip_suffix(|_| rest.starts_with(['?', '*']))
+        .unwrap_or(plain);
+    let mut matched = Match::regex(&format!("(?i){}.*", regex_syntax::escape(plain)));
+    (matched.rank.class, matched.rank.path) = (Class::Prefix, Reverse(plain.len()));
     matched
 }
 

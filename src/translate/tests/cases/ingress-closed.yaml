@@ -48,4 +48,14 @@ metadata:
 spec:
   rules:
     - host: ahead.example.com
-      http: { paths: [{ path: "/admin/(?!login)", pathType: ImplementationSpecific, backend: { service: { name: shop, port: { number: 80 } } } }] }
+      http: { paths: [{ path: "/admin(?!/login)", pathType: ImplementationSpecific, backend: { service: { name: shop, port: { number: 80 } } } }] }
+---
+kind: Ingress
+metadata: { name: unrestricted, annotations: { nginx.ingress.kubernetes.io/use-regex: "true" } }
+spec:
+  rules:
+    - host: ahead.example.com
+      http:
+        paths:
+          - { path: "/docs(?!/old)", pathType: ImplementationSpecific, backend: { service: { name: shop, port: { number: 80 } } } }
+          - { path: /, pathType: Prefix, backend: { service: { name: shop, port: { number: 80 } } } }
