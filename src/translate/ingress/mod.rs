@@ -172,7 +172,8 @@ impl<'a> Ingress<'_, 'a> {
                     .checker
                     .conditions(&matched.keys)
                     .is_err();
-                if is_refused && (settings.is_none() || self.has_own_restriction(&action)) {
+                if is_refused && (action.keys == Action::failure().keys || self.has_own_restriction(&action))
+                {
                     self.add(&name, &hosts, &plain_start(&path.path), &Action::failure());
                 }
             }
@@ -519,7 +520,9 @@ fn plain_start(path: &str) -> Match {
         .strip_suffix(|_| rest.starts_with(['?', '*']))
         .unwrap_or(plain);
     let mut matched = Match::regex(&format!("(?i){}.*", regex_syntax::escape(plain)));
-    (matched.rank.class, matched.rank.path) = (Class::Prefix, Reverse(plain.len()));
+    // In the place of the regex, unless that would close the whole host.
+    let length = if plain.len() > 1 { path.len() } else { plain.len() };
+    (matched.rank.class, matched.rank.path) = (Class::Prefix, Reverse(length));
     matched
 }
 

@@ -58,4 +58,5 @@ spec:
       http:
         paths:
           - { path: "/docs(?!/old)", pathType: ImplementationSpecific, backend: { service: { name: shop, port: { number: 80 } } } }
+          - { path: "/()(.*)", pathType: ImplementationSpecific, backend: { service: { name: shop, port: { number: 80 } } } }
           - { path: /, pathType: Prefix, backend: { service: { name: shop, port: { number: 80 } } } }
