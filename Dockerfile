@@ -49,7 +49,7 @@ RUN cargo build --profile "${PROFILE}" --locked --package bellwether-gateway && 
 FROM scratch AS proxy
 COPY --from=build /image/ /
 USER 65532:65532
-EXPOSE 8080 9900
+EXPOSE 8080 8080/udp 9900
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=3s --start-period=5s CMD ["/bellwether", "wait", "--timeout", "1s"]
 ENTRYPOINT ["/bellwether"]

@@ -44,17 +44,16 @@ RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
 step "examples"
 # The build of the tests has the executable; one of its own would have other features, and compile most crates again.
 cargo test --workspace --locked --no-run
-# The files for later versions may say "not supported by this version" (E0610), and nothing else. Certificates (E0601)
-# and secrets (E0310) of the examples are placeholders.
+# Certificates (E0601) and secrets (E0310) of the examples are placeholders.
 for file in config/*.yaml; do
     if said=$(NO_COLOR=1 target/debug/bellwether check -c "$file" 2>&1); then
         echo "$file: valid"
-    elif other=$(grep -E '^error' <<<"$said" | grep -vE '^error\[E(0610|0601|0310)\]'); then
+    elif other=$(grep -E '^error' <<<"$said" | grep -vE '^error\[E(0601|0310)\]'); then
         printf '%s\n' "$said"
         echo "$file: $other" >&2
         exit 1
     else
-        echo "$file: valid, but for what this version does not support or find"
+        echo "$file: valid, but for what is not found"
     fi
 done
 

@@ -29,8 +29,10 @@ for target in "${targets[@]}"; do
         proxy_protocol) options+=(-max_len=4400) ;;
     esac
     if [ "$target" = config ]; then inputs+=(config); fi
+    features=()
+    if [ "$target" = h3_guard ]; then features=(--features bellwether-wire); fi
     log=$(mktemp)
-    if ! cargo +nightly fuzz run --fuzz-dir tests/fuzz "$target" "${inputs[@]}" -- "${options[@]}" >"$log" 2>&1; then
+    if ! cargo +nightly fuzz run "${features[@]}" --fuzz-dir tests/fuzz "$target" "${inputs[@]}" -- "${options[@]}" >"$log" 2>&1; then
         tail -n 60 "$log"
         echo "$target: failed; see tests/fuzz/artifacts/$target"
         exit 1

@@ -172,6 +172,7 @@ impl<'a> ListenerView<'a> {
             (listener.all_tcp().next().is_some(), "tcp"),
             (listener.http1.is_some(), "http1"),
             (listener.http2.is_some(), "http2"),
+            (listener.http3.is_some(), "http3"),
         ];
         let tls = listener.tls.as_ref().map(|tls| TlsView {
             certificates: tls

@@ -68,6 +68,7 @@ impl Supervisor {
         if let Some(replacement) = replacement.filter(|_| leaving != Leaving::Replaced) {
             // The new process must not continue to serve if the service is to end.
             replacement.abort();
+            self.sockets.quic.steer();
         }
         self.pending_reload = None;
         told(systemd::stopping("draining"));
@@ -83,6 +84,9 @@ impl Supervisor {
         if leaving == Leaving::Replaced {
             // The new process answers the watchdog from now on.
             self.watchdog = None;
+            for address in self.sockets.quic.unsteered() {
+                (self.workers.iter()).for_each(|worker| worker.send(WorkerOrder::CloseQuic(address)));
+            }
             self.stop_accepting(&BOTH).await;
         }
         let waited = match leaving {
@@ -174,6 +178,9 @@ impl Supervisor {
     }
 
     async fn end_connections(&self, directions: &[Direction]) {
+        for address in self.sockets.quic.addresses(directions) {
+            (self.workers.iter()).for_each(|worker| worker.send(WorkerOrder::DrainQuic(address)));
+        }
         self.order(directions, |key| WorkerOrder::Drain { key }).await;
     }
 
@@ -283,7 +290,13 @@ impl Supervisor {
         if let Some(cluster) = self.moving_election() {
             return self.not_replaced(&NotReplaced::RegistryMoves(cluster.to_string()));
         }
+        if let Some(pid) = self.sockets.quic.draining_predecessor() {
+            return self.not_replaced(&NotReplaced::StillDraining(pid.as_raw_nonzero().get()));
+        }
         let mut handover = Handover::new(self.handover_state());
+        if let Err(error) = self.sockets.quic.hand_over(&mut handover) {
+            return self.not_replaced(&NotReplaced::Broken(error));
+        }
         for (key, socket) in self.sockets.copies() {
             if let Err(error) = handover.add(key, socket) {
                 self.not_replaced(&NotReplaced::Broken(error));
@@ -318,6 +331,8 @@ impl Supervisor {
                 Some(ended)
             }
             Err(error) => {
+                // The new process may have drawn new connections to itself.
+                self.sockets.quic.steer();
                 self.not_replaced(&error);
                 None
             }

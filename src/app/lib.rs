@@ -20,6 +20,7 @@ mod mesh;
 mod namespaces;
 mod pending_reload;
 mod pressure;
+mod quic;
 mod registries;
 mod registry_move;
 mod reload;
@@ -128,6 +129,8 @@ pub struct NotStarted {
 impl RunningProxy {
     /// Reports to a previous process and to systemd that this process serves, and starts the admin listeners.
     pub fn report_ready(&mut self) {
+        // Before the old process is told, so that no new connection reaches it after it has ended.
+        self.supervisor.sockets.quic.steer();
         if let Some(inherited) = self.supervisor.sockets.inherited.take()
             && let Err(error) = tokio::task::block_in_place(|| inherited.report_ready())
         {

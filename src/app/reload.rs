@@ -304,6 +304,7 @@ impl Supervisor {
                 });
             }
         }
+        self.reconcile_quic();
         for worker in &self.workers {
             worker.send(WorkerOrder::Sweep);
             worker.send(WorkerOrder::Review);
@@ -601,16 +602,33 @@ pub(super) fn bind(
 ) -> Option<Vec<Fresh>> {
     let mut fresh = Vec::new();
     for listener in listeners {
-        match sockets.bind(listener, workers) {
-            Ok(Some(opened)) => fresh.push(opened),
-            Ok(None) => {}
-            Err(error) => diagnostics.push(unbindable(listener, &error, document)),
+        let mut chances = if listener.address.port() == Some(0) { 8 } else { 1 };
+        while chances > 0 {
+            chances -= 1;
+            let opened = match sockets.bind(listener, workers) {
+                Ok(opened) => opened,
+                Err(error) => {
+                    diagnostics.push(unbindable(listener, &error, false, document));
+                    break;
+                }
+            };
+            match sockets.bind_quic(listener, opened.as_ref(), workers) {
+                Ok(()) => fresh.extend(opened),
+                // The kernel has chosen the port without regard to UDP.
+                Err(_) if chances > 0 => continue,
+                Err(error) => diagnostics.push(unbindable(listener, &error, true, document)),
+            }
+            break;
         }
     }
-    (!diagnostics.has_errors()).then_some(fresh)
+    if diagnostics.has_errors() {
+        sockets.quic.close_unsent();
+        return None;
+    }
+    Some(fresh)
 }
 
-fn unbindable(listener: &Listener, error: &std::io::Error, document: &Document) -> Diagnostic {
+fn unbindable(listener: &Listener, error: &std::io::Error, is_udp: bool, document: &Document) -> Diagnostic {
     let span = document
         .config
         .listeners
@@ -618,10 +636,15 @@ fn unbindable(listener: &Listener, error: &std::io::Error, document: &Document) 
         .map_or(bellwether_config::diagnostic::Span::DEFAULT, |written| {
             written.address.span
         });
-    let (name, address) = (&listener.name, &listener.address);
+    let name = &listener.name;
+    let address = format!(
+        "{}{}",
+        listener.address,
+        if is_udp { " for `http3` (UDP)" } else { "" }
+    );
     match error.kind() {
         std::io::ErrorKind::AddrInUse => {
-            let holder = address.socket_addr().and_then(|address| tcp::holder(&address));
+            let holder = listener.address.socket_addr().filter(|_| !is_udp).and_then(|address| tcp::holder(&address));
             let label = holder.map_or_else(|| "held by another process".to_owned(), |holder| format!("held by {holder}"));
             Diagnostic::error(
                 "E0603",

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
+use super::quic::QuicListeners;
 use super::systemd::Activated;
 use super::upgrade::{Inherited, distribute};
 use bellwether_net::tcp::{self, BoundSocket, ListenOptions, bind_workers};
@@ -35,6 +36,8 @@ pub struct Sockets {
     left: Vec<(Direction, Arc<ListenerCounts>)>,
     /// Sockets of the admin listeners with their keys, for a handover.
     operators: Vec<(String, BoundSocket)>,
+    /// UDP sockets of the listeners with HTTP/3.
+    pub(super) quic: QuicListeners,
     /// Sockets from a previous process that are not in use yet.
     pub inherited: Option<Inherited>,
     /// Sockets from systemd that are not in use yet.
@@ -71,6 +74,7 @@ impl Sockets {
             open: HashMap::new(),
             left: Vec::new(),
             operators: Vec::new(),
+            quic: QuicListeners::default(),
             inherited,
             activated: Some(activated),
         }
@@ -112,6 +116,25 @@ impl Sockets {
             local,
             copies,
         }))
+    }
+
+    /// Opens the UDP sockets of a listener with HTTP/3, at the address of its TCP sockets, which may be `fresh`.
+    pub(super) fn bind_quic(
+        &mut self,
+        listener: &Arc<Listener>,
+        fresh: Option<&Fresh>,
+        workers: usize,
+    ) -> io::Result<()> {
+        let local = (fresh.map(|fresh| &fresh.local)).or_else(|| Some(&self.open.get(&key(listener))?.local));
+        match local
+            .and_then(SocketAddress::ip)
+            .filter(|_| listener.http3.is_some())
+        {
+            Some(address) => self
+                .quic
+                .bind(listener, address, workers, self.inherited.as_mut()),
+            None => Ok(()),
+        }
     }
 
     /// Opens an admin listener, or takes over that of the previous process. `role` distinguishes several at the same address.
@@ -188,7 +211,8 @@ impl Sockets {
         open.chain(left)
             .filter(|(direction, _)| directions.contains(direction))
             .map(|(_, shared)| shared.connections())
-            .sum()
+            .sum::<u32>()
+            + self.quic.unproven(directions)
     }
 
     /// All open sockets, by key.

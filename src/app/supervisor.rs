@@ -228,6 +228,7 @@ impl Supervisor {
                 () = issued.notified() => self.publish_certificates(),
                 _ = second.tick() => {
                     self.await_renewals();
+                    self.tend_quic();
                     self.send_status_line(&mut status_line);
                     let snapshot = self.cell.load();
                     self.tend_mesh(&snapshot);

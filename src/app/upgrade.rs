@@ -31,6 +31,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::PermissionsExt;
@@ -51,6 +52,7 @@ use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 use super::systemd;
+use bellwether_net::quic::{QuicHandover, QuicSockets};
 use bellwether_net::tcp::BoundSocket;
 
 /// Environment variable of the new process, with the highest version of the handover protocol that the old one supports.
@@ -81,6 +83,35 @@ struct Manifest {
     sockets: Vec<String>,
     /// Length of the state in bytes.
     state: usize,
+    /// Listeners with HTTP/3. Without any, earlier versions understand the exchange.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    quic: Vec<QuicManifest>,
+}
+
+/// Description of the UDP sockets that have this key.
+#[derive(Clone, Serialize, Deserialize)]
+struct QuicManifest {
+    key: String,
+    is_second_bank: bool,
+    secret: [u8; 32],
+    has_arrivals: bool,
+}
+
+impl fmt::Debug for QuicManifest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.key)
+    }
+}
+
+/// UDP sockets from the old process.
+pub(super) struct InheritedQuic {
+    pub(super) sockets: QuicSockets,
+    /// True if a client has ever tried to connect.
+    pub(super) has_arrivals: bool,
+}
+
+fn quic_key(address: SocketAddr) -> String {
+    format!("quic {address}")
 }
 
 /// Program that replaces this one, with its arguments.
@@ -166,6 +197,11 @@ pub enum NotReplaced {
         "the election of `{0}` is moving to another registry, and a new process could elect a second leader: reload all proxies, wait until `bellwether leader {0}` shows a leader, and try again"
     )]
     RegistryMoves(String),
+    /// The process before this one has not ended, and reads the UDP sockets that the next one would need.
+    #[error(
+        "the previous process ({0}) still drains, and HTTP/3 has sockets for two processes only: try again when it has ended"
+    )]
+    StillDraining(i32),
     /// The communication failed.
     #[error("the exchange with the new process failed: {0}")]
     Broken(#[from] io::Error),
@@ -178,6 +214,7 @@ pub enum NotReplaced {
 #[derive(Debug)]
 pub struct Handover {
     sockets: Vec<(String, OwnedFd)>,
+    quic: Vec<QuicManifest>,
     state: Vec<u8>,
     /// Time limit for the new process to become ready.
     pub wait_limit: Duration,
@@ -188,6 +225,7 @@ impl Handover {
     pub const fn new(state: Vec<u8>) -> Self {
         Self {
             sockets: Vec::new(),
+            quic: Vec::new(),
             state,
             wait_limit: TIME_LIMIT,
         }
@@ -201,6 +239,31 @@ impl Handover {
     pub fn add(&mut self, key: &str, socket: impl AsFd) -> io::Result<()> {
         let socket = socket.as_fd().try_clone_to_owned()?;
         self.sockets.push((key.to_owned(), socket));
+        Ok(())
+    }
+
+    /// Adds the UDP sockets of a listener.
+    pub(super) fn add_quic(
+        &mut self,
+        address: SocketAddr,
+        sockets: &QuicSockets,
+        has_arrivals: bool,
+    ) -> io::Result<()> {
+        let key = quic_key(address);
+        let (
+            all,
+            QuicHandover {
+                is_second_bank,
+                secret,
+            },
+        ) = sockets.handover();
+        all.iter().try_for_each(|socket| self.add(&key, socket))?;
+        self.quic.push(QuicManifest {
+            key,
+            is_second_bank,
+            secret,
+            has_arrivals,
+        });
         Ok(())
     }
 
@@ -266,6 +329,7 @@ impl Handover {
         let manifest = Manifest {
             sockets: self.sockets.iter().map(|(key, _)| key.clone()).collect(),
             state: self.state.len(),
+            quic: self.quic.clone(),
         };
         let manifest = serde_json::to_vec(&manifest)?;
         if manifest.len() > MAX_MANIFEST || self.state.len() > MAX_STATE {
@@ -374,6 +438,7 @@ impl fmt::Debug for Starting {
 pub struct Inherited {
     peer: StdUnixStream,
     sockets: Vec<(String, BoundSocket)>,
+    quic: Vec<(QuicManifest, Vec<UdpSocket>)>,
     state: Vec<u8>,
 }
 
@@ -427,14 +492,41 @@ impl Inherited {
         if descriptors.len() != manifest.sockets.len() {
             return Err(invalid("more sockets arrived than were announced"));
         }
-        let sockets = manifest
-            .sockets
+        let mut quic: Vec<_> = manifest
+            .quic
             .into_iter()
-            .zip(descriptors)
-            .map(|(key, socket)| Ok((key, adopt(socket)?)))
-            .collect::<io::Result<_>>()?;
+            .map(|about| (about, Vec::new()))
+            .collect();
+        let mut sockets = Vec::new();
+        for (key, socket) in manifest.sockets.into_iter().zip(descriptors) {
+            match quic.iter_mut().find(|(about, _)| about.key == key) {
+                Some((_, all)) if socket_type(&socket)? == SocketType::DGRAM => {
+                    all.push(UdpSocket::from(socket))
+                }
+                _ => sockets.push((key, adopt(socket)?)),
+            }
+        }
         let state = read_vec(&mut peer, manifest.state, MAX_STATE)?;
-        Ok(Self { peer, sockets, state })
+        Ok(Self {
+            peer,
+            sockets,
+            quic,
+            state,
+        })
+    }
+
+    /// UDP sockets of the old process at this address.
+    pub(super) fn take_quic(&mut self, address: SocketAddr) -> Option<InheritedQuic> {
+        let key = quic_key(address);
+        let (about, all) = self.quic.extract_if(.., |(about, _)| about.key == key).next()?;
+        let previous = QuicHandover {
+            is_second_bank: about.is_second_bank,
+            secret: about.secret,
+        };
+        Some(InheritedQuic {
+            sockets: QuicSockets::inherit(all, previous),
+            has_arrivals: about.has_arrivals,
+        })
     }
 
     /// Listening sockets of the old process for `key`, each once; `None` if there are none.

@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread;
@@ -19,11 +20,13 @@ use tokio::task::JoinHandle;
 
 use bellwether_cluster::pool::Pools;
 use bellwether_net::clock::Clock;
+use bellwether_net::quic::{QuicEndpoint, QuicSocket};
 use bellwether_net::tcp::{self, BoundSocket};
 use bellwether_net::wheel::Wheel;
 use bellwether_net::{Detached, PeerInfo};
 use bellwether_proxy::listen::ListenerCounts;
 use bellwether_proxy::listen::listener::{Accepting, ConnectionCounts};
+use bellwether_proxy::listen::quic::{QuicAccepting, QuicCounts, QuicTarget};
 use bellwether_proxy::{Worker, change_stores, deliver_copies, resume_transaction};
 use bellwether_remote::fleet::link::FleetLink;
 use bellwether_snapshot::Listener;
@@ -71,6 +74,23 @@ pub enum WorkerOrder {
         /// Key of the listening sockets.
         key: Arc<str>,
     },
+    /// Serve HTTP/3 for a listener.
+    ListenQuic {
+        /// Address of the UDP sockets.
+        address: SocketAddr,
+        /// Current settings of the listener.
+        listener: Arc<Listener>,
+        /// Number of its connections over all workers.
+        shared: Arc<ListenerCounts>,
+        /// State of the sockets over all workers.
+        counts: Arc<QuicCounts>,
+        /// Sockets of this worker, unless it has them already.
+        sockets: Vec<QuicSocket>,
+    },
+    /// Refuse new QUIC connections at this address, and end the others after their requests.
+    DrainQuic(SocketAddr),
+    /// Close the UDP sockets at this address, and cut their connections.
+    CloseQuic(SocketAddr),
     /// Serve a connection that another worker has accepted.
     Serve {
         /// Key of the listening sockets.
@@ -226,6 +246,7 @@ fn run(
             others,
             listeners: HashMap::new(),
             left: HashMap::new(),
+            quic: HashMap::new(),
             stopping: Vec::new(),
         }
         .obey(orders)
@@ -257,6 +278,7 @@ struct Orders {
     listeners: HashMap<Arc<str>, RunningListener>,
     /// Listeners that no longer accept here. Another worker may still be passing on one of their connections.
     left: HashMap<Arc<str>, RunningListener>,
+    quic: HashMap<SocketAddr, Rc<QuicAccepting>>,
     /// Accept loops that are stopping.
     stopping: Vec<JoinHandle<()>>,
 }
@@ -306,6 +328,35 @@ impl Orders {
                         self.stopping.append(&mut running.loops);
                         running.accepting.drain.begin();
                         self.left.insert(key, running);
+                    }
+                }
+                WorkerOrder::ListenQuic {
+                    address,
+                    listener,
+                    shared,
+                    counts,
+                    sockets,
+                } => {
+                    let drain = Rc::default();
+                    self.listen_quic(
+                        address,
+                        QuicTarget {
+                            listener,
+                            shared,
+                            drain,
+                        },
+                        counts,
+                        sockets,
+                    );
+                }
+                WorkerOrder::DrainQuic(address) => {
+                    if let Some(accepting) = self.quic.get(&address) {
+                        accepting.target.borrow().drain.begin();
+                    }
+                }
+                WorkerOrder::CloseQuic(address) => {
+                    if let Some(accepting) = self.quic.remove(&address) {
+                        accepting.close.begin();
                     }
                 }
                 WorkerOrder::Settle { done } => {
@@ -399,6 +450,27 @@ impl Orders {
         self.listeners.insert(key, running);
     }
 
+    fn listen_quic(
+        &mut self,
+        address: SocketAddr,
+        target: QuicTarget,
+        counts: Arc<QuicCounts>,
+        sockets: Vec<QuicSocket>,
+    ) {
+        if let Some(accepting) = self.quic.get(&address) {
+            // No later drain would reach the connections of the listener before.
+            return accepting.target.replace(target).drain.begin();
+        }
+        let accepting = Rc::new(QuicAccepting::new(Rc::clone(&self.worker), counts, target));
+        for socket in sockets {
+            match QuicEndpoint::new(socket) {
+                Ok(endpoint) => drop(tokio::task::spawn_local(Rc::clone(&accepting).run(endpoint))),
+                Err(error) => tracing::error!(%error, %address, "cannot accept from a UDP socket"),
+            }
+        }
+        self.quic.insert(address, accepting);
+    }
+
     /// Cuts the remaining connections, and lets them send close frames and write their log lines.
     async fn cut_off(&self) {
         let cut_off = &self.worker.cut_off;
@@ -441,6 +513,7 @@ impl Orders {
         self.listeners
             .values()
             .for_each(|running| drop(running.accepting.look()));
+        self.quic.values().for_each(|accepting| drop(accepting.look()));
         let world = self.worker.reader.current();
         let known: std::collections::HashSet<(u64, u64)> = world
             .clusters

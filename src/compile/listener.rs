@@ -17,7 +17,7 @@ use bellwether_net::tls::{AcmeSettings, Alpn};
 use bellwether_route::RouteTable;
 use bellwether_snapshot::passed::{PassedDemand, PassedRule};
 use bellwether_snapshot::resolve::refuses;
-use bellwether_snapshot::{Action, Listener, Target};
+use bellwether_snapshot::{Action, Http3, Listener, Target};
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::http2;
 
@@ -81,6 +81,10 @@ fn one(
         capture: capture::of_listener(&name.value, listener, cx),
         http1: http1.then(|| Arc::new(http1_settings(listener))),
         http2: http2.then(|| Arc::new(http2_settings(listener))),
+        http3: speaks(written::Protocol::Http3).then(|| Http3 {
+            settings: Arc::new(http2_settings(listener)),
+            metrics: cx.registry.recorder().quic(&name.value),
+        }),
         tls,
         handshake_timeout: timeouts.tls_handshake.value,
         proxy_protocol: match listener.proxy_protocol.value {

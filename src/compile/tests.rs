@@ -26,9 +26,7 @@ pub(super) fn registry() -> StateStore {
 }
 
 pub(super) fn read(text: &str) -> Document {
-    let read = ConfigReader::new()
-        .with_every_block()
-        .read_bytes("bellwether.yaml", text.as_bytes());
+    let read = ConfigReader::new().read_bytes("bellwether.yaml", text.as_bytes());
     read.unwrap_or_else(|diagnostics| panic!("{:?}", diagnostics.sorted()))
 }
 

@@ -100,6 +100,7 @@ pub const CODES: &[(&str, &str)] = &[
     ("E0515", "a step of a transaction that cannot be undone"),
     ("E0516", "an undo that needs a response which can be lost"),
     ("E0517", "a step that needs a response which may not exist yet"),
+    ("E0518", "HTTP/3 on a listener that cannot have it"),
     ("E0601", "a file that is named is not there"),
     ("E0602", "a certificate or key that cannot be used"),
     ("E0603", "an address that cannot be bound"),
@@ -117,7 +118,7 @@ pub const CODES: &[(&str, &str)] = &[
     ("E0609", "fewer file descriptors than connections"),
     (
         "E0610",
-        "a block that this version knows and does not perform: never silently ignored",
+        "a setting that this build knows and does not perform: never silently ignored",
     ),
     (
         "E0611",

@@ -365,7 +365,7 @@ mod tests {
         let text = format!(
             "listeners: {{ web: \":8080\" }}\nclusters: {{ app: {{ endpoints: [127.0.0.1:1], connect_timeout: 3s }} }}\n{rest}"
         );
-        let reader = ConfigReader::new().with_every_block();
+        let reader = ConfigReader::new();
         reader
             .read_bytes("x.yaml", text.as_bytes())
             .unwrap_or_else(|diagnostics| {

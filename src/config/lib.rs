@@ -2,8 +2,8 @@
 //!
 //! Text becomes a small tree in which every key and value has its position ([`yaml`]). One table per object of the schema
 //! ([`table`]) lowers it into the structs of this module, and adds all problems to one collector ([`diagnostic`]).
-//! [`effective`] combines defaults, policies and routes; [`check`] compares the parts with each other; [`supported`]
-//! refuses blocks that this version can read but not perform. The same tables generate the JSON Schema, the reference,
+//! [`effective`] combines defaults, policies and routes; [`check`] compares the parts with each other.
+//! The same tables generate the JSON Schema, the reference,
 //! and the output of `config show`.
 //!
 //! `compile` reads a [`Document`] and adds its problems to the same [`diagnostic::Diagnostics`].

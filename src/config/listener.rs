@@ -46,7 +46,7 @@ object! {
         address: Sp<ConfigAddress> = req;
         /// drain order, metrics label, default attachment of routes
         direction: Sp<Direction> = "inbound";
-        /// http2 includes cleartext prior knowledge; WebSocket and gRPC included
+        /// http2 includes cleartext prior knowledge; WebSocket and gRPC included. [http3](http3.md) needs `tls`, and uses the port for UDP too
         protocols: Sp<Many<Protocol>> = "[http1, http2]";
         /// layer-4 pass-through instead of HTTP
         tcp: Option<Sp<ListenerTcp>> = none;
@@ -160,9 +160,9 @@ object! {
         max_headers: Sp<u32> = "100" in (1, 10_000);
         /// larger request bodies are refused; bodies are streamed, not buffered
         max_body_size: Sp<Option<Size>> = "off";
-        /// concurrent streams of an HTTP/2 connection
+        /// concurrent streams of an HTTP/2 or HTTP/3 connection
         max_concurrent_streams: Sp<u32> = "128" in (1, 1_000_000);
-        /// requests that an HTTP/2 connection may cancel at once in 10s; with more it is closed if they are half of its requests
+        /// requests that an HTTP/2 or HTTP/3 connection may cancel at once in 10s; with more it is closed if they are half of its requests
         max_cancelled_requests: Sp<Option<u32>> = "1000" in (1, 1_000_000);
         /// requests after which a connection is closed
         max_requests_per_connection: Sp<Option<u32>> = "off" in (1, u32::MAX);

@@ -15,7 +15,7 @@ use super::partial::{self, FileSummary, Layout, Section};
 use super::process::Admin;
 use super::table::{Cx, Lower};
 use super::yaml::{self, Allowance, Key, Node, NodeKind};
-use super::{Config, Document, advice, check, effective, invisible, supported};
+use super::{Config, Document, advice, check, effective, invisible};
 use crate::{Advice, Cause};
 
 /// Maximum number of files of one configuration.
@@ -44,7 +44,6 @@ pub fn read_bytes(name: &str, bytes: &[u8]) -> Result<Document, Diagnostics> {
 pub struct ConfigReader {
     root: Option<PathBuf>,
     variables: Option<HashMap<String, String>>,
-    every_block: bool,
     /// Texts that are read in place of these included files, while advice is tried.
     edited: HashMap<PathBuf, String>,
     /// Inputs of the configuration that is being read. Each reading has its own.
@@ -112,9 +111,6 @@ impl ConfigRecording {
             effective::apply_profile(&mut config);
             let effective = effective::resolve(&config, &mut out);
             check::all(&config, &effective, &written, &mut out);
-            if !self.reader.every_block {
-                supported::check(&config, &mut out);
-            }
             if !out.has_errors() {
                 self.layout = self.layout.and_then(|layout| layout.linked(&config, &effective));
                 return Ok(Document {
@@ -159,10 +155,10 @@ impl ConfigReader {
         self
     }
 
-    /// Accepts blocks that this version can read but not perform, for tools that only inspect a file.
+    /// Changes nothing.
+    #[deprecated = "every block is performed"]
     #[must_use]
-    pub fn with_every_block(mut self) -> Self {
-        self.every_block = true;
+    pub const fn with_every_block(self) -> Self {
         self
     }
 

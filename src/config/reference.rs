@@ -26,7 +26,6 @@ each comes from. Start with the examples in [`config/`](../config).
 - **Precedence**, from lowest to highest: default, `profile`, `defaults`, `policies.NAME`, the route or cluster itself. Keys are merged
   one by one, in blocks one level deep. `off` clears a block. [Header edits](rewriting.md#header-edits) are merged by name.
 - **Sizes** of files, aliases and regexes have [limits](limits.md).
-- **Keys that are not supported yet** are checked, and then refused at their line (E0610).
 
 | value | written |
 |---|---|

@@ -58,6 +58,23 @@ pub fn is_token(byte: u8) -> bool {
 }
 
 impl Headers {
+    /// Adds a field of HTTP/3, whose name is in lower case and whose value has no blanks at its ends (RFC 9114 §4.2).
+    ///
+    /// # Errors
+    /// What is wrong with the field.
+    pub fn append_field(&mut self, name: &[u8], value: &[u8]) -> Result<(), LineError> {
+        let is_lower_token = |byte: &u8| is_token(*byte) && !byte.is_ascii_uppercase();
+        if !(1..=LONGEST_NAME).contains(&name.len()) || !name.iter().all(is_lower_token) {
+            return Err(LineError::BadName);
+        }
+        if self.len() >= MOST_LINES {
+            return Err(LineError::TooMany);
+        }
+        let checked = ValueRef::new(value).filter(|_| trim(value).len() == value.len());
+        self.push(name, checked.ok_or(LineError::BadValue)?);
+        Ok(())
+    }
+
     /// Parses up to `most` lines of `bytes`, from `start` to the empty line, and returns the index after that. `check` gets the kind
     /// and value of each special header, and returns whether it is kept.
     ///

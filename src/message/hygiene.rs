@@ -413,6 +413,7 @@ pub fn join_cookies(headers: &mut Headers) {
 /// other proxies.
 pub fn via(received: Version) -> HeaderValue {
     match received {
+        Version::HTTP_3 => const { HeaderValue::from_static("3 bellwether") },
         Version::HTTP_2 => const { HeaderValue::from_static("2 bellwether") },
         Version::HTTP_10 => const { HeaderValue::from_static("1.0 bellwether") },
         _ => const { HeaderValue::from_static("1.1 bellwether") },

@@ -10,6 +10,7 @@ pub mod clock;
 pub mod io;
 pub mod memory;
 pub mod proxy_protocol;
+pub mod quic;
 pub mod splice;
 pub mod tcp;
 pub mod tls;

@@ -61,8 +61,8 @@ use bellwether_net::tls::ServerTls;
 use bellwether_net::{Address, PeerInfo, proxy_protocol};
 use bellwether_remote::fleet::FleetStore;
 use bellwether_route::{ConnectionFacts, RequestView, RouteTable};
-use bellwether_telemetry::{AccessSettings, ListenerMetrics, RouteMetrics};
-use bellwether_wire::{http1, http2};
+use bellwether_telemetry::{AccessSettings, ListenerMetrics, QuicMetrics, RouteMetrics};
+use bellwether_wire::{http1, http2, http3};
 
 /// All settings of one configuration, with links to the learned state.
 #[derive(Debug, Clone)]
@@ -218,6 +218,8 @@ pub struct Listener {
     pub http1: Option<Arc<http1::server::Http1Settings>>,
     /// Settings of HTTP/2; none if it is off.
     pub http2: Option<Arc<http2::server::Http2Settings>>,
+    /// Settings of HTTP/3; none if it is off.
+    pub http3: Option<Http3>,
     /// TLS certificates and settings; none for plain text.
     pub tls: Option<Arc<ServerTls>>,
     /// Time limit from accepting a connection to the end of the TLS handshake. Also limits the PROXY header and the
@@ -259,6 +261,15 @@ pub struct Listener {
     pub names_peer: bool,
     /// Metrics of the listener.
     pub metrics: Arc<ListenerMetrics>,
+}
+
+/// HTTP/3 of a listener.
+#[derive(Debug, Clone)]
+pub struct Http3 {
+    /// Limits and timeouts.
+    pub settings: Arc<http3::server::Http3Settings>,
+    /// Metrics of its handshakes.
+    pub metrics: Arc<QuicMetrics>,
 }
 
 impl Listener {

@@ -22,7 +22,7 @@ use super::cells::{Layout, Sharded, WorkerId, nanos};
 use super::labels::*;
 use super::names::{
     BreakerBlock, ClusterBlock, EndpointBlock, HealthBlock, LeaderBlock, ListenerBlock, PolicyBlock,
-    ProcessBlock, RateBlock, RouteBlock, TcpBlock,
+    ProcessBlock, QuicBlock, RateBlock, RouteBlock, TcpBlock,
 };
 use super::sampling::ListenerRefusals;
 use super::spans::SpanQueue;
@@ -110,6 +110,20 @@ impl ListenerMetrics {
     /// Number of open connections, over all workers.
     pub fn connections(&self) -> u64 {
         self.cells.level(|block| &block.open) as u64
+    }
+}
+
+/// Metrics of a listener with HTTP/3.
+#[derive(Debug)]
+pub struct QuicMetrics {
+    pub(crate) listener: Arc<str>,
+    pub(crate) cells: Sharded<QuicBlock>,
+}
+
+impl QuicMetrics {
+    /// Counts the result of an attempt to connect.
+    pub fn handshake(&self, worker: WorkerId, result: QuicHandshake) {
+        self.cells.add(worker, 1, |b| &b.handshakes[result]);
     }
 }
 

@@ -238,6 +238,18 @@ labels! {
         Upstream = "upstream",
     }
 
+    /// Result of a client's first QUIC packet.
+    QuicHandshake {
+        /// The connection is served.
+        Established = "established",
+        /// The client was asked to prove its address first.
+        Retry = "retry",
+        /// A limit, an overload or a drain has kept the client out.
+        Refused = "refused",
+        /// TLS has failed, or the client has not finished in time.
+        Failed = "failed",
+    }
+
     /// Result of a TLS handshake.
     TlsResult {
         /// Successful, with a full key exchange.
@@ -867,6 +879,7 @@ mod tests {
         check::<ConnectResult>();
         check::<CloseReason>();
         check::<Side>();
+        check::<QuicHandshake>();
         check::<TlsResult>();
         check::<EndpointLabel>();
         check::<CheckResult>();

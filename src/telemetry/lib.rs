@@ -44,8 +44,8 @@ pub use diagnostics::{LogControl, LogFormat, LogLevel};
 pub use events::{EVENTS_KEPT, Event, EventDetails, EventKind, Events};
 pub use handles::{
     AttemptEnd, BreakerMetrics, BreakerSeen, ClusterMetrics, ConfigInForce, EndpointMetrics, IsShown,
-    LeaderSeen, ListenerMetrics, LostLogLines, ProcessMetrics, RateMetrics, RequestEnd, RouteMetrics,
-    TcpMetrics,
+    LeaderSeen, ListenerMetrics, LostLogLines, ProcessMetrics, QuicMetrics, RateMetrics, RequestEnd,
+    RouteMetrics, TcpMetrics,
 };
 pub use labels::*;
 pub use otlp::{OtlpSpan, SpanKind};

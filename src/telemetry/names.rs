@@ -367,6 +367,12 @@ register! {
         failed_handshakes: Mutex<BTreeMap<&'static str, u64>>,
     }
 
+    /// Further cells of a listener with HTTP/3.
+    struct QuicBlock ["listener"] {
+        handshakes = Counter "bellwether_quic_handshakes_total" Count ["result": QuicHandshake]
+            in Connections "Attempts of clients to connect with QUIC, by result";
+    }
+
     /// Further cells of a TCP listener.
     struct TcpBlock ["listener"] {
         ended = Counter "bellwether_tcp_connections_total" Count ["reason": TcpEnd]

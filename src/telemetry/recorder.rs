@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 use super::cells::{Bounds, Layout};
 use super::handles::{
-    BreakerMetrics, ClusterMetrics, EndpointMetrics, ListenerMetrics, ProcessMetrics, RateMetrics,
-    RouteMetrics, TcpMetrics,
+    BreakerMetrics, ClusterMetrics, EndpointMetrics, ListenerMetrics, ProcessMetrics, QuicMetrics,
+    RateMetrics, RouteMetrics, TcpMetrics,
 };
 use super::page::Scrape;
 use super::process::ProcessUsage;
@@ -154,6 +154,8 @@ struct KnownMetrics {
     listeners: ByName<ListenerMetrics>,
     /// Additional handles of TCP listeners.
     tcp: ByName<TcpMetrics>,
+    /// Additional handles of listeners with HTTP/3.
+    quic: ByName<QuicMetrics>,
     routes: ByName<RouteMetrics>,
     clusters: ByName<ClusterMetrics>,
     /// Circuit breakers by scope, route and cluster.
@@ -271,6 +273,7 @@ impl Recorder {
                 zeros: Zeros::Auto,
                 listeners: ByKey::default(),
                 tcp: ByKey::default(),
+                quic: ByKey::default(),
                 routes: ByKey::default(),
                 clusters: ByKey::default(),
                 breakers: ByKey::default(),
@@ -317,6 +320,14 @@ impl Recorder {
     pub fn tcp(&self, listener: &str) -> Arc<TcpMetrics> {
         find(&mut self.known.lock().tcp, listener, |name| {
             TcpMetrics::new(name, &self.layout)
+        })
+    }
+
+    /// Additional handle of this listener, if it has HTTP/3.
+    pub fn quic(&self, listener: &str) -> Arc<QuicMetrics> {
+        find(&mut self.known.lock().quic, listener, |listener| QuicMetrics {
+            listener,
+            cells: super::cells::Sharded::new(&self.layout),
         })
     }
 
@@ -404,6 +415,7 @@ impl Recorder {
         let known = self.known.lock();
         let listeners = handles(&known.listeners);
         let tcp = handles(&known.tcp);
+        let quic = handles(&known.quic);
         let routing = RoutingHandles::of(&known);
         let folded = known.folded;
         let labels = known.labels.clone();
@@ -412,6 +424,9 @@ impl Recorder {
         let mut scrape = Scrape::new(labels);
         for listener in &listeners {
             listener.cells.export(&mut scrape, &[&listener.name]);
+        }
+        for quic in &quic {
+            quic.cells.export(&mut scrape, &[&quic.listener]);
         }
         for tcp in &tcp {
             tcp.cells.export(&mut scrape, &[&tcp.listener]);
@@ -432,6 +447,7 @@ impl Recorder {
     pub fn retire(&self, now: Instant) {
         let mut known = self.known.lock();
         known.listeners.retain(|_, entry| entry.keep(now));
+        known.quic.retain(|_, entry| entry.keep(now));
         known.tcp.retain(|_, entry| entry.keep(now));
         known.routes.retain(|_, entry| entry.keep(now));
         known.clusters.retain(|_, entry| entry.keep(now));
@@ -481,6 +497,7 @@ mod tests {
         let recorder = recorder();
         let (_l, route) = (recorder.listener("web"), recorder.route("api"));
         let _tcp = recorder.tcp("db");
+        let _quic = recorder.quic("web");
         let _b = recorder.breaker("route", "api", "");
         let _limit = recorder.rate_limit("api", "client_ip");
         let (cluster, endpoint) = (

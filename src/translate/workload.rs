@@ -66,6 +66,7 @@ pub(crate) struct Parameters {
     is_traffic_local: bool,
     trusted_proxies: Vec<String>,
     proxy_protocol: Option<String>,
+    has_http3: bool,
 }
 
 impl Parameters {
@@ -79,6 +80,12 @@ impl Parameters {
         if parameters.proxy_protocol.is_some() && parameters.trusted_proxies.is_empty() {
             return Err(
                 "the parameter `proxy_protocol` needs `trusted_proxies`: the load balancer's addresses"
+                    .to_owned(),
+            );
+        }
+        if parameters.has_http3 && parameters.proxy_protocol.as_deref() == Some("required") {
+            return Err(
+                "the parameter `http3` cannot be used with `proxy_protocol: required`: QUIC has no PROXY header"
                     .to_owned(),
             );
         }
@@ -111,10 +118,12 @@ impl Parameters {
             ("proxy_protocol", "off") => self.proxy_protocol = None,
             ("proxy_protocol", "optional" | "required") => self.proxy_protocol = Some(value.to_owned()),
             ("proxy_protocol", _) => return Err("off, optional or required"),
+            ("http3", "true" | "false") => self.has_http3 = value == "true",
+            ("http3", _) => return Err("true or false"),
             _ => {
                 return Err(
                     "one of replicas, cpu_request, cpu_limit, memory_request, memory_limit, service_type, \
-                     external_traffic_policy, trusted_proxies and proxy_protocol",
+                     external_traffic_policy, trusted_proxies, proxy_protocol and http3",
                 );
             }
         }
@@ -125,9 +134,16 @@ impl Parameters {
         self.is_traffic_local && self.service_type != ServiceType::ClusterIp
     }
 
+    fn serves_http3(&self, kind: PortKind) -> bool {
+        self.has_http3 && kind == PortKind::Https
+    }
+
     /// Keys that every listener of this kind gets.
-    pub(crate) fn listener_keys(&self, _kind: PortKind) -> Map<String, Value> {
+    pub(crate) fn listener_keys(&self, kind: PortKind) -> Map<String, Value> {
         let mut keys = Map::new();
+        if self.serves_http3(kind) {
+            keys.insert("protocols".to_owned(), json!(["http1", "http2", "http3"]));
+        }
         if !self.trusted_proxies.is_empty() {
             keys.insert("trusted_proxies".to_owned(), json!(self.trusted_proxies));
         }
@@ -273,7 +289,13 @@ impl Workload<'_> {
 
     fn service(&self) -> Value {
         let port = |port: &u16| json!({ "name": format!("tcp-{port}"), "protocol": "TCP", "port": port, "targetPort": port });
-        let ports: Vec<Value> = self.ports.keys().map(port).collect();
+        let mut ports: Vec<Value> = self.ports.keys().map(port).collect();
+        for (number, kind) in &self.ports {
+            if self.parameters.serves_http3(*kind) {
+                let name = format!("udp-{number}");
+                ports.push(json!({ "name": name, "protocol": "UDP", "port": number, "targetPort": number }));
+            }
+        }
         let service_type = self.parameters.service_type;
         let mut spec = json!({ "selector": self.selector(), "ports": ports });
         spec["type"] = json!(match service_type {

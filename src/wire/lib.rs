@@ -1,4 +1,4 @@
-//! HTTP on the wire: the strict HTTP/1.1 codec and its connections, and HTTP/2 on the h2 crate.
+//! HTTP on the wire: the strict HTTP/1.1 codec and its connections, HTTP/2 on the h2 crate, and HTTP/3 on quinn.
 //!
 //! Client and endpoint connections use the same few types: an [`Inbound`] request with a [`RequestBody`] that is read on demand,
 //! and a [`Reply`] whose body is pulled at the speed of the client. This module does not know routes or clusters. Nothing here is
@@ -9,8 +9,10 @@
 pub mod base64_body;
 pub mod http1;
 pub mod http2;
+pub mod http3;
 mod linger;
 mod parts;
+mod streams;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod tunnel;
@@ -93,6 +95,8 @@ pub enum RequestBody {
     Http1(http1::server::Http1RequestBody),
     /// Read from an HTTP/2 stream.
     Http2(http2::server::Http2RequestBody),
+    /// Read from an HTTP/3 stream.
+    Http3(http3::Http3RequestBody),
     /// Decoded from another body.
     Base64(Box<base64_body::Base64Body>),
 }
@@ -101,7 +105,7 @@ impl RequestBody {
     /// True if the client has closed its connection. An HTTP/1.1 connection does not notice that while the body is unread.
     pub fn has_client_left(&self) -> bool {
         match self {
-            Self::Empty | Self::Full(_) | Self::Http2(_) => false,
+            Self::Empty | Self::Full(_) | Self::Http2(_) | Self::Http3(_) => false,
             Self::Http1(body) => body.has_client_left(),
             Self::Base64(body) => body.text.has_client_left(),
         }
@@ -114,6 +118,7 @@ impl RequestBody {
             Self::Empty | Self::Full(_) => false,
             Self::Http1(body) => body.awaits_continue(),
             Self::Http2(body) => body.awaits_continue(),
+            Self::Http3(body) => body.is_continue_owed,
             Self::Base64(body) => body.text.awaits_continue(),
         }
     }
@@ -125,6 +130,7 @@ impl RequestBody {
             Self::Empty | Self::Full(_) => {}
             Self::Http1(body) => body.withhold_continue(withheld),
             Self::Http2(body) => body.withhold_continue(withheld),
+            Self::Http3(body) => body.is_continue_withheld = withheld,
             Self::Base64(body) => body.text.withhold_continue(withheld),
         }
     }
@@ -144,16 +150,19 @@ impl Body for RequestBody {
             Self::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Self::Http1(body) => body.poll_frame(cx),
             Self::Http2(body) => body.poll_frame(cx),
+            Self::Http3(body) => body.poll_frame(cx),
             Self::Base64(body) => body.poll_frame(cx),
         }
     }
 
+    #[inline]
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
             Self::Full(bytes) => bytes.is_empty(),
             Self::Http1(body) => body.is_end_stream(),
             Self::Http2(body) => body.is_end_stream(),
+            Self::Http3(body) => body.is_end_stream(),
             Self::Base64(body) => body.is_end_stream(),
         }
     }
@@ -164,6 +173,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Http1(body) => body.size_hint(),
             Self::Http2(body) => body.size_hint(),
+            Self::Http3(body) => body.size_hint(),
             Self::Base64(_) => SizeHint::default(),
         }
     }
@@ -189,7 +199,7 @@ impl Content for RequestBody {
     fn splice(&mut self) -> Option<Spliced> {
         match self {
             Self::Http1(body) => body.splice(),
-            Self::Empty | Self::Full(_) | Self::Http2(_) | Self::Base64(_) => None,
+            Self::Empty | Self::Full(_) | Self::Http2(_) | Self::Http3(_) | Self::Base64(_) => None,
         }
     }
 }
@@ -220,6 +230,8 @@ pub enum Early {
     Http1(http1::server::Http1Interim),
     /// Sent as a HEADERS frame of the stream.
     Http2(http2::server::Http2Interim),
+    /// The same for HTTP/3.
+    Http3(http3::Http3Interim),
 }
 
 impl Early {
@@ -229,6 +241,7 @@ impl Early {
             Self::None => {}
             Self::Http1(interim) => interim.send(status, headers),
             Self::Http2(interim) => interim.send(status, headers),
+            Self::Http3(interim) => interim.send(status, headers),
         }
     }
 }
@@ -287,6 +300,19 @@ pub enum Refusal {
     Head(http1::head::HeadError),
     /// The head did not arrive in time.
     HeadTimeout,
+    /// The request violates a rule of HTTP/3 that HTTP/1.1 does not have.
+    Malformed(&'static str),
+}
+
+impl Refusal {
+    /// Word for the response and the log.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Head(error) => error.name(),
+            Self::HeadTimeout => "head_timeout",
+            Self::Malformed(name) => name,
+        }
+    }
 }
 
 /// Handler for the requests of a connection.

@@ -63,6 +63,7 @@ where
     fn refuse(&self, refusal: Refusal) -> Response<Bytes> {
         let (status, text) = match refusal {
             Refusal::Head(error) => (error.status(), error.name()),
+            Refusal::Malformed(name) => (StatusCode::BAD_REQUEST, name),
             Refusal::HeadTimeout => (StatusCode::REQUEST_TIMEOUT, "head_timeout"),
         };
         let mut response = Response::new(Bytes::from_static(text.as_bytes()));

@@ -1,7 +1,7 @@
 //! What a user reads, byte for byte: one folder per case. `run`, `reload` and the API print the same without the fixes.
 //!
 //! A case is a folder under `cases/` with `bellwether.yaml` (and whatever it names), `expected.txt` and
-//! `expected.json`. `options` may say `every-block` (accept what this version does not perform), `hints`, or
+//! `expected.json`. `options` may say `hints`, or
 //! `env NAME=VALUE`. `BLESS=1 cargo test --test golden` writes the expected files; the difference is read in review.
 
 #![allow(
@@ -22,9 +22,7 @@ use bellwether::cli::check;
 use bellwether::config::advice::advise;
 use bellwether::config::check::surprises;
 use bellwether::config::render::{self, Look};
-use bellwether::config::{
-    ConfigReader, Diagnostics, Document, codes, jobs, reference, schema, show, supported,
-};
+use bellwether::config::{ConfigReader, Diagnostics, Document, codes, jobs, reference, schema, show};
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
@@ -52,13 +50,12 @@ struct Checked {
     look: Look,
 }
 
-fn checked(case: &Path, mut reader: ConfigReader) -> Checked {
+fn checked(case: &Path, reader: ConfigReader) -> Checked {
     let options = std::fs::read_to_string(case.join("options")).unwrap_or_default();
     let mut variables: Vec<(&str, &str)> = Vec::new();
     let mut look = Look::default();
     for option in options.lines() {
         match option.split_once(' ') {
-            None if option == "every-block" => reader = reader.with_every_block(),
             None if option == "hints" => look.hints = true,
             Some(("env", pair)) => variables.push(pair.split_once('=').expect("NAME=VALUE")),
             _ => panic!("unknown option {option} in {}", case.display()),
@@ -183,36 +180,19 @@ fn example(name: &str, reader: &ConfigReader) -> Result<Document, Diagnostics> {
 }
 
 #[test]
-fn every_example_is_valid_and_refused_only_for_what_is_not_built() {
+fn every_example_is_valid() {
     let root = example_root();
     let reader = ConfigReader::new()
         .with_root(root.path())
         .with_variables([("NOTHING", "")]);
-    let mut said = String::new();
     for name in EXAMPLES {
-        let document = example(name, &reader.clone().with_every_block())
+        let document = example(name, &reader)
             .unwrap_or_else(|diagnostics| panic!("{}", render::text(&diagnostics, Look::default())));
         assert_eq!(
             render::text(&document.diagnostics, Look::default()),
             "",
             "{name} is clean"
         );
-        match example(name, &reader) {
-            Ok(_) => writeln!(said, "{name}: ok").expect("infallible"),
-            Err(diagnostics) => {
-                for diagnostic in diagnostics.sorted() {
-                    let at = diagnostics.sources.position(diagnostic.span()).expect("a place");
-                    if diagnostic.is_error() {
-                        assert_eq!(diagnostic.code, supported::CODE, "{}", diagnostic.message);
-                        writeln!(said, "{name}:{} {}", at.line, diagnostic.message).expect("infallible");
-                    }
-                }
-            }
-        }
-    }
-    assert!(said.starts_with("quickstart: ok\n"));
-    if let Some(difference) = compare(&folder("tests/golden/examples.txt"), &said) {
-        panic!("{difference}");
     }
 }
 
@@ -221,8 +201,7 @@ fn the_long_form_of_every_example_reads_back_to_the_same() {
     let root = example_root();
     let reader = ConfigReader::new()
         .with_root(root.path())
-        .with_variables([("NOTHING", "")])
-        .with_every_block();
+        .with_variables([("NOTHING", "")]);
     for name in EXAMPLES {
         let document = example(name, &reader).expect("valid");
         let text = show::yaml(&document, None, false).expect("all of it");
@@ -243,8 +222,7 @@ fn the_long_form_says_where_every_value_comes_from() {
     let root = example_root();
     let reader = ConfigReader::new()
         .with_root(root.path())
-        .with_variables([("NOTHING", "")])
-        .with_every_block();
+        .with_variables([("NOTHING", "")]);
     let document = example("everything", &reader).expect("valid");
     let text = show::yaml(&document, None, true).expect("all of it");
     assert!(!text.contains("secret"), "secrets are masked");

@@ -40,7 +40,7 @@ async fn check_says_what_is_wrong_and_starts_nothing() {
 }
 
 #[tokio::test]
-async fn what_this_version_does_not_perform_is_refused_at_its_line() {
+async fn http3_without_tls_is_refused_at_its_line() {
     let config = GOOD.replace(
         "127.0.0.1:0",
         "{ address: 127.0.0.1:0, protocols: [http1, http3] }",
@@ -49,9 +49,7 @@ async fn what_this_version_does_not_perform_is_refused_at_its_line() {
     assert_eq!(finished.status.code(), Some(3), "{finished:?}");
     let said = &finished.stderr;
     assert!(
-        said.contains("E0610")
-            && said.contains("not supported by this version")
-            && said.contains("bellwether.yaml:2"),
+        said.contains("E0518") && said.contains("without `tls`") && said.contains("bellwether.yaml:2"),
         "{said}"
     );
 }

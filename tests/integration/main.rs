@@ -44,6 +44,8 @@ mod grpc_web;
 mod guesses;
 mod h1;
 mod h2;
+mod h3;
+mod h3_lifecycle;
 mod health;
 mod health_http2;
 mod hold;

@@ -25,6 +25,7 @@ resources:
 service:
   type: ClusterIP
   annotations: {}
+  # A port that leads to a listener with `http3` is also opened for UDP.
   ports:
     - { name: http, port: 80, targetPort: 8080 }
 

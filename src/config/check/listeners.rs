@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
-use super::super::listener::{Direction, Listener, ListenerTcp, PassOrRefuse, Protocol};
+use super::super::listener::{Direction, Listener, ListenerTcp, PassOrRefuse, Protocol, ProxyProtocolIn};
 use super::super::suggest;
 use super::super::table::{Lower, ShownValue, Sp, Word as _};
 use super::super::units::{ConfigAddress, ConfigHost, Scalar as _};
@@ -24,6 +24,8 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
         }
         if is_for_bytes {
             bytes_only(&name.value, listener, out);
+        } else {
+            http3(&name.value, listener, out);
         }
         client_ip_header(listener, out);
         let named = |route: &super::super::route::Route| {
@@ -110,6 +112,38 @@ fn byte_stream(config: &Config, name: &str, tcp: &Sp<ListenerTcp>, out: &mut Dia
                 )),
         );
     }
+}
+
+/// E0518: HTTP/3 where no client could use it, or where it would bypass what the listener demands.
+fn http3(name: &str, listener: &Sp<Listener>, out: &mut Diagnostics) {
+    let is_http3 = |protocol: &&Sp<Protocol>| protocol.value == Protocol::Http3;
+    let Some(protocol) = listener.protocols.iter().find(is_http3) else {
+        return;
+    };
+    // What could not be read looks as if it were not written.
+    if out.has_errors_within(listener.span) {
+        return;
+    }
+    let refusal = |what: &str, why: &str| {
+        Diagnostic::error("E0518", format!("listener `{name}` cannot serve `http3` {what}"))
+            .at(protocol.span, why)
+    };
+    let remove = advice!("remove " RemoveMarked("it"));
+    out.push(if matches!(listener.address.value, ConfigAddress::Unix(_)) {
+        refusal("on a Unix socket", "QUIC needs a UDP port").help(remove)
+    } else if listener.original_destination.value.is_some() {
+        refusal("with `original_destination`", "UDP is not captured").help(remove)
+    } else if listener.proxy_protocol.value == ProxyProtocolIn::Required {
+        refusal("with `proxy_protocol: required`", "QUIC has no PROXY header").help(remove)
+    } else if listener.tls.value.is_none() {
+        refusal("without `tls`", "QUIC is always encrypted")
+            .help(advice!("give the listener `tls`, or remove " RemoveMarked("it")))
+    } else if listener.protocols.iter().all(|protocol| is_http3(&protocol)) {
+        refusal("alone", "clients learn of HTTP/3 over TCP, and fall back to it")
+            .help(advice!("write " Set("protocols: [http1, http2, http3]")))
+    } else {
+        return;
+    });
 }
 
 fn client_ip_header(listener: &Listener, out: &mut Diagnostics) {

@@ -13,6 +13,7 @@ mod acme;
 mod dropped;
 mod facts;
 mod finding;
+mod http3;
 mod journal;
 mod leader;
 mod loss;
@@ -34,6 +35,7 @@ pub use facts::{
     RouteFacts,
 };
 pub use finding::{Finding, Impact};
+pub use http3::Http3Notice;
 pub use journal::{JournalLine, OpenProblem, ProblemJournal};
 pub use loss::{Loss, is_failure, is_rejection};
 pub use mesh::MeshNotice;

@@ -6,6 +6,7 @@ use super::acme::DueCertificate;
 use super::dropped::Dropped;
 use super::facts::PRESENT;
 use super::finding::{Finding, Impact};
+use super::http3::Http3Notice;
 use super::mesh::MeshNotice;
 use super::rejected::{RejectedConnections, RejectedRequests};
 use super::words::{counted, span};
@@ -24,6 +25,8 @@ pub enum Notice {
     DiscoveryStale { cluster: String, error: String },
     /// A condition of the mesh.
     Mesh(MeshNotice),
+    /// A condition of a listener with HTTP/3.
+    Http3(Http3Notice),
     /// A certificate is in use; `left` is zero after its expiry.
     Certificate {
         file: String,
@@ -117,6 +120,7 @@ impl Notice {
                 left,
             } => Self::expires_soon(*lifetime, *left).then(|| certificate(file, owner, *left))?,
             Self::Mesh(notice) => notice.finding(),
+            Self::Http3(notice) => notice.finding(),
             Self::CertificateDue(due) => due.finding(),
             Self::CertificateRefused { owner, error } => certificate_refused(owner, error),
             Self::ConnectionLimit {

@@ -16,6 +16,7 @@ mod names;
 mod peer_names;
 mod pinned;
 mod problem;
+pub(crate) mod quic;
 mod server;
 mod sessions;
 mod signature;
@@ -58,6 +59,8 @@ pub(super) type ClientStream = tokio_rustls::client::TlsStream<Io>;
 /// Application protocol that can be negotiated (RFC 7301).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Alpn {
+    /// `h3`, which only QUIC negotiates.
+    Http3,
     /// `h2`
     Http2,
     /// `http/1.1`
@@ -72,6 +75,7 @@ impl Alpn {
     /// Identifier on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
+            Self::Http3 => "h3",
             Self::Http2 => "h2",
             Self::Http1 => "http/1.1",
             Self::MeshHttp => "bellwether-http/1",
@@ -132,7 +136,7 @@ pub struct TlsInfo {
     pub alpn: Option<Alpn>,
     /// `TLSv1.2` or `TLSv1.3`.
     pub version: &'static str,
-    /// Cipher suite, in IANA spelling.
+    /// Cipher suite, in IANA spelling; empty for QUIC.
     pub cipher: &'static str,
     /// True if the session was resumed, without another exchange of certificates.
     pub resumed: bool,
@@ -149,13 +153,6 @@ impl TlsInfo {
     }
 
     fn new(session: &CommonState, server_name: Option<&str>, trust_version: u64) -> Self {
-        let peer = session.peer_certificates().and_then(|chain| chain.first());
-        // The certificate was verified already; if it cannot be parsed here, there are no names.
-        let names = peer.and_then(|certificate| certificate::names(certificate).ok());
-        let id = names
-            .as_ref()
-            .and_then(|names| names.spiffe_id().ok())
-            .map(Arc::from);
         Self {
             server_name: server_name.map(Arc::from),
             alpn: session.alpn_protocol().and_then(Alpn::from_wire),
@@ -168,9 +165,27 @@ impl TlsInfo {
                 .negotiated_cipher_suite()
                 .map_or("", |suite| iana_name(suite.suite())),
             resumed: session.handshake_kind() == Some(HandshakeKind::Resumed),
+            ..Self::of_peer(session.peer_certificates(), trust_version)
+        }
+    }
+
+    /// The identity of a peer with these verified certificates, and nothing else.
+    fn of_peer(chain: Option<&[rustls_pki_types::CertificateDer<'static>]>, trust_version: u64) -> Self {
+        let peer = chain.and_then(|chain| chain.first());
+        // The certificate was verified already; if it cannot be parsed here, there are no names.
+        let names = peer.and_then(|certificate| certificate::names(certificate).ok());
+        let id = names
+            .as_ref()
+            .and_then(|names| names.spiffe_id().ok())
+            .map(Arc::from);
+        Self {
+            server_name: None,
+            alpn: None,
+            version: "",
+            cipher: "",
+            resumed: false,
             peer_names: names.map_or_else(|| Arc::from([]), certificate::CertificateNames::all),
-            chain: session
-                .peer_certificates()
+            chain: chain
                 .filter(|chain| !chain.is_empty())
                 .map(|chain| Arc::new(PeerChain::new(chain, id, trust_version))),
         }

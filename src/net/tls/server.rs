@@ -105,6 +105,18 @@ struct ServerMaterial {
     sessions: Arc<ServerSessions>,
 }
 
+/// What one handshake uses from its beginning to its end.
+pub(super) struct HandshakeRules {
+    live: Arc<ServerMaterial>,
+    pub(super) trust_version: u64,
+}
+
+impl HandshakeRules {
+    pub(super) fn config(&self) -> &Arc<ServerConfig> {
+        &self.live.config
+    }
+}
+
 #[derive(Clone, PartialEq, Eq)]
 struct TrustedIssuers {
     spiffe: Option<SpiffePeers>,
@@ -194,12 +206,8 @@ impl ServerTls {
         io: Io,
         alpn: Option<&[Vec<u8>]>,
     ) -> Result<(Io, TlsInfo), HandshakeError> {
-        if let Some(spiffe) = &self.settings.spiffe {
-            Box::pin(spiffe.identity.require()).await?;
-        }
-        let live = self.live.load_full();
-        let trust_version = self.trust_version(&live);
-        let mut config = Arc::clone(&live.config);
+        let rules = self.rules().await?;
+        let mut config = Arc::clone(rules.config());
         if let Some(alpn) = alpn {
             Arc::make_mut(&mut config).alpn_protocols = alpn.to_vec();
         }
@@ -208,17 +216,36 @@ impl ServerTls {
             Some(acme) => Box::pin(acme.challenges.accept(io, config)).await?,
         };
         let (_, session) = stream.get_ref();
-        let mut info = TlsInfo::new(session, session.server_name(), trust_version);
+        let mut info = TlsInfo::new(session, session.server_name(), rules.trust_version);
+        self.admit(&rules, &mut info)?;
+        Ok((Io::tls_server(stream), info))
+    }
+
+    /// Certificates and rules for a handshake that begins now.
+    pub(super) async fn rules(&self) -> Result<HandshakeRules, HandshakeError> {
+        if let Some(spiffe) = &self.settings.spiffe {
+            Box::pin(spiffe.identity.require()).await?;
+        }
+        let live = self.live.load_full();
+        Ok(HandshakeRules {
+            trust_version: self.trust_version(&live),
+            live,
+        })
+    }
+
+    /// Checks the client's certificate at the end of a handshake, because that of a resumed session was not verified.
+    pub(super) fn admit(&self, rules: &HandshakeRules, info: &mut TlsInfo) -> Result<(), HandshakeError> {
+        let live = &rules.live;
         if let Some(chain) = &info.chain {
             if self.settings.is_lenient() && chain.verify(&*live.verifier).is_err() {
                 info.chain = None;
                 info.peer_names = Arc::from([]);
             } else {
                 live.sessions.expiry.note(chain);
-                self.check_client(Some(&info))?;
+                self.check_client(Some(info))?;
             }
         }
-        Ok((Io::tls_server(stream), info))
+        Ok(())
     }
 
     /// Checks that the client of an open connection would still be accepted; `info` is none for plain text. Returns the time

@@ -15,6 +15,7 @@ use crate::forward::{reporter, upgrade};
 use crate::request::Request;
 use crate::request::admit;
 use crate::request::cx::RequestCx;
+use crate::request::extras;
 use bellwether_cluster::Cluster;
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;
@@ -109,6 +110,7 @@ impl<'a> ResponseWriter<'a> {
         if head.status.as_u16() >= 400 || rest.attempt.reported().is_some() {
             advise_on_retry(cx, self.cluster, &mut head, has_retried);
         }
+        extras::advertise_http3(cx, &mut head.headers);
         if !self.route.response_headers.is_empty() || self.debug {
             self.edit(cx, &mut head.headers);
         }

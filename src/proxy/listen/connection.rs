@@ -49,11 +49,7 @@ pub async fn serve(
     mut place: ConnectionPlace,
     drain: &Rc<Drain>,
 ) {
-    listener.metrics.connection_opened(worker.id);
-    let open = CountedConnection {
-        worker: Rc::clone(&worker),
-        listener: Arc::clone(&listener),
-    };
+    let open = CountedConnection::new(&worker, &listener);
     let record = |refusal: ConnectionRefusal, place: &ConnectionPlace| {
         refusal.record(&open.listener, &place.shared, &open.worker);
     };
@@ -114,9 +110,19 @@ impl Serving {
 }
 
 /// Counts the connection as open until it is dropped, which also happens after a panic.
-struct CountedConnection {
+pub(super) struct CountedConnection {
     worker: Rc<Worker>,
     listener: Arc<Listener>,
+}
+
+impl CountedConnection {
+    pub(super) fn new(worker: &Rc<Worker>, listener: &Arc<Listener>) -> Self {
+        listener.metrics.connection_opened(worker.id);
+        Self {
+            worker: Rc::clone(worker),
+            listener: Arc::clone(listener),
+        }
+    }
 }
 
 impl Drop for CountedConnection {
@@ -186,7 +192,7 @@ async fn begin(
     let http2 = match (&listener.http1, &listener.http2, chosen) {
         (_, Some(_), Some(Alpn::Http2)) | (None, Some(_), _) => true,
         (_, None, _) | (Some(_), Some(_), Some(Alpn::Http1)) => false,
-        (Some(http1), Some(_), None | Some(Alpn::MeshHttp | Alpn::MeshTcp)) => {
+        (Some(http1), Some(_), None | Some(Alpn::MeshHttp | Alpn::MeshTcp | Alpn::Http3)) => {
             // The client may be idle before its first byte, so the keep-alive timeout applies.
             timer.set(wheel.now().plus(http1.keep_alive));
             let sniffing = unless_evicted(drain, wheel.recent(), sniff(io));
@@ -279,12 +285,28 @@ fn requests(
 
 /// Age at which a connection ends in good order, so that the expiry of its client's certificate cuts no request. The
 /// factor leaves room for the jitter of that age.
-fn early_end(peer: &PeerInfo) -> Option<Duration> {
+pub(super) fn early_end(peer: &PeerInfo) -> Option<Duration> {
     Some(peer.tls.as_ref()?.chain.as_ref()?.time_left().mul_f64(0.8))
 }
 
 /// Takes a place under the limit per client address. Trusted proxies are exempt, because they have connections for many
 /// clients.
+pub(super) fn has_room(
+    worker: &Worker,
+    listener: &Listener,
+    peer: &PeerInfo,
+    place: &mut ConnectionPlace,
+) -> bool {
+    match (listener.max_connections_per_ip, peer.client()) {
+        (ClientLimit::Off, _) | (_, None) => true,
+        (limit, Some(client)) => {
+            let free = |counts: &ListenerCounts| counts.free(listener, worker.tools.connection_level());
+            listener.trusts(Some(client.ip())) || place.for_client(client.ip(), limit, free)
+        }
+    }
+}
+
+/// As [`has_room`], and refuses the connection otherwise.
 fn take_place(
     worker: &Worker,
     listener: &Listener,
@@ -292,14 +314,7 @@ fn take_place(
     peer: &PeerInfo,
     place: &mut ConnectionPlace,
 ) -> Result<(), ConnectionRefusal> {
-    let has_room = match (listener.max_connections_per_ip, peer.client()) {
-        (ClientLimit::Off, _) | (_, None) => true,
-        (limit, Some(client)) => {
-            let free = |counts: &ListenerCounts| counts.free(listener, worker.tools.connection_level());
-            listener.trusts(Some(client.ip())) || place.for_client(client.ip(), limit, free)
-        }
-    };
-    if has_room {
+    if has_room(worker, listener, peer, place) {
         return Ok(());
     }
     if listener.tcp.is_some() || listener.capture.is_some() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bellwether_core::Reason;
 use bytes::Bytes;
-use http::Response;
+use http::{Response, Version};
 
 use super::ListenerCounts;
 use crate::forward::body::Body;
@@ -17,6 +17,7 @@ use crate::request::{record, steps};
 use crate::worker::Worker;
 use bellwether_message::forwarded::Trust;
 use bellwether_net::PeerInfo;
+use bellwether_net::tls::Alpn;
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::World;
 use bellwether_snapshot::mesh::MeshConnection;
@@ -102,17 +103,18 @@ impl Service for Frontend {
         let view = self.view();
         let reason = match refusal {
             Refusal::HeadTimeout => Reason::ClientTimeout,
+            Refusal::Malformed(_) => Reason::ClientProtocol,
             Refusal::Head(error) => match error.status().as_u16() {
                 414 => Reason::UriTooLong,
                 431 => Reason::HeadersTooLarge,
                 _ => Reason::ClientProtocol,
             },
         };
-        let detail = match refusal {
-            Refusal::Head(error) => error.name(),
-            Refusal::HeadTimeout => "head_timeout",
+        let version = match self.peer.tls.as_ref().and_then(|tls| tls.alpn) {
+            Some(Alpn::Http3) => Version::HTTP_3,
+            _ => Version::default(),
         };
-        record::record_refusal(&self.worker, &view, reason, detail)
+        record::record_refusal(&self.worker, &view, version, reason, refusal.name())
     }
 
     fn leaves_when_announced(&self) -> bool {

@@ -8,6 +8,7 @@ pub mod connection;
 pub(crate) mod frontend;
 pub mod listener;
 mod mesh;
+pub mod quic;
 pub mod refusal;
 mod sni;
 #[cfg(test)]
@@ -16,7 +17,7 @@ mod tests;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use bellwether_core::limit::ClientLimit;
 use bellwether_core::shed::OverloadLevel;
@@ -36,6 +37,7 @@ pub struct ListenerCounts {
     clients: Mutex<HashMap<IpAddr, u32>>,
     /// Times and counts of log lines about refused connections.
     refusals: refusal::RefusalLog,
+    has_advertised: AtomicBool,
 }
 
 /// Place of a connection under its listener's limits; dropping it gives the place back.
@@ -49,6 +51,18 @@ impl ListenerCounts {
     /// Number of open connections.
     pub fn connections(&self) -> u32 {
         self.connections.load(Ordering::Relaxed)
+    }
+
+    /// True if a response has advertised HTTP/3.
+    pub fn has_advertised(&self) -> bool {
+        self.has_advertised.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn record_advertisement(&self) {
+        // Read first, so that the workers do not take the cache line from each other.
+        if !self.has_advertised() {
+            self.has_advertised.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Number of connections of this client, as far as they are counted.

@@ -84,6 +84,10 @@ impl ConnectionRefusal {
         Self::of(RefusalCause::Withdrawn(Withdrawal::Route(refusal)), client)
     }
 
+    pub(super) const fn is_by_limit(&self) -> bool {
+        matches!(self.cause, RefusalCause::Full | RefusalCause::TooManyOfOne)
+    }
+
     /// Counts the refusal and logs it.
     pub(super) fn record(&self, listener: &Listener, shared: &ListenerCounts, worker: &Worker) {
         let reason = match &self.cause {
@@ -238,7 +242,7 @@ impl RefusalCause {
                 format!("a request's head took longer than `listeners.{name}.timeouts.headers` allows")
             }
             Self::Flood => format!(
-                "it reset more HTTP/2 streams than `listeners.{name}.limits.max_cancelled_requests` allows, or twice \
+                "it reset more HTTP/2 or HTTP/3 streams than `listeners.{name}.limits.max_cancelled_requests` allows, or twice \
                  `max_concurrent_streams` in one burst, or sent thousands of frames without a request"
             ),
             Self::NotCaptured => format!(

@@ -223,7 +223,7 @@ pub(crate) struct RefusalDetails {
 #[derive(Debug, Default)]
 pub(crate) struct RequestRecord {
     pub(crate) user_agent: Option<HeaderValue>,
-    /// Kept only if the access log has custom fields, or the route an error page or edits of responses.
+    /// Kept only if the access log has custom fields, the listener HTTP/3, or the route an error page or edits of responses.
     pub(crate) host: Option<Box<str>>,
     /// Kept only if the access log shows headers.
     pub(crate) headers: Option<Box<LoggedHeaders>>,

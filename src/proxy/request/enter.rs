@@ -166,7 +166,7 @@ pub(crate) fn enter(
     let (uri, version) = (std::mem::take(&mut request.uri), request.version);
     let (extended, written) = (request.protocol.take(), request.written.take());
     let headers = &mut request.headers;
-    if version == Version::HTTP_2 {
+    if version >= Version::HTTP_2 {
         hygiene::join_cookies(headers);
     }
     let host = host_of(cx, &uri, headers, version)?;
@@ -214,7 +214,7 @@ pub(crate) fn enter(
     if seen.any(HeaderFlags::TRACE) {
         cx.record.trace = trace::take(headers);
     }
-    cx.is_grpc = cx.method == Method::POST && version == Version::HTTP_2 && grpc::is_grpc(headers);
+    cx.is_grpc = cx.method == Method::POST && version >= Version::HTTP_2 && grpc::is_grpc(headers);
     let route = cx.route_in(view).ok_or(Reason::NoRoute)?;
     if let Some(rules) = &route.edge {
         // Before the headers for this proxy are removed, and before the limit of the body: a 413 needs CORS too.
@@ -264,12 +264,12 @@ fn check_form(cx: &mut RequestCx, uri: &http::Uri, is_extended: bool) -> Result<
             .view
             .listener()
             .is_some_and(|listener| listener.capture.is_some());
-        if !is_captured || cx.version == Version::HTTP_2 {
+        if !is_captured || cx.version >= Version::HTTP_2 {
             return Err(Reason::MethodUnsupported);
         }
     }
     // `Uri` reads a `:path` of `?a` as `/?a`, but it would be forwarded as it is.
-    if cx.version == Version::HTTP_2
+    if cx.version >= Version::HTTP_2
         && uri
             .path_and_query()
             .is_some_and(|target| target.as_str().starts_with('?'))
@@ -360,7 +360,7 @@ fn host_of(
     headers: &Headers,
     version: Version,
 ) -> Result<TextValue, Reason> {
-    let named = if version == Version::HTTP_2 {
+    let named = if version >= Version::HTTP_2 {
         Some(hygiene::authority(uri.authority(), headers, version).map_err(|error| bad_request(cx, &error))?)
     } else {
         // The parser has refused requests without a host, with two, or with an invalid one; only HTTP/1.0 may have none.

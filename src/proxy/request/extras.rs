@@ -1,10 +1,10 @@
 //! Steps before routing that only some listeners need. All others pay one branch for them.
 
 use bellwether_core::Reason;
-use http::{HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue, header};
 
 use crate::request::cx::RequestCx;
-use crate::request::view::ConnectionView;
+use crate::request::view::{ConnectionView, RequestSource};
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::etag;
 use bellwether_message::log_field::{LogTemplate, LoggedHeaders};
@@ -29,6 +29,7 @@ pub(crate) fn are_needed(snapshot: &Snapshot, listener: Option<&Listener>) -> bo
                 || listener.compresses
                 || listener.names_peer
                 || listener.sni.is_some()
+                || listener.http3.is_some()
         })
 }
 
@@ -54,6 +55,9 @@ pub(crate) fn prepare(
     let Some(listener) = view.listener() else {
         return Ok(());
     };
+    if listener.http3.is_some() && !is_logged {
+        cx.record.host = Some(host.into());
+    }
     // Also from trusted proxies: the application takes it for what this proxy has verified.
     if listener.names_peer && headers.has(HeaderFlags::FORWARDED) {
         headers.remove_every_spelling(&CLIENT_CERT);
@@ -72,6 +76,32 @@ pub(crate) fn prepare(
     match &listener.sni {
         Some(table) if table.is_misdirected(host, server_name()) => Err(Reason::Misdirected),
         Some(_) | None => Ok(()),
+    }
+}
+
+/// Tells the client of a listener with HTTP/3 where to find it (RFC 7838), in place of what a service says about itself.
+#[inline]
+pub(crate) fn advertise_http3(cx: &RequestCx, headers: &mut Headers) {
+    if cx.view.has_extras {
+        write_alt_svc(cx, headers);
+    }
+}
+
+/// The port is the one that the client has used, because the bound one differs behind a Service or a port mapping.
+#[inline(never)]
+fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
+    let (RequestSource::Listener(listener, counts), Some(host)) = (&cx.view.source, &cx.record.host) else {
+        return;
+    };
+    if listener.http3.is_none() {
+        return;
+    }
+    let port = host
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse::<u16>().ok());
+    if let Ok(value) = HeaderValue::try_from(format!("h3=\":{}\"; ma=3600", port.unwrap_or(443))) {
+        headers.insert(header::ALT_SVC, value);
+        counts.record_advertisement();
     }
 }
 

@@ -167,6 +167,7 @@ impl RequestCx {
             method: self.method.as_str().as_bytes(),
             path: self.uri.path().as_bytes(),
             protocol: match self.version {
+                Version::HTTP_3 => "HTTP/3",
                 Version::HTTP_2 => "HTTP/2",
                 Version::HTTP_10 => "HTTP/1.0",
                 _ => "HTTP/1.1",
@@ -247,6 +248,7 @@ impl Drop for RequestCx {
 pub(crate) fn record_refusal(
     worker: &Rc<Worker>,
     view: &Rc<ConnectionView>,
+    version: Version,
     reason: Reason,
     detail: &'static str,
 ) -> Response<Bytes> {
@@ -255,6 +257,7 @@ pub(crate) fn record_refusal(
         early: Early::None,
     };
     let mut cx = RequestCx::new(worker, view, &peer_at(view.client), &inbound);
+    cx.version = version;
     cx.request_id = worker.fresh_id(cx.started);
     cx.refusal.detail = Some(detail.into());
     cx.refusal.is_about_request = reason == Reason::ClientProtocol;

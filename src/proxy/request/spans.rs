@@ -85,6 +85,7 @@ fn describe_request(span: &mut OtlpSpan, cx: &RequestCx, headers: &Headers) {
     span.text("url.scheme", if cx.is_secure() { "https" } else { "http" });
     span.text("url.path", cx.uri.path());
     let version = match cx.version {
+        Version::HTTP_3 => "3",
         Version::HTTP_2 => "2",
         Version::HTTP_10 => "1.0",
         _ => "1.1",

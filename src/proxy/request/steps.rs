@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 
 use super::cx::{RequestCx, RequestPermit};
 use super::view::ConnectionView;
-use super::{Request, admit, enter, fleet};
+use super::{Request, admit, enter, extras, fleet};
 use crate::edge::{self, challenge};
 use crate::forward::body::Body;
 use crate::forward::response_head::ClientResponse;
@@ -59,7 +59,7 @@ pub(crate) fn serve(
         }
         let level = worker.tools.connection_level();
         if level >= OverloadLevel::High
-            && request.version != http::Version::HTTP_2
+            && request.version < http::Version::HTTP_2
             && !level.keeps_alive(&mut worker.rng.borrow_mut())
         {
             // Not for HTTP/2, whose client would open a second connection beside its streams.
@@ -194,7 +194,7 @@ fn refused(mut cx: Box<RequestCx>, reason: Reason, headers: &Headers) -> Reply<B
         mesh.unreachable(&cx.peer.local);
     }
     // After a timeout the rest of the body would have to be waited for (RFC 9110 §15.5.9).
-    if (reason == Reason::ClientTimeout && cx.version != http::Version::HTTP_2) || is_lost {
+    if (reason == Reason::ClientTimeout && cx.version < http::Version::HTTP_2) || is_lost {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
     }
@@ -219,6 +219,7 @@ fn local(mut cx: Box<RequestCx>, response: Response<Bytes>) -> Reply<Body> {
     let mut head = ResponseParts::from(head);
     cx.record.status = head.status.as_u16();
     cx.answered();
+    extras::advertise_http3(&cx, &mut head.headers);
     if let Some(route) = cx.route() {
         route
             .response_headers

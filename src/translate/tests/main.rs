@@ -8,6 +8,7 @@
 )]
 
 mod cases;
+mod http3;
 mod precedence;
 mod properties;
 mod requests;

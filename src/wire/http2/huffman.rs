@@ -1,4 +1,4 @@
-//! The Huffman code of HPACK (RFC 7541 appendix B), for the one string that must be read before the `h2` crate does.
+//! The Huffman code of HPACK (RFC 7541 appendix B), for HTTP/3 and for the one string that must be read before the `h2` crate does.
 //!
 //! The code is canonical: sorted by length and then by symbol, the codes count upward. So their lengths define it.
 
@@ -36,6 +36,22 @@ const SORTED: ([u32; LONGEST + 1], [u8; 256]) = {
     (counts, symbols)
 };
 
+/// Symbol and length of the code with which eight bits begin; the length is 0 if the code is longer.
+const SHORT: [(u8, u8); 256] = {
+    let mut table = [(0, 0); 256];
+    let (mut index, mut at) = (0, 0);
+    while LENGTHS[SORTED.1[index] as usize] <= 8 {
+        let (symbol, length) = (SORTED.1[index], LENGTHS[SORTED.1[index] as usize]);
+        let end = at + (1 << (8 - length));
+        while at < end {
+            table[at] = (symbol, length);
+            at += 1;
+        }
+        index += 1;
+    }
+    table
+};
+
 /// The ten bytes with the shortest codes, which are 0 to 9.
 pub(super) const DIGITS: &[u8; 10] = b"012aceiost";
 
@@ -52,7 +68,7 @@ pub(super) fn may_have_long_code(coded: &[u8]) -> bool {
 }
 
 /// Passes each byte of a text to `take`. Returns false if the text is invalid.
-pub(super) fn decode(coded: &[u8], mut take: impl FnMut(u8)) -> bool {
+pub(crate) fn decode(coded: &[u8], mut take: impl FnMut(u8)) -> bool {
     let (counts, symbols) = &SORTED;
     let (mut bits, mut available, mut rest) = (0u64, 0, coded.iter());
     loop {
@@ -61,6 +77,15 @@ pub(super) fn decode(coded: &[u8], mut take: impl FnMut(u8)) -> bool {
         {
             bits = bits << 8 | u64::from(*byte);
             available += 8;
+        }
+        while available >= 8
+            && let (symbol, length @ 1..) = SHORT[usize::from((bits >> (available - 8)) as u8)]
+        {
+            take(symbol);
+            available -= usize::from(length);
+        }
+        if available <= LONGEST && rest.len() > 0 {
+            continue;
         }
         let last = |count: usize| bits >> (available - count) & ((1 << count) - 1);
         let (mut first, mut index) = (0, 0);

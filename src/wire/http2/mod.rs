@@ -8,7 +8,7 @@
 
 mod batch;
 pub mod client;
-mod huffman;
+pub(crate) mod huffman;
 mod meter;
 mod raw_target;
 pub mod server;

@@ -3,9 +3,7 @@
 //! The connection task drives frames. Each request is a task of its own on the same worker; it ends with its response or with the
 //! client's reset. Draining sends GOAWAY and finishes the running requests.
 //!
-//! A client that opens streams only to reset them causes work without any use (CVE-2023-44487). Resets soon after the request are
-//! counted, and a connection on which they outweigh the other requests is ended with ENHANCE_YOUR_CALM. Clients that give up
-//! after waiting for a response are not counted. Frames without requests are limited as well, see `meter`.
+//! A flood of resets (see `streams`) or of frames without requests (see `meter`) ends the connection with ENHANCE_YOUR_CALM.
 //!
 //! A response may end before its request does. The rest of the upload is then read and dropped as in HTTP/1.1, because some
 //! clients lose a response that a reset follows at once, although RFC 9113 §8.1 allows that.
@@ -22,18 +20,19 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header};
 use http_body::{Frame, SizeHint};
 
 use super::batch::{Batch, Batched};
 use super::meter::{FRAMES_PER_REQUEST, Meter, Metered};
 use super::{PumpError, RecvBody, SendPump, StreamTunnel};
 use crate::linger::Linger;
+use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams, has_too_many};
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Reply, RequestBody, Service,
     Stall, Toolbox, Tunnel, boxed,
 };
-use bellwether_headers::{HeaderFlags, Headers};
+use bellwether_headers::Headers;
 use bellwether_net::Io;
 use bellwether_net::wheel::Timer;
 
@@ -65,19 +64,11 @@ const STREAM_WINDOW: u32 = 256 * 1024;
 /// Window of a connection for each stream that it may have, within [`CONNECTION_WINDOWS`].
 const WINDOW_PER_STREAM: u32 = 8 * 1024;
 const CONNECTION_WINDOWS: (u32, u32) = (1 << 20, 64 << 20);
-/// Time after which a reset no longer counts towards a flood, because the client has waited for a response.
-const RESET_AT_ONCE: Duration = Duration::from_millis(500);
 /// Time over which early resets are counted.
 pub const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. The crate's default would end the connection of a client
 /// that sends many small messages to a slow service, although windows limit the buffered bytes anyway.
 const SMALL_FRAMES: usize = 2 * 1024 * 1024;
-/// Time after the first GOAWAY for which new streams are still accepted, because they may have been under way (RFC 9113 §6.8).
-/// Also the time after which a connection without streams is dropped if the client does not close it.
-const GOAWAY_GRACE: Duration = Duration::from_secs(2);
-
-/// A header that all browsers send.
-const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
 /// Result of a connection.
 #[derive(Debug)]
@@ -90,48 +81,6 @@ pub enum Http2End {
     ResetFlood,
     /// The client violated the protocol, or the connection was cut.
     Failed(h2::Error),
-}
-
-struct Http2Shared {
-    tools: Toolbox,
-    settings: Arc<Http2Settings>,
-    active: Cell<u32>,
-    /// Time at which the last stream ended.
-    idle_since: Cell<Moment>,
-    resets: Cell<u32>,
-    opened: Cell<u32>,
-    flooded: Cell<bool>,
-    /// True after a response that says `connection: close`.
-    is_told_to_leave: Cell<bool>,
-    /// True if many clients share the connection, so that it must not be ended for the resets of one.
-    is_shared: bool,
-    waker: RefCell<Option<std::task::Waker>>,
-}
-
-impl Http2Shared {
-    fn stream_ended(&self) {
-        self.active.set(self.active.get() - 1);
-        if self.active.get() == 0 {
-            self.idle_since.set(self.tools.wheel.recent());
-        }
-        if (self.active.get() == 0 || self.flooded.get())
-            && let Some(waker) = self.waker.borrow_mut().take()
-        {
-            waker.wake();
-        }
-    }
-
-    /// Counts a reset before the response, for a request that arrived at `opened`.
-    fn reset_unanswered(&self, opened: Moment) {
-        if self.is_shared || self.tools.wheel.now().since(opened) > RESET_AT_ONCE {
-            return;
-        }
-        self.resets.set(self.resets.get() + 1);
-        let allowed = self.settings.max_resets.unwrap_or(u32::MAX);
-        if self.resets.get() > allowed && self.resets.get() * 2 >= self.opened.get() {
-            self.flooded.set(true);
-        }
-    }
 }
 
 /// Serves one connection until it ends.
@@ -154,34 +103,18 @@ pub async fn serve<S: Service>(
         Ok(connection) => connection,
         Err(ended) => return ended,
     };
-    let old_at = settings
-        .max_age
-        .map(|age| now.plus(age.mul_f64(0.9 + 0.2 * rng.unit())));
-    let idle_at = now.plus(settings.keep_alive);
-    timer.set(old_at.map_or(idle_at, |old| old.min(idle_at)));
+    let shared = Streams::new(tools, settings, service.is_shared(), now, rng);
+    timer.set(shared.first_look());
     let mut served = ServedConnection {
         connection,
         batch,
         meter,
-        shared: Rc::new(Http2Shared {
-            tools,
-            settings,
-            active: Cell::new(0),
-            idle_since: Cell::new(now),
-            resets: Cell::new(0),
-            opened: Cell::new(0),
-            flooded: Cell::new(false),
-            is_told_to_leave: Cell::new(false),
-            is_shared: service.is_shared(),
-            waker: RefCell::new(None),
-        }),
+        shared: Rc::new(shared),
         service,
         timer,
-        old_at,
         requests: 0,
         course: Course::Serving,
         late: Late::default(),
-        window_ends: now.plus(RESET_WINDOW),
     };
     let member = drain.join();
     poll_fn(move |cx| served.poll(cx, &member)).await
@@ -235,16 +168,12 @@ struct ServedConnection<S> {
     connection: h2::server::Connection<Metered, Bytes>,
     batch: Rc<Batch>,
     meter: Rc<Meter>,
-    shared: Rc<Http2Shared>,
+    shared: Rc<Streams>,
     service: Rc<S>,
     timer: Timer,
-    /// Time at which the connection has reached its greatest age.
-    old_at: Option<Moment>,
     requests: u32,
     course: Course,
     late: Late,
-    /// Time at which resets are counted from zero again.
-    window_ends: Moment,
 }
 
 impl<S: Service> ServedConnection<S> {
@@ -261,14 +190,7 @@ impl<S: Service> ServedConnection<S> {
                 Poll::Pending => {}
             }
             let shared = &*self.shared;
-            let known = shared
-                .waker
-                .borrow()
-                .as_ref()
-                .is_some_and(|waker| waker.will_wake(cx.waker()));
-            if !known {
-                shared.waker.replace(Some(cx.waker().clone()));
-            }
+            shared.wake_later(cx);
             let flooded = shared.flooded.get() || self.meter.exhausted();
             let slow = self.late.is_late(cx, &self.meter, shared);
             if (flooded || slow) && !matches!(self.course, Course::Thrown { .. }) {
@@ -313,15 +235,9 @@ impl<S: Service> ServedConnection<S> {
             respond.send_reset(Reason::REFUSED_STREAM);
             return;
         }
-        if now >= self.window_ends {
-            self.window_ends = now.plus(RESET_WINDOW);
-            shared.resets.set(0);
-            shared.opened.set(0);
-        }
         self.requests = self.requests.saturating_add(1);
         self.meter.earn(FRAMES_PER_REQUEST);
-        shared.opened.set(shared.opened.get() + 1);
-        shared.active.set(shared.active.get() + 1);
+        shared.stream_opened(now);
         let is_last = self.requests >= shared.settings.max_requests.unwrap_or(u32::MAX);
         let task = ServedStream {
             shared: Rc::clone(&self.shared),
@@ -376,18 +292,10 @@ impl<S: Service> ServedConnection<S> {
                 return Some(Http2End::Cleanly);
             }
             Course::Leaving { .. } => self.timer.set(now.plus(GOAWAY_GRACE)),
-            Course::Serving => {
-                let keep_alive = self.shared.settings.keep_alive;
-                let keep_alive = self.shared.tools.connection_level().idle_timeout(keep_alive);
-                let old = self.old_at.is_some_and(|old| now >= old);
-                if old || (idle && now >= idle_since.plus(keep_alive)) {
-                    self.leave(now);
-                } else {
-                    let from = if idle { idle_since } else { now };
-                    let next = from.plus(keep_alive);
-                    self.timer.set(self.old_at.map_or(next, |old| old.min(next)));
-                }
-            }
+            Course::Serving => match self.shared.next_look(now) {
+                Some(next) => self.timer.set(next),
+                None => self.leave(now),
+            },
         }
         None
     }
@@ -400,7 +308,7 @@ struct Late {
 }
 
 impl Late {
-    fn is_late(&mut self, cx: &mut Context<'_>, meter: &Meter, shared: &Http2Shared) -> bool {
+    fn is_late(&mut self, cx: &mut Context<'_>, meter: &Meter, shared: &Streams) -> bool {
         let Some(head) = meter.unfinished_head() else {
             self.awaited = None;
             return false;
@@ -441,7 +349,7 @@ impl Course {
 
 /// A request on its own task.
 struct ServedStream<S> {
-    shared: Rc<Http2Shared>,
+    shared: Rc<Streams>,
     service: Rc<S>,
     opened: Moment,
 }
@@ -534,31 +442,9 @@ impl<S: Service> ServedStream<S> {
             tunnel,
             idle,
         } = reply;
-        if crate::says_close(&head.headers) {
-            self.shared.is_told_to_leave.set(true);
-        }
-        head.headers.remove_kinds(HeaderFlags::OF_CONNECTION);
-        if !head.headers.has(HeaderFlags::DATE) {
-            let date = self.shared.tools.date.get(self.shared.tools.wheel.recent());
-            head.headers.insert(header::DATE, date);
-        }
-        let bodiless = head_only
-            || head.status == StatusCode::NO_CONTENT
-            || head.status == StatusCode::NOT_MODIFIED
-            || (body.is_end_stream() && tunnel.is_none());
-        if head.status == StatusCode::NO_CONTENT {
-            // RFC 9110 §8.6.
-            head.headers.remove(header::CONTENT_LENGTH);
-        } else if tunnel.is_none()
-            && head.status != StatusCode::NOT_MODIFIED
-            && let Some(length) = body.size_hint().exact()
-            // An empty body does not tell the length that GET would have had.
-            && !(head_only && length == 0)
-            && !head.headers.has(HeaderFlags::CONTENT_LENGTH)
-        {
-            head.headers
-                .insert(header::CONTENT_LENGTH, HeaderValue::from(length));
-        }
+        let bodiless = self
+            .shared
+            .complete_head(&mut head, &body, tunnel.is_some(), head_only);
         let Ok(stream) = respond.borrow_mut().send_response(head.with_body(()), bodiless) else {
             return;
         };
@@ -632,11 +518,6 @@ fn restore_target(request: &mut ReceivedRequest<RequestBody>, path: &[u8]) -> Op
     request.uri = Uri::from_parts(parts).ok()?;
     request.written = Some(written);
     Some(())
-}
-
-/// True if a head has more fields than the limit. Browsers send each cookie as a field (RFC 9113 §8.2.3), and they count as one.
-fn has_too_many(headers: &Headers, limit: usize) -> bool {
-    headers.len() > limit && headers.len() - headers.get_all(header::COOKIE).skip(1).count() > limit
 }
 
 fn expects_continue(headers: &HeaderMap) -> bool {

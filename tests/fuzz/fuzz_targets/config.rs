@@ -7,11 +7,6 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let reader = config::ConfigReader::new()
         .with_root("/nonexistent")
         .with_variables([("A", "b")]);
-    let reader = if input.len() % 2 == 0 {
-        reader.with_every_block()
-    } else {
-        reader
-    };
     let look = Look {
         color: input.len() % 3 == 0,
         width: 40 + input.len() % 100,

@@ -8,6 +8,7 @@ pub(crate) mod frames;
 pub(crate) mod group;
 pub(crate) mod grpc;
 pub(crate) mod h2;
+pub(crate) mod h3;
 pub(crate) mod http1;
 pub(crate) mod knot;
 pub(crate) mod kubernetes;

@@ -572,7 +572,7 @@ fn pid(number: u32) -> Pid {
 }
 
 /// The children of a process, whichever thread started them.
-fn children(of: u32) -> Vec<u32> {
+pub(crate) fn children(of: u32) -> Vec<u32> {
     let Ok(threads) = std::fs::read_dir(format!("/proc/{of}/task")) else {
         return Vec::new();
     };

@@ -1,3 +1,28 @@
+{{- /* The ports of listeners with `http3`. Each port of the Service that leads to one gets a twin for UDP. */ -}}
+{{- $quic := list }}
+{{- range (fromYaml .Values.config).listeners }}
+  {{- if and (kindIs "map" .) (regexMatch "\\bhttp3\\b" (toJson .protocols)) }}
+    {{- with regexFind ":[0-9]+$" (toString .address) }}
+      {{- $quic = append $quic (trimPrefix ":" . | atoi) | uniq }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- $udp := list }}
+{{- range .Values.service.ports }}
+  {{- if eq (.protocol | default "TCP") "UDP" }}
+    {{- $udp = append $udp (int .port) }}
+  {{- end }}
+{{- end }}
+{{- $ports := list }}
+{{- range .Values.service.ports }}
+  {{- if and (has (int (.targetPort | default .port)) $quic) (not (has (int .port) $udp)) }}
+    {{- $ports = append $ports (merge (dict) . (dict "name" (printf "tcp-%d" (int .port)))) }}
+    {{- $twin := dict "name" (printf "udp-%d" (int .port)) "protocol" "UDP" }}
+    {{- $ports = append $ports (merge $twin (pick . "port" "targetPort" "nodePort")) }}
+  {{- else }}
+    {{- $ports = append $ports . }}
+  {{- end }}
+{{- end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -14,7 +39,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ quote .Values.service.type }}
-  ports: {{ toJson .Values.service.ports }}
+  ports: {{ toJson $ports }}
   selector:
     app.kubernetes.io/name: bellwether
     app.kubernetes.io/instance: {{ quote .Release.Name }}
@@ -70,6 +95,9 @@ spec:
           {{- end }}
           ports:
             - { name: proxy-metrics, containerPort: 9901 }
+            {{- range $quic }}
+            - { name: udp-{{ . }}, containerPort: {{ . }}, protocol: UDP }
+            {{- end }}
           readinessProbe:
             httpGet: { path: /readyz, port: 9901 }
             periodSeconds: 2

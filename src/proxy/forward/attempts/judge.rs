@@ -24,7 +24,7 @@ const SHORT_REFUSAL: usize = 64 * 1024;
 /// True if head and body should reach the client together. On such a head curl ends its upload short of the announced length. That
 /// is a protocol error, which resets the stream, and a body that comes later is lost.
 fn refuses_http2_upload(cx: &RequestCx, response: &UpstreamResponse) -> bool {
-    cx.version == http::Version::HTTP_2 && response.head.status.as_u16() >= 300 && !cx.replay.is_complete()
+    cx.version >= http::Version::HTTP_2 && response.head.status.as_u16() >= 300 && !cx.replay.is_complete()
 }
 
 impl Forwarding<'_> {

@@ -605,8 +605,8 @@ async fn wait(cx: &RequestCx, pause: Duration) -> Result<(), TimeLimit> {
 /// Ends a request with content whose client has given up. That may have sent a newer write meanwhile, which this one would undo.
 /// Also ends one whose permission has been withdrawn meanwhile.
 async fn look_for_client(cx: &mut RequestCx) -> Result<(), Reason> {
-    // Over HTTP/2 a departure overtakes the content.
-    if cx.version != http::Version::HTTP_2 && !cx.replay.is_abandoned() {
+    // Over HTTP/2 and HTTP/3 a departure overtakes the content.
+    if cx.version < http::Version::HTTP_2 && !cx.replay.is_abandoned() {
         let wheel = &cx.worker.tools.wheel;
         tokio::select! {
             biased;

@@ -1,0 +1,223 @@
+//! UDP sockets of the listeners with HTTP/3, identified by their address.
+//!
+//! Their connections have no sockets of their own. So the sockets of a listener that has lost `http3` stay open until its last
+//! connection has ended, and a listener that gains it meanwhile takes them again.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::status::{Http3Notice, Notice};
+use rustix::process::{Pid, getppid};
+use tokio::time::Instant;
+
+use super::supervisor::Supervisor;
+use super::upgrade::{Handover, Inherited};
+use super::worker::WorkerOrder;
+use bellwether_net::quic::{QuicSocket, QuicSockets, WANTED_BUFFER};
+use bellwether_proxy::listen::ListenerCounts;
+use bellwether_proxy::listen::quic::QuicCounts;
+use bellwether_snapshot::{Direction, Listener};
+
+/// Time after the first `Alt-Svc` in which a browser would have tried.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Time for which the status shows a small buffer. Containers often cannot change it, so it must not stay.
+const BUFFER_NOTICE: Duration = Duration::from_secs(60);
+
+/// All UDP sockets of the process.
+#[derive(Debug, Default)]
+pub(super) struct QuicListeners {
+    groups: BTreeMap<SocketAddr, Group>,
+}
+
+#[derive(Debug)]
+struct Group {
+    sockets: QuicSockets,
+    counts: Arc<QuicCounts>,
+    /// Sockets of each worker, until they are sent there.
+    shares: Vec<Vec<QuicSocket>>,
+    /// Listener that the sockets serve or have served.
+    listener: Arc<Listener>,
+    /// Counts of that listener, for as long as it wants the sockets.
+    serving: Option<Arc<ListenerCounts>>,
+    /// Process that has handed the sockets over, and may still read the other bank.
+    predecessor: Option<Pid>,
+    opened: Instant,
+    advertised: Option<Instant>,
+}
+
+impl QuicListeners {
+    /// Opens the sockets at this address, unless they are open. They serve after [`Supervisor::reconcile_quic`].
+    pub(super) fn bind(
+        &mut self,
+        listener: &Arc<Listener>,
+        address: SocketAddr,
+        workers: usize,
+        inherited: Option<&mut Inherited>,
+    ) -> io::Result<()> {
+        if self.groups.contains_key(&address) {
+            return Ok(());
+        }
+        let counts = Arc::<QuicCounts>::default();
+        let (sockets, predecessor) = match inherited.and_then(|inherited| inherited.take_quic(address)) {
+            Some(given) => {
+                if given.has_arrivals {
+                    counts.record_arrival();
+                }
+                (given.sockets, getppid())
+            }
+            None => (QuicSockets::bind(address, workers)?, None),
+        };
+        let group = Group {
+            shares: sockets.distribute(workers)?,
+            sockets,
+            counts,
+            listener: Arc::clone(listener),
+            serving: None,
+            predecessor,
+            opened: Instant::now(),
+            advertised: None,
+        };
+        self.groups.insert(address, group);
+        Ok(())
+    }
+
+    /// Closes the sockets of a configuration that was refused.
+    pub(super) fn close_unsent(&mut self) {
+        self.groups.retain(|_, group| group.shares.is_empty());
+    }
+
+    /// Sends new connections to this process.
+    pub(super) fn steer(&self) {
+        for (address, group) in &self.groups {
+            if let Err(error) = group.sockets.steer() {
+                tracing::error!(%address, %error, "new QUIC connections may not reach this process");
+            }
+        }
+    }
+
+    /// Adds the sockets that serve to a handover.
+    pub(super) fn hand_over(&self, handover: &mut Handover) -> io::Result<()> {
+        self.serving().try_for_each(|(address, group)| {
+            handover.add_quic(*address, &group.sockets, group.counts.has_arrivals())
+        })
+    }
+
+    /// The previous process, if it still reads a bank that the next one would need.
+    pub(super) fn draining_predecessor(&self) -> Option<Pid> {
+        let mut steered = self.serving().filter(|(_, group)| group.sockets.is_steered());
+        // A process gets another parent when its own has ended.
+        steered.find_map(|(_, group)| group.predecessor.filter(|pid| Some(*pid) == getppid()))
+    }
+
+    /// Number of handshakes of listeners with these directions that do not count as connections yet.
+    pub(super) fn unproven(&self, directions: &[Direction]) -> u32 {
+        self.of(directions)
+            .map(|(_, group)| group.counts.unproven())
+            .sum()
+    }
+
+    /// Addresses of the listeners with these directions.
+    pub(super) fn addresses(&self, directions: &[Direction]) -> impl Iterator<Item = SocketAddr> {
+        self.of(directions).map(|(address, _)| *address)
+    }
+
+    /// Addresses with a single socket, which this process cannot go on reading beside the next.
+    pub(super) fn unsteered(&self) -> impl Iterator<Item = SocketAddr> {
+        let unsteered = self.serving().filter(|(_, group)| !group.sockets.is_steered());
+        unsteered.map(|(address, _)| *address)
+    }
+
+    fn of(&self, directions: &[Direction]) -> impl Iterator<Item = (&SocketAddr, &Group)> {
+        (self.groups.iter()).filter(|(_, group)| directions.contains(&group.listener.direction))
+    }
+
+    fn serving(&self) -> impl Iterator<Item = (&SocketAddr, &Group)> {
+        self.groups.iter().filter(|(_, group)| group.serving.is_some())
+    }
+}
+
+impl Group {
+    /// The worst condition of the sockets.
+    fn notice(&mut self, port: u16) -> Option<Http3Notice> {
+        if self.serving.as_ref()?.has_advertised() {
+            self.advertised.get_or_insert_with(Instant::now);
+        }
+        let listener = self.listener.name.to_string();
+        if !self.counts.has_arrivals() && self.advertised.is_some_and(|since| since.elapsed() >= PATIENCE) {
+            return Some(Http3Notice::NoPackets { listener, port });
+        }
+        if !self.sockets.is_steered() {
+            return Some(Http3Notice::NotSteered { listener });
+        }
+        if self.predecessor.is_some() || self.opened.elapsed() >= BUFFER_NOTICE {
+            return None;
+        }
+        let granted = self.sockets.buffer().filter(|size| *size < WANTED_BUFFER)?;
+        Some(Http3Notice::SmallBuffer {
+            listener,
+            granted,
+            wanted: WANTED_BUFFER,
+        })
+    }
+}
+
+impl Supervisor {
+    /// Lets the sockets serve the listeners of the current snapshot, and drains those that no listener wants.
+    pub(super) fn reconcile_quic(&mut self) {
+        let wanted = self
+            .sockets
+            .iter()
+            .filter(|(_, open)| open.listener.http3.is_some());
+        let mut wanted: BTreeMap<_, _> = wanted
+            .filter_map(|(_, open)| {
+                Some((
+                    open.local.ip()?,
+                    (Arc::clone(&open.listener), Arc::clone(&open.shared)),
+                ))
+            })
+            .collect();
+        for (&address, group) in &mut self.sockets.quic.groups {
+            let Some((listener, shared)) = wanted.remove(&address) else {
+                if group.serving.take().is_some() {
+                    (self.workers.iter()).for_each(|worker| worker.send(WorkerOrder::DrainQuic(address)));
+                }
+                continue;
+            };
+            group.listener = listener;
+            if group
+                .serving
+                .as_ref()
+                .is_some_and(|known| Arc::ptr_eq(known, &shared))
+            {
+                continue;
+            }
+            let mut shares = std::mem::take(&mut group.shares).into_iter();
+            for worker in &self.workers {
+                worker.send(WorkerOrder::ListenQuic {
+                    address,
+                    listener: Arc::clone(&group.listener),
+                    shared: Arc::clone(&shared),
+                    counts: Arc::clone(&group.counts),
+                    sockets: shares.next().unwrap_or_default(),
+                });
+            }
+            group.serving = Some(shared);
+        }
+    }
+
+    /// Reports the conditions of the sockets, and closes those that have drained.
+    pub(super) fn tend_quic(&mut self) {
+        self.sockets.quic.groups.retain(|address, group| {
+            let notice = group.notice(address.port()).map(Notice::Http3);
+            self.admin.kept.status.report(&format!("http3/{address}"), notice);
+            let is_kept = group.serving.is_some() || !group.counts.is_idle();
+            if !is_kept {
+                (self.workers.iter()).for_each(|worker| worker.send(WorkerOrder::CloseQuic(*address)));
+            }
+            is_kept
+        });
+    }
+}

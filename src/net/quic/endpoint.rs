@@ -1,0 +1,181 @@
+//! Accepts QUIC connections from one socket.
+//!
+//! Invariant: 0-RTT is off, and a connection is handed out only after its handshake, which proves the client's address.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::{hkdf, hmac};
+use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig, ServerConfig, TransportConfig, VarInt};
+
+use super::sockets::{ID_LENGTH, ID_TAG};
+use super::{QuicConnection, QuicSocket};
+use crate::PeerInfo;
+use crate::tls::{HandshakeError, ServerTls, quic};
+
+/// Bytes that a client may send ahead of what has been read.
+const CONNECTION_WINDOW: u32 = 1 << 20;
+const STREAM_WINDOW: u32 = 256 * 1024;
+/// Bytes that are kept until the client has acknowledged them.
+const SEND_WINDOW: u64 = 2 << 20;
+/// HTTP/3 needs three; the others are for extensions, which are ignored.
+const UNIDIRECTIONAL_STREAMS: u32 = 8;
+/// Number and bytes of first packets that wait to be accepted.
+const WAITING: (usize, u64) = (1024, 8 << 20);
+/// Pings keep the connection of a silent request alive, within the 30 s after which most clients and NATs forget it.
+const PING: Duration = Duration::from_secs(12);
+/// Time without a packet after which the client counts as gone, in milliseconds.
+const SILENCE: u32 = 60_000;
+
+/// Limits of one connection that the listener sets.
+#[derive(Debug, Clone, Copy)]
+pub struct QuicLimits {
+    /// Greatest number of concurrent requests.
+    pub streams: u32,
+}
+
+/// A socket in a worker's runtime.
+#[derive(Debug, Clone)]
+pub struct QuicEndpoint {
+    endpoint: quinn::Endpoint,
+    config: Arc<ServerConfig>,
+    local: SocketAddr,
+}
+
+impl QuicEndpoint {
+    /// Adds a socket to the current runtime.
+    ///
+    /// # Errors
+    /// The error of the kernel.
+    pub fn new(socket: QuicSocket) -> io::Result<Self> {
+        let QuicSocket { socket, index, key } = socket;
+        let mut of_endpoint = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key.as_ref())));
+        of_endpoint
+            .cid_generator(move || Box::new(SteeredIds(index)))
+            .supported_versions(vec![1]);
+        let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"token").extract(key.as_ref());
+        let mut config = ServerConfig::new(quic::without_certificates()?, Arc::new(token_key));
+        config
+            .max_incoming(WAITING.0)
+            .incoming_buffer_size_total(WAITING.1);
+        let local = socket.local_addr()?;
+        let runtime = Arc::new(quinn::TokioRuntime);
+        Ok(Self {
+            endpoint: quinn::Endpoint::new(of_endpoint, Some(config.clone()), socket, runtime)?,
+            config: Arc::new(config),
+            local,
+        })
+    }
+
+    /// Waits for the first packet of a connection; none after [`Self::close`]. Cancel safe.
+    pub async fn accept(&self) -> Option<QuicAttempt> {
+        let incoming = self.endpoint.accept().await?;
+        let local = incoming.local_ip().unwrap_or(self.local.ip());
+        Some(QuicAttempt {
+            local: SocketAddr::new(local.to_canonical(), self.local.port()),
+            config: Arc::clone(&self.config),
+            incoming,
+        })
+    }
+
+    /// Closes all connections with this code, and waits until their clients have been told. Unlike with TCP, the kernel
+    /// delivers nothing after the process has ended.
+    pub async fn close(&self, code: VarInt) {
+        self.endpoint.close(code, b"");
+        self.endpoint.wait_idle().await;
+    }
+}
+
+/// First packet of a connection. Dropping it refuses the connection.
+#[derive(Debug)]
+pub struct QuicAttempt {
+    incoming: quinn::Incoming,
+    config: Arc<ServerConfig>,
+    local: SocketAddr,
+}
+
+impl QuicAttempt {
+    /// Addresses of the packet. They hold for the whole connection, because a later address is reported before it is proven.
+    pub fn peer(&self) -> PeerInfo {
+        let peer = self.incoming.remote_address();
+        PeerInfo {
+            peer: SocketAddr::new(peer.ip().to_canonical(), peer.port()).into(),
+            local: self.local.into(),
+            tls: None,
+            proxied: None,
+        }
+    }
+
+    /// True if the client has shown that it receives packets at its address.
+    pub fn is_proven(&self) -> bool {
+        self.incoming.remote_address_validated()
+    }
+
+    /// Asks the client to prove its address (RFC 9000 §8.1.2), and keeps nothing.
+    pub fn retry(self) {
+        // Fails only for an address that is proven.
+        drop(self.incoming.retry());
+    }
+
+    /// Makes the handshake, and adds its result to `peer`. The caller limits the time.
+    ///
+    /// # Errors
+    /// The reason of the failure.
+    pub async fn shake_hands(
+        self,
+        tls: &ServerTls,
+        limits: QuicLimits,
+        peer: &mut PeerInfo,
+    ) -> Result<QuicConnection, HandshakeError> {
+        let mut config = ServerConfig::clone(&self.config);
+        config.transport_config(Arc::new(transport(limits)));
+        let (connection, info) = quic::accept(tls, self.incoming, config).await?;
+        peer.tls = Some(info);
+        Ok(connection)
+    }
+}
+
+fn transport(limits: QuicLimits) -> TransportConfig {
+    let mut transport = TransportConfig::default();
+    transport
+        .max_concurrent_bidi_streams(limits.streams.into())
+        .max_concurrent_uni_streams(UNIDIRECTIONAL_STREAMS.into())
+        .receive_window(CONNECTION_WINDOW.into())
+        .stream_receive_window(STREAM_WINDOW.into())
+        .send_window(SEND_WINDOW)
+        .datagram_receive_buffer_size(None)
+        .keep_alive_interval(Some(PING))
+        .max_idle_timeout(Some(VarInt::from_u32(SILENCE).into()));
+    transport
+}
+
+/// Connection IDs that lead to the socket with this index.
+struct SteeredIds(u8);
+
+impl ConnectionIdGenerator for SteeredIds {
+    fn generate_cid(&mut self) -> ConnectionId {
+        let mut id = [0; ID_LENGTH];
+        // Cannot fail: the library aborts the process instead.
+        _ = aws_lc_rs::rand::fill(&mut id);
+        id[0] = self.0;
+        id[1..3].copy_from_slice(&ID_TAG);
+        ConnectionId::new(&id)
+    }
+
+    fn validate(&self, id: &ConnectionId) -> Result<(), quinn_proto::InvalidCid> {
+        match id.get(1..3) == Some(&ID_TAG) {
+            true => Ok(()),
+            false => Err(quinn_proto::InvalidCid),
+        }
+    }
+
+    fn cid_len(&self) -> usize {
+        ID_LENGTH
+    }
+
+    fn cid_lifetime(&self) -> Option<Duration> {
+        None
+    }
+}

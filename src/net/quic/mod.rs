@@ -1,0 +1,13 @@
+//! QUIC for listeners, by quinn.
+//!
+//! [`QuicSockets`] are the UDP sockets of a listener, and a [`QuicEndpoint`] accepts connections from one of them. A connection
+//! stays on its socket, and so on its worker and in its process, whatever address its packets come from.
+
+mod endpoint;
+mod sockets;
+
+pub use endpoint::{QuicAttempt, QuicEndpoint, QuicLimits};
+pub use sockets::{QuicHandover, QuicSocket, QuicSockets, WANTED_BUFFER};
+
+/// Connection whose handshake has ended.
+pub type QuicConnection = quinn::Connection;

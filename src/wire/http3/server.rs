@@ -1,0 +1,440 @@
+//! HTTP/3 connection of a client.
+//!
+//! The connection task accepts streams. Each request is a task of its own on the same worker, and lasts until the client has
+//! acknowledged its response: closing a connection drops what has not been.
+//!
+//! Draining sends a GOAWAY that allows the streams under way, and later one that names the first stream that is not served.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bellwether_core::{Moment, Prng};
+use bellwether_net::quic::QuicConnection;
+use bellwether_net::wheel::{TICK, Timer};
+use bytes::Bytes;
+use h3::error::Code;
+use http::{Method, header};
+use tokio::sync::watch;
+
+use super::guard::Guard;
+use super::stream::{Broken, Incoming, Outgoing, Stream};
+use super::{EXCESSIVE_LOAD, Http3Interim, Http3RequestBody, NO_ERROR, control, on_the_wire};
+use crate::http2::server::Http2Settings;
+use crate::linger::Linger;
+use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams};
+use crate::{
+    Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply, RequestBody, Service,
+    Stall, Toolbox, boxed,
+};
+
+/// Limits and timeouts of a listener's HTTP/3 connections, which are those of HTTP/2.
+pub type Http3Settings = Http2Settings;
+
+/// Greatest ID of a request stream (RFC 9114 §5.2).
+const LAST_STREAM: u64 = (1 << 62) - 4;
+
+/// Result of a connection.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Http3End {
+    /// Either side has closed it, or the client has vanished.
+    Closed,
+    /// Too many streams were malformed, or opened only to be reset.
+    Flood,
+}
+
+/// Serves one connection until it ends. Dropping the future closes it.
+pub async fn serve<S: Service>(
+    connection: QuicConnection,
+    service: Rc<S>,
+    settings: Arc<Http3Settings>,
+    tools: Toolbox,
+    drain: &Rc<Drain>,
+    rng: &mut Prng,
+) -> Http3End {
+    let (goaway, goaways) = watch::channel(u64::MAX);
+    tokio::task::spawn_local(Box::pin(control::run(
+        connection.clone(),
+        settings.header_list,
+        goaways,
+    )));
+    let timer = tools.wheel.timer();
+    let now = tools.wheel.now();
+    let streams = Streams::new(tools, settings, service.is_shared(), now, rng);
+    timer.set(streams.first_look());
+    let mut served = ServedConnection {
+        shared: Rc::new(Shared {
+            connection: connection.clone(),
+            streams,
+            service,
+            malformed: Cell::new(0),
+        }),
+        timer,
+        goaway,
+        requests: 0,
+        course: Course::Serving,
+    };
+    let member = drain.join();
+    let mut accept = pin!(connection.accept_bi());
+    poll_fn(|cx| {
+        while let Poll::Ready(accepted) = accept.as_mut().poll(cx) {
+            let Ok((send, recv)) = accepted else {
+                return Poll::Ready(Http3End::Closed);
+            };
+            served.accept(send, recv);
+            accept.set(connection.accept_bi());
+        }
+        served.poll(cx, &member)
+    })
+    .await
+}
+
+/// What a connection shares with the tasks of its streams.
+struct Shared<S> {
+    connection: QuicConnection,
+    streams: Streams,
+    service: Rc<S>,
+    /// Number of malformed requests, over the life of the connection.
+    malformed: Cell<u32>,
+}
+
+/// Stage of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Course {
+    Serving,
+    /// The first GOAWAY was sent; new streams are accepted until the timer expires.
+    Leaving,
+    /// The final GOAWAY was sent.
+    Closing,
+}
+
+struct ServedConnection<S> {
+    shared: Rc<Shared<S>>,
+    timer: Timer,
+    goaway: watch::Sender<u64>,
+    /// Number of accepted streams. QUIC opens them in order.
+    requests: u64,
+    course: Course,
+}
+
+impl<S: Service> ServedConnection<S> {
+    /// Starts the task of a request.
+    fn accept(&mut self, mut send: quinn::SendStream, mut recv: quinn::RecvStream) {
+        if self.course == Course::Closing {
+            // The client can safely repeat this request on another connection.
+            let code = on_the_wire(Code::H3_REQUEST_REJECTED);
+            _ = (send.reset(code), recv.stop(code));
+            return;
+        }
+        let streams = &self.shared.streams;
+        let now = streams.tools.wheel.now();
+        streams.stream_opened(now);
+        self.requests += 1;
+        let is_last = (streams.settings.max_requests).is_some_and(|most| self.requests >= most.into());
+        let task = StreamTask {
+            shared: Rc::clone(&self.shared),
+            opened: now,
+            stream: None,
+        };
+        tokio::task::spawn_local(Box::into_pin(boxed(|| task.run(send, recv))));
+        if is_last {
+            self.leave();
+        }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>, member: &DrainMember) -> Poll<Http3End> {
+        let streams = &self.shared.streams;
+        streams.wake_later(cx);
+        if streams.flooded.get() {
+            self.shared.connection.close(EXCESSIVE_LOAD, b"");
+            return Poll::Ready(Http3End::Flood);
+        }
+        if member.poll_draining(cx)
+            || streams.is_told_to_leave.get()
+            || streams.tools.level().resets_streams()
+        {
+            self.leave();
+        }
+        while self.timer.poll_expired(cx).is_ready() {
+            let streams = &self.shared.streams;
+            let now = streams.tools.wheel.now();
+            // Some clients lose what their application has not read when the connection closes.
+            let quiet = streams.idle_since.get().plus(GOAWAY_GRACE);
+            match self.course {
+                Course::Serving => match streams.next_look(now) {
+                    Some(next) => self.timer.set(next),
+                    None => self.leave(),
+                },
+                Course::Leaving => {
+                    self.goaway.send_replace(4 * self.requests);
+                    self.course = Course::Closing;
+                    let delivery = (3 * self.shared.connection.rtt()).clamp(TICK, GOAWAY_GRACE);
+                    self.timer.set(now.plus(delivery));
+                }
+                Course::Closing if streams.active.get() > 0 => break,
+                Course::Closing if now < quiet => self.timer.set(quiet),
+                Course::Closing => return Poll::Ready(Http3End::Closed),
+            }
+        }
+        Poll::Pending
+    }
+
+    fn leave(&mut self) {
+        if self.course == Course::Serving {
+            self.goaway.send_replace(LAST_STREAM);
+            self.course = Course::Leaving;
+            self.timer
+                .set(self.shared.streams.tools.wheel.now().plus(GOAWAY_GRACE));
+        }
+    }
+}
+
+impl<S> Drop for ServedConnection<S> {
+    fn drop(&mut self) {
+        if self.shared.connection.close_reason().is_none() {
+            self.shared.connection.close(NO_ERROR, b"");
+        }
+    }
+}
+
+/// Completes when the client has stopped the response or has acknowledged its end, or the connection has ended.
+type Settled<'a> = Pin<&'a mut dyn Future<Output = Result<Option<quinn::VarInt>, quinn::StoppedError>>>;
+
+/// A request on its own task. Dropping it resets a response that was not delivered, which quinn would end as if it were whole.
+struct StreamTask<S> {
+    shared: Rc<Shared<S>>,
+    opened: Moment,
+    /// Set when the task runs.
+    stream: Option<Rc<Stream>>,
+}
+
+impl<S: Service> StreamTask<S> {
+    async fn run(mut self, send: quinn::SendStream, recv: quinn::RecvStream) {
+        let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+        let settled = pin!(send.stopped());
+        let settings = &self.shared.streams.settings;
+        let guard = Guard::new(settings.header_list, settings.headers);
+        let stream = Rc::new(Stream {
+            incoming: RefCell::new(Incoming::new(recv, self.shared.connection.clone(), guard)),
+            outgoing: RefCell::new(Outgoing::new(send)),
+            is_unread: Cell::new(false),
+            task,
+        });
+        self.stream = Some(Rc::clone(&stream));
+        self.exchange(&stream, settled).await;
+    }
+
+    async fn exchange(&self, stream: &Rc<Stream>, mut settled: Settled<'_>) {
+        let Shared { streams, service, .. } = &*self.shared;
+        let mut timer = None;
+        let head = poll_fn(|cx| match settled.as_mut().poll(cx) {
+            // A stream that was cancelled before this task ran costs nothing further, in particular no upstream request.
+            Poll::Ready(_) => Poll::Ready(Err(Broken::Gone)),
+            Poll::Pending => self.poll_head(cx, stream, &mut timer),
+        })
+        .await;
+        drop(timer);
+        let is_sent = match head {
+            Ok(head) => {
+                let head_only = head.method == Method::HEAD;
+                let mut call = service.call(inbound(head, stream));
+                let reply = poll_fn(|cx| {
+                    if let Poll::Ready(reply) = call.as_mut().poll(cx) {
+                        return Poll::Ready(Some(reply));
+                    }
+                    // For interim responses. What makes this fail also settles the stream.
+                    _ = stream.outgoing.borrow_mut().poll_flush(cx);
+                    settled.as_mut().poll(cx).map(|_| None)
+                })
+                .await;
+                drop(call);
+                let Some(reply) = reply else {
+                    return streams.reset_unanswered(self.opened);
+                };
+                self.answer(stream, reply, head_only, settled.as_mut()).await
+            }
+            Err(Broken::Gone) => return streams.reset_unanswered(self.opened),
+            Err(Broken::Refused(refusal)) => {
+                let reply = Reply {
+                    idle: Some(streams.settings.head),
+                    ..service.refuse(refusal).map(RequestBody::Full).into()
+                };
+                Box::pin(self.answer(stream, reply, false, settled.as_mut())).await
+            }
+        };
+        if is_sent {
+            if stream.is_unread.get() {
+                Box::pin(self.discard(stream)).await;
+            }
+            drop(settled.await);
+        }
+    }
+
+    /// Reads the head. No timer is set for one that arrives at once.
+    fn poll_head(
+        &self,
+        cx: &mut Context<'_>,
+        stream: &Stream,
+        timer: &mut Option<Timer>,
+    ) -> Poll<Result<ReceivedRequest<()>, Broken>> {
+        if let Poll::Ready(head) = stream.incoming.borrow_mut().poll_head(cx) {
+            return Poll::Ready(head);
+        }
+        let streams = &self.shared.streams;
+        let timer = timer.get_or_insert_with(|| {
+            let timer = streams.tools.wheel.timer();
+            timer.set(self.opened.plus(streams.settings.head));
+            timer
+        });
+        (timer.poll_expired(cx)).map(|()| Err(Broken::Refused(Refusal::HeadTimeout)))
+    }
+
+    /// Writes a response. Returns true if it is whole.
+    async fn answer<B: Content>(
+        &self,
+        stream: &Stream,
+        reply: Reply<B>,
+        head_only: bool,
+        mut settled: Settled<'_>,
+    ) -> bool {
+        let streams = &self.shared.streams;
+        let Reply {
+            mut head, body, idle, ..
+        } = reply;
+        let is_ended = streams.complete_head(&mut head, &body, false, head_only);
+        (stream.outgoing.borrow_mut()).put_head(head.status, &head.headers, body.size_hint().exact());
+        drop(head);
+        let mut pump = Pump {
+            body,
+            is_ended,
+            idle,
+            stall: Stall::default(),
+        };
+        poll_fn(|cx| match pump.poll(cx, &stream.outgoing, &streams.tools) {
+            Poll::Pending => settled.as_mut().poll(cx).map(|_| false),
+            sent @ Poll::Ready(_) => sent,
+        })
+        .await
+    }
+
+    /// Reads the rest of an upload whose response is complete, as for HTTP/2.
+    async fn discard(&self, stream: &Stream) {
+        let tools = &self.shared.streams.tools;
+        let timer = tools.wheel.timer();
+        let mut linger = Linger::begin(tools, &timer);
+        poll_fn(|cx| {
+            loop {
+                match stream.incoming.borrow_mut().poll_content(cx) {
+                    Poll::Ready(Ok(Some(frame)))
+                        if linger.goes_on_after(frame.data_ref().map_or(0, Bytes::len)) => {}
+                    Poll::Ready(_) => return Poll::Ready(()),
+                    Poll::Pending => return timer.poll_expired(cx),
+                }
+            }
+        })
+        .await;
+    }
+}
+
+impl<S> Drop for StreamTask<S> {
+    fn drop(&mut self) {
+        let Shared {
+            streams, malformed, ..
+        } = &*self.shared;
+        if let Some(stream) = &self.stream {
+            // Fails for a response that was delivered. Not H3_REQUEST_CANCELLED, which would look like the client's own decision.
+            _ = (stream.outgoing.borrow_mut().stream).reset(on_the_wire(Code::H3_INTERNAL_ERROR));
+            if stream.incoming.borrow().is_malformed() {
+                malformed.set(malformed.get().saturating_add(1));
+                if streams
+                    .settings
+                    .max_resets
+                    .is_some_and(|most| malformed.get() > most)
+                {
+                    streams.flooded.set(true);
+                }
+            }
+        }
+        streams.stream_ended();
+    }
+}
+
+fn inbound(head: ReceivedRequest<()>, stream: &Rc<Stream>) -> Inbound {
+    let guard = &stream.incoming.borrow().guard;
+    let body = match guard.is_done() {
+        true => RequestBody::Empty,
+        false => RequestBody::Http3(Http3RequestBody {
+            stream: Rc::clone(stream),
+            is_continue_owed: (head.headers.get(header::EXPECT))
+                .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")),
+            is_continue_withheld: false,
+            is_from_browser: guard.left().is_some() && head.headers.contains_key(FETCH_MODE),
+        }),
+    };
+    Inbound {
+        request: boxed(|| ReceivedRequest {
+            method: head.method,
+            uri: head.uri,
+            written: head.written,
+            version: head.version,
+            protocol: None,
+            headers: head.headers,
+            body,
+        }),
+        early: Early::Http3(Http3Interim(Rc::clone(stream))),
+    }
+}
+
+/// Sends the content of a response at the speed of the client.
+struct Pump<B> {
+    body: B,
+    is_ended: bool,
+    /// Time limit for a client that takes nothing.
+    idle: Option<Duration>,
+    stall: Stall,
+}
+
+impl<B: Content> Pump<B> {
+    /// Ready with true when the whole response is written. `outgoing` is not borrowed while the body is polled, which may use it.
+    fn poll(&mut self, cx: &mut Context<'_>, outgoing: &RefCell<Outgoing>, tools: &Toolbox) -> Poll<bool> {
+        loop {
+            let mut is_dry = false;
+            while !self.is_ended && !is_dry && !outgoing.borrow().is_full() {
+                match Pin::new(&mut self.body).poll_frame(cx) {
+                    Poll::Ready(Some(Ok(frame))) => {
+                        self.is_ended = frame.is_trailers() || self.body.is_end_stream();
+                        outgoing.borrow_mut().put(frame);
+                    }
+                    Poll::Ready(Some(Err(_))) => return Poll::Ready(false),
+                    Poll::Ready(None) => self.is_ended = true,
+                    Poll::Pending => is_dry = true,
+                }
+            }
+            let flushed = outgoing.borrow_mut().poll_flush(cx);
+            match flushed {
+                Poll::Ready(Err(_)) => return Poll::Ready(false),
+                Poll::Ready(Ok(())) if self.is_ended => {
+                    return Poll::Ready(outgoing.borrow_mut().stream.finish().is_ok());
+                }
+                Poll::Ready(Ok(())) if is_dry => return Poll::Pending,
+                Poll::Ready(Ok(())) => {}
+                Poll::Pending if !self.is_ended && self.body.poll_overdue(cx).is_ready() => {
+                    return Poll::Ready(false);
+                }
+                Poll::Pending => {
+                    let Some(idle) = self.idle else {
+                        return Poll::Pending;
+                    };
+                    let writes = outgoing.borrow().writes;
+                    ready!(self.stall.poll(cx, &tools.wheel, idle, writes));
+                    self.body.unread();
+                    return Poll::Ready(false);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! QUIC connections through reloads, migrations, drains and replacements, and the limits for their handshakes.
+
+use std::net::UdpSocket;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::Request;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::sync::Notify;
+
+use crate::support::h3::{H3, NAME, Site, any_port, collect, uri};
+use crate::support::proxy::{Proxy, children, proxy};
+use crate::support::upstream::Upstream;
+use crate::support::{eventually, eventually_async, soon, tls};
+
+const NO_ERROR: u64 = 0x100;
+
+async fn handshakes(proxy: &Proxy, result: &str) -> f64 {
+    proxy
+        .metrics()
+        .await
+        .sum("bellwether_quic_handshakes_total", &[("result", result)])
+}
+
+#[tokio::test]
+async fn connections_survive_a_reload_a_new_certificate_and_a_new_port() {
+    let (before, after) = (Upstream::named("before"), Upstream::named("after"));
+    let (old, new) = (Site::new(), Site::new());
+    let proxy = proxy(&old.config([""; 3], before.address())).await;
+    let mut clients = Vec::new();
+    for _ in 0..12 {
+        let client = old.connect(proxy.web()).await;
+        assert_eq!(client.get("/").await.text(), "before");
+        clients.push(client);
+    }
+    proxy.reload(&new.config([""; 3], after.address())).await;
+    for client in &clients {
+        client.migrate();
+        assert_eq!(client.get("/").await.text(), "after");
+    }
+    assert_eq!(new.connect(proxy.web()).await.get("/").await.text(), "after");
+    assert!(H3::connect(proxy.web(), old.client(None)).await.is_err());
+}
+
+#[tokio::test]
+async fn a_reload_turns_http3_off_and_on_and_finishes_requests() {
+    let upstream = Upstream::echo();
+    let site = Site::new();
+    let on = site.config([""; 3], upstream.address());
+    let off = on.replace(", http3", "");
+    let proxy = proxy(&on).await;
+    let client = site.connect(proxy.web()).await;
+    let mut running = client.start(Request::post(uri("/"))).await.expect("a stream");
+    client.get("/").await;
+    proxy.reload(&off).await;
+    assert!(H3::connect(proxy.web(), site.client(None)).await.is_err());
+    // The sockets are still open for the running request.
+    proxy.reload(&on).await;
+    assert_eq!(site.connect(proxy.web()).await.get("/").await.status, 200);
+    running
+        .send_data(Bytes::from_static(b"late"))
+        .await
+        .expect("a stream");
+    running.finish().await.expect("a stream");
+    assert_eq!(collect(running).await.expect("an answer").json()["body"], "late");
+    assert_eq!(client.closed().await, NO_ERROR);
+
+    proxy.reload(&off).await;
+    eventually("the port is free", || UdpSocket::bind(proxy.web()).is_ok()).await;
+    let holder = UdpSocket::bind(proxy.web()).expect("the port");
+    proxy.write(&on);
+    eventually("the reload is refused", || {
+        proxy.stderr().contains("for `http3` (UDP)")
+    })
+    .await;
+    drop(holder);
+}
+
+/// Holds requests for `/slow` until it is notified, and answers them with 1 MiB.
+fn slow() -> (Upstream, Arc<Notify>) {
+    let go = Arc::<Notify>::default();
+    let told = Arc::clone(&go);
+    let upstream = Upstream::each(move |mut peer| {
+        let told = Arc::clone(&told);
+        async move {
+            while let Some(received) = peer.request().await? {
+                let is_slow = received.target == "/slow";
+                if is_slow {
+                    told.notified().await;
+                }
+                peer.answer(&received, 200, "", &vec![b'x'; usize::from(is_slow) << 20])
+                    .await?;
+            }
+            Ok(())
+        }
+    });
+    (upstream, go)
+}
+
+/// Waits for the GOAWAY, after which the client begins no request.
+async fn until_told_to_leave(client: &H3) {
+    soon("GOAWAY", async {
+        loop {
+            match client.try_ask(Request::get(uri("/")), b"").await {
+                Ok(answer) => assert_eq!(answer.status, 200),
+                Err(h3::error::StreamError::RemoteClosing { .. }) => return,
+                Err(error) => panic!("{error}"),
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_drain_delivers_the_running_response_before_the_process_ends() {
+    let (upstream, go) = slow();
+    let site = Site::new();
+    let proxy = proxy(&site.config([""; 3], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let (answer, ()) = tokio::join!(client.get("/slow"), async {
+        eventually("the request has arrived", || upstream.requests() == 1).await;
+        proxy.signal(Signal::TERM);
+        until_told_to_leave(&client).await;
+        assert!(H3::connect(proxy.web(), site.client(None)).await.is_err());
+        go.notify_one();
+    });
+    assert_eq!(answer.body.len(), 1 << 20);
+    assert_eq!(client.closed().await, NO_ERROR);
+    assert_eq!(proxy.finished().await.status.code(), Some(0));
+}
+
+#[tokio::test]
+async fn the_old_process_finishes_its_requests_while_the_new_one_takes_connections() {
+    let (upstream, go) = slow();
+    let site = Site::new();
+    let proxy = proxy(&site.config([""; 3], upstream.address())).await;
+    let (address, old) = (proxy.web(), proxy.pid());
+    let client = site.connect(address).await;
+    let mut running = client.start(Request::get(uri("/slow"))).await.expect("a stream");
+    running.finish().await.expect("a stream");
+    eventually("the request has arrived", || upstream.requests() == 1).await;
+    let ((next, ended), ()) = tokio::join!(proxy.replace(), async {
+        until_told_to_leave(&client).await;
+        // A third process would need the sockets of the first.
+        let heir = Pid::from_raw(children(old)[0].cast_signed()).expect("a process");
+        kill_process(heir, Signal::USR2).expect("a process");
+        for _ in 0..8 {
+            assert_eq!(site.connect(address).await.get("/").await.status, 200);
+        }
+        client.migrate();
+        go.notify_one();
+        assert_eq!(collect(running).await.expect("an answer").body.len(), 1 << 20);
+    });
+    assert_eq!(ended.code(), Some(0));
+    assert!(next.stderr().contains("still drains"), "{}", next.stderr());
+    assert_eq!(handshakes(&next, "established").await, 8.0);
+}
+
+#[tokio::test]
+async fn unproven_addresses_count_for_no_limit_and_many_of_them_lead_to_retry() {
+    let upstream = Upstream::echo();
+    let site = Site::new();
+    let limits = "    limits: { max_connections: 2, max_connections_per_ip: 1 }\n    timeouts: { tls_handshake: 50s }\n";
+    let proxy = proxy(&site.config([limits, "", ""], upstream.address())).await;
+    // First packets are passed on from a socket that never answers.
+    let relay = tokio::net::UdpSocket::bind(any_port()).await.expect("a socket");
+    let mute = UdpSocket::bind(any_port()).expect("a socket");
+    let endpoint = quinn::Endpoint::client(any_port()).expect("a socket");
+    let (config, to) = (site.client(None), relay.local_addr().expect("bound"));
+    let mut attempts = Vec::new();
+    while handshakes(&proxy, "retry").await == 0.0 {
+        assert!(attempts.len() < 5000);
+        for _ in 0..16 {
+            attempts.push(endpoint.connect_with(config.clone(), to, NAME).expect("a name"));
+            let mut packet = [0; 2000];
+            soon("a packet", relay.readable()).await.expect("a socket");
+            while let Ok(length) = relay.try_recv(&mut packet) {
+                mute.send_to(&packet[..length], proxy.web()).expect("a socket");
+            }
+        }
+    }
+    let client = site.connect(proxy.web()).await;
+    assert_eq!(client.get("/").await.status, 200);
+    if let Ok(second) = H3::connect(proxy.web(), config).await {
+        assert_eq!(second.closed().await, 0x107);
+    }
+}
+
+#[tokio::test]
+async fn the_status_says_when_http3_is_advertised_and_no_packet_arrives() {
+    let upstream = Upstream::echo();
+    let site = Site::new();
+    let proxy = proxy(&site.config([""; 3], upstream.address())).await;
+    let config = tls::client(site.ca.ca(), None, &["http/1.1"]);
+    tls::connect(proxy.web(), NAME, &config)
+        .await
+        .expect("TLS")
+        .get("/")
+        .await;
+    let says_so = || async {
+        proxy
+            .admin_get("/api/v1/overview")
+            .await
+            .text()
+            .contains("no QUIC packet has arrived")
+    };
+    eventually_async("the status says so", says_so).await;
+    site.connect(proxy.web()).await.get("/").await;
+    eventually_async("the problem has ended", || async {
+        !proxy.admin_get("/api/v1/overview").await.json()["problems"]
+            .to_string()
+            .contains("no QUIC packet")
+    })
+    .await;
+}
