@@ -24,7 +24,10 @@ ROOT = Path(__file__).resolve().parents[2]
 SITES = Path(__file__).with_name("sites")
 NODE_MODULES = ROOT / "target/applications/node/node_modules"
 sys.path.append(str(ROOT / "tests/page"))
-from browser import Browser
+from browser import FLAGS, Browser
+
+# Here each browser says whether it uses QUIC, and this flag would overrule the others.
+FLAGS.remove("--disable-quic")
 
 # Seconds for a start or a scenario. Only a failure takes that long.
 PATIENCE = 180
@@ -123,10 +126,13 @@ class Lab(contextlib.ExitStack):
 
     @cached_property
     def browser(self) -> Browser:
+        return self.start_browser("chromium", "--disable-quic")
+
+    def start_browser(self, profile: str, flag: str) -> Browser:
         # Trusting the key, unlike ignoring errors, leaves the cache on.
         public = subprocess.check_output(["openssl", "pkey", "-in", self.key, "-pubout", "-outform", "der"])
         trusted = base64.b64encode(hashlib.sha256(public).digest()).decode()
-        browser = Browser("chromium", self.folder / "chromium", [f"--ignore-certificate-errors-spki-list={trusted}"])
+        browser = Browser("chromium", self.folder / profile, [flag, f"--ignore-certificate-errors-spki-list={trusted}"])
         self.callback(browser.close)
         return browser
 
@@ -140,6 +146,7 @@ class Way:
     scheme: str
     port: int
     prefix: str = ""
+    has_http3: bool = False
 
     @property
     def address(self) -> str:
@@ -157,6 +164,21 @@ class Way:
     def trust(self) -> ssl.SSLContext:
         return ssl.create_default_context(cafile=self.lab.certificate)
 
+    @cached_property
+    def browser(self) -> Browser:
+        # Chromium follows `Alt-Svc` only with a certificate of a public authority.
+        if self.has_http3:
+            return self.lab.start_browser(f"chromium-{self.name}", f"--origin-to-force-quic-on={self.address}")
+        return self.lab.browser
+
+    def check_protocol(self) -> None:
+        """On the way with HTTP/3, fails unless Chromium reports it for the open page and for all that the page has loaded."""
+        if self.has_http3:
+            page, *loaded = self.browser.run("""['navigation', 'resource']
+                .flatMap(type => performance.getEntriesByType(type)).map(entry => entry.nextHopProtocol)""")
+            # A request that was cancelled has no protocol.
+            assert page == "h3" and set(loaded) <= {"h3", ""}, f"nextHopProtocol is {page!r} for the page, {set(loaded)} for the rest"
+
     def local(self, text: object) -> str:
         """The text with BASE for this way's URL. A URL that leads elsewhere stays, and so makes a difference."""
         return str(text).replace(self.url, "BASE")
@@ -173,7 +195,7 @@ class Way:
 
     def visit(self, path: str) -> Browser:
         """Opens a page in Chromium, without cookies of earlier visits: browsers share them among ports."""
-        browser = self.lab.browser
+        browser = self.browser
         browser.call("Page.navigate", url="about:blank")
         browser.call("Network.clearBrowserCookies")
         error = browser.call("Page.navigate", url=self.url + path).get("errorText")

@@ -52,8 +52,10 @@ def start_way(lab: Lab, binary: Path, name: str, heading: str, ports: list[int],
         routes = to_inner
         endpoints = {"10.0.0.2:8080": inner}
     http, https = lab.port(), lab.port()
-    start(lab, binary, name, recipe("Listeners")[0] + routes, endpoints | {":80": f"127.0.0.1:{http}", ":443": f"127.0.0.1:{https}"})
-    return Way(lab, name, "http", http, prefix) if name == "http" else Way(lab, name, "https", https, prefix)
+    # The recipe ends with the listener that has TLS.
+    listeners = recipe("Listeners")[0] + ("    protocols: [http1, http2, http3]\n" if name == "http3" else "")
+    start(lab, binary, name, listeners + routes, endpoints | {":80": f"127.0.0.1:{http}", ":443": f"127.0.0.1:{https}"})
+    return Way(lab, name, "http", http, prefix) if name == "http" else Way(lab, name, "https", https, prefix, has_http3=name == "http3")
 
 
 def stop_way(way: Way) -> set[str]:

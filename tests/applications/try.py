@@ -19,7 +19,7 @@ from lab import PATIENCE, ROOT, Lab, Scenario, Way
 APPLICATIONS = sorted(path.stem for path in Path(__file__).with_name("apps").glob("*.py"))
 QUICK = ["django", "fastapi", "flask", "git", "grpc", "registry", "s3", "socketio", "webdav"]
 # Each way through the proxy, and a protocol that its access log must show.
-WAYS = {"http": None, "https": "HTTP/2", "two": "HTTP/2"}
+WAYS = {"http": None, "https": "HTTP/2", "two": "HTTP/2", "http3": "HTTP/3"}
 RUNS = ROOT / "target/applications/runs"
 
 
@@ -79,12 +79,17 @@ class Trial:
             if self.options.verbose:
                 print(f"seen    {name}, direct: {scenario.__name__}: {expected[scenario]!r:.2000}", flush=True)
         for way_name, protocol in WAYS.items():
+            # Of the clients, only Chromium speaks HTTP/3.
+            scenarios = [each for each in expected if each.needs_browser or way_name != "http3"]
+            if not scenarios:
+                continue
             with deadline():
                 way = proxies.start_way(lab, self.options.binary, way_name, module.RECIPE, ports, getattr(module, "PREFIX", ""))
-            for scenario, seen in expected.items():
+            for scenario in scenarios:
                 try:
                     with deadline():
-                        faults = differences(seen, scenario(way))
+                        faults = differences(expected[scenario], scenario(way))
+                        way.check_protocol()
                 except (Exception, Overdue) as error:  # noqa: BLE001 - whatever a client raises is a difference
                     faults = [describe(error)]
                 self.report(f"{name}, {way_name}: {scenario.__name__}", faults)

@@ -30,7 +30,7 @@ def page_loads_and_loads_again_from_the_cache(way: Way) -> object:
 
 @browser_scenario
 def hot_update_keeps_the_page(way: Way) -> object:
-    way.lab.browser.console()
+    way.browser.console()
     browser = way.visit("/")
     messages = []
     until(lambda: messages.extend(browser.console()) or any("[vite] connected" in message for message in messages))
