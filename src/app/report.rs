@@ -128,11 +128,12 @@ fn listener_line(listener: &Listener, snapshot: &Snapshot, sockets: &Sockets) ->
         (None, Some(_), None) => "http1".to_owned(),
         (None, None, _) => "http2".to_owned(),
     };
+    let http3 = if listener.http3.is_some() { " http3" } else { "" };
     let captured = listener.capture.as_ref().map_or_else(String::new, |capture| {
         format!(" for captured ports {:?}", capture.http_ports)
     });
     format!(
-        "  listen   {:<8} {scheme}://{local}   {what}{by_name}{captured}",
+        "  listen   {:<8} {scheme}://{local}   {what}{http3}{by_name}{captured}",
         listener.name
     )
 }

@@ -76,6 +76,32 @@ async fn more_streams_than_allowed_wait_and_none_is_lost() {
 }
 
 #[tokio::test]
+async fn long_requests_just_below_the_limit_keep_no_short_one_waiting() {
+    let upstream = Upstream::echo();
+    let limits = "    limits: { max_concurrent_streams: 32 }\n";
+    let (_proxy, client, _site) = serve([limits, "", ""], upstream.address()).await;
+    let mut long = Vec::new();
+    for _ in 0..31 {
+        long.push(client.raw(&head("POST", "/long", &[])).await);
+    }
+    for _ in 0..20 {
+        assert_eq!(client.get("/short").await.status, 200);
+    }
+}
+
+#[tokio::test]
+async fn uploads_in_a_queue_do_not_starve_the_one_that_runs() {
+    let upstream = Upstream::answers(200, "ok");
+    let limits = "    limits: { max_in_flight: 1, max_queue: 50, queue_timeout: 14s }\n";
+    let (_proxy, client, _site) = serve(["", "", limits], upstream.address()).await;
+    let large = vec![b'x'; 600_000];
+    let uploads = (0..20).map(|_| client.ask(Request::post(uri("/")), &large));
+    for answer in futures_util::future::join_all(uploads).await {
+        assert_eq!(answer.status, 200);
+    }
+}
+
+#[tokio::test]
 async fn a_body_keeps_its_length_and_a_get_whose_end_comes_late_has_none() {
     let upstream = Upstream::echo();
     let (_proxy, client, _site) = serve([""; 3], upstream.address()).await;

@@ -32,7 +32,7 @@ const SILENCE: u32 = 60_000;
 /// Limits of one connection that the listener sets.
 #[derive(Debug, Clone, Copy)]
 pub struct QuicLimits {
-    /// Greatest number of concurrent requests.
+    /// Number of concurrent requests that must be possible. The client may open a few more, which the caller lets wait.
     pub streams: u32,
 }
 
@@ -137,10 +137,19 @@ impl QuicAttempt {
     }
 }
 
+/// Window of a connection with so many uploads. Those that wait must not fill it, because they may wait for the others. The
+/// eighth beyond their windows is what quinn collects before it tells the client.
+pub fn window_for(uploads: u32) -> VarInt {
+    let needed = uploads.saturating_add(1).saturating_mul(STREAM_WINDOW / 7 * 8);
+    needed.max(CONNECTION_WINDOW).into()
+}
+
 fn transport(limits: QuicLimits) -> TransportConfig {
     let mut transport = TransportConfig::default();
+    // quinn gives places back only when an eighth of them is free, so long requests would keep short ones waiting below the limit.
+    let streams = limits.streams.saturating_add(limits.streams / 7 + 1);
     transport
-        .max_concurrent_bidi_streams(limits.streams.into())
+        .max_concurrent_bidi_streams(streams.into())
         .max_concurrent_uni_streams(UNIDIRECTIONAL_STREAMS.into())
         .receive_window(CONNECTION_WINDOW.into())
         .stream_receive_window(STREAM_WINDOW.into())

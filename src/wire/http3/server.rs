@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
-use bellwether_net::quic::QuicConnection;
+use bellwether_net::quic::{QuicConnection, window_for};
 use bellwether_net::wheel::{TICK, Timer};
 use bytes::Bytes;
 use h3::error::Code;
@@ -37,6 +38,9 @@ pub type Http3Settings = Http2Settings;
 
 /// Greatest ID of a request stream (RFC 9114 §5.2).
 const LAST_STREAM: u64 = (1 << 62) - 4;
+
+/// Number of reset responses after which a connection ends in good order, because quinn keeps a few bytes for each.
+const MAX_RESET: u32 = 10_000;
 
 /// Result of a connection.
 #[derive(Debug, PartialEq, Eq)]
@@ -72,6 +76,8 @@ pub async fn serve<S: Service>(
             streams,
             service,
             malformed: Cell::new(0),
+            reset: Cell::new(0),
+            uploads: Cell::new(0),
         }),
         timer,
         goaway,
@@ -81,7 +87,9 @@ pub async fn serve<S: Service>(
     let member = drain.join();
     let mut accept = pin!(connection.accept_bi());
     poll_fn(|cx| {
-        while let Poll::Ready(accepted) = accept.as_mut().poll(cx) {
+        while served.has_room()
+            && let Poll::Ready(accepted) = accept.as_mut().poll(cx)
+        {
             let Ok((send, recv)) = accepted else {
                 return Poll::Ready(Http3End::Closed);
             };
@@ -100,6 +108,37 @@ struct Shared<S> {
     service: Rc<S>,
     /// Number of malformed requests, over the life of the connection.
     malformed: Cell<u32>,
+    /// Number of responses that were reset.
+    reset: Cell<u32>,
+    /// Number of running requests that have content.
+    uploads: Cell<u32>,
+}
+
+/// Room for the content of a request in the window of its connection.
+struct UploadRoom<'a, S>(&'a Shared<S>);
+
+impl<'a, S> UploadRoom<'a, S> {
+    fn new(shared: &'a Shared<S>) -> Self {
+        let room = Self(shared);
+        room.resize(shared.uploads.get() + 1);
+        room
+    }
+
+    fn resize(&self, uploads: u32) {
+        let before = self.0.uploads.replace(uploads);
+        if window_for(uploads) != window_for(before) {
+            let is_overloaded = self.0.streams.tools.level() >= OverloadLevel::High;
+            self.0
+                .connection
+                .set_receive_window(window_for(if is_overloaded { 0 } else { uploads }));
+        }
+    }
+}
+
+impl<S> Drop for UploadRoom<'_, S> {
+    fn drop(&mut self) {
+        self.resize(self.0.uploads.get() - 1);
+    }
 }
 
 /// Stage of a connection.
@@ -122,6 +161,12 @@ struct ServedConnection<S> {
 }
 
 impl<S: Service> ServedConnection<S> {
+    /// False while further streams have to wait. Those that wait at a GOAWAY are served, because it has allowed them.
+    fn has_room(&self) -> bool {
+        let streams = &self.shared.streams;
+        streams.active.get() < streams.settings.max_streams || self.course != Course::Serving
+    }
+
     /// Starts the task of a request.
     fn accept(&mut self, mut send: quinn::SendStream, mut recv: quinn::RecvStream) {
         if self.course == Course::Closing {
@@ -155,6 +200,7 @@ impl<S: Service> ServedConnection<S> {
         }
         if member.poll_draining(cx)
             || streams.is_told_to_leave.get()
+            || self.shared.reset.get() >= MAX_RESET
             || streams.tools.level().resets_streams()
         {
             self.leave();
@@ -187,6 +233,7 @@ impl<S: Service> ServedConnection<S> {
         if self.course == Course::Serving {
             self.goaway.send_replace(LAST_STREAM);
             self.course = Course::Leaving;
+            self.shared.streams.wake();
             self.timer
                 .set(self.shared.streams.tools.wheel.now().plus(GOAWAY_GRACE));
         }
@@ -238,6 +285,8 @@ impl<S: Service> StreamTask<S> {
         })
         .await;
         drop(timer);
+        let has_content = !stream.incoming.borrow().guard.is_done();
+        let _room = has_content.then(|| UploadRoom::new(&self.shared));
         let is_sent = match head {
             Ok(head) => {
                 let head_only = head.method == Method::HEAD;
@@ -343,11 +392,17 @@ impl<S: Service> StreamTask<S> {
 impl<S> Drop for StreamTask<S> {
     fn drop(&mut self) {
         let Shared {
-            streams, malformed, ..
+            streams,
+            malformed,
+            reset,
+            ..
         } = &*self.shared;
         if let Some(stream) = &self.stream {
             // Fails for a response that was delivered. Not H3_REQUEST_CANCELLED, which would look like the client's own decision.
-            _ = (stream.outgoing.borrow_mut().stream).reset(on_the_wire(Code::H3_INTERNAL_ERROR));
+            let code = on_the_wire(Code::H3_INTERNAL_ERROR);
+            if stream.outgoing.borrow_mut().stream.reset(code).is_ok() {
+                reset.set(reset.get().saturating_add(1));
+            }
             if stream.incoming.borrow().is_malformed() {
                 malformed.set(malformed.get().saturating_add(1));
                 if streams
@@ -358,6 +413,9 @@ impl<S> Drop for StreamTask<S> {
                     streams.flooded.set(true);
                 }
             }
+        }
+        if streams.active.get() >= streams.settings.max_streams {
+            streams.wake();
         }
         streams.stream_ended();
     }
