@@ -501,7 +501,7 @@ impl Inherited {
         for (key, socket) in manifest.sockets.into_iter().zip(descriptors) {
             match quic.iter_mut().find(|(about, _)| about.key == key) {
                 Some((_, all)) if socket_type(&socket)? == SocketType::DGRAM => {
-                    all.push(UdpSocket::from(socket))
+                    all.push(UdpSocket::from(socket));
                 }
                 _ => sockets.push((key, adopt(socket)?)),
             }

@@ -103,7 +103,7 @@ async fn until_told_to_leave(client: &H3) {
         loop {
             match client.try_ask(Request::get(uri("/")), b"").await {
                 Ok(answer) => assert_eq!(answer.status, 200),
-                Err(h3::error::StreamError::RemoteClosing { .. }) => return,
+                Err(h3::error::StreamError::RemoteClosing) => return,
                 Err(error) => panic!("{error}"),
             }
         }
