@@ -95,15 +95,9 @@ impl Streams {
         if self.active.get() == 0 {
             self.idle_since.set(self.tools.wheel.recent());
         }
-        if self.active.get() == 0 || self.flooded.get() {
-            self.wake();
-        }
-    }
-
-    /// Wakes the task of the connection.
-    #[inline]
-    pub(crate) fn wake(&self) {
-        if let Some(waker) = self.waker.borrow_mut().take() {
+        if (self.active.get() == 0 || self.flooded.get())
+            && let Some(waker) = self.waker.borrow_mut().take()
+        {
             waker.wake();
         }
     }

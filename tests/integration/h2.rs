@@ -111,7 +111,7 @@ async fn trailers_go_both_ways_between_http_2_and_http_1() {
 async fn early_hints_and_100_reach_http_2() {
     let upstream = Upstream::each(|mut peer| async move {
         while peer.request().await?.is_some() {
-            peer.send(b"HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\n\r\nHTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
+            peer.send(b"HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\ncontent-length: 0\r\n\r\nHTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
                 .await?;
         }
         Ok(())
@@ -125,6 +125,7 @@ async fn early_hints_and_100_reach_http_2() {
         .collect();
     assert_eq!(hints.len(), 1, "{:?}", answer.interim);
     assert_eq!(hints[0].1.get("link"), Some("</a.css>"));
+    assert_eq!(hints[0].1.get("content-length"), None);
     assert_eq!(answer.text(), "ok");
 }
 

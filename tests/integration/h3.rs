@@ -90,15 +90,20 @@ async fn long_requests_just_below_the_limit_keep_no_short_one_waiting() {
 }
 
 #[tokio::test]
-async fn uploads_in_a_queue_do_not_starve_the_one_that_runs() {
+async fn uploads_that_wait_do_not_starve_the_one_that_runs() {
     let upstream = Upstream::answers(200, "ok");
-    let limits = "    limits: { max_in_flight: 1, max_queue: 50, queue_timeout: 14s }\n";
-    let (_proxy, client, _site) = serve(["", "", limits], upstream.address()).await;
-    let large = vec![b'x'; 600_000];
-    let uploads = (0..20).map(|_| client.ask(Request::post(uri("/")), &large));
-    for answer in futures_util::future::join_all(uploads).await {
-        assert_eq!(answer.status, 200);
+    let limits = "    limits: { max_concurrent_streams: 20 }\n";
+    let delay = "    fault: { require_header: x-wait, delay: { duration: 50s } }\n";
+    let (_proxy, client, _site) = serve([limits, delay, ""], upstream.address()).await;
+    let upload = [head("POST", "/", &[("x-wait", "1")]), frame(0, &vec![0; 250_000])].concat();
+    let mut waiting = Vec::new();
+    // More than the limit, because the client may open a seventh more.
+    for _ in 0..22 {
+        waiting.push(soon("room in the window", client.raw(&upload)).await);
     }
+    let running = client.ask(Request::post(uri("/")), b"hello");
+    assert_eq!(soon("the answer", running).await.status, 200);
+    assert_eq!(upstream.requests(), 1);
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ const SILENCE: u32 = 60_000;
 /// Limits of one connection that the listener sets.
 #[derive(Debug, Clone, Copy)]
 pub struct QuicLimits {
-    /// Number of concurrent requests that must be possible. The client may open a few more, which the caller lets wait.
+    /// Number of concurrent requests that must be possible. The client may open a seventh more.
     pub streams: u32,
 }
 

@@ -544,6 +544,8 @@ impl Responder {
         let mut response = Response::new(());
         *response.status_mut() = status;
         *response.headers_mut() = headers.to_map();
+        // RFC 9110 §8.6; clients reset the stream for it.
+        response.headers_mut().remove(header::CONTENT_LENGTH);
         // Errors are ignored: it is too late for the response, or the stream has ended.
         drop(self.send.borrow_mut().send_informational(response));
     }

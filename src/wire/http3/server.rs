@@ -78,6 +78,7 @@ pub async fn serve<S: Service>(
             malformed: Cell::new(0),
             reset: Cell::new(0),
             uploads: Cell::new(0),
+            most_uploads: Cell::new(0),
         }),
         timer,
         goaway,
@@ -87,9 +88,7 @@ pub async fn serve<S: Service>(
     let member = drain.join();
     let mut accept = pin!(connection.accept_bi());
     poll_fn(|cx| {
-        while served.has_room()
-            && let Poll::Ready(accepted) = accept.as_mut().poll(cx)
-        {
+        while let Poll::Ready(accepted) = accept.as_mut().poll(cx) {
             let Ok((send, recv)) = accepted else {
                 return Poll::Ready(Http3End::Closed);
             };
@@ -112,6 +111,8 @@ struct Shared<S> {
     reset: Cell<u32>,
     /// Number of running requests that have content.
     uploads: Cell<u32>,
+    /// Number of them for which the window has room. It never shrinks, because what was granted cannot be taken back.
+    most_uploads: Cell<u32>,
 }
 
 /// Room for the content of a request in the window of its connection.
@@ -119,25 +120,19 @@ struct UploadRoom<'a, S>(&'a Shared<S>);
 
 impl<'a, S> UploadRoom<'a, S> {
     fn new(shared: &'a Shared<S>) -> Self {
-        let room = Self(shared);
-        room.resize(shared.uploads.get() + 1);
-        room
-    }
-
-    fn resize(&self, uploads: u32) {
-        let before = self.0.uploads.replace(uploads);
-        if window_for(uploads) != window_for(before) {
-            let is_overloaded = self.0.streams.tools.level() >= OverloadLevel::High;
-            self.0
-                .connection
-                .set_receive_window(window_for(if is_overloaded { 0 } else { uploads }));
+        let uploads = shared.uploads.get() + 1;
+        shared.uploads.set(uploads);
+        if uploads > shared.most_uploads.get() && shared.streams.tools.level() < OverloadLevel::High {
+            shared.most_uploads.set(uploads);
+            shared.connection.set_receive_window(window_for(uploads));
         }
+        Self(shared)
     }
 }
 
 impl<S> Drop for UploadRoom<'_, S> {
     fn drop(&mut self) {
-        self.resize(self.0.uploads.get() - 1);
+        self.0.uploads.set(self.0.uploads.get() - 1);
     }
 }
 
@@ -161,12 +156,6 @@ struct ServedConnection<S> {
 }
 
 impl<S: Service> ServedConnection<S> {
-    /// False while further streams have to wait. Those that wait at a GOAWAY are served, because it has allowed them.
-    fn has_room(&self) -> bool {
-        let streams = &self.shared.streams;
-        streams.active.get() < streams.settings.max_streams || self.course != Course::Serving
-    }
-
     /// Starts the task of a request.
     fn accept(&mut self, mut send: quinn::SendStream, mut recv: quinn::RecvStream) {
         if self.course == Course::Closing {
@@ -233,7 +222,6 @@ impl<S: Service> ServedConnection<S> {
         if self.course == Course::Serving {
             self.goaway.send_replace(LAST_STREAM);
             self.course = Course::Leaving;
-            self.shared.streams.wake();
             self.timer
                 .set(self.shared.streams.tools.wheel.now().plus(GOAWAY_GRACE));
         }
@@ -413,9 +401,6 @@ impl<S> Drop for StreamTask<S> {
                     streams.flooded.set(true);
                 }
             }
-        }
-        if streams.active.get() >= streams.settings.max_streams {
-            streams.wake();
         }
         streams.stream_ended();
     }
