@@ -301,7 +301,7 @@ pub enum Refusal {
     /// The head did not arrive in time.
     HeadTimeout,
     /// The request violates a rule of HTTP/3 that HTTP/1.1 does not have.
-    Malformed(&'static str),
+    Malformed(http3::Malformed),
 }
 
 impl Refusal {
@@ -310,7 +310,7 @@ impl Refusal {
         match self {
             Self::Head(error) => error.name(),
             Self::HeadTimeout => "head_timeout",
-            Self::Malformed(name) => name,
+            Self::Malformed(rule) => rule.name(),
         }
     }
 }

@@ -63,7 +63,7 @@ where
     fn refuse(&self, refusal: Refusal) -> Response<Bytes> {
         let (status, text) = match refusal {
             Refusal::Head(error) => (error.status(), error.name()),
-            Refusal::Malformed(name) => (StatusCode::BAD_REQUEST, name),
+            Refusal::Malformed(rule) => (StatusCode::BAD_REQUEST, rule.name()),
             Refusal::HeadTimeout => (StatusCode::REQUEST_TIMEOUT, "head_timeout"),
         };
         let mut response = Response::new(Bytes::from_static(text.as_bytes()));

@@ -20,8 +20,8 @@ use crate::{ReceivedRequest, Refusal};
 
 /// Bytes that a field counts beside its name and value (RFC 9114 §4.2.2).
 const FIELD_OVERHEAD: usize = 32;
-const WRONG_LENGTH: Fault = malformed("content_length_mismatch");
-const BAD_PSEUDO_HEADER: Fault = malformed("bad_pseudo_header");
+const WRONG_LENGTH: Fault = malformed(Malformed::Length);
+const BAD_PSEUDO_HEADER: Fault = malformed(Malformed::PseudoHeader);
 
 /// Reason why a stream is no request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +32,33 @@ pub enum Fault {
     Connection(Code),
 }
 
-const fn malformed(name: &'static str) -> Fault {
-    Fault::Request(Refusal::Malformed(name))
+/// Violation of a rule that HTTP/1.1 does not have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Malformed {
+    /// The stream ends before a head.
+    NoHead,
+    /// A pseudo-header is missing, unknown, repeated or misplaced.
+    PseudoHeader,
+    /// A header belongs to an HTTP/1.1 connection.
+    ConnectionHeader,
+    /// The content differs from its declared length.
+    Length,
+}
+
+impl Malformed {
+    /// Word for the response and the log.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NoHead => "no_head",
+            Self::PseudoHeader => "bad_pseudo_header",
+            Self::ConnectionHeader => "connection_header",
+            Self::Length => "content_length_mismatch",
+        }
+    }
+}
+
+const fn malformed(rule: Malformed) -> Fault {
+    Fault::Request(Refusal::Malformed(rule))
 }
 
 impl From<HeadError> for Fault {
@@ -101,7 +126,9 @@ impl Guard {
             match self.frames.next() {
                 Some(Piece::Whole(HEADERS, section)) => self.head = Some(self.read_head(&section)?),
                 Some(other) => return Err(unexpected(&other)),
-                None if self.has_all && self.frames.is_between_frames() => return Err(malformed("no_head")),
+                None if self.has_all && self.frames.is_between_frames() => {
+                    return Err(malformed(Malformed::NoHead));
+                }
                 None if self.has_all => return Err(Fault::Connection(Code::H3_FRAME_ERROR)),
                 None => return Ok(None),
             }
@@ -204,7 +231,7 @@ impl Guard {
         if headers.has(HeaderFlags::OF_CONNECTION)
             || headers.of_kind(HeaderFlags::TE).any(|te| te != "trailers")
         {
-            return Err(malformed("connection_header"));
+            return Err(malformed(Malformed::ConnectionHeader));
         }
         if has_too_many(&headers, self.max_fields) {
             return Err(HeadError::TooManyHeaders.into());

@@ -20,6 +20,7 @@ mod tests;
 use h3::error::Code;
 use quinn::VarInt;
 
+pub use guard::Malformed;
 pub use stream::{Http3Interim, Http3RequestBody};
 
 /// Code with which a connection ends in good order.
