@@ -7,6 +7,7 @@ done here with plain sockets.
 """
 
 import dataclasses
+import email.message
 import pathlib
 import re
 import resource
@@ -14,6 +15,7 @@ import socket
 import subprocess
 import threading
 import time
+import urllib.request
 
 #: With `Host`, the twelve fields of a `fetch()` by Chromium. h2load sends the names in lower case.
 BROWSER = (
@@ -117,6 +119,12 @@ def ask(port, path="/", timeout=10.0, connection=None):
         connection.close()
         raise
     return connection
+
+
+def fetch(request: urllib.request.Request) -> tuple[email.message.Message, bytes]:
+    """The head and the body as it was sent, whatever proxy the environment names."""
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as response:
+        return response.headers, response.read()
 
 
 def received(connection):

@@ -101,7 +101,8 @@ class Bellwether(Peer):
     route = cluster = ""
 
     def config(self, reloadable):
-        ports, (one, two) = self.ports, self.upstreams
+        ports = self.ports
+        endpoints = ", ".join(f'"127.0.0.1:{port}"' for port in self.upstreams)
         pem = f'cert: "{self.certificate}.crt", key: "{self.certificate}.key"'
         limits = "limits: { max_connections_per_ip: off }"
         # Editing a header is no duty of the others: only where a reload must have an effect to see.
@@ -120,7 +121,7 @@ clusters:
     health_check: {"{ tcp: true }" if self.to_http2 else "/healthz"}
 {self.cluster}
     {"protocol: http2" if self.to_http2 else ""}
-    endpoints: ["127.0.0.1:{one}", "127.0.0.1:{two}"]
+    endpoints: [{endpoints}]
 telemetry:
   access_log: {self.access_log}
 admin: {{ address: "127.0.0.1:{ports.admin}" }}

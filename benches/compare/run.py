@@ -26,6 +26,7 @@ import haproxies
 import load
 import peers
 import report
+import rows
 import scenarios
 import tools
 
@@ -37,7 +38,7 @@ PROGRAMS = ("haproxy", "nginx", "wrk", "h2load", "nghttpd", "openssl", "taskset"
 def main():
     arguments = parse()
     load.raise_open_files()
-    wanted = [kind for kind in scenarios.ALL if kind.key in arguments.only]
+    wanted = [kind for kind in rows.ALL if kind.key in arguments.only]
     directory = pathlib.Path(tempfile.mkdtemp(prefix="bellwether-compare-"))
     try:
         results = compare(arguments, wanted, directory)
@@ -52,7 +53,7 @@ def main():
 
 
 def parse():
-    keys = [kind.key for kind in scenarios.ALL]
+    keys = rows.KEYS
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", type=executable, help="the Bellwether to measure; without it deploy/pgo/build.sh builds one")
     parser.add_argument("--second", type=executable, help="another Bellwether, as a further column")
@@ -129,15 +130,15 @@ def compare(arguments, wanted, directory):
             missing=missing,
             callgrind_out=arguments.callgrind_out,
         )
-        rows = []
+        found = []
         for kind in wanted:
             tools.note(f"{time.monotonic() - started:3.0f} s: {kind.title}")
             scenario = kind()
-            rows.append(report.row(scenario, scenario.run(bench)))
+            found.append(report.row(scenario, scenario.run(bench)))
     finally:
         upstream.stop()
     columns = {kind.name: heading for kind, _, heading in chosen}
-    return {"machine": machine, "columns": columns, "rounds": arguments.rounds, "seconds": arguments.seconds, "rows": rows}
+    return {"machine": machine, "columns": columns, "rounds": arguments.rounds, "seconds": arguments.seconds, "rows": found}
 
 
 if __name__ == "__main__":

@@ -245,27 +245,34 @@ class Instructions(Scenario):
             return {}
         values = {}
         for kind in self.kinds(bench):
-            peer = bench.make(kind)
             try:
-                peer.start(bench.core, prefix=measure.callgrind([], peer.directory))
-                self.send(bench, peer, self.FEW)
-                measure.instructions_since_last(peer.process.pid, peer.directory)
-                counts = []
-                for requests in (self.FEW, self.MANY):
-                    done = self.send(bench, peer, requests)
-                    counts.append((done, measure.instructions_since_last(peer.process.pid, peer.directory)))
-                (few, cost_of_few), (many, cost_of_many) = counts
-                values[peer.label] = [(cost_of_many - cost_of_few) / (many - few)]
+                with self.under_callgrind(bench, kind) as peer:
+                    values[peer.label] = [self.per_request(bench, peer, self.key)]
                 tools.note(f"  {peer.label}: {values[peer.label][0]:.0f}")
-                if bench.callgrind_out:
-                    bench.callgrind_out.mkdir(parents=True, exist_ok=True)
-                    kept = bench.callgrind_out / f"{self.key}.{peer.directory.name}.out"
-                    shutil.copy(peer.directory / f"callgrind.{peer.process.pid}.3", kept)
             except Exception as problem:  # noqa: BLE001 -- a peer that valgrind cannot run is left out, with the reason
-                tools.note(f"  {peer.label} not counted: {problem}")
-            finally:
-                peer.stop()
+                tools.note(f"  {kind.name} not counted: {problem}")
         return values
+
+    @contextlib.contextmanager
+    def under_callgrind(self, bench: Bench, kind: type[peers.Peer]) -> Iterator[peers.Peer]:
+        peer = bench.make(kind)
+        try:
+            yield peer.start(bench.core, prefix=measure.callgrind([], peer.directory))
+        finally:
+            peer.stop()
+
+    def per_request(self, bench: Bench, peer: peers.Peer, name: str) -> float:
+        """`name` begins the name of the file that `--callgrind-out` keeps."""
+        self.send(bench, peer, self.FEW)
+        measure.instructions_since_last(peer.process.pid, peer.directory)
+        few = self.send(bench, peer, self.FEW)
+        cost_of_few = measure.instructions_since_last(peer.process.pid, peer.directory)
+        many = self.send(bench, peer, self.MANY)
+        cost_of_many = measure.instructions_since_last(peer.process.pid, peer.directory)
+        if bench.callgrind_out:
+            bench.callgrind_out.mkdir(parents=True, exist_ok=True)
+            shutil.copy(peer.directory / f"callgrind.{peer.process.pid}.3", bench.callgrind_out / f"{name}.{peer.directory.name}.out")
+        return (cost_of_many - cost_of_few) / (many - few)
 
 
 class BrowserInstructions(Instructions):
@@ -394,30 +401,3 @@ class BinarySize(Scenario):
         return {
             kind.name: [pathlib.Path(bench.binaries[kind.name]).stat().st_size / 2**20] for kind in self.kinds(bench)
         }
-
-
-ALL = [
-    KeepAlive,
-    Http2,
-    Http2ToHttp2,
-    Grpc,
-    Tls,
-    Handshake,
-    Churn,
-    Down,
-    DownSpliced,
-    Up,
-    AccessLog,
-    SystemCalls,
-    Instructions,
-    BrowserInstructions,
-    Policies,
-    Http2Instructions,
-    GrpcInstructions,
-    IdleConnections,
-    IdleProcess,
-    StartUp,
-    Apart,
-    Reloads,
-    BinarySize,
-]
