@@ -11,8 +11,9 @@ import urllib.request
 import load
 import peers
 import tools
+from counts import Instructions
 from process import free_ports
-from scenarios import Bench, Instructions
+from scenarios import Bench
 
 #: Callgrind slows requests down about 50 times, but not timers. So the members are probed at the start, and not again during a count.
 LEADER = """
@@ -72,9 +73,8 @@ class Added(Instructions):
         if "valgrind" in bench.missing:
             tools.note("  no valgrind")
             return {}
-        builds = [kind for kind in bench.kinds if issubclass(kind, peers.Bellwether)]
         with bench.served_by(Group(bench, self.case)):
-            return {kind.name: [self.added(bench, kind)] for kind in builds}
+            return {kind.name: [self.added(bench, kind)] for kind in bench.builds}
 
     def added(self, bench: Bench, kind: type[peers.Peer]) -> float:
         with self.under_callgrind(bench, kind.variant(route=self.route, cluster=LEADER)) as peer:

@@ -31,6 +31,7 @@ BROWSER = (
     "Accept-Encoding: gzip, deflate, br, zstd",
     "Accept-Language: en-US,en;q=0.9",
 )
+BROWSER_HTTP2 = tuple(field for field in BROWSER if not field.startswith("Connection:"))
 CLOSE = ("Connection: close",)
 GRPC = ("content-type: application/grpc", "te: trailers")
 
@@ -84,14 +85,16 @@ class Generator:
         failed = refused + (sum(int(count) for count in broken.groups()) if broken else 0)
         return Done(done - refused, failed)
 
-    def h2load(self, port: int, traffic: Traffic, requests: int) -> Done:
+    def h2load(self, port: int, traffic: Traffic, requests: int, options: tuple[str, ...] = ()) -> Done:
         """A number of requests. Only complete responses with a status of 2xx count."""
         command = ["h2load", "-t1", f"-c{traffic.connections}", f"-n{requests}", f"-m{traffic.streams}" if traffic.streams else "--h1"]
         command += [f"-H{header}" for header in traffic.headers]
         if traffic.body:
             (self.directory / "body").write_bytes(traffic.body)
             command += ["-d", self.directory / "body"]
-        said = self.run([*command, f"{'https' if traffic.tls else 'http'}://127.0.0.1:{port}{traffic.path}"], 120)
+        said = self.run([*command, *options, f"{'https' if traffic.tls else 'http'}://127.0.0.1:{port}{traffic.path}"], 120)
+        if traffic.streams and "Application protocol: http/1.1" in said:
+            raise RuntimeError(f"port {port} offers no HTTP/2")
         done = min(number(r"(\d+) 2xx", said), number(r"(\d+) succeeded", said))
         return Done(done, requests - done)
 

@@ -2,7 +2,8 @@
 
 Duties: two endpoints with keep-alive connections to both, a health check, `x-forwarded-for`, one thread, HTTP/1.1 and
 TLS on their ports, HTTP/2 without TLS, no access log. Everything beyond that which a proxy does by default stays on:
-for bellwether these are the policies of the quickstart (retry, ejection, breaker, metrics, request ids).
+for bellwether these are the policies of the quickstart (retry, ejection, breaker, metrics, request ids), the
+overload guard and the limits of listeners.
 """
 
 import dataclasses
@@ -39,19 +40,26 @@ class Ports:
 class Peer:
     """A proxy: how its configuration reads and how it is started."""
 
+    #: The key of its figures.
     name: str
+    #: A variant for each column sets these two.
+    heading: str
+    binary: str
     #: What its processes are asked with to load the configuration anew.
     reload_signal = signal.SIGHUP
-    #: Whether it uses HTTP/2 to the endpoints; only Bellwether and HAProxy are configured for that.
+    #: Whether it uses HTTP/2 to the endpoints; Envoy is not configured for that.
     to_http2 = False
+    #: Whether it writes a line of JSON for each request to `access_log`.
+    logs = False
+    #: Whether it runs under callgrind, where everything is late.
+    slowed = False
 
     @classmethod
     def variant(cls, **attributes: object) -> type["Peer"]:
         return type(cls.__name__, (cls,), attributes)
 
-    def __init__(self, binary, directory, certificate, upstreams, label=None):
-        self.binary = binary
-        self.label = label or self.name
+    def __init__(self, directory, certificate, upstreams):
+        self.label = self.name
         self.directory = pathlib.Path(directory) / self.label.replace(" ", "-")
         self.directory.mkdir(parents=True)
         self.certificate = certificate
@@ -92,55 +100,59 @@ class Peer:
     def path(self):
         return self.directory / self.file
 
+    @property
+    def access_log(self) -> pathlib.Path:
+        return self.directory / "access.log"
+
 
 class Bellwether(Peer):
     name = "bellwether"
     file = "bellwether.yaml"
-    access_log = "off"
+    workers = 1
+    #: Routes for the hosts `s0.test` and so on, each with a cluster of one endpoint.
+    further_routes = 0
+    #: The port of a collector of traces.
+    collector: int | None = None
     #: Lines for the route and for the cluster, besides the defaults.
     route = cluster = ""
 
     def config(self, reloadable):
         ports = self.ports
         endpoints = ", ".join(f'"127.0.0.1:{port}"' for port in self.upstreams)
+        # The guard would take the delays of callgrind for danger, and change what is counted.
+        overload = "observe" if self.slowed else "enforce"
+        further = range(self.further_routes)
+        routes = "".join(f"  - {{ name: r{n}, match: {{ host: s{n}.test }}, cluster: c{n} }}\n" for n in further)
+        clusters = "".join(f"  c{n}: {{ endpoints: [127.0.0.1:{self.upstreams[0]}] }}\n" for n in further)
         pem = f'cert: "{self.certificate}.crt", key: "{self.certificate}.key"'
-        limits = "limits: { max_connections_per_ip: off }"
+        access_log = f'{{ format: json, output: "{self.access_log}" }}' if self.logs else "off"
+        tracing = f'tracing: {{ otlp: "http://127.0.0.1:{self.collector}", sample: 1% }}' if self.collector else ""
         # Editing a header is no duty of the others: only where a reload must have an effect to see.
         edit = f'    response_headers: {{ set: {{ x-generation: "{self.generation}" }} }}' if reloadable else ""
         return f"""
 listeners:
-  web: {{ address: "127.0.0.1:{ports.http}", {limits} }}
-  web2: {{ address: "127.0.0.1:{ports.http2}", {limits} }}
-  secure: {{ address: "127.0.0.1:{ports.tls}", {limits}, tls: {{ certificates: [{{ {pem} }}] }} }}
+  web: {{ address: "127.0.0.1:{ports.http}" }}
+  web2: {{ address: "127.0.0.1:{ports.http2}" }}
+  secure: {{ address: "127.0.0.1:{ports.tls}", tls: {{ certificates: [{{ {pem} }}] }} }}
 routes:
-  - cluster: app
+{routes}  - cluster: app
 {edit}
 {self.route}
 clusters:
-  app:
+{clusters}  app:
     health_check: {"{ tcp: true }" if self.to_http2 else "/healthz"}
 {self.cluster}
     {"protocol: http2" if self.to_http2 else ""}
     endpoints: [{endpoints}]
 telemetry:
-  access_log: {self.access_log}
+  access_log: {access_log}
+  {tracing}
 admin: {{ address: "127.0.0.1:{ports.admin}" }}
-# Under callgrind everything is late, which the overload guard would take for danger.
-runtime: {{ worker_threads: 1, overload: off }}
+runtime: {{ worker_threads: {self.workers}, overload: {{ mode: {overload} }} }}
 """
 
     def command(self, reloadable):
         return [self.binary, "run", "-c", str(self.path)]
-
-
-class BellwetherLogging(Bellwether):
-    """The same with the access log on."""
-
-    name = "bellwether with access log"
-
-    @property
-    def access_log(self):
-        return f'{{ format: json, output: "{self.directory}/access.log" }}'
 
 
 #: What is on by default or costs something on every request, by the lines that change it: of the route, of the cluster.
@@ -166,10 +178,10 @@ POLICIES = {
 }
 
 
-def with_policy(label):
-    """Bellwether with one policy changed."""
+def with_policy(build: type[Peer], label: str) -> type[Peer]:
+    """A build of Bellwether with one policy changed."""
     route, cluster = ("\n".join("    " + line for line in lines) for lines in POLICIES[label])
-    return Bellwether.variant(name=label, route=route, cluster=cluster)
+    return build.variant(name=label, route=route, cluster=cluster)
 
 
 class HAProxy(Peer):
@@ -177,6 +189,16 @@ class HAProxy(Peer):
     file = "haproxy.cfg"
     reload_signal = signal.SIGUSR2
     splice = False
+    LOG = (
+        """log stdout format raw local0\n    log-format '{"time":"%tr","client":"%ci","method":"%HM","path":"%{+E}HP","protocol":"%HV","""
+        """"user_agent":"%[capture.req.hdr(0),json(utf8s)]","status":%ST,"listener":"%f","cluster":"%b","endpoint":"%si:%sp","""
+        """"bytes_in":%U,"bytes_out":%B,"t_connect":%Tc,"t_ttfb":%Tr,"t_total":%Ta}'\n    capture request header user-agent len 256"""
+    )
+
+    @property
+    def access_log(self) -> pathlib.Path:
+        """HAProxy opens no file for its log, so this is its standard output."""
+        return self.directory / "log"
 
     def config(self, reloadable):
         ports = self.ports
@@ -210,6 +232,7 @@ frontend web
     bind 127.0.0.1:{ports.http}
     bind 127.0.0.1:{ports.http2} proto h2
     bind 127.0.0.1:{ports.tls} ssl crt {self.certificate}.pem alpn h2,http/1.1
+    {self.LOG if self.logs else ""}
     default_backend app
 backend app
     balance roundrobin
@@ -225,10 +248,17 @@ backend app
 class Nginx(Peer):
     name = "nginx"
     file = "nginx.conf"
+    LOG = (
+        '{"time":"$time_iso8601","client":"$remote_addr","method":"$request_method","path":"$uri","protocol":"$server_protocol",'
+        '"user_agent":"$http_user_agent","status":$status,"listener":"$server_port","cluster":"$proxy_host","endpoint":"$upstream_addr",'
+        '"bytes_in":$request_length,"bytes_out":$body_bytes_sent,"t_connect":"$upstream_connect_time",'
+        '"t_ttfb":"$upstream_header_time","t_total":$request_time}'
+    )
 
     def config(self, reloadable):
         ports, (one, two) = self.ports, self.upstreams
         process = "master_process on" if reloadable else "master_process off"
+        access_log = f"{self.access_log} json buffer=64k flush=1s" if self.logs else "off"
         return f"""# generation {self.generation}
 daemon off;
 {process};
@@ -237,7 +267,8 @@ pid {self.directory}/pid;
 error_log stderr crit;
 events {{ worker_connections 8000; multi_accept on; }}
 http {{
-  access_log off;
+  log_format json escape=json '{self.LOG}';
+  access_log {access_log};
   client_body_temp_path {self.directory}/body;
   proxy_temp_path {self.directory}/proxy;
   fastcgi_temp_path {self.directory}/f;
@@ -259,9 +290,10 @@ http {{
   server {{
     listen 127.0.0.1:{ports.http} backlog=4096;
     listen 127.0.0.1:{ports.http2} http2 backlog=4096;
-    listen 127.0.0.1:{ports.tls} ssl backlog=4096;
+    listen 127.0.0.1:{ports.tls} ssl http2 backlog=4096;
     location / {{
-      proxy_pass http://app;
+      {"grpc_pass grpc://app" if self.to_http2 else "proxy_pass http://app"};
+      grpc_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
       proxy_http_version 1.1;
       proxy_set_header Connection "";
       proxy_set_header Host $http_host;
@@ -298,9 +330,22 @@ class Envoy(Peer):
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext
           common_tls_context:
+            alpn_protocols: [h2, http/1.1]
             tls_certificates:
             - certificate_chain: {{ filename: {self.certificate}.crt }}
               private_key: {{ filename: {self.certificate}.key }}"""
+        access_log = f"""
+          access_log:
+          - name: envoy.access_loggers.file
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.access_loggers.file.v3.FileAccessLog
+              path: {self.access_log}
+              log_format:
+                json_format: {{
+                  time: "%START_TIME%", client: "%DOWNSTREAM_REMOTE_ADDRESS%", method: "%REQ(:METHOD)%", path: "%REQ(:PATH)%",
+                  protocol: "%PROTOCOL%", user_agent: "%REQ(USER-AGENT)%", status: "%RESPONSE_CODE%", cluster: "%UPSTREAM_CLUSTER%",
+                  listener: "%DOWNSTREAM_LOCAL_PORT%", endpoint: "%UPSTREAM_HOST%", bytes_in: "%BYTES_RECEIVED%",
+                  bytes_out: "%BYTES_SENT%", t_ttfb: "%RESPONSE_DURATION%", t_total: "%DURATION%" }}"""
         listeners = "".join(
             f"""
   - name: {name}
@@ -312,7 +357,7 @@ class Envoy(Peer):
           "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
           stat_prefix: {name}
           codec_type: AUTO
-          use_remote_address: true
+          use_remote_address: true{access_log if self.logs else ""}
           route_config:
             virtual_hosts:
             - name: all

@@ -1,33 +1,36 @@
 """From figures to the table of docs/benchmarks.md.
 
-A cell is the median over the rounds. A ratio is the mean of the ratios within the rounds, with its standard error, and names
-the version that it refers to.
+A cell is the median over the rounds. Each build has one ratio, to the peer with the lowest median of the row: the mean of the
+ratios within the rounds, with its standard error.
 """
 
 import math
 import statistics
 from typing import Any
 
-import peers
-from scenarios import Policies, Scenario
+from columns import SECOND
+from counts import Policies
+from scenarios import Bench, Scenario
 
-SUBJECT = peers.Bellwether.name
 Row = dict[str, Any]
 
 
-def row(scenario: Scenario, values: dict[str, list[float]]) -> Row:
+def row(scenario: Scenario, values: dict[str, list[float]], bench: Bench) -> Row:
     """What one scenario found, ready for JSON."""
-    mine = values.get(scenario.subject, [])
-    others = [label for label in values if label != scenario.subject and label not in (peers.Nginx.name, peers.Envoy.name)]
-    ratios = {label: ratio(mine, values[label]) for label in others if mine and all(values[label])}
+    builds = [build.name for build in bench.builds if build.name in values]
+    others = [kind.name for kind in bench.kinds if kind.name in values and kind not in bench.builds]
+    best = min(others, key=lambda label: statistics.median(values[label]), default=None)
+    references = {build: scenario.baseline_of(build) if scenario.baseline else best for build in builds}
+    has_second = SECOND in builds[1:] and all(values[SECOND])
     return {
         "key": scenario.key,
         "title": scenario.title,
         "unit": scenario.unit,
         "digits": scenario.digits,
-        "subject": scenario.subject,
         "values": {label: [round(figure, 4) for figure in figures] for label, figures in values.items()},
-        "ratios": ratios,
+        "reference": scenario.baseline or best,
+        "ratios": {build: ratio(values[build], values[other]) for build, other in references.items() if other and all(values[other])},
+        "ratio_to_second": ratio(values[builds[0]], values[SECOND]) if has_second else None,
         "failed": scenario.failed,
     }
 
@@ -39,11 +42,19 @@ def ratio(mine: list[float], theirs: list[float]) -> dict[str, float]:
 
 
 def markdown(results: dict[str, Any]) -> str:
-    columns, facts = results["columns"], results["machine"]
-    lines = [f"| measured | {' | '.join(columns.values())} | ratio |", "|---|" + "---:|" * len(columns) + "---|"]
+    columns, builds, facts = results["columns"], results["builds"], results["machine"]
+    has_second = SECOND in builds[1:]
+    headings = [*columns.values(), "reference", *(f"{columns[build]} ÷ reference" for build in builds)]
+    if has_second:
+        headings.append(f"{columns[builds[0]]} ÷ {columns[SECOND]}")
+    lines = [f"| measured | {' | '.join(headings)} |", "|---|" + "---:|" * len(headings)]
     for found in results["rows"]:
-        cells = [cell(found, found["subject"] if label == SUBJECT else label) for label in columns]
-        lines.append(f"| {found['title']} | {' | '.join(cells)} | {ratio_cell(found, columns)} |")
+        cells = [cell(found, label) for label in columns]
+        cells.append(columns.get(found["reference"], found["reference"]) or "-")
+        cells += [ratio_cell(found["ratios"].get(build)) for build in builds]
+        if has_second:
+            cells.append(ratio_cell(found["ratio_to_second"]))
+        lines.append(f"| {found['title']} | {' | '.join(cells)} |")
     lines += [
         "",
         (
@@ -53,15 +64,15 @@ def markdown(results: dict[str, Any]) -> str:
     ]
     lines += [f'Failed requests in "{found["title"]}": {found["failed"]}.' for found in results["rows"] if found["failed"]]
     for found in results["rows"]:
-        if found["key"] == Policies.key and SUBJECT in found["values"]:
-            lines += variants(found)
+        if found["key"] == Policies.key and builds and builds[0] in found["values"]:
+            lines += variants(found, builds[0])
     return "\n".join(lines)
 
 
-def variants(found: Row) -> list[str]:
+def variants(found: Row, build: str) -> list[str]:
     """A table of its own for a row about many variants of Bellwether."""
     of = {label: statistics.median(figures) for label, figures in found["values"].items()}
-    plain = of.pop(SUBJECT)
+    plain = of.pop(build)
     return [
         "",
         f"| {found['title']} | figure | difference |",
@@ -78,10 +89,7 @@ def cell(found: Row, label: str) -> str:
     return f"{statistics.median(figures):,.{found['digits']}f} {found['unit']}".strip()
 
 
-def ratio_cell(found: Row, columns: dict[str, str]) -> str:
-    parts = []
-    for label, figure in found["ratios"].items():
-        if label in columns:
-            error = f" ±{figure['error']:.2f}" if "error" in figure else ""
-            parts.append(f"{figure['mean']:.2f}{error} of {columns[label]}")
-    return "<br>".join(parts)
+def ratio_cell(figure: dict[str, float] | None) -> str:
+    if not figure:
+        return "-"
+    return f"{figure['mean']:.2f}" + (f" ±{figure['error']:.2f}" if "error" in figure else "")

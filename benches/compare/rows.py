@@ -1,34 +1,42 @@
 """The rows of the table, in its order. Rows that share a key are selected together."""
 
+import counts
+import cpu
+import delays
 import leader
-import scenarios
+import sizes
 
 ALL = [
-    scenarios.KeepAlive,
-    scenarios.Http2,
-    scenarios.Http2ToHttp2,
-    scenarios.Grpc,
-    scenarios.Tls,
-    scenarios.Handshake,
-    scenarios.Churn,
-    scenarios.Down,
-    scenarios.DownSpliced,
-    scenarios.Up,
-    scenarios.AccessLog,
-    scenarios.SystemCalls,
-    scenarios.Instructions,
-    scenarios.BrowserInstructions,
-    scenarios.Policies,
-    scenarios.Http2Instructions,
-    scenarios.GrpcInstructions,
+    cpu.KeepAlive,
+    cpu.Http2,
+    cpu.Http2Tls,
+    cpu.Http2ToHttp2,
+    cpu.Grpc,
+    cpu.Tls,
+    cpu.AsUsersRunIt,
+    cpu.Handshake,
+    cpu.Churn,
+    cpu.Down,
+    cpu.DownSpliced,
+    cpu.Up,
+    cpu.AccessLog,
+    cpu.TwoWorkers,
+    delays.TailLatency,
+    counts.SystemCalls,
+    counts.Instructions,
+    counts.BrowserInstructions,
+    counts.Policies,
+    counts.Http2Instructions,
+    counts.GrpcInstructions,
     leader.EventualRead,
     leader.Write,
     leader.SessionRead,
-    scenarios.IdleConnections,
-    scenarios.IdleProcess,
-    scenarios.StartUp,
-    scenarios.Apart,
-    scenarios.Reloads,
-    scenarios.BinarySize,
+    sizes.IdleConnections,
+    sizes.IdleProcess,
+    sizes.Scrape,
+    delays.StartUp,
+    delays.Apart,
+    delays.Reloads,
+    sizes.BinarySize,
 ]
 KEYS = list(dict.fromkeys(kind.key for kind in ALL))
