@@ -11,7 +11,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use crate::support::background;
 use crate::support::client::{ask, get};
 use crate::support::h2::{H2, collect, uri};
-use crate::support::proxy::{proxy, with};
+use crate::support::proxy::{proxy, proxy_over, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 
 /// Far above `connect_timeout`, and far below the wait for a cluster's only endpoint.
@@ -55,12 +56,12 @@ impl Drop for SmallServer {
 }
 
 /// Sends 30 requests at once to a busy server; true if all are served. `SMALL` in the file stands for its address.
-async fn is_burst_served(config: &str, method: &str) -> bool {
+async fn is_burst_served(version: Version, config: &str, method: &str) -> bool {
     let (address, listener) = short_queue();
     let _server = SmallServer::start(listener, BUSY);
     let config = config.replace("SMALL", &address.to_string());
-    let proxy = proxy(&format!("listeners: {{ web: \"127.0.0.1:0\" }}\n{config}\n")).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &format!("listeners:\n  web: 127.0.0.1:0\n{config}\n")).await;
+    let mut client = H2::connect(proxy.streams()).await;
     let mut responses = Vec::new();
     for _ in 0..30 {
         let request = Request::builder().method(method).uri(uri("/image"));
@@ -83,10 +84,13 @@ fn small(route: &str, cluster: &str) -> String {
     )
 }
 
-#[tokio::test]
-async fn a_page_with_many_images_loads_from_a_server_with_a_short_queue() {
+over_both!(a_page_with_many_images_loads_from_a_server_with_a_short_queue);
+async fn a_page_with_many_images_loads_from_a_server_with_a_short_queue(version: Version) {
     let config = small("retry: off", "");
-    let (reads, writes) = tokio::join!(is_burst_served(&config, "GET"), is_burst_served(&config, "POST"));
+    let (reads, writes) = tokio::join!(
+        is_burst_served(version, &config, "GET"),
+        is_burst_served(version, &config, "POST")
+    );
     assert!(reads && writes, "{reads} {writes}");
 }
 
@@ -107,7 +111,7 @@ async fn nothing_waits_where_time_is_short_or_a_leader_may_change() {
     let served = join_all(
         cases
             .iter()
-            .map(|(config, method)| is_burst_served(config, method)),
+            .map(|(config, method)| is_burst_served(Version::Http2, config, method)),
     )
     .await;
     assert_eq!(served, [false; 5]);
@@ -121,7 +125,7 @@ async fn a_request_waits_for_its_fallback_cluster() {
          clusters: {{ down: {{ endpoints: [\"{}\"] }}, app: {{ endpoints: [\"SMALL\"] }} }}",
         down.address()
     );
-    assert!(is_burst_served(&config, "GET").await);
+    assert!(is_burst_served(Version::Http2, &config, "GET").await);
 }
 
 #[tokio::test]

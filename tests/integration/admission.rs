@@ -727,14 +727,14 @@ async fn a_fallback_of_our_own_says_why_and_is_not_to_be_kept() {
 }
 
 /// The configuration of a process that may use so much memory.
-fn may_use(config: &str, memory: &str) -> String {
+pub(crate) fn may_use(config: &str, memory: &str) -> String {
     format!(
         "{config}runtime:\n  worker_threads: 2\n  overload: {{ max_memory: {memory} }}\n  drain: {{ min: 300ms, max: 20s }}\n  \
          reload: {{ debounce: 50ms }}\n"
     )
 }
 
-async fn level(proxy: &Proxy, level: &str) {
+pub(crate) async fn level(proxy: &Proxy, level: &str) {
     eventually_async("the level is reached", || async {
         let metrics = proxy.metrics().await;
         metrics.sum("bellwether_overload_level", &[("level", level)]) == 1.0

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::support::client::{Answer, Client, get};
 use crate::support::h2::{H2, collect, uri};
-use crate::support::proxy::{Proxy, proxy, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{background, eventually, eventually_async};
 
@@ -117,9 +118,9 @@ async fn scenario_33_a_refusal_says_for_how_long() {
     }
 }
 
+over_both!(scenario_03_a_thousand_clients_are_not_let_loose_on_what_recovers);
 /// A thousand clients meet a half-open breaker at once: the service sees two at a time and three in all.
-#[tokio::test]
-async fn scenario_03_a_thousand_clients_are_not_let_loose_on_what_recovers() {
+async fn scenario_03_a_thousand_clients_are_not_let_loose_on_what_recovers(version: Version) {
     const CLIENTS: usize = 1000;
     let release = Arc::new(tokio::sync::Semaphore::new(0));
     let (open, most, failing) = (
@@ -153,7 +154,7 @@ async fn scenario_03_a_thousand_clients_are_not_let_loose_on_what_recovers() {
     // A probe that is silent for longer than that keeps no place.
     let route = "    retry: off\n    circuit_breaker: { min_requests: 4, open_duration: 5s, half_open_requests: 3, \
                  half_open_max_in_flight: 2 }\n";
-    let proxy = proxy(&with(route, "", &[upstream.address()])).await;
+    let proxy = proxy_over(version, &with(route, "", &[upstream.address()])).await;
     for _ in 0..4 {
         assert_eq!(get(proxy.web(), "/").await.status, 500);
     }
@@ -164,7 +165,7 @@ async fn scenario_03_a_thousand_clients_are_not_let_loose_on_what_recovers() {
 
     let mut connections = Vec::new();
     for _ in 0..CLIENTS / 100 {
-        connections.push(H2::connect(proxy.web()).await);
+        connections.push(H2::connect(proxy.streams()).await);
     }
     let (refused, served) = (Arc::<AtomicUsize>::default(), Arc::<AtomicUsize>::default());
     let mut asked = 0;

@@ -15,7 +15,8 @@ use crate::support::client::{Client, request};
 use crate::support::eventually;
 use crate::support::h2::{H2, H2Upstream, read, uri};
 use crate::support::http1::{Framing, latin1};
-use crate::support::proxy::{BEAT, Proxy, proxy, with};
+use crate::support::proxy::{BEAT, Proxy, proxy_over, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 
 /// How an HTTP/2 peer ends a message after its first half.
@@ -36,13 +37,16 @@ const ENDS: [End; 5] = [
     End::Whole,
 ];
 
-async fn to(endpoint: SocketAddr, cluster: &str) -> Proxy {
+async fn to(version: Version, endpoint: SocketAddr, cluster: &str) -> Proxy {
     let cluster = format!("    outlier_detection: off\n{cluster}");
-    proxy(&with(
-        "    retry: off\n    circuit_breaker: off\n",
-        &cluster,
-        &[endpoint],
-    ))
+    proxy_over(
+        version,
+        &with(
+            "    retry: off\n    circuit_breaker: off\n",
+            &cluster,
+            &[endpoint],
+        ),
+    )
     .await
 }
 
@@ -75,17 +79,17 @@ async fn taken(proxy: &Proxy) -> [(&'static str, Option<String>); 3] {
         (whole && head.contains(" 200 ")).then(|| content.to_owned())
     });
     let get = Request::get(uri("/")).body(&b""[..]).expect("a request");
-    let h2 = H2::connect(proxy.web()).await.try_ask(get).await.ok();
+    let h2 = H2::connect(proxy.streams()).await.try_ask(get).await.ok();
     let of = |answer: Option<crate::support::client::Answer>| {
         answer
             .filter(|answer| answer.status == 200)
             .map(|answer| answer.text())
     };
-    [("HTTP/1.1", of(new)), ("HTTP/1.0", old), ("HTTP/2", of(h2))]
+    [("HTTP/1.1", of(new)), ("HTTP/1.0", old), ("a stream", of(h2))]
 }
 
-#[tokio::test]
-async fn half_an_answer_of_http_1_1_is_half_an_answer() {
+over_both!(half_an_answer_of_http_1_1_is_half_an_answer);
+async fn half_an_answer_of_http_1_1_is_half_an_answer(version: Version) {
     let cases: [(&str, &[u8], bool, Option<&str>); 8] = [
         (
             "short of its length",
@@ -138,15 +142,15 @@ async fn half_an_answer_of_http_1_1_is_half_an_answer() {
             }
             Ok(())
         });
-        let proxy = to(upstream.address(), "").await;
+        let proxy = to(version, upstream.address(), "").await;
         for (client, taken) in taken(&proxy).await {
             assert_eq!(taken.as_deref(), expected, "{name}, {client}");
         }
     }
 }
 
-#[tokio::test]
-async fn a_refusal_without_a_length_may_end_with_a_reset() {
+over_both!(a_refusal_without_a_length_may_end_with_a_reset);
+async fn a_refusal_without_a_length_may_end_with_a_reset(version: Version) {
     let upstream = Upstream::each(|mut peer| async move {
         if peer.head().await?.is_some() {
             peer.send(b"HTTP/1.1 401 Unauthorized\r\n\r\nlog in").await?;
@@ -155,14 +159,14 @@ async fn a_refusal_without_a_length_may_end_with_a_reset() {
         }
         Ok(())
     });
-    let proxy = to(upstream.address(), "").await;
+    let proxy = to(version, upstream.address(), "").await;
     let upload = Request::put(uri("/")).body(&b"unread"[..]).expect("a request");
-    let answer = H2::connect(proxy.web()).await.ask(upload).await;
+    let answer = H2::connect(proxy.streams()).await.ask(upload).await;
     assert_eq!((answer.status, answer.text().as_str()), (401, "log in"));
 }
 
-#[tokio::test]
-async fn half_an_answer_of_http_2_is_half_an_answer() {
+over_both!(half_an_answer_of_http_2_is_half_an_answer);
+async fn half_an_answer_of_http_2_is_half_an_answer(version: Version) {
     for length in [None, Some(10)] {
         for end in ENDS.into_iter().chain(length.map(|_| End::Stream)) {
             let upstream = H2Upstream::each(move |_, mut respond| async move {
@@ -178,7 +182,7 @@ async fn half_an_answer_of_http_2_is_half_an_answer() {
                     finish(&mut stream, end);
                 }
             });
-            let proxy = to(upstream.address(), "    protocol: http2\n").await;
+            let proxy = to(version, upstream.address(), "    protocol: http2\n").await;
             let expected = matches!(end, End::Whole).then_some("half whole");
             for (client, taken) in taken(&proxy).await {
                 assert_eq!(taken.as_deref(), expected, "{end:?}, length {length:?}, {client}");
@@ -187,8 +191,8 @@ async fn half_an_answer_of_http_2_is_half_an_answer() {
     }
 }
 
-#[tokio::test]
-async fn an_answer_whose_service_dies_is_half_an_answer() {
+over_both!(an_answer_whose_service_dies_is_half_an_answer);
+async fn an_answer_whose_service_dies_is_half_an_answer(version: Version) {
     let upstream = H2Upstream::each(|_, mut respond| async move {
         let head = Response::builder().body(()).expect("a head");
         if let Ok(mut stream) = respond.send_response(head, false) {
@@ -197,11 +201,11 @@ async fn an_answer_whose_service_dies_is_half_an_answer() {
             drop(poll_fn(|cx| stream.poll_reset(cx)).await);
         }
     });
-    let proxy = to(upstream.address(), "    protocol: http2\n").await;
+    let proxy = to(version, upstream.address(), "    protocol: http2\n").await;
     let mut old = Client::connect(proxy.web()).await;
     old.send(request("GET", "/", "", b"")).await;
     assert_eq!(old.answer_head().await.0, 200);
-    let mut new = H2::connect(proxy.web()).await;
+    let mut new = H2::connect(proxy.streams()).await;
     let get = Request::get(uri("/")).body(()).expect("a request");
     let (answer, _) = new.start(get, true).await;
     let (_, answer) = crate::support::h2::head(answer).await.expect("a head");
@@ -279,7 +283,7 @@ async fn requests(endpoint: &str, proxy: &Proxy, log: &Log) {
     for length in [None, Some(10)] {
         for end in ENDS.into_iter().chain(length.map(|_| End::Stream)) {
             count += 1;
-            let mut client = H2::connect(proxy.web()).await;
+            let mut client = H2::connect(proxy.streams()).await;
             let mut put = Request::put(uri("/"));
             if let Some(length) = length {
                 put = put.header("content-length", length);
@@ -293,14 +297,14 @@ async fn requests(endpoint: &str, proxy: &Proxy, log: &Log) {
             assert_eq!(
                 received.as_deref(),
                 expected,
-                "HTTP/2 to {endpoint}: {end:?}, length {length:?}"
+                "a stream to {endpoint}: {end:?}, length {length:?}"
             );
         }
     }
 }
 
-#[tokio::test]
-async fn half_a_request_is_half_a_request_for_an_endpoint_of_http_1_1() {
+over_both!(half_a_request_is_half_a_request_for_an_endpoint_of_http_1_1);
+async fn half_a_request_is_half_a_request_for_an_endpoint_of_http_1_1(version: Version) {
     let log = Log::default();
     let kept = log.clone();
     let upstream = Upstream::each(move |mut peer| {
@@ -320,11 +324,11 @@ async fn half_a_request_is_half_a_request_for_an_endpoint_of_http_1_1() {
             Ok(())
         }
     });
-    requests("HTTP/1.1", &to(upstream.address(), "").await, &log).await;
+    requests("HTTP/1.1", &to(version, upstream.address(), "").await, &log).await;
 }
 
-#[tokio::test]
-async fn half_a_request_is_half_a_request_for_an_endpoint_of_http_2() {
+over_both!(half_a_request_is_half_a_request_for_an_endpoint_of_http_2);
+async fn half_a_request_is_half_a_request_for_an_endpoint_of_http_2(version: Version) {
     let log = Log::default();
     let kept = log.clone();
     let upstream = H2Upstream::each(move |request, mut respond| {
@@ -338,7 +342,7 @@ async fn half_a_request_is_half_a_request_for_an_endpoint_of_http_2() {
     });
     requests(
         "HTTP/2",
-        &to(upstream.address(), "    protocol: http2\n").await,
+        &to(version, upstream.address(), "    protocol: http2\n").await,
         &log,
     )
     .await;

@@ -10,22 +10,23 @@ use tonic::{Code, Request};
 use crate::support::grpc::{GrpcClient, GrpcUpstream, all, say};
 use crate::support::h2::{H2, H2Upstream, collect};
 use crate::support::pki::Authority;
-use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, soon, tls};
 
 const HTTP2: &str = "    protocol: http2\n";
 
-async fn in_front_of(upstream: &GrpcUpstream) -> (Proxy, GrpcClient) {
-    let proxy = proxy(&with("", HTTP2, &[upstream.address()])).await;
-    let client = GrpcClient::connect(proxy.web()).await;
+async fn in_front_of(version: Version, upstream: &GrpcUpstream) -> (Proxy, GrpcClient) {
+    let proxy = proxy_over(version, &with("", HTTP2, &[upstream.address()])).await;
+    let client = GrpcClient::connect(proxy.streams()).await;
     (proxy, client)
 }
 
-#[tokio::test]
-async fn one_message_is_answered_by_one_and_metadata_goes_along() {
+over_both!(one_message_is_answered_by_one_and_metadata_goes_along);
+async fn one_message_is_answered_by_one_and_metadata_goes_along(version: Version) {
     let upstream = GrpcUpstream::start();
-    let (proxy, mut client) = in_front_of(&upstream).await;
+    let (proxy, mut client) = in_front_of(version, &upstream).await;
     let mut request = Request::new(say("hello", 7));
     request
         .metadata_mut()
@@ -37,10 +38,10 @@ async fn one_message_is_answered_by_one_and_metadata_goes_along() {
     assert_eq!(line["grpc_status"], 0, "{line}");
 }
 
-#[tokio::test]
-async fn one_message_is_answered_by_many() {
+over_both!(one_message_is_answered_by_many);
+async fn one_message_is_answered_by_many(version: Version) {
     let upstream = GrpcUpstream::start();
-    let (_proxy, mut client) = in_front_of(&upstream).await;
+    let (_proxy, mut client) = in_front_of(version, &upstream).await;
     let stream = client
         .down("/test.Echo/Down", say("", 100))
         .await
@@ -51,10 +52,10 @@ async fn one_message_is_answered_by_many() {
     end.expect("a success");
 }
 
-#[tokio::test]
-async fn an_error_after_messages_arrives_after_them() {
+over_both!(an_error_after_messages_arrives_after_them);
+async fn an_error_after_messages_arrives_after_them(version: Version) {
     let upstream = GrpcUpstream::start();
-    let (proxy, mut client) = in_front_of(&upstream).await;
+    let (proxy, mut client) = in_front_of(version, &upstream).await;
     let stream = client
         .down("/test.Echo/Down", say("disk gone", 3))
         .await
@@ -67,10 +68,10 @@ async fn an_error_after_messages_arrives_after_them() {
     assert_eq!(line["grpc_status"], 15, "{line}");
 }
 
-#[tokio::test]
-async fn many_messages_are_answered_by_one() {
+over_both!(many_messages_are_answered_by_one);
+async fn many_messages_are_answered_by_one(version: Version) {
     let upstream = GrpcUpstream::start();
-    let (_proxy, mut client) = in_front_of(&upstream).await;
+    let (_proxy, mut client) = in_front_of(version, &upstream).await;
     let sum = client
         .up(vec![say("a", 1), say("b", 2), say("c", 39)])
         .await
@@ -78,10 +79,10 @@ async fn many_messages_are_answered_by_one() {
     assert_eq!(sum, say("a b c", 42));
 }
 
-#[tokio::test]
-async fn a_conversation_goes_message_by_message() {
+over_both!(a_conversation_goes_message_by_message);
+async fn a_conversation_goes_message_by_message(version: Version) {
     let upstream = GrpcUpstream::start();
-    let (_proxy, mut client) = in_front_of(&upstream).await;
+    let (_proxy, mut client) = in_front_of(version, &upstream).await;
     let (send, receive) = tokio::sync::mpsc::channel(1);
     let mut stream = client
         .both(tokio_stream::wrappers::ReceiverStream::new(receive))
@@ -100,10 +101,10 @@ async fn a_conversation_goes_message_by_message() {
     assert_eq!(soon("the end", stream.message()).await.expect("a success"), None);
 }
 
-#[tokio::test]
-async fn an_answer_of_trailers_alone_keeps_its_details() {
+over_both!(an_answer_of_trailers_alone_keeps_its_details);
+async fn an_answer_of_trailers_alone_keeps_its_details(version: Version) {
     let upstream = GrpcUpstream::start();
-    let (_proxy, mut client) = in_front_of(&upstream).await;
+    let (_proxy, mut client) = in_front_of(version, &upstream).await;
     let status = client
         .one("/test.Echo/Refuse", Request::new(say("häh?", 0)))
         .await
@@ -119,10 +120,10 @@ async fn an_answer_of_trailers_alone_keeps_its_details() {
     assert_eq!(upstream.calls(), 2);
 }
 
-#[tokio::test]
-async fn a_call_that_the_client_cancels_is_cancelled_upstream() {
+over_both!(a_call_that_the_client_cancels_is_cancelled_upstream);
+async fn a_call_that_the_client_cancels_is_cancelled_upstream(version: Version) {
     let upstream = GrpcUpstream::start();
-    let (_proxy, client) = in_front_of(&upstream).await;
+    let (_proxy, client) = in_front_of(version, &upstream).await;
     let mut caller = client.clone();
     let call = tokio::spawn(async move { caller.one("/test.Echo/Hang", Request::new(say("", 0))).await });
     // In its method, not only on its way there: a message that was never read is no call.
@@ -145,8 +146,8 @@ async fn a_call_that_the_client_cancels_is_cancelled_upstream() {
     eventually("the stream is cancelled", || upstream.cancelled() == 2).await;
 }
 
-#[tokio::test]
-async fn a_deadline_is_passed_on_and_enforced() {
+over_both!(a_deadline_is_passed_on_and_enforced);
+async fn a_deadline_is_passed_on_and_enforced(version: Version) {
     // An endpoint that hears of the deadline and does not care.
     let (tell, mut heard) = tokio::sync::mpsc::unbounded_channel();
     let upstream = H2Upstream::each(move |request, mut respond| {
@@ -165,9 +166,9 @@ async fn a_deadline_is_passed_on_and_enforced() {
             tell.send(format!("{reset:?}")).expect("a listener");
         }
     });
-    let proxy = proxy(&with("", HTTP2, &[upstream.address()])).await;
+    let proxy = proxy_over(version, &with("", HTTP2, &[upstream.address()])).await;
     // By hand, because a good client would not wait for us.
-    let mut client = H2::connect(proxy.web()).await;
+    let mut client = H2::connect(proxy.streams()).await;
     let request = HttpRequest::post(format!("http://{}/test.Echo/Hang", proxy.web()))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -199,14 +200,14 @@ async fn a_deadline_is_passed_on_and_enforced() {
     );
 }
 
-#[tokio::test]
-async fn a_deadline_that_has_passed_ends_a_stalled_call() {
+over_both!(a_deadline_that_has_passed_ends_a_stalled_call);
+async fn a_deadline_that_has_passed_ends_a_stalled_call(version: Version) {
     // An endpoint that knows nothing of deadlines.
     let upstream = H2Upstream::each(|_, mut respond| async move {
         drop(std::future::poll_fn(|cx| respond.poll_reset(cx)).await);
     });
-    let proxy = proxy(&with("", HTTP2, &[upstream.address()])).await;
-    let mut client = GrpcClient::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &with("", HTTP2, &[upstream.address()])).await;
+    let mut client = GrpcClient::connect(proxy.streams()).await;
     let mut request = Request::new(say("", 0));
     request
         .metadata_mut()
@@ -222,16 +223,16 @@ async fn a_deadline_that_has_passed_ends_a_stalled_call() {
     assert_eq!(upstream.requests(), 1);
 }
 
-#[tokio::test]
-async fn our_own_refusals_speak_grpc() {
+over_both!(our_own_refusals_speak_grpc);
+async fn our_own_refusals_speak_grpc(version: Version) {
     let dead = Upstream::refuses();
     let config = format!(
         "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - match: {{ grpc: {{ service: test.Echo, method: One }} }}\n    cluster: app\n\
          clusters:\n  app:\n    protocol: http2\n    endpoints: [{}]\n",
         dead.address()
     );
-    let proxy = proxy(&config).await;
-    let mut client = GrpcClient::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &config).await;
+    let mut client = GrpcClient::connect(proxy.streams()).await;
     let status = client
         .one("/test.Echo/One", Request::new(say("", 0)))
         .await
@@ -248,10 +249,10 @@ async fn our_own_refusals_speak_grpc() {
     assert_eq!(status.code(), Code::Unimplemented, "{status:?}");
 }
 
-#[tokio::test]
-async fn a_large_message_goes_through_both_ways() {
+over_both!(a_large_message_goes_through_both_ways);
+async fn a_large_message_goes_through_both_ways(version: Version) {
     let upstream = GrpcUpstream::start();
-    let (_proxy, mut client) = in_front_of(&upstream).await;
+    let (_proxy, mut client) = in_front_of(version, &upstream).await;
     let text = "x".repeat(3_000_000);
     let answer = client
         .one("/test.Echo/One", Request::new(say(&text, 1)))
@@ -283,7 +284,7 @@ fn unavailable(messages: Option<usize>) -> H2Upstream {
 
 /// Asks once and tells the status of the call and how many messages came.
 async fn status_of_call(proxy: &Proxy) -> (String, usize) {
-    let mut client = H2::connect(proxy.web()).await;
+    let mut client = H2::connect(proxy.streams()).await;
     let request = HttpRequest::post(format!("http://{}/test.Echo/One", proxy.web()))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -297,14 +298,16 @@ async fn status_of_call(proxy: &Proxy) -> (String, usize) {
     (status.unwrap_or("").to_owned(), answer.body.len() / 5)
 }
 
-#[tokio::test]
-async fn scenario_31_a_call_that_ends_without_a_message_is_tried_again_wherever_its_status_is() {
+over_both!(scenario_31_a_call_that_ends_without_a_message_is_tried_again_wherever_its_status_is);
+async fn scenario_31_a_call_that_ends_without_a_message_is_tried_again_wherever_its_status_is(
+    version: Version,
+) {
     let route = "    circuit_breaker: off\n    retry: { retry_on: [\"grpc:unavailable\"], methods: all }\n";
     let cluster =
         format!("{HTTP2}    load_balancing: round_robin\n    slow_start: off\n    outlier_detection: off\n");
     for (messages, is_tried_again) in [(None, true), (Some(0), true), (Some(1), false)] {
         let (bad, good) = (unavailable(messages), GrpcUpstream::start());
-        let proxy = proxy(&with(route, &cluster, &[bad.address(), good.address()])).await;
+        let proxy = proxy_over(version, &with(route, &cluster, &[bad.address(), good.address()])).await;
         let mut met = 0;
         for _ in 0..4 {
             let before = bad.requests();
@@ -357,8 +360,8 @@ fn ends_with(trailers: &'static [(&'static str, &'static str)]) -> H2Upstream {
     })
 }
 
-#[tokio::test]
-async fn the_metadata_at_the_end_of_a_call_is_its_own_affair() {
+over_both!(the_metadata_at_the_end_of_a_call_is_its_own_affair);
+async fn the_metadata_at_the_end_of_a_call_is_its_own_affair(version: Version) {
     const METADATA: &[(&str, &str)] = &[
         ("grpc-status", "0"),
         ("x-request-id", "abc"),
@@ -370,8 +373,8 @@ async fn the_metadata_at_the_end_of_a_call_is_its_own_affair() {
         ("date", "x"),
     ];
     let upstream = ends_with(METADATA);
-    let proxy = proxy(&with("", HTTP2, &[upstream.address()])).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &with("", HTTP2, &[upstream.address()])).await;
+    let mut client = H2::connect(proxy.streams()).await;
     let request = HttpRequest::post(format!("http://{}/test.Echo/One", proxy.web()))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -383,8 +386,8 @@ async fn the_metadata_at_the_end_of_a_call_is_its_own_affair() {
     }
 }
 
-#[tokio::test]
-async fn a_server_that_wants_no_retry_says_so_in_trailers_as_well() {
+over_both!(a_server_that_wants_no_retry_says_so_in_trailers_as_well);
+async fn a_server_that_wants_no_retry_says_so_in_trailers_as_well(version: Version) {
     let route = "    circuit_breaker: off\n    retry: { retry_on: [\"grpc:unavailable\"], methods: all }\n";
     let cluster = format!("{HTTP2}    outlier_detection: off\n");
     for (trailers, tries) in [
@@ -392,7 +395,7 @@ async fn a_server_that_wants_no_retry_says_so_in_trailers_as_well() {
         (&[("grpc-status", "14")], 2),
     ] {
         let (one, other) = (ends_with(trailers), ends_with(trailers));
-        let proxy = proxy(&with(route, &cluster, &[one.address(), other.address()])).await;
+        let proxy = proxy_over(version, &with(route, &cluster, &[one.address(), other.address()])).await;
         assert_eq!(status_of_call(&proxy).await.0, "14");
         assert_eq!(one.requests() + other.requests(), tries, "{trailers:?}");
     }
@@ -411,11 +414,11 @@ async fn http_2_has_no_switch_of_protocols() {
         .is_refusal(502, "upstream_protocol");
 }
 
-#[tokio::test]
-async fn calls_need_no_protocol_in_the_configuration() {
+over_both!(calls_need_no_protocol_in_the_configuration);
+async fn calls_need_no_protocol_in_the_configuration(version: Version) {
     let upstream = GrpcUpstream::start();
-    let proxy = proxy(&to(&[upstream.address()])).await;
-    let mut client = GrpcClient::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &to(&[upstream.address()])).await;
+    let mut client = GrpcClient::connect(proxy.streams()).await;
     for number in 0..3 {
         let answer = client.one("/test.Echo/One", Request::new(say("", number))).await;
         assert_eq!(answer.expect("a success").into_inner().number, number);
@@ -423,8 +426,8 @@ async fn calls_need_no_protocol_in_the_configuration() {
     assert_eq!(upstream.calls(), 3);
 }
 
-#[tokio::test]
-async fn calls_get_http_2_from_a_server_that_prefers_http_1() {
+over_both!(calls_get_http_2_from_a_server_that_prefers_http_1);
+async fn calls_get_http_2_from_a_server_that_prefers_http_1(version: Version) {
     let mut authority = Authority::new("ca");
     let identity = authority.issue("server", &["app.internal"]);
     let server = tls::server(&identity, None, &["http/1.1", "h2"]);
@@ -433,8 +436,8 @@ async fn calls_get_http_2_from_a_server_that_prefers_http_1() {
         "    tls: {{ server_name: app.internal, ca: {} }}\n",
         authority.ca().display()
     );
-    let proxy = proxy(&with("", &cluster, &[upstream.address()])).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &with("", &cluster, &[upstream.address()])).await;
+    let mut client = H2::connect(proxy.streams()).await;
     client.ask(post("application/grpc")).await;
     assert_eq!((upstream.connections(), upstream.requests()), (1, 1));
 }
@@ -461,12 +464,12 @@ fn without_http_2(reply: &'static str) -> Upstream {
     })
 }
 
-#[tokio::test]
-async fn a_server_without_http_2_gets_each_call_once_over_http_1() {
+over_both!(a_server_without_http_2_gets_each_call_once_over_http_1);
+async fn a_server_without_http_2_gets_each_call_once_over_http_1(version: Version) {
     for reply in ["HTTP/1.1 505 No\r\n\r\n", ""] {
         let upstream = without_http_2(reply);
-        let proxy = proxy(&with("    retry: off\n", "", &[upstream.address()])).await;
-        let mut client = H2::connect(proxy.web()).await;
+        let proxy = proxy_over(version, &with("    retry: off\n", "", &[upstream.address()])).await;
+        let mut client = H2::connect(proxy.streams()).await;
         for _ in 0..3 {
             assert_eq!(client.ask(post("application/grpc")).await.text(), "over HTTP/1.1");
         }
@@ -474,11 +477,57 @@ async fn a_server_without_http_2_gets_each_call_once_over_http_1() {
     }
 }
 
-#[tokio::test]
-async fn grpc_web_stays_with_http_1() {
+over_both!(grpc_web_stays_with_http_1);
+async fn grpc_web_stays_with_http_1(version: Version) {
     let upstream = without_http_2("");
-    let proxy = proxy(&to(&[upstream.address()])).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &to(&[upstream.address()])).await;
+    let mut client = H2::connect(proxy.streams()).await;
     assert_eq!(client.ask(post("application/grpc-web+proto")).await.status, 200);
     assert_eq!(upstream.connections(), 1);
+}
+
+over_both!(a_conversation_may_be_quiet_for_longer_than_an_upload);
+async fn a_conversation_may_be_quiet_for_longer_than_an_upload(version: Version) {
+    let upstream = GrpcUpstream::start();
+    let listener = "web:\n    address: 127.0.0.1:0\n    timeouts: { body_idle: 1s }";
+    let config = with("", HTTP2, &[upstream.address()]).replace("web: 127.0.0.1:0", listener);
+    let proxy = proxy_over(version, &config).await;
+    let (send, receive) = tokio::sync::mpsc::channel(1);
+    let mut client = GrpcClient::connect(proxy.streams()).await;
+    let messages = tokio_stream::wrappers::ReceiverStream::new(receive);
+    let mut stream = client.both(messages).await.expect("a stream");
+    // The control, which also shows that the time has passed.
+    let mut other = H2::connect(proxy.streams()).await;
+    let upload = HttpRequest::post("http://test.example/test.Echo/One").body(());
+    let (answer, _stalled) = other.start(upload.expect("a request"), false).await;
+    collect(answer)
+        .await
+        .expect("an answer")
+        .is_refusal(408, "client_timeout");
+    send.send(say("ping", 1)).await.expect("a stream");
+    let answer = soon("an answer", stream.message()).await;
+    assert_eq!(answer.expect("a message"), Some(say("PING", 2)));
+}
+
+over_both!(a_server_that_dies_in_a_stream_is_not_taken_for_the_wish_of_its_client);
+async fn a_server_that_dies_in_a_stream_is_not_taken_for_the_wish_of_its_client(version: Version) {
+    let upstream = H2Upstream::each(|_, mut respond| async move {
+        let head = http::Response::builder().header("content-type", "application/grpc");
+        let head = head.body(()).expect("a head");
+        let mut stream = respond.send_response(head, false).expect("a stream");
+        stream
+            .send_data(Bytes::from_static(&[0; 5]), false)
+            .expect("a stream");
+        drop(std::future::poll_fn(|cx| stream.poll_reset(cx)).await);
+    });
+    let proxy = proxy_over(version, &with("", HTTP2, &[upstream.address()])).await;
+    let mut client = GrpcClient::connect(proxy.streams()).await;
+    let mut stream = client
+        .down("/test.Echo/Endless", say("", 0))
+        .await
+        .expect("a stream");
+    soon("a message", stream.message()).await.expect("a message");
+    drop(upstream);
+    let status = all(stream).await.1.expect_err("no end");
+    assert_eq!(status.code(), Code::Unavailable, "{status:?}");
 }

@@ -11,7 +11,8 @@ use crate::support::client::{Answer, Client, ask, request};
 use crate::support::eventually;
 use crate::support::grpc::{GrpcClient, GrpcUpstream, Say, say};
 use crate::support::h2::{H2, H2Upstream, read, uri};
-use crate::support::proxy::{Proxy, proxy, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 
 const WEB: &str = "    grpc_web: true\n";
@@ -38,7 +39,7 @@ async fn call(proxy: &Proxy, (kind, is_http2): (&str, bool), method: &str, messa
             .header("content-length", body.len())
             .header("origin", "https://app.example");
         let request = request.body(&body[..]).expect("a request");
-        H2::connect(proxy.web()).await.ask(request).await
+        H2::connect(proxy.streams()).await.ask(request).await
     } else {
         let fields = format!("content-type: {kind}\r\norigin: https://app.example\r\n");
         ask(proxy.web(), "POST", &path, &fields, &body).await
@@ -75,10 +76,10 @@ fn parts(mut body: &[u8]) -> (Vec<Say>, String) {
     panic!("no trailers");
 }
 
-#[tokio::test]
-async fn calls_reach_a_grpc_server_and_trailers_become_the_last_frame() {
+over_both!(calls_reach_a_grpc_server_and_trailers_become_the_last_frame);
+async fn calls_reach_a_grpc_server_and_trailers_become_the_last_frame(version: Version) {
     let upstream = GrpcUpstream::start();
-    let proxy = proxy(&with(WEB, "", &[upstream.address()])).await;
+    let proxy = proxy_over(version, &with(WEB, "", &[upstream.address()])).await;
     for form in FORMS {
         for message in [say("hello", 7), say(&"long".repeat(100_000), 1)] {
             let response = call(&proxy, form, "One", &message).await;
@@ -100,7 +101,7 @@ async fn calls_reach_a_grpc_server_and_trailers_become_the_last_frame() {
         proxy.logged(|line| line["path"] == "/test.Echo/Down").await["grpc_status"],
         15
     );
-    let mut plain = GrpcClient::connect(proxy.web()).await;
+    let mut plain = GrpcClient::connect(proxy.streams()).await;
     let response = plain
         .one("/test.Echo/One", tonic::Request::new(say("plain", 1)))
         .await;
@@ -150,12 +151,12 @@ async fn messages_of_a_stream_arrive_before_its_end_and_leaving_cancels_it() {
     eventually("the call is cancelled", || upstream.cancelled() == 1).await;
 }
 
-#[tokio::test]
-async fn pages_of_other_origins_can_call_and_can_read_the_errors_of_the_proxy() {
+over_both!(pages_of_other_origins_can_call_and_can_read_the_errors_of_the_proxy);
+async fn pages_of_other_origins_can_call_and_can_read_the_errors_of_the_proxy(version: Version) {
     let down = Upstream::refuses();
     let route = "    grpc_web: true\n    match: { grpc: { service: test.Echo } }\n    retry: off\n    \
                  cors: { origins: https://app.example, headers: [authorization], expose: [x-tag] }\n";
-    let proxy = proxy(&with(route, "", &[down.address()])).await;
+    let proxy = proxy_over(version, &with(route, "", &[down.address()])).await;
     let preflight = "origin: https://app.example\r\naccess-control-request-method: POST\r\n\
                      access-control-request-headers: content-type,x-grpc-web,x-user-agent\r\n";
     assert_eq!(
@@ -174,11 +175,11 @@ async fn pages_of_other_origins_can_call_and_can_read_the_errors_of_the_proxy() 
     }
 }
 
-#[tokio::test]
-async fn a_stream_that_the_proxy_ends_has_the_reason_in_its_last_frame() {
+over_both!(a_stream_that_the_proxy_ends_has_the_reason_in_its_last_frame);
+async fn a_stream_that_the_proxy_ends_has_the_reason_in_its_last_frame(version: Version) {
     let upstream = GrpcUpstream::start();
     let route = "    grpc_web: true\n    idle_timeout: 500ms\n";
-    let proxy = proxy(&with(route, "", &[upstream.address()])).await;
+    let proxy = proxy_over(version, &with(route, "", &[upstream.address()])).await;
     for form in [(TEXT, false), (BINARY, true)] {
         let (_, end) = parts(&call(&proxy, form, "Endless", &say("", 0)).await.body);
         assert!(end.contains("stream_idle"), "{end}");

@@ -4,7 +4,8 @@
 use crate::support::client::{self, Client, request};
 use crate::support::h2::{H2, H2Upstream, collect, read, uri};
 use crate::support::http1::{Framing, latin1};
-use crate::support::proxy::{proxy, to, with};
+use crate::support::proxy::{proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::soon;
 use crate::support::upstream::Upstream;
 
@@ -314,8 +315,8 @@ async fn the_endpoint_says_whether_content_is_wanted() {
     .await;
 }
 
-#[tokio::test]
-async fn a_refusal_by_the_head_saves_the_upload() {
+over_both!(a_refusal_by_the_head_saves_the_upload);
+async fn a_refusal_by_the_head_saves_the_upload(version: Version) {
     at_last(|| async {
         let upstream = Upstream::each(|mut peer| async move {
             if let Some(head) = peer.head().await? {
@@ -327,14 +328,14 @@ async fn a_refusal_by_the_head_saves_the_upload() {
             }
             Ok(())
         });
-        let proxy = proxy(&to(&[upstream.address()])).await;
+        let proxy = proxy_over(version, &to(&[upstream.address()])).await;
         let mut client = Client::connect(proxy.web()).await;
         client.send(WAITS).await;
         let old = client.answer().await;
         assert_eq!((old.status, old.text().as_str()), (401, "no"));
         // Whether the content follows is not known, so nothing may follow on this connection.
         assert!(!old.keep_alive);
-        let mut client = H2::connect(proxy.web()).await;
+        let mut client = H2::connect(proxy.streams()).await;
         let put = http::Request::put(uri("/")).header("expect", "100-continue");
         let (answer, _content) = client.start(put.body(()).expect("a request"), false).await;
         let new = collect(answer).await.expect("an answer");
@@ -434,8 +435,8 @@ async fn any_number_of_interim_answers_may_come_first() {
     );
 }
 
-#[tokio::test]
-async fn answers_of_odd_servers_are_understood() {
+over_both!(answers_of_odd_servers_are_understood);
+async fn answers_of_odd_servers_are_understood(version: Version) {
     let cases: [(&str, &[u8], u16); 8] = [
         (
             "lines that end in LF alone",
@@ -480,9 +481,9 @@ async fn answers_of_odd_servers_are_understood() {
     ];
     for (name, bytes, status) in cases {
         let upstream = Upstream::sends([b"HTTP/", bytes].concat());
-        let proxy = proxy(&to(&[upstream.address()])).await;
+        let proxy = proxy_over(version, &to(&[upstream.address()])).await;
         let mut old = Client::connect(proxy.web()).await;
-        let mut new = H2::connect(proxy.web()).await;
+        let mut new = H2::connect(proxy.streams()).await;
         for _ in 0..2 {
             for answer in [old.ask("GET", "/", "", b"").await, new.get("/").await] {
                 let got = (answer.status, answer.text(), answer.fields.get("x-old"));

@@ -463,3 +463,11 @@ async fn client_certificates_are_required_as_over_tcp() {
     assert_eq!(client.get("/").await.status, 200);
     assert_eq!(upstream.requests(), 1);
 }
+
+#[tokio::test]
+async fn options_may_ask_about_the_whole_server() {
+    let upstream = Upstream::echo();
+    let (_proxy, client, _site) = serve([""; 3], upstream.address()).await;
+    assert_eq!(client.raw_status(&head("OPTIONS", "*", &[])).await, 200);
+    assert_eq!(upstream.only().target, "*");
+}

@@ -9,13 +9,22 @@ use crate::support::eventually_async;
 use crate::support::group::{Member, config, group, held, outcome, three, write, write_later};
 use crate::support::grpc::{GrpcClient, say};
 use crate::support::h2::{H2, collect, uri};
-use crate::support::proxy::{Proxy, proxy, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::soon;
 use crate::support::upstream::Upstream;
 
 async fn without_a_leader(hold: &str) -> ([Member; 3], Proxy) {
+    without_a_leader_over(Version::Http2, hold).await
+}
+
+async fn without_a_leader_over(version: Version, hold: &str) -> ([Member; 3], Proxy) {
     let members = three();
-    let proxy = proxy(&config(&members, "", &format!("      hold: {{ {hold} }}\n"))).await;
+    let proxy = proxy_over(
+        version,
+        &config(&members, "", &format!("      hold: {{ {hold} }}\n")),
+    )
+    .await;
     (members, proxy)
 }
 
@@ -38,14 +47,17 @@ async fn keeps(proxy: &Proxy, bytes: u64) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn writes_without_a_length_wait_and_count_with_what_has_arrived() {
-    let (members, proxy) = without_a_leader("max_wait: 20s").await;
+over_both!(
+    writes_without_a_length_wait_and_count_with_what_has_arrived,
+    flavor = "multi_thread"
+);
+async fn writes_without_a_length_wait_and_count_with_what_has_arrived(version: Version) {
+    let (members, proxy) = without_a_leader_over(version, "max_wait: 20s").await;
     let mut chunked = begun(&proxy, "one").await;
     keeps(&proxy, 3).await;
     chunked.send(format!("4\r\n two\r\n{END}")).await;
     keeps(&proxy, 7).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let mut client = H2::connect(proxy.streams()).await;
     let request = Request::post(uri("/x")).body(()).expect("a request");
     let (answer, mut upload) = client.start(request, false).await;
     upload
@@ -196,10 +208,13 @@ async fn an_open_stream_does_not_hold_up_the_writes_behind_it() {
     assert_eq!(members[1].written(), ["second", "first"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_grpc_call_that_waits_in_vain_is_told_that_it_was_not_executed() {
-    let (_members, proxy) = without_a_leader("max_wait: 200ms, max_failover: off").await;
-    let mut client = GrpcClient::connect(proxy.web()).await;
+over_both!(
+    a_grpc_call_that_waits_in_vain_is_told_that_it_was_not_executed,
+    flavor = "multi_thread"
+);
+async fn a_grpc_call_that_waits_in_vain_is_told_that_it_was_not_executed(version: Version) {
+    let (_members, proxy) = without_a_leader_over(version, "max_wait: 200ms, max_failover: off").await;
+    let mut client = GrpcClient::connect(proxy.streams()).await;
     let call = client
         .one("/test.Echo/One", tonic::Request::new(say("", 1)))
         .await;
@@ -210,4 +225,28 @@ async fn a_grpc_call_that_waits_in_vain_is_told_that_it_was_not_executed() {
         "not-executed"
     );
     assert_eq!(group(&proxy).await["hold"]["held"], 1);
+}
+
+over_both!(
+    a_cancelled_stream_leaves_the_queue_and_is_not_sent,
+    flavor = "multi_thread"
+);
+async fn a_cancelled_stream_leaves_the_queue_and_is_not_sent(version: Version) {
+    let (members, proxy) = without_a_leader_over(version, "max_wait: 50s, max_failover: off").await;
+    let mut client = H2::connect(proxy.streams()).await;
+    for (path, is_whole) in [("/half", false), ("/whole", true)] {
+        let request = Request::post(uri(path)).body(()).expect("a request");
+        let (_answer, mut upload) = client.start(request, false).await;
+        upload
+            .send_data(Bytes::from("old"), is_whole)
+            .expect("an open stream");
+        keeps(&proxy, 3).await;
+        upload.send_reset(h2::Reason::CANCEL);
+        let line = proxy.logged(|line| line["path"] == path).await;
+        assert_eq!(line["reason"], "client_closed", "{line}");
+        keeps(&proxy, 0).await;
+    }
+    members[1].leads(1);
+    assert_eq!(write(&proxy, "new").await.status, 200);
+    assert_eq!(members[1].written(), ["new"]);
 }

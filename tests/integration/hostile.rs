@@ -12,7 +12,8 @@ use crate::support::frames::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, Frames, GOAWAY, HEADERS, PING, SETTINGS, block, frame,
 };
 use crate::support::h2::{H2, H2Upstream, collect, head, read, uri, write};
-use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, soon};
 
@@ -343,8 +344,8 @@ async fn trailers_and_chunk_lines_without_end_are_refused() {
     assert_eq!(upstream.requests(), 1);
 }
 
-#[tokio::test]
-async fn a_stream_that_nobody_reads_stops_no_other() {
+over_both!(a_stream_that_nobody_reads_stops_no_other);
+async fn a_stream_that_nobody_reads_stops_no_other(version: Version) {
     // Upstream connections are shared as well: on both sides a stream stands still beside others that move.
     const LENGTH: usize = 16 << 20;
     let large = |_: Request<h2::RecvStream>, mut respond: h2::server::SendResponse<Bytes>| async move {
@@ -355,8 +356,8 @@ async fn a_stream_that_nobody_reads_stops_no_other() {
     let upstream = H2Upstream::each(large);
     let one_worker = "runtime: { worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
     let config = with("", "    protocol: http2\n", &[upstream.address()]) + one_worker;
-    let proxy = proxy(&config).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &config).await;
+    let mut client = H2::connect(proxy.streams()).await;
     let ask = || Request::get(uri("/")).body(()).expect("a request");
     let before = proxy.memory();
     let mut still = Vec::new();
@@ -378,8 +379,8 @@ async fn a_stream_that_nobody_reads_stops_no_other() {
     }
 }
 
-#[tokio::test]
-async fn an_upload_that_stands_still_stops_no_other() {
+over_both!(an_upload_that_stands_still_stops_no_other);
+async fn an_upload_that_stands_still_stops_no_other(version: Version) {
     let upstream = H2Upstream::each(|request, respond| async move {
         if request.uri().path() == "/still" {
             let _held = (request, respond);
@@ -390,8 +391,8 @@ async fn an_upload_that_stands_still_stops_no_other() {
     });
     let one_worker = "runtime: { worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
     let config = with("", "    protocol: http2\n", &[upstream.address()]) + one_worker;
-    let proxy = proxy(&config).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &config).await;
+    let mut client = H2::connect(proxy.streams()).await;
     let mut still = Vec::new();
     for _ in 0..3 {
         let request = Request::post(uri("/still")).body(()).expect("a request");
@@ -415,13 +416,13 @@ async fn an_upload_that_stands_still_stops_no_other() {
     }
 }
 
-#[tokio::test]
-async fn an_http_2_upstream_that_says_goodbye_loses_no_request() {
+over_both!(an_http_2_upstream_that_says_goodbye_loses_no_request);
+async fn an_http_2_upstream_that_says_goodbye_loses_no_request(version: Version) {
     // Every connection ends in good order after some streams, as servers do that limit the age of connections.
     let served = Arc::<AtomicUsize>::default();
     let upstream = goaway_after(5, &served);
-    let proxy = proxy(&with("", "    protocol: http2\n", &[upstream])).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &with("", "    protocol: http2\n", &[upstream])).await;
+    let mut client = H2::connect(proxy.streams()).await;
     for number in 0..10 {
         let mut answers = Vec::new();
         for _ in 0..10 {

@@ -2,7 +2,8 @@
 
 use crate::support::client::{Client, ask, get, request};
 use crate::support::h2::H2;
-use crate::support::proxy::{proxy, to, with};
+use crate::support::proxy::{proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, soon};
 
@@ -35,10 +36,14 @@ async fn a_head_above_the_limit_is_431_and_the_end() {
     assert!(counted >= 1.0, "{counted}");
 }
 
-#[tokio::test]
-async fn too_many_fields_are_431() {
+over_both!(too_many_fields_are_431);
+async fn too_many_fields_are_431(version: Version) {
     let upstream = Upstream::answers(200, "ok");
-    let proxy = proxy(&listening("    limits: { max_headers: 20 }\n", &upstream)).await;
+    let proxy = proxy_over(
+        version,
+        &listening("    limits: { max_headers: 20 }\n", &upstream),
+    )
+    .await;
     let fields: String = (0..30).map(|number| format!("x-{number}: 1\r\n")).collect();
     ask(proxy.web(), "GET", "/", &fields, b"")
         .await
@@ -47,7 +52,7 @@ async fn too_many_fields_are_431() {
     for number in 0..30 {
         request = request.header(format!("x-{number}"), "1");
     }
-    let answer = H2::connect(proxy.web())
+    let answer = H2::connect(proxy.streams())
         .await
         .ask(request.body(&b""[..]).expect("a request"))
         .await;
@@ -55,16 +60,20 @@ async fn too_many_fields_are_431() {
     assert_eq!(upstream.requests(), 0);
 }
 
-#[tokio::test]
-async fn the_cookies_of_http_2_count_as_one_field() {
+over_both!(the_cookies_of_a_stream_count_as_one_field);
+async fn the_cookies_of_a_stream_count_as_one_field(version: Version) {
     let upstream = Upstream::answers(200, "ok");
-    let proxy = proxy(&listening("    limits: { max_headers: 20 }\n", &upstream)).await;
+    let proxy = proxy_over(
+        version,
+        &listening("    limits: { max_headers: 20 }\n", &upstream),
+    )
+    .await;
     let cookies: Vec<String> = (0..180).map(|number| format!("c{number}=1")).collect();
     let mut request = http::Request::get(crate::support::h2::uri("/"));
     for cookie in &cookies {
         request = request.header("cookie", cookie);
     }
-    let mut client = H2::connect(proxy.web()).await;
+    let mut client = H2::connect(proxy.streams()).await;
     assert_eq!(
         client
             .ask(request.body(&b""[..]).expect("a request"))
@@ -84,10 +93,14 @@ async fn a_target_that_is_too_long_is_414() {
     assert_eq!(upstream.requests(), 0);
 }
 
-#[tokio::test]
-async fn a_body_that_announces_too_much_is_413_at_once() {
+over_both!(a_body_that_announces_too_much_is_413_at_once);
+async fn a_body_that_announces_too_much_is_413_at_once(version: Version) {
     let upstream = Upstream::answers(200, "ok");
-    let proxy = proxy(&listening("    limits: { max_body_size: 1KiB }\n", &upstream)).await;
+    let proxy = proxy_over(
+        version,
+        &listening("    limits: { max_body_size: 1KiB }\n", &upstream),
+    )
+    .await;
     assert_eq!(ask(proxy.web(), "POST", "/", "", &[b'x'; 1024]).await.status, 200);
     let mut client = Client::connect(proxy.web()).await;
     // Not one byte of it is sent.
@@ -100,7 +113,7 @@ async fn a_body_that_announces_too_much_is_413_at_once() {
     let request = http::Request::post(crate::support::h2::uri("/"))
         .body(&[b'x'; 2000][..])
         .expect("a request");
-    H2::connect(proxy.web())
+    H2::connect(proxy.streams())
         .await
         .ask(request)
         .await
@@ -315,8 +328,8 @@ async fn an_exchange_lasts_so_long_and_no_longer() {
     proxy.logged(|line| line["reason"] == "max_duration").await;
 }
 
-#[tokio::test]
-async fn the_longest_duration_also_ends_a_response_that_waits_for_its_client() {
+over_both!(the_longest_duration_also_ends_a_response_that_waits_for_its_client);
+async fn the_longest_duration_also_ends_a_response_that_waits_for_its_client(version: Version) {
     let upstream = Upstream::each(|mut peer| async move {
         peer.request().await?;
         peer.send(b"HTTP/1.1 200 OK\r\ncontent-length: 1000000000000\r\n\r\n")
@@ -327,10 +340,10 @@ async fn the_longest_duration_also_ends_a_response_that_waits_for_its_client() {
         }
     });
     let route = "    max_duration: 2s\n    idle_timeout: 1h\n";
-    let proxy = proxy(&with(route, "", &[upstream.address()])).await;
+    let proxy = proxy_over(version, &with(route, "", &[upstream.address()])).await;
     let mut http1 = Client::connect(proxy.web()).await;
     http1.send(request("GET", "/1", "", b"")).await;
-    let mut http2 = H2::connect(proxy.web()).await;
+    let mut http2 = H2::connect(proxy.streams()).await;
     let head = http::Request::get(crate::support::h2::uri("/2"))
         .body(())
         .expect("a request");
@@ -397,4 +410,32 @@ async fn streams_that_are_opened_to_be_reset_end_the_connection() {
     );
     // Others are served as before.
     assert_eq!(get(proxy.admin(), "/livez").await.status, 200);
+}
+
+over_both!(the_timeouts_of_a_route_end_one_stream_and_leave_its_connection);
+async fn the_timeouts_of_a_route_end_one_stream_and_leave_its_connection(version: Version) {
+    for (upstream, route, status, reason) in [
+        (
+            Upstream::stalls(),
+            "    timeout: 300ms\n    retry: off\n",
+            Some(504),
+            "upstream_timeout",
+        ),
+        (
+            Upstream::stalls_after_headers(),
+            "    idle_timeout: 300ms\n",
+            None,
+            "stream_idle",
+        ),
+    ] {
+        let proxy = proxy_over(version, &with(route, "", &[upstream.address()])).await;
+        let mut client = H2::connect(proxy.streams()).await;
+        for path in ["/first", "/second"] {
+            let request = http::Request::get(crate::support::h2::uri(path)).body(&b""[..]);
+            let answer = client.try_ask(request.expect("a request")).await;
+            assert_eq!(answer.ok().map(|answer| answer.status), status);
+            assert_eq!(proxy.logged(|line| line["path"] == path).await["reason"], reason);
+        }
+        eventually("the attempts are given up", || upstream.open() == 0).await;
+    }
 }

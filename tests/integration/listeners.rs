@@ -8,7 +8,8 @@ use tokio::net::TcpStream;
 use crate::support::client::{self, Client, get};
 use crate::support::h2::{H2, collect, uri};
 use crate::support::pki::Authority;
-use crate::support::proxy::{Start, proxy, to};
+use crate::support::proxy::{Start, proxy, proxy_over, to};
+use crate::support::relay::{Version, over_both};
 use crate::support::tls;
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon};
@@ -322,11 +323,15 @@ async fn a_head_of_http_2_that_does_not_end_is_given_up() {
     assert_eq!(get(proxy.web(), "/").await.status, 200);
 }
 
-#[tokio::test]
-async fn a_body_of_http_2_that_stalls_ends_its_stream_only() {
+over_both!(a_body_that_stalls_ends_its_stream_only);
+async fn a_body_that_stalls_ends_its_stream_only(version: Version) {
     let upstream = Upstream::answers(200, "ok");
-    let proxy = proxy(&listening("    timeouts: { body_idle: 300ms }\n", &upstream)).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(
+        version,
+        &listening("    timeouts: { body_idle: 300ms }\n", &upstream),
+    )
+    .await;
+    let mut client = H2::connect(proxy.streams()).await;
     let request = http::Request::post(uri("/"))
         .header("content-length", 100)
         .body(())

@@ -46,6 +46,7 @@ mod h1;
 mod h2;
 mod h3;
 mod h3_lifecycle;
+mod h3_limits;
 mod health;
 mod health_http2;
 mod hold;

@@ -8,7 +8,8 @@ use std::process::{Child, Command, Stdio};
 use crate::support::client::{Client, ask};
 use crate::support::eventually;
 use crate::support::h2::H2;
-use crate::support::proxy::proxy;
+use crate::support::proxy::proxy_over;
+use crate::support::relay::{Version, over_both};
 
 /// A running nginx.
 struct Nginx {
@@ -93,8 +94,8 @@ fn is_installed() -> bool {
         .is_ok()
 }
 
-#[tokio::test]
-async fn the_quickstart_serves_two_nginx_in_turn() {
+over_both!(the_quickstart_serves_two_nginx_in_turn);
+async fn the_quickstart_serves_two_nginx_in_turn(version: Version) {
     assert!(
         is_installed(),
         "this test needs nginx: apt-get install nginx-light"
@@ -105,7 +106,7 @@ async fn the_quickstart_serves_two_nginx_in_turn() {
          load_balancing: round_robin\n    slow_start: off\n    endpoints: [{}, {}]\n",
         nginx[0].address, nginx[1].address
     );
-    let proxy = proxy(&config).await;
+    let proxy = proxy_over(version, &config).await;
     let mut client = Client::connect(proxy.web()).await;
     let mut seen = std::collections::BTreeMap::new();
     // Each nginx closes its connections after seven requests; nobody notices.
@@ -129,6 +130,6 @@ async fn the_quickstart_serves_two_nginx_in_turn() {
     assert_eq!(answer.text(), "shop.example,127.0.0.1");
     assert_eq!(ask(proxy.web(), "POST", "/hello.txt", "", b"x").await.status, 405);
     assert_eq!(client.get("/nothing").await.status, 404);
-    let answer = H2::connect(proxy.web()).await.get("/big.bin").await;
+    let answer = H2::connect(proxy.streams()).await.get("/big.bin").await;
     assert_eq!((answer.status, answer.body.len()), (200, 3 << 20));
 }

@@ -3,7 +3,9 @@
 use rustix::process::Signal;
 
 use crate::support::client::{Client, ask, get};
-use crate::support::proxy::{Start, proxy, to, with};
+use crate::support::h2::{H2, uri};
+use crate::support::proxy::{Start, proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async};
 
@@ -544,4 +546,52 @@ async fn the_level_of_the_log_is_changed_while_it_runs() {
     assert_eq!(put("debug").await, 200);
     assert_eq!(proxy.admin_get("/api/v1/log").await.json()["level"], "debug");
     assert_eq!(put("loud").await, 400);
+}
+
+over_both!(a_stream_is_logged_and_counted);
+async fn a_stream_is_logged_and_counted(version: Version) {
+    let upstream = Upstream::sends(
+        &b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\na\r\n0123456789\r\n0\r\nx-sum: 9\r\n\r\n"[..],
+    );
+    let proxy = proxy_over(version, &with("    name: all\n", "", &[upstream.address()])).await;
+    let request = http::Request::post(uri("/path?secret=1")).header("user-agent", "a");
+    let mut client = H2::connect(proxy.streams()).await;
+    let answer = client.ask(request.body(&b"12345"[..]).expect("a request")).await;
+    assert_eq!(answer.trailers.get("x-sum"), Some("9"));
+    let line = proxy.logged(|line| line["path"] == "/path").await;
+    let expected = serde_json::json!({
+        "protocol": format!("HTTP/{}", version.number()),
+        "route": "all",
+        "method": "POST",
+        "status": 200,
+        "client": "127.0.0.1",
+        "attempts": 1,
+        "bytes_in": 5,
+        "bytes_out": 10,
+        "user_agent": "a",
+        "reason": null,
+    });
+    for (field, value) in expected.as_object().expect("an object") {
+        assert_eq!(&line[field], value, "{field} in {line}");
+    }
+    let listener = [("listener", line["listener"].as_str().expect("a name"))];
+    let counted = || async {
+        let metrics = proxy.metrics().await;
+        [
+            metrics.sum("bellwether_requests_total", &[("route", "all"), ("code", "200")]),
+            metrics.sum("bellwether_request_duration_seconds_count", &[("route", "all")]),
+            metrics.sum("bellwether_requests_in_flight", &[]),
+            metrics.sum("bellwether_downstream_connections_total", &listener),
+            metrics.sum("bellwether_downstream_connections", &listener),
+        ]
+    };
+    eventually_async("it is counted", || async {
+        counted().await == [1.0, 1.0, 0.0, 1.0, 1.0]
+    })
+    .await;
+    drop(client);
+    eventually_async("its connection is gone", || async {
+        counted().await == [1.0, 1.0, 0.0, 1.0, 0.0]
+    })
+    .await;
 }

@@ -11,7 +11,8 @@ use crate::support::frames::{
     END_HEADERS, END_STREAM, Frames, GOAWAY, HEADERS, PING, RST_STREAM, block, frame,
 };
 use crate::support::h2::{H2, collect, uri, write};
-use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon};
 
@@ -66,8 +67,8 @@ async fn a_map_that_cancels_its_tiles_keeps_its_connection() {
     .await;
 }
 
-#[tokio::test]
-async fn a_refused_upload_over_http_2_is_not_reset_while_its_client_sends() {
+over_both!(a_refused_upload_is_not_reset_while_its_client_sends);
+async fn a_refused_upload_is_not_reset_while_its_client_sends(version: Version) {
     let upstream = Upstream::each(|mut peer| async move {
         peer.head().await?;
         peer.send(b"HTTP/1.1 401 No\r\ncontent-length: 6\r\n\r\nlog in")
@@ -77,8 +78,8 @@ async fn a_refused_upload_over_http_2_is_not_reset_while_its_client_sends() {
     // Several windows, so that the proxy has to read it.
     let content = Bytes::from(vec![0; 2 << 20]);
     for (route, status) in [("", 401), ("    max_body_size: 1KiB\n", 413)] {
-        let proxy = proxy(&with(route, "", &[upstream.address()])).await;
-        let mut client = H2::connect(proxy.web()).await;
+        let proxy = proxy_over(version, &with(route, "", &[upstream.address()])).await;
+        let mut client = H2::connect(proxy.streams()).await;
         let request = Request::put(uri("/")).header("content-length", content.len());
         let (response, mut send) = client.start(request.body(()).expect("a request"), false).await;
         let sent = soon("the upload", write(&mut send, content.clone(), true)).await;
@@ -87,15 +88,15 @@ async fn a_refused_upload_over_http_2_is_not_reset_while_its_client_sends() {
     }
 }
 
-#[tokio::test]
-async fn the_head_of_a_refusal_waits_a_moment_for_its_body_but_not_for_ever() {
+over_both!(the_head_of_a_refusal_waits_a_moment_for_its_body_but_not_for_ever);
+async fn the_head_of_a_refusal_waits_a_moment_for_its_body_but_not_for_ever(version: Version) {
     let upstream = Upstream::each(|mut peer| async move {
         peer.head().await?;
         peer.send(b"HTTP/1.1 401 No\r\ncontent-length: 6\r\n\r\n").await?;
         peer.reader.rest().await.map(drop)
     });
-    let proxy = proxy(&to(&[upstream.address()])).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &to(&[upstream.address()])).await;
+    let mut client = H2::connect(proxy.streams()).await;
     let request = Request::put(uri("/")).header("content-length", 5000);
     let began = tokio::time::Instant::now();
     let (response, _send) = client.start(request.body(()).expect("a request"), false).await;
@@ -199,13 +200,13 @@ async fn an_address_is_limited_only_when_it_would_crowd_out_others() {
     assert_eq!(connections_of([127, 0, 0, 1], &written, 300).await.len(), 256);
 }
 
-#[tokio::test]
-async fn a_long_target_is_served_over_both_protocols() {
+over_both!(a_long_target_is_served_over_both_protocols);
+async fn a_long_target_is_served_over_both_protocols(version: Version) {
     let upstream = Upstream::answers(200, "ok");
-    let proxy = proxy(&to(&[upstream.address()])).await;
+    let proxy = proxy_over(version, &to(&[upstream.address()])).await;
     let target = format!("/?q={}", "a".repeat(30_000));
     assert_eq!(get(proxy.web(), &target).await.status, 200);
-    assert_eq!(H2::connect(proxy.web()).await.get(&target).await.status, 200);
+    assert_eq!(H2::connect(proxy.streams()).await.get(&target).await.status, 200);
 }
 
 #[tokio::test]

@@ -6,8 +6,10 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::support::client::{Client, Stream, get};
+use crate::support::h2::H2;
 use crate::support::load::Load;
-use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon};
 
@@ -482,4 +484,16 @@ async fn a_tunnel_outlives_a_reload() {
     }
     client.finish().await;
     client.is_closed().await;
+}
+
+over_both!(the_next_stream_of_an_open_connection_meets_the_new_access_rule);
+async fn the_next_stream_of_an_open_connection_meets_the_new_access_rule(version: Version) {
+    let upstream = Upstream::answers(200, "ok");
+    let proxy = proxy_over(version, &to(&[upstream.address()])).await;
+    let mut client = H2::connect(proxy.streams()).await;
+    assert_eq!(client.get("/").await.status, 200);
+    proxy
+        .reload(&with("    allow: 10.0.0.0/8\n", "", &[upstream.address()]))
+        .await;
+    client.get("/").await.is_refusal(403, "denied");
 }

@@ -9,9 +9,10 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use crate::support::client::{Answer, Client, ask, get, request};
-use crate::support::h2::H2Upstream;
+use crate::support::h2::{H2, H2Upstream, uri};
 use crate::support::load::Load;
-use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::{Refusing, Upstream};
 use crate::support::{eventually_async, soon};
 
@@ -578,4 +579,41 @@ async fn no_retry_comes_before_the_least_wait() {
     get(proxy.web(), "/").await;
     assert_eq!(failing.requests(), 3);
     assert!(began.elapsed().as_millis() >= 590);
+}
+
+over_both!(the_body_of_a_stream_is_replayed_up_to_its_bound);
+async fn the_body_of_a_stream_is_replayed_up_to_its_bound(version: Version) {
+    for (length, is_announced, is_replayed) in [
+        (30_000, true, true),
+        (30_000, false, true),
+        (200_000, false, false),
+    ] {
+        let upstream = Upstream::each(|mut peer| async move {
+            while let Some(request) = peer.request().await? {
+                if peer.index == 0 {
+                    peer.reset();
+                    break;
+                }
+                peer.answer(&request, 200, "", &request.body).await?;
+            }
+            Ok(())
+        });
+        let proxy = proxy_over(version, &to(&[upstream.address()])).await;
+        let body: Vec<u8> = (b'a'..=b'z').cycle().take(length).collect();
+        let mut request = http::Request::put(uri("/"));
+        if is_announced {
+            request = request.header("content-length", length);
+        }
+        let mut client = H2::connect(proxy.streams()).await;
+        let answer = client.ask(request.body(&body[..]).expect("a request")).await;
+        assert_eq!(
+            (answer.status, answer.body == body, upstream.requests()),
+            if is_replayed {
+                (200, true, 2)
+            } else {
+                (502, false, 1)
+            },
+            "{length} bytes, announced: {is_announced}"
+        );
+    }
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use crate::support::client::{Client, ask, get};
 use crate::support::h2::{H2, H2Upstream, uri};
-use crate::support::proxy::{Proxy, proxy, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, soon};
 
@@ -198,11 +199,11 @@ async fn a_client_that_names_no_host_is_sent_to_none() {
     assert_eq!(upstream.only().fields.all("host"), [own.as_str()]);
 }
 
-#[tokio::test]
-async fn a_direct_response_is_ours() {
+over_both!(a_direct_response_is_ours);
+async fn a_direct_response_is_ours(version: Version) {
     let config = "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - match: { path: /empty }\n    direct_response: { status: 200 }\n  - direct_response:\n      status: 418\n      body: \"short and stout\\n\"\n      \
                   headers: { x-pot: \"{host}\" }\n";
-    let proxy = proxy(config).await;
+    let proxy = proxy_over(version, config).await;
     let mut client = Client::connect(proxy.web()).await;
     for _ in 0..2 {
         let answer = client.get("/").await;
@@ -218,12 +219,12 @@ async fn a_direct_response_is_ours() {
     assert_eq!((answer.status, answer.body.len()), (418, 0));
     // What GET would have got (RFC 9110 §9.3.2).
     assert_eq!(answer.fields.get("content-length"), Some("16"));
-    let mut over_http_2 = H2::connect(proxy.web()).await;
+    let mut streams = H2::connect(proxy.streams()).await;
     for (path, length) in [("/", "16"), ("/empty", "0")] {
         let answer = ask(proxy.web(), "HEAD", path, "", b"").await;
         assert_eq!((path, answer.fields.get("content-length")), (path, Some(length)));
         let request = http::Request::head(uri(path)).body(&b""[..]).expect("a request");
-        let answer = over_http_2.ask(request).await;
+        let answer = streams.ask(request).await;
         assert_eq!((path, answer.fields.get("content-length")), (path, Some(length)));
     }
 }

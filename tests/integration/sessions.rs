@@ -5,9 +5,11 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use crate::support::client::{Answer, ask};
-use crate::support::eventually_async;
-use crate::support::proxy::{Proxy, proxy};
+use crate::support::h2::{H2, uri};
+use crate::support::proxy::{Proxy, proxy_over};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
+use crate::support::{eventually_async, soon};
 
 /// What a member has and is.
 #[derive(Clone, Copy, Debug, Default)]
@@ -99,6 +101,10 @@ pub(crate) const BY_HEADER: Setup = Setup {
 };
 
 pub(crate) async fn in_front_of(members: &[Member], setup: &Setup) -> Proxy {
+    in_front_over(Version::Http2, members, setup).await
+}
+
+async fn in_front_over(version: Version, members: &[Member], setup: &Setup) -> Proxy {
     let Setup {
         consistency,
         route,
@@ -113,7 +119,7 @@ pub(crate) async fn in_front_of(members: &[Member], setup: &Setup) -> Proxy {
          10s\n{leader}runtime: {{ session_keys: {keys} }}\n",
         endpoints.join(", ")
     );
-    let proxy = proxy(&config).await;
+    let proxy = proxy_over(version, &config).await;
     eventually_async("somebody leads, and all write one history", || async {
         let group = proxy.admin_get("/api/v1/leaders/app").await.json();
         let endpoints = group["endpoints"].as_array().expect("endpoints");
@@ -527,4 +533,26 @@ async fn a_client_may_ask_for_more_than_its_route_promises() {
         let answer = ask(address, "GET", "/", "x-bellwether-op: write\r\n", b"").await;
         assert_eq!(answer.text(), "5");
     }
+}
+
+over_both!(a_stream_reads_what_another_has_written, flavor = "multi_thread");
+async fn a_stream_reads_what_another_has_written(version: Version) {
+    let members = three(true);
+    let proxy = in_front_over(version, &members, &BY_HEADER).await;
+    let mut client = H2::connect(proxy.streams()).await;
+    let write = http::Request::post(uri("/")).body(&b"one"[..]);
+    let written = client.ask(write.expect("a request")).await;
+    let token = written.fields.get("x-bellwether-session").expect("a token");
+    for _ in 0..10 {
+        let read = http::Request::get(uri("/")).header("x-bellwether-session", token);
+        assert_eq!(
+            client.ask(read.body(&b""[..]).expect("a request")).await.text(),
+            "1"
+        );
+    }
+    // The control: without the token, a replica that lags may answer.
+    soon("an old state", async {
+        while client.get("/").await.text() != "0" {}
+    })
+    .await;
 }

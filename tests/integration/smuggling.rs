@@ -6,7 +6,8 @@
 use crate::support::client::{Client, get, request};
 use crate::support::h2::H2;
 use crate::support::http1::latin1;
-use crate::support::proxy::{proxy, to, with};
+use crate::support::proxy::{proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 
 /// Requests that are 400 and the end of the connection. `~` stands for the usual host line.
@@ -435,8 +436,8 @@ async fn content_where_none_may_be_does_not_reach_the_client() {
     }
 }
 
-#[tokio::test]
-async fn a_body_that_breaks_off_is_not_passed_off_as_whole() {
+over_both!(a_body_that_breaks_off_is_not_passed_off_as_whole);
+async fn a_body_that_breaks_off_is_not_passed_off_as_whole(version: Version) {
     let cases: [(&str, &[u8]); 4] = [
         ("too short", b"HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nhalf"),
         (
@@ -454,24 +455,27 @@ async fn a_body_that_breaks_off_is_not_passed_off_as_whole() {
     ];
     for (name, bytes) in cases {
         let upstream = Upstream::sends_and_closes(bytes);
-        let proxy = proxy(&with(
-            "    retry: off\n",
-            "    outlier_detection: off\n",
-            &[upstream.address()],
-        ))
+        let proxy = proxy_over(
+            version,
+            &with(
+                "    retry: off\n",
+                "    outlier_detection: off\n",
+                &[upstream.address()],
+            ),
+        )
         .await;
         let mut client = Client::connect(proxy.web()).await;
         client.send(request("GET", "/", "", b"")).await;
         let answer = client.try_answer("GET").await;
         let passed_off = answer.as_ref().is_ok_and(|answer| answer.status != 502);
         assert!(!passed_off, "{name}: {answer:?}");
-        let mut client = H2::connect(proxy.web()).await;
+        let mut client = H2::connect(proxy.streams()).await;
         let request = http::Request::get(crate::support::h2::uri("/"))
             .body(&b""[..])
             .expect("a request");
         let answer = client.try_ask(request).await;
         let passed_off = answer.as_ref().is_ok_and(|answer| answer.status != 502);
-        assert!(!passed_off, "{name} over HTTP/2: {answer:?}");
+        assert!(!passed_off, "{name} over {version:?}: {answer:?}");
         proxy
             .logged(|line| {
                 line["reason"]

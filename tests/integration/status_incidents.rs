@@ -9,7 +9,8 @@ use crate::status::problem;
 use crate::support::client::{Client, get};
 use crate::support::eventually_async;
 use crate::support::grpc::{GrpcClient, say};
-use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 
 /// Starts a request ten times a second, until it is dropped. Each client disconnects after `patience`.
@@ -97,11 +98,11 @@ async fn one_request_to_a_wrong_port_is_enough_and_is_not_the_present_for_ever()
     becomes_fine(&proxy).await;
 }
 
-#[tokio::test]
-async fn an_error_that_is_told_by_grpc_is_a_failure() {
+over_both!(an_error_that_is_told_by_grpc_is_a_failure);
+async fn an_error_that_is_told_by_grpc_is_a_failure(version: Version) {
     let dead = Upstream::refuses();
-    let proxy = proxy(&to(&[dead.address()])).await;
-    let mut client = GrpcClient::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &to(&[dead.address()])).await;
+    let mut client = GrpcClient::connect(proxy.streams()).await;
     let called = client
         .one("/test.Echo/One", tonic::Request::new(say("", 0)))
         .await;

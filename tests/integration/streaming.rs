@@ -10,7 +10,8 @@ use tokio::io::AsyncWriteExt;
 use crate::support::client::Client;
 use crate::support::h2::{H2, head, uri, write};
 use crate::support::http1::Framing;
-use crate::support::proxy::{Proxy, proxy, to, with};
+use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{PATIENCE, soon};
 
@@ -99,12 +100,12 @@ async fn a_gibibyte_each_way_over_http_1_leaves_memory_flat() {
     assert!(client.ask("POST", "/", "", b"again").await.keep_alive);
 }
 
-#[tokio::test]
-async fn many_mebibytes_each_way_over_http_2_leave_memory_flat() {
+over_both!(many_mebibytes_each_way_on_a_stream_leave_memory_flat);
+async fn many_mebibytes_each_way_on_a_stream_leave_memory_flat(version: Version) {
     const LENGTH: u64 = 128 * MIB;
     let upstream = mirror_of_lengths();
-    let proxy = proxy(&to(&[upstream.address()])).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &to(&[upstream.address()])).await;
+    let mut client = H2::connect(proxy.streams()).await;
     let warm = Request::post(uri("/"))
         .header("content-length", 4)
         .body(&b"warm"[..])

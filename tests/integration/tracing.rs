@@ -9,10 +9,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::process::Signal;
 
 use crate::support::client::{Client, ask, get, request};
-use crate::support::h2::H2Upstream;
+use crate::support::h2::{H2, H2Upstream, uri};
 use crate::support::otlp::{Rotel, Span, hex, received, spans};
 use crate::support::pki::Authority;
-use crate::support::proxy::{Proxy, Start, proxy, to, with};
+use crate::support::proxy::{Proxy, Start, proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, tls};
 
@@ -580,4 +581,30 @@ async fn the_attempt_of_a_fallback_names_its_cause() {
     let [_, _, second] = spans(&collector).await;
     assert_eq!(story(&second), ["2", "fallback", "response"]);
     assert_eq!(second.name, "GET spare");
+}
+
+over_both!(a_stream_continues_its_trace_and_names_its_version);
+async fn a_stream_continues_its_trace_and_names_its_version(version: Version) {
+    let (app, collector) = (Upstream::answers(200, ""), collector());
+    let config = to(&[app.address()]) + &tracing(collector.address(), ALL);
+    let proxy = proxy_over(version, &config).await;
+    let request = http::Request::get(uri("/orders")).header("traceparent", format!("00-{TRACE}-{PARENT}-01"));
+    let mut client = H2::connect(proxy.streams()).await;
+    client.ask(request.body(&b""[..]).expect("a request")).await;
+    let [request, attempt] = spans::<2>(&collector).await;
+    assert_eq!([hex(&request.trace), hex(&request.parent)], [TRACE, PARENT]);
+    let keys = [
+        "url.path",
+        "http.response.status_code",
+        "network.protocol.version",
+    ];
+    assert_eq!(
+        keys.map(|key| request.get(key)),
+        ["/orders", "200", version.number()]
+    );
+    assert_eq!(attempt.parent, request.id);
+    assert_eq!(
+        app.only().fields.get("traceparent"),
+        Some(&*traceparent(&attempt))
+    );
 }

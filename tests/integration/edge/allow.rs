@@ -5,7 +5,8 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use super::{config, get};
 use crate::support::client::{Client, ask};
 use crate::support::h2::{H2, collect, uri};
-use crate::support::proxy::{Start, proxy};
+use crate::support::proxy::{Start, proxy_over};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async};
 
@@ -18,8 +19,8 @@ fn basic(login: &str) -> String {
     format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(login))
 }
 
-#[tokio::test]
-async fn addresses_are_checked_on_every_way_into_a_route() {
+over_both!(addresses_are_checked_on_every_way_into_a_route);
+async fn addresses_are_checked_on_every_way_into_a_route(version: Version) {
     let (app, copies, dead) = (
         Upstream::named("app"),
         Upstream::named("copy"),
@@ -47,7 +48,7 @@ clusters:
 ", app.address(), copies.address(), dead.address())
     };
     for (allowed, is_in) in [("10.0.0.0/8", false), ("[10.0.0.0/8, 127.0.0.1]", true)] {
-        let proxy = proxy(&config(allowed)).await;
+        let proxy = proxy_over(version, &config(allowed)).await;
         let mut answers = Vec::new();
         for path in [
             "/",
@@ -64,12 +65,15 @@ clusters:
         answers.push(ask(proxy.web(), "OPTIONS", "/", "max-forwards: 0\r\n", b"").await);
         let preflight = "origin: https://a.example\r\naccess-control-request-method: PUT\r\n";
         answers.push(ask(proxy.web(), "OPTIONS", "/", preflight, b"").await);
-        let mut h2 = H2::connect(proxy.web()).await;
+        let mut h2 = H2::connect(proxy.streams()).await;
         answers.push(h2.get("/").await);
-        let connect =
-            http::Request::connect(uri("/redirect")).extension(h2::ext::Protocol::from_static("websocket"));
-        let (answer, _open) = h2.start(connect.body(()).unwrap(), false).await;
-        answers.push(collect(answer).await.unwrap());
+        // The proxy offers no extended CONNECT over HTTP/3.
+        if version == Version::Http2 {
+            let connect = http::Request::connect(uri("/redirect"))
+                .extension(h2::ext::Protocol::from_static("websocket"));
+            let (answer, _open) = h2.start(connect.body(()).unwrap(), false).await;
+            answers.push(collect(answer).await.unwrap());
+        }
         for answer in answers {
             match is_in {
                 true => assert!(answer.status < 400, "{answer:?}"),

@@ -5,7 +5,8 @@ use std::io::Read;
 use super::{config, get};
 use crate::support::client::{Client, ask, request};
 use crate::support::h2::{H2, uri};
-use crate::support::proxy::proxy;
+use crate::support::proxy::{proxy, proxy_over};
+use crate::support::relay::{Version, over_both};
 use crate::support::soon;
 use crate::support::upstream::Upstream;
 
@@ -59,11 +60,14 @@ fn service() -> Upstream {
     })
 }
 
-#[tokio::test]
-async fn clients_get_the_same_bytes_in_the_coding_that_they_prefer() {
+over_both!(clients_get_the_same_bytes_in_the_coding_that_they_prefer);
+async fn clients_get_the_same_bytes_in_the_coding_that_they_prefer(version: Version) {
     let app = service();
-    let proxy = proxy(&config("compression: true", &app)).await;
-    let (mut h1, mut h2) = (Client::connect(proxy.web()).await, H2::connect(proxy.web()).await);
+    let proxy = proxy_over(version, &config("compression: true", &app)).await;
+    let (mut h1, mut h2) = (
+        Client::connect(proxy.web()).await,
+        H2::connect(proxy.streams()).await,
+    );
     for (accepted, coding) in [
         ("GZIP", Some("gzip")),
         ("gzip, br, zstd", Some("zstd")),

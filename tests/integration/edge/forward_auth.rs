@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use super::{config, get};
 use crate::support::client::ask;
 use crate::support::h2::{H2, uri};
-use crate::support::proxy::proxy;
+use crate::support::proxy::{proxy, proxy_over};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 
 const RULE: &str = "{ forward_auth: { cluster: login, path: '/verify?group=a', copy: [x-user, x-email, x-forwarded-user] } }";
@@ -90,10 +91,10 @@ async fn a_client_that_another_entry_admits_cannot_choose_its_identity() {
     assert_eq!(login.requests(), 0);
 }
 
-#[tokio::test]
-async fn refusals_are_passed_on_whole_and_a_dead_endpoint_is_retried() {
+over_both!(refusals_are_passed_on_whole_and_a_dead_endpoint_is_retried);
+async fn refusals_are_passed_on_whole_and_a_dead_endpoint_is_retried(version: Version) {
     let (app, login, dead) = (Upstream::named("app"), login_service(), Upstream::refuses());
-    let proxy = proxy(&guarded(RULE, &app, &[dead.address(), login.address()])).await;
+    let proxy = proxy_over(version, &guarded(RULE, &app, &[dead.address(), login.address()])).await;
     for fields in ["", FORGED, "connection: upgrade\r\nupgrade: websocket\r\n"] {
         let answer = get(&proxy, "/", fields).await;
         assert_eq!(
@@ -104,7 +105,7 @@ async fn refusals_are_passed_on_whole_and_a_dead_endpoint_is_retried() {
     }
     assert_eq!(get(&proxy, "/", "cookie: s=eve\r\n").await.status, 403);
     let call = http::Request::post(uri("/a.B/C")).header("content-type", "application/grpc");
-    let answer = H2::connect(proxy.web())
+    let answer = H2::connect(proxy.streams())
         .await
         .ask(call.body(&b""[..]).unwrap())
         .await;

@@ -4,20 +4,21 @@ use http::Request;
 
 use super::{config, get};
 use crate::support::h2::H2;
-use crate::support::proxy::{Start, proxy};
+use crate::support::proxy::{Start, proxy, proxy_over};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 
 fn routes(routes: &str, app: &Upstream) -> String {
     let endpoints = [app.address()];
     format!(
-        "listeners: {{ web: '127.0.0.1:0' }}\nroutes:\n{routes}\nclusters:\n  app: {{ endpoints: {endpoints:?} }}\n"
+        "listeners:\n  web: 127.0.0.1:0\nroutes:\n{routes}\nclusters:\n  app: {{ endpoints: {endpoints:?} }}\n"
     )
 }
 
-#[tokio::test]
-async fn the_stricter_route_takes_a_path_with_several_readings() {
+over_both!(the_stricter_route_takes_a_path_with_several_readings);
+async fn the_stricter_route_takes_a_path_with_several_readings(version: Version) {
     let app = Upstream::echo();
-    let proxy = proxy(&routes(
+    let proxy = proxy_over(version, &routes(
         "  - { match: { path_prefix: [/admin, '/v1/db:drop', /v2/db%3Adrop] }, cluster: app, allow: 10.0.0.0/8 }
   - { match: { path: /staff }, cluster: app, allow: 127.0.0.1 }
   - { match: { path_regex: '/projects/[^/]+/uploads' }, cluster: app, max_body_size: 1GiB }
@@ -25,7 +26,7 @@ async fn the_stricter_route_takes_a_path_with_several_readings() {
         &app,
     ))
     .await;
-    let mut modern = H2::connect(proxy.web()).await;
+    let mut modern = H2::connect(proxy.streams()).await;
     for target in [
         "/admin%2fusers",
         "/admin%5Cusers",
@@ -387,13 +388,13 @@ async fn the_login_service_approves_every_reading() {
     }
 }
 
-#[tokio::test]
-async fn a_host_that_is_too_long_for_routes_is_refused_over_both_protocols() {
+over_both!(a_host_that_is_too_long_for_routes_is_refused_over_both_protocols);
+async fn a_host_that_is_too_long_for_routes_is_refused_over_both_protocols(version: Version) {
     let app = Upstream::echo();
     let closed =
         "  - { match: { host: '*.internal' }, cluster: app, allow: 10.0.0.0/8 }\n  - { cluster: app }";
-    let proxy = proxy(&routes(closed, &app)).await;
-    let mut modern = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &routes(closed, &app)).await;
+    let mut modern = H2::connect(proxy.streams()).await;
     for (length, status) in [(255, 403), (256, 400)] {
         let host = format!("{:a>length$}", ".internal");
         assert_eq!(

@@ -14,6 +14,7 @@ use bellwether_core::Prng;
 use super::paths::closes_admin;
 use crate::support::client::{Client, get};
 use crate::support::h2::H2;
+use crate::support::h3::Site;
 use crate::support::proxy::proxy;
 
 const CLOSED: [&str; 2] = ["admin/users.txt", "v1/db:drop"];
@@ -122,19 +123,31 @@ fn disguised(rng: &mut Prng, file: &str) -> String {
     target
 }
 
-fn config(app: SocketAddr, login: SocketAddr) -> String {
+fn config(app: SocketAddr, login: SocketAddr, site: &Site) -> String {
+    let quic = format!(
+        "{{ address: '127.0.0.1:0', protocols: [http1, http3], tls: {{ certificates: [{{ cert: {}, key: {} }}] }} }}",
+        site.issued.cert.display(),
+        site.issued.key.display()
+    );
     format!(
-        r"listeners: {{ web: '127.0.0.1:0', some: '127.0.0.1:0', most: '127.0.0.1:0', login: '127.0.0.1:0' }}
+        r"listeners:
+  web: 127.0.0.1:0
+  some: 127.0.0.1:0
+  most: 127.0.0.1:0
+  login: 127.0.0.1:0
+  some-h3: {quic}
+  most-h3: {quic}
+  login-h3: {quic}
 routes:
-  - {{ listeners: some, match: {{ path_prefix: [/admin, '/v1/db:drop'] }}, cluster: app, allow: 10.0.0.0/8 }}
-  - {{ listeners: most, match: {{ path_prefix: /public }}, cluster: app }}
-  - {{ listeners: most, match: {{ path_regex: '.*\.css' }}, cluster: app }}
-  - listeners: most
+  - {{ listeners: [some, some-h3], match: {{ path_prefix: [/admin, '/v1/db:drop'] }}, cluster: app, allow: 10.0.0.0/8 }}
+  - {{ listeners: [most, most-h3], match: {{ path_prefix: /public }}, cluster: app }}
+  - {{ listeners: [most, most-h3], match: {{ path_regex: '.*\.css' }}, cluster: app }}
+  - listeners: [most, most-h3]
     match: {{ path_regex: '/img-.*' }}
     rewrite: {{ regex: {{ pattern: '/img-(.*)', substitution: /public/$1 }} }}
     cluster: app
-  - {{ listeners: login, cluster: app, allow: {{ forward_auth: {{ cluster: login }} }} }}
-  - {{ listeners: [web, some], cluster: app }}
+  - {{ listeners: [login, login-h3], cluster: app, allow: {{ forward_auth: {{ cluster: login }} }} }}
+  - {{ listeners: [web, some, some-h3], cluster: app }}
 clusters:
   app: {{ endpoints: ['{app}'] }}
   login: {{ endpoints: ['{login}'] }}
@@ -149,12 +162,15 @@ async fn closed_files_stay_closed(command: fn(&Path, SocketAddr) -> Command) {
     }
     let server = Server::start(folder.path(), command).await;
     let login = closes_admin();
-    let proxy = proxy(&config(server.address, login.address())).await;
+    let site = Site::new();
+    let proxy = proxy(&config(server.address, login.address(), &site)).await;
     let mut guarded = Vec::new();
     for name in ["some", "most", "login"] {
         let address = proxy.listener(name);
         assert_eq!(get(address, &format!("/{OPEN}")).await.text(), "open", "{name}");
-        guarded.push((name, address, H2::connect(address).await));
+        let quic = site.connect(proxy.listener(&format!("{name}-h3"))).await;
+        assert_eq!(quic.get(&format!("/{OPEN}")).await.text(), "open", "{name}");
+        guarded.push((name, address, H2::connect(address).await, quic));
     }
     let mut rng = Prng::new(1);
     let mut reached_by_control = 0;
@@ -163,10 +179,15 @@ async fn closed_files_stay_closed(command: fn(&Path, SocketAddr) -> Command) {
         let target = disguised(&mut rng, CLOSED[round % 2]);
         let is_disguised = !CLOSED.iter().any(|file| target[1..].starts_with(file));
         reached_by_control += usize::from(is_disguised && get(proxy.web(), &target).await.text() == "closed");
-        for (name, address, modern) in &mut guarded {
+        for (name, address, modern, quic) in &mut guarded {
             let answer = match round % 3 {
                 0 => get(*address, &format!("http://test.example{target}")).await,
-                1 => modern.get(&target).await,
+                1 => {
+                    let answer = modern.get(&target).await;
+                    let over_quic = quic.get(&target).await;
+                    assert_eq!(over_quic.status, answer.status, "{name} {target}: {over_quic:?}");
+                    answer
+                }
                 _ => get(*address, &target).await,
             };
             assert!(answer.status < 500, "{name} {target}: {answer:?}");

@@ -3,7 +3,8 @@
 use crate::support::client::{Client, get};
 use crate::support::h2::{H2, uri};
 use crate::support::pki::Authority;
-use crate::support::proxy::{proxy, to, with};
+use crate::support::proxy::{proxy, proxy_over, to, with};
+use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, tls};
 
@@ -84,11 +85,11 @@ async fn a_login_at_a_login_service_stays_with_its_client() {
     assert_eq!(client.get("/").await.status, 200);
 }
 
-#[tokio::test]
-async fn the_connection_with_a_login_ends_with_its_client() {
+over_both!(the_connection_with_a_login_ends_with_its_client);
+async fn the_connection_with_a_login_ends_with_its_client(version: Version) {
     let server = mail_server();
-    let proxy = proxy(&(to(&[server.address()]) + ONE_WORKER)).await;
-    let mut client = H2::connect(proxy.web()).await;
+    let proxy = proxy_over(version, &(to(&[server.address()]) + ONE_WORKER)).await;
+    let mut client = H2::connect(proxy.streams()).await;
     for word in ["NTLM hello", "NTLM ada"] {
         let request = http::Request::get(uri("/")).header("authorization", word);
         client.ask(request.body(&b""[..]).unwrap()).await;

@@ -19,6 +19,7 @@ pub(crate) mod pki;
 pub(crate) mod postgres;
 pub(crate) mod proxy;
 pub(crate) mod redis;
+pub(crate) mod relay;
 pub(crate) mod tls;
 pub(crate) mod upstream;
 

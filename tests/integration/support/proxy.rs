@@ -14,6 +14,8 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, pr
 
 use super::client::{self, Answer, Client};
 use super::eventually;
+use super::h3::Site;
+use super::relay::{Relay, TWIN, Version, with_twin};
 
 /// A running proxy.
 #[derive(Debug)]
@@ -23,6 +25,7 @@ pub(crate) struct Proxy {
     output: Output,
     listeners: BTreeMap<String, SocketAddr>,
     admin: Option<SocketAddr>,
+    relay: Option<Box<Relay>>,
 }
 
 /// Who serves.
@@ -74,6 +77,17 @@ pub(crate) struct Finished {
 /// the machine that runs them. Everything else is the default.
 pub(crate) async fn proxy(config: &str) -> Proxy {
     Start::new(config).start().await
+}
+
+/// The same for a test whose clients reach it with this version, at [`Proxy::streams`].
+pub(crate) async fn proxy_over(version: Version, config: &str) -> Proxy {
+    if version == Version::Http2 {
+        return proxy(config).await;
+    }
+    let site = Site::new();
+    let mut proxy = proxy(&with_twin(config, &site)).await;
+    proxy.relay = Some(Box::new(Relay::start(site, proxy.listener(TWIN))));
+    proxy
 }
 
 /// A configuration with one listener `web` that sends everything to these endpoints.
@@ -212,6 +226,7 @@ impl Start {
             output,
             listeners: BTreeMap::new(),
             admin: None,
+            relay: None,
         };
         let output = proxy.output.clone();
         eventually("the proxy is ready", || {
@@ -331,6 +346,15 @@ impl Proxy {
         self.listener("web")
     }
 
+    /// Where a client of HTTP/2 connects, so that its requests arrive with the version given to [`proxy_over`].
+    #[track_caller]
+    pub(crate) fn streams(&self) -> SocketAddr {
+        match &self.relay {
+            Some(relay) => relay.address,
+            None => self.web(),
+        }
+    }
+
     #[track_caller]
     pub(crate) fn listener(&self, name: &str) -> SocketAddr {
         *self
@@ -405,7 +429,10 @@ impl Proxy {
 
     /// Writes the configuration anew. The listeners keep the addresses that they have.
     pub(crate) fn write(&self, config: &str) {
-        write_config(self.folder(), config);
+        match &self.relay {
+            Some(relay) => write_config(self.folder(), &with_twin(config, &relay.site)),
+            None => write_config(self.folder(), config),
+        }
     }
 
     /// Writes the configuration anew and waits until it is in force.

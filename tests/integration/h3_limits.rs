@@ -1,0 +1,139 @@
+//! When the proxy ends a connection or an upload over HTTP/3, and when it does not. The same cases for HTTP/2 look at GOAWAY
+//! and RST_STREAM, so they share no code with these.
+
+use crate::support::h3::{H3, Site, head, status};
+use crate::support::proxy::proxy;
+use crate::support::upstream::Upstream;
+use crate::support::{eventually, eventually_async, soon};
+
+const NO_ERROR: u32 = 0x100;
+const REQUEST_CANCELLED: u32 = 0x10c;
+
+#[tokio::test]
+async fn an_idle_connection_is_closed() {
+    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
+    let listener = "    timeouts: { keep_alive: 200ms }\n";
+    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+    assert_eq!(
+        site.connect(proxy.web()).await.closed().await,
+        u64::from(NO_ERROR)
+    );
+}
+
+#[tokio::test]
+async fn a_connection_serves_so_many_requests() {
+    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
+    let listener = "    limits: { max_requests_per_connection: 3 }\n";
+    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    for _ in 0..3 {
+        assert_eq!(client.get("/").await.status, 200);
+    }
+    assert_eq!(client.closed().await, u64::from(NO_ERROR));
+}
+
+#[tokio::test]
+async fn an_old_connection_says_goodbye_and_finishes_its_streams() {
+    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
+    let listener = "    timeouts: { max_connection_age: 1s }\n";
+    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let (upload, running) = client.raw(&head("POST", "/", &[])).await;
+    eventually_async("a new request is rejected", || async {
+        let (_, mut late) = client.raw(&head("GET", "/late", &[])).await;
+        soon("an answer", late.read_to_end(1 << 20)).await.is_err()
+    })
+    .await;
+    drop(upload);
+    assert_eq!(status(running).await, 200);
+    assert_eq!(client.closed().await, u64::from(NO_ERROR));
+}
+
+#[tokio::test]
+async fn in_critical_danger_clients_are_sent_away_with_their_next_request() {
+    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
+    let config = |memory| {
+        let important = site.config(["", "    priority: critical\n", ""], upstream.address());
+        crate::admission::may_use(&important, memory)
+    };
+    let proxy = proxy(&config("4GiB")).await;
+    let client = site.connect(proxy.web()).await;
+    assert_eq!(client.get("/").await.status, 200);
+    proxy.reload(&config("1MiB")).await;
+    crate::admission::level(&proxy, "critical").await;
+    assert_eq!(client.raw_status(&head("GET", "/", &[])).await, 200);
+    assert_eq!(client.closed().await, u64::from(NO_ERROR));
+}
+
+#[tokio::test]
+async fn a_map_that_cancels_its_tiles_keeps_its_connection() {
+    let (upstream, site) = (Upstream::stalls(), Site::new());
+    let proxy = proxy(&site.config(["", "", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let (_, _report) = client.raw(&head("GET", "/report", &[])).await;
+    for round in 1..=10 {
+        let mut tiles = Vec::new();
+        for _ in 0..16 {
+            tiles.push(client.raw(&head("GET", "/tile", &[])).await.1);
+        }
+        eventually("they arrive", || upstream.requests() == 1 + 16 * round).await;
+        for mut tile in tiles {
+            tile.stop(REQUEST_CANCELLED.into()).expect("a stream");
+        }
+        eventually("only the report is left", || upstream.open() == 1).await;
+    }
+    assert!(client.quic.close_reason().is_none());
+}
+
+#[tokio::test]
+async fn a_refused_upload_that_stalls_is_stopped_without_an_error() {
+    let (upstream, site) = (Upstream::stalls(), Site::new());
+    let proxy = proxy(&site.config(["", "    max_body_size: 1KiB\n", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    for sender in ["x-tool", "sec-fetch-mode"] {
+        let fields = [("content-length", "5000"), (sender, "cors")];
+        let (upload, response) = client.raw(&head("PUT", "/", &fields)).await;
+        assert_eq!(status(response).await, 413, "{sender}");
+        let code = soon("STOP_SENDING", upload.stopped())
+            .await
+            .expect("a connection");
+        assert_eq!(code, Some(NO_ERROR.into()), "{sender}");
+    }
+}
+
+#[tokio::test]
+async fn a_removed_or_revoked_certificate_loses_its_connection() {
+    let (upstream, mut site) = (Upstream::answers(200, "ok"), Site::new());
+    let [ada, bob, eve] =
+        ["ada", "bob", "eve"].map(|name| site.ca.issue(name, &[&format!("{name}.example")]));
+    let crl = site.ca.revoke("crl", &[]);
+    let config = |names: &str| {
+        let ca = site.ca.ca().display();
+        let auth = format!(
+            "      client_auth: {{ ca: {ca}, crl: {}, {names} }}\n",
+            crl.display()
+        );
+        site.config([&auth, "", ""], upstream.address())
+    };
+    let proxy = proxy(&config("")).await;
+    let mut open = Vec::new();
+    for issued in [&ada, &bob, &eve] {
+        let client = H3::connect(proxy.web(), site.client(Some(issued))).await;
+        let client = client.expect("a connection");
+        let running = client.raw(&head("POST", "/", &[])).await;
+        assert_eq!(client.get("/").await.status, 200);
+        open.push((client, running));
+    }
+    for is_revoked in [true, false] {
+        match is_revoked {
+            true => drop(site.ca.revoke("crl", &[eve.serial])),
+            false => proxy.reload(&config("allowed_names: ada.example")).await,
+        }
+        let (client, (_upload, mut response)) = open.pop().expect("a client");
+        client.closed().await;
+        response.read_to_end(1 << 20).await.expect_err("no response");
+        for (client, _) in &open {
+            assert_eq!(client.get("/").await.status, 200);
+        }
+    }
+}
