@@ -1,12 +1,16 @@
-//! Limits on reading the rest of an upload after its response, the same for HTTP/1.1 and HTTP/2.
+//! Limits on reading the rest of an upload after its response, the same for all versions of HTTP.
 //!
 //! Many clients read a response only when they have sent all, and lose it if their upload is cut.
 
+use std::future::poll_fn;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::shed::OverloadLevel;
 use bellwether_net::wheel::Timer;
+use bytes::Bytes;
+use http_body::Frame;
 
 use crate::Toolbox;
 
@@ -50,4 +54,23 @@ impl<'a> Linger<'a> {
         let is_overloaded = self.tools.connection_level() > OverloadLevel::Normal;
         now < self.until && !(is_overloaded && self.dropped > IN_OVERLOAD)
     }
+}
+
+/// Reads and drops the rest of a stream's content, until it ends, fails or takes too long.
+pub(crate) async fn discard<E>(
+    tools: &Toolbox,
+    mut poll_frame: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, E>>>,
+) {
+    let timer = tools.wheel.timer();
+    let mut linger = Linger::begin(tools, &timer);
+    poll_fn(|cx| {
+        loop {
+            match poll_frame(cx) {
+                Poll::Ready(Some(Ok(frame))) if linger.goes_on_after(frame.data_ref().map_or(0, Bytes::len)) => {}
+                Poll::Ready(_) => return Poll::Ready(()),
+                Poll::Pending => return timer.poll_expired(cx),
+            }
+        }
+    })
+    .await;
 }

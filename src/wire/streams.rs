@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
 use bellwether_headers::{HeaderFlags, Headers};
 use http::{HeaderName, HeaderValue, StatusCode, header};
@@ -33,6 +34,10 @@ pub(crate) struct Streams {
     pub(crate) idle_since: Cell<Moment>,
     /// Time at which the connection has reached its greatest age.
     old_at: Option<Moment>,
+    /// Number of running requests that have content.
+    uploads: Cell<u32>,
+    /// Number of them for which the window has room. It never shrinks, because what was granted cannot be taken back.
+    most_uploads: Cell<u32>,
     resets: Cell<u32>,
     opened: Cell<u32>,
     /// Time at which resets are counted from zero again.
@@ -59,6 +64,8 @@ impl Streams {
             settings,
             active: Cell::new(0),
             idle_since: Cell::new(now),
+            uploads: Cell::new(0),
+            most_uploads: Cell::new(0),
             resets: Cell::new(0),
             opened: Cell::new(0),
             window_ends: Cell::new(now.plus(RESET_WINDOW)),
@@ -100,6 +107,23 @@ impl Streams {
         {
             waker.wake();
         }
+    }
+
+    /// Counts a request with content. Returns the number of uploads if the window of the connection has to grow for them: those
+    /// that wait must not fill it, because they may wait for the others.
+    #[inline]
+    pub(crate) fn upload_began(&self) -> Option<u32> {
+        let uploads = self.uploads.get() + 1;
+        self.uploads.set(uploads);
+        (uploads > self.most_uploads.get() && self.tools.level() < OverloadLevel::High).then(|| {
+            self.most_uploads.set(uploads);
+            uploads
+        })
+    }
+
+    #[inline]
+    pub(crate) fn upload_ended(&self) {
+        self.uploads.set(self.uploads.get() - 1);
     }
 
     /// Counts a reset before the response, for a request that arrived at `opened`.
@@ -177,4 +201,11 @@ impl Streams {
 #[inline]
 pub(crate) fn has_too_many(headers: &Headers, limit: usize) -> bool {
     headers.len() > limit && headers.len() - headers.get_all(header::COOKIE).skip(1).count() > limit
+}
+
+/// True if the client waits for a `100 Continue` before it sends its content (RFC 9110 §10.1.1).
+#[inline]
+pub(crate) fn expects_continue(headers: &Headers) -> bool {
+    let expected = headers.of_kind(HeaderFlags::EXPECT).next();
+    expected.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
 }

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, Version};
 
 use crate::support::client::{self, Client};
-use crate::support::eventually;
-use crate::support::h2::{H2, H2Upstream, collect, head, read, uri};
+use crate::support::h2::{H2, H2Upstream, collect, head, read, uri, write};
 use crate::support::http1::Framing;
 use crate::support::proxy::{proxy, to, with};
 use crate::support::upstream::Upstream;
+use crate::support::{eventually, soon};
 
 const HTTP2: &str = "    protocol: http2\n";
 
@@ -59,6 +59,26 @@ async fn a_body_of_known_length_keeps_its_length_towards_http_1() {
     let request = Request::post(uri("/")).body(&b"hello"[..]).expect("a request");
     assert_eq!(client.ask(request).await.json()["body"], "hello");
     assert_eq!(upstream.last().framing, Framing::Chunked);
+}
+
+#[tokio::test]
+async fn uploads_that_wait_do_not_starve_the_one_that_runs() {
+    let upstream = Upstream::answers(200, "ok");
+    let delay = "    fault: { require_header: x-wait, delay: { duration: 50s } }\n";
+    let proxy = proxy(&with(delay, "", &[upstream.address()])).await;
+    let mut client = H2::connect(proxy.web()).await;
+    let mut waiting = Vec::new();
+    for _ in 0..20 {
+        let request = Request::post(uri("/")).header("x-wait", "1");
+        let (answer, mut send) = client.start(request.body(()).expect("a request"), false).await;
+        let upload = write(&mut send, vec![0; 250_000].into(), false);
+        soon("room in the window", upload).await.expect("a stream");
+        waiting.push((answer, send));
+    }
+    let content = vec![0; 2 << 20];
+    let running = Request::post(uri("/")).body(&content[..]).expect("a request");
+    assert_eq!(client.ask(running).await.status, 200);
+    assert_eq!(upstream.requests(), 1);
 }
 
 #[tokio::test]

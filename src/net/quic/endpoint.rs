@@ -137,8 +137,7 @@ impl QuicAttempt {
     }
 }
 
-/// Window of a connection with so many uploads. Those that wait must not fill it, because they may wait for the others. The
-/// eighth beyond their windows is what quinn collects before it tells the client.
+/// Window of a connection with so many uploads. The eighth beyond their windows is what quinn collects before it tells the client.
 pub fn window_for(uploads: u32) -> VarInt {
     let needed = uploads.saturating_add(1).saturating_mul(STREAM_WINDOW / 7 * 8);
     needed.max(CONNECTION_WINDOW).into()

@@ -21,7 +21,7 @@ use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Batched};
 use super::{PumpError, RecvBody, SendPump, StreamTunnel};
-use crate::{BodyError, ExchangeError, ReceivedHead, Tunnel};
+use crate::{BodyError, ExchangeError, ReceivedHead, ResponseParts, Tunnel};
 use bellwether_net::Io;
 
 /// Bytes that a server may send before they are read.
@@ -310,12 +310,13 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http2Exchange<B> {
                 self.connection.heard();
                 self.response = None;
                 let (parts, recv) = response.into_parts();
+                let parts = ResponseParts::from(parts);
                 if self.connect.is_some() && parts.status.is_success() {
                     self.raw = Some(recv);
                 } else {
                     self.recv = Some(RecvBody::new(recv, &parts.headers));
                 }
-                Poll::Ready(Ok(ReceivedHead::Final(parts.into())))
+                Poll::Ready(Ok(ReceivedHead::Final(parts)))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(classify(error))),
             Poll::Pending => Poll::Pending,

@@ -19,9 +19,9 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bellwether_headers::Headers;
 use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream};
-use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
 use super::BodyError;
@@ -39,7 +39,7 @@ pub struct RecvBody {
 
 impl RecvBody {
     /// Reads from `stream`; `headers` may announce the length.
-    fn new(stream: RecvStream, headers: &HeaderMap) -> Self {
+    fn new(stream: RecvStream, headers: &Headers) -> Self {
         Self {
             stream,
             unreleased: 0,

@@ -20,17 +20,16 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header};
+use http::{Method, Request, Response, StatusCode, Uri, header};
 use http_body::{Frame, SizeHint};
 
 use super::batch::{Batch, Batched};
 use super::meter::{FRAMES_PER_REQUEST, Meter, Metered};
 use super::{PumpError, RecvBody, SendPump, StreamTunnel};
-use crate::linger::Linger;
-use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams, has_too_many};
+use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams, expects_continue, has_too_many};
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Reply, RequestBody, Service,
-    Stall, Toolbox, Tunnel, boxed,
+    Stall, Toolbox, Tunnel, boxed, linger,
 };
 use bellwether_headers::Headers;
 use bellwether_net::Io;
@@ -61,9 +60,9 @@ pub struct Http2Settings {
 /// Greatest number of bytes buffered per stream for a client that does not read.
 const SEND_BUFFER: usize = 64 * 1024;
 const STREAM_WINDOW: u32 = 256 * 1024;
-/// Window of a connection for each stream that it may have, within [`CONNECTION_WINDOWS`].
-const WINDOW_PER_STREAM: u32 = 8 * 1024;
-const CONNECTION_WINDOWS: (u32, u32) = (1 << 20, 64 << 20);
+/// Least window of a connection. It grows with the number of uploads.
+const CONNECTION_WINDOW: u32 = 1 << 20;
+const LARGEST_WINDOW: u32 = (1 << 31) - 1;
 /// Time over which early resets are counted.
 pub const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. The crate's default would end the connection of a client
@@ -128,10 +127,6 @@ async fn handshake(
     timer: &Timer,
 ) -> Result<h2::server::Connection<Metered, Bytes>, Http2End> {
     // A client may cancel all its streams and their successors before a busy worker has seen one. Their heads are in memory until then.
-    let window = settings
-        .max_streams
-        .saturating_mul(WINDOW_PER_STREAM)
-        .clamp(CONNECTION_WINDOWS.0, CONNECTION_WINDOWS.1);
     let unseen_resets = (settings.max_streams as usize * 2).max(20);
     let mut builder = h2::server::Builder::new();
     builder
@@ -139,7 +134,7 @@ async fn handshake(
         .max_header_list_size(settings.header_list)
         .max_send_buffer_size(SEND_BUFFER)
         .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(window)
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .max_pending_accept_reset_streams(unseen_resets)
         .max_local_error_reset_streams(settings.max_resets.map(|most| most as usize))
         .data_frame_budget(SMALL_FRAMES)
@@ -239,17 +234,24 @@ impl<S: Service> ServedConnection<S> {
         self.meter.earn(FRAMES_PER_REQUEST);
         shared.stream_opened(now);
         let is_last = self.requests >= shared.settings.max_requests.unwrap_or(u32::MAX);
+        let is_upload = !request.body().is_end_stream();
+        if is_upload && let Some(uploads) = shared.upload_began() {
+            // One more, for a stream that begins in an overload.
+            let window = (uploads + 1).saturating_mul(STREAM_WINDOW);
+            self.connection.set_target_window_size(window.clamp(CONNECTION_WINDOW, LARGEST_WINDOW));
+        }
         let task = ServedStream {
             shared: Rc::clone(&self.shared),
             service: Rc::clone(&self.service),
             opened: now,
+            is_upload,
         };
         // Converted first and boxed, because spawning moves the future more than once.
         let respond = Rc::new(Responder {
             send: RefCell::new(respond),
             unread: Cell::new(None),
         });
-        let (mut request, tunnel_half) = received(request, &respond);
+        let (mut request, tunnel_half) = received(request, &respond, is_upload);
         let stand_in = || request.uri.path_and_query().map(PathAndQuery::as_str);
         if let Some(path) = self.meter.targets.borrow_mut().original(stand_in) {
             restore_target(&mut request, &path);
@@ -352,6 +354,8 @@ struct ServedStream<S> {
     shared: Rc<Streams>,
     service: Rc<S>,
     opened: Moment,
+    /// True if the head has not ended the request.
+    is_upload: bool,
 }
 
 impl<S: Service> ServedStream<S> {
@@ -411,20 +415,7 @@ impl<S: Service> ServedStream<S> {
 
     /// Reads the rest of an upload whose response is complete. If that takes too long, dropping the stream resets it with NO_ERROR.
     async fn discard(&self, mut rest: Box<RecvBody>) {
-        let tools = &self.shared.tools;
-        let timer = tools.wheel.timer();
-        let mut linger = Linger::begin(tools, &timer);
-        poll_fn(|cx| {
-            loop {
-                match rest.poll_frame(cx) {
-                    Poll::Ready(Some(Ok(frame)))
-                        if linger.goes_on_after(frame.data_ref().map_or(0, Bytes::len)) => {}
-                    Poll::Ready(_) => return Poll::Ready(()),
-                    Poll::Pending => return timer.poll_expired(cx),
-                }
-            }
-        })
-        .await;
+        linger::discard(&self.shared.tools, |cx| rest.poll_frame(cx)).await;
     }
 
     async fn answer<B>(
@@ -488,25 +479,25 @@ impl<S: Service> ServedStream<S> {
 fn received(
     request: Request<RecvStream>,
     respond: &Rc<Responder>,
+    is_upload: bool,
 ) -> (Box<ReceivedRequest<RequestBody>>, Option<RecvStream>) {
     let (parts, recv) = request.into_parts();
-    let mut tunnel_half = None;
-    let body = if parts.extensions.get::<h2::ext::Protocol>().is_some() {
-        tunnel_half = Some(recv);
-        RequestBody::Empty
-    } else if recv.is_end_stream() {
-        RequestBody::Empty
-    } else {
-        let body = RecvBody::new(recv, &parts.headers);
-        RequestBody::Http2(Http2RequestBody {
-            is_from_browser: body.left.is_some() && parts.headers.contains_key(FETCH_MODE),
+    let mut request: Box<ReceivedRequest<_>> = boxed(|| Request::from_parts(parts, RequestBody::Empty).into());
+    if request.protocol.is_some() {
+        return (request, Some(recv));
+    }
+    if is_upload {
+        let headers = &request.headers;
+        let body = RecvBody::new(recv, headers);
+        request.body = RequestBody::Http2(Http2RequestBody {
+            is_from_browser: body.left.is_some() && headers.contains_key(FETCH_MODE),
             body: Some(body),
             respond: Rc::clone(respond),
-            is_continue_owed: expects_continue(&parts.headers),
+            is_continue_owed: expects_continue(headers),
             is_continue_withheld: false,
-        })
-    };
-    (boxed(|| Request::from_parts(parts, body).into()), tunnel_half)
+        });
+    }
+    (request, None)
 }
 
 /// Puts back a path that the crate would have refused. If HTTP/1.1 refuses it too, the stand-in stays, and is answered with 400.
@@ -520,14 +511,11 @@ fn restore_target(request: &mut ReceivedRequest<RequestBody>, path: &[u8]) -> Op
     Some(())
 }
 
-fn expects_continue(headers: &HeaderMap) -> bool {
-    headers
-        .get(header::EXPECT)
-        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
-}
-
 impl<S> Drop for ServedStream<S> {
     fn drop(&mut self) {
+        if self.is_upload {
+            self.shared.upload_ended();
+        }
         self.shared.stream_ended();
     }
 }

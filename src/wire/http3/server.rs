@@ -13,24 +13,21 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
 use bellwether_net::quic::{QuicConnection, window_for};
 use bellwether_net::wheel::{TICK, Timer};
-use bytes::Bytes;
 use h3::error::Code;
-use http::{Method, header};
+use http::Method;
 use tokio::sync::watch;
 
 use super::guard::Guard;
 use super::stream::{Broken, Incoming, Outgoing, Stream};
 use super::{EXCESSIVE_LOAD, Http3Interim, Http3RequestBody, NO_ERROR, control, on_the_wire};
 use crate::http2::server::Http2Settings;
-use crate::linger::Linger;
-use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams};
+use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams, expects_continue};
 use crate::{
     Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply, RequestBody, Service,
-    Stall, Toolbox, boxed,
+    Stall, Toolbox, boxed, linger,
 };
 
 /// Limits and timeouts of a listener's HTTP/3 connections, which are those of HTTP/2.
@@ -77,8 +74,6 @@ pub async fn serve<S: Service>(
             service,
             malformed: Cell::new(0),
             reset: Cell::new(0),
-            uploads: Cell::new(0),
-            most_uploads: Cell::new(0),
         }),
         timer,
         goaway,
@@ -109,10 +104,6 @@ struct Shared<S> {
     malformed: Cell<u32>,
     /// Number of responses that were reset.
     reset: Cell<u32>,
-    /// Number of running requests that have content.
-    uploads: Cell<u32>,
-    /// Number of them for which the window has room. It never shrinks, because what was granted cannot be taken back.
-    most_uploads: Cell<u32>,
 }
 
 /// Room for the content of a request in the window of its connection.
@@ -120,10 +111,7 @@ struct UploadRoom<'a, S>(&'a Shared<S>);
 
 impl<'a, S> UploadRoom<'a, S> {
     fn new(shared: &'a Shared<S>) -> Self {
-        let uploads = shared.uploads.get() + 1;
-        shared.uploads.set(uploads);
-        if uploads > shared.most_uploads.get() && shared.streams.tools.level() < OverloadLevel::High {
-            shared.most_uploads.set(uploads);
+        if let Some(uploads) = shared.streams.upload_began() {
             shared.connection.set_receive_window(window_for(uploads));
         }
         Self(shared)
@@ -132,7 +120,7 @@ impl<'a, S> UploadRoom<'a, S> {
 
 impl<S> Drop for UploadRoom<'_, S> {
     fn drop(&mut self) {
-        self.0.uploads.set(self.0.uploads.get() - 1);
+        self.0.streams.upload_ended();
     }
 }
 
@@ -305,7 +293,8 @@ impl<S: Service> StreamTask<S> {
         };
         if is_sent {
             if stream.is_unread.get() {
-                Box::pin(self.discard(stream)).await;
+                let rest = |cx: &mut Context<'_>| stream.incoming.borrow_mut().poll_content(cx).map(Result::transpose);
+                Box::pin(linger::discard(&streams.tools, rest)).await;
             }
             drop(settled.await);
         }
@@ -358,23 +347,6 @@ impl<S: Service> StreamTask<S> {
         .await
     }
 
-    /// Reads the rest of an upload whose response is complete, as for HTTP/2.
-    async fn discard(&self, stream: &Stream) {
-        let tools = &self.shared.streams.tools;
-        let timer = tools.wheel.timer();
-        let mut linger = Linger::begin(tools, &timer);
-        poll_fn(|cx| {
-            loop {
-                match stream.incoming.borrow_mut().poll_content(cx) {
-                    Poll::Ready(Ok(Some(frame)))
-                        if linger.goes_on_after(frame.data_ref().map_or(0, Bytes::len)) => {}
-                    Poll::Ready(_) => return Poll::Ready(()),
-                    Poll::Pending => return timer.poll_expired(cx),
-                }
-            }
-        })
-        .await;
-    }
 }
 
 impl<S> Drop for StreamTask<S> {
@@ -412,8 +384,7 @@ fn inbound(head: ReceivedRequest<()>, stream: &Rc<Stream>) -> Inbound {
         true => RequestBody::Empty,
         false => RequestBody::Http3(Http3RequestBody {
             stream: Rc::clone(stream),
-            is_continue_owed: (head.headers.get(header::EXPECT))
-                .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")),
+            is_continue_owed: expects_continue(&head.headers),
             is_continue_withheld: false,
             is_from_browser: guard.left().is_some() && head.headers.contains_key(FETCH_MODE),
         }),
