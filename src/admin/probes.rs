@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{RawQuery, State};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde::Serialize;
 
 use super::context::AdminContext;
 use super::paths::{self, LIVEZ, READYZ, STARTUPZ};
 use super::problem;
+use bellwether_message::compression::{BodyEncoder, ContentCoding};
 use bellwether_message::fail;
 
 /// Routes of the probes and the metrics.
@@ -26,7 +27,7 @@ pub(super) fn routes(metrics_path: &str) -> Router<Arc<AdminContext>> {
 /// Responds with 200 as long as the control runtime works. Hanging workers are visible by their lag instead, because a
 /// restart would not help.
 async fn livez() -> Response {
-    text("ok\n".to_owned(), "text/plain; charset=utf-8")
+    text("ok\n", "text/plain; charset=utf-8")
 }
 
 #[derive(Debug, Serialize)]
@@ -80,19 +81,64 @@ async fn startupz(State(context): State<Arc<AdminContext>>) -> Response {
     problem::json(status, "application/json", &start)
 }
 
-async fn metrics(State(context): State<Arc<AdminContext>>) -> Response {
-    // Rendering many series takes milliseconds and reads /proc, so it must not block the control runtime.
+async fn metrics(State(context): State<Arc<AdminContext>>, request: HeaderMap) -> Response {
     let recorder = Arc::clone(&context.recorder);
-    match tokio::task::spawn_blocking(move || recorder.render()).await {
-        Ok(rendered) => text(rendered, "text/plain; version=0.0.4; charset=utf-8"),
-        Err(_) => problem::Problem::new(500, "the metrics could not be rendered").into_response(),
+    let coding = ContentCoding::accepted(&(&request).into());
+    // Rendering many series takes milliseconds and reads /proc, so it must not block the control runtime.
+    let scraped = tokio::task::spawn_blocking(move || scrape(recorder.render(), coding));
+    (scraped.await)
+        .unwrap_or_else(|_| problem::Problem::new(500, "the metrics could not be rendered").into_response())
+}
+
+/// Response with these metrics, compressed if the scraper accepts that and an encoder is free.
+fn scrape(rendered: String, coding: Option<ContentCoding>) -> Response {
+    const TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+    let compressed = coding.and_then(|coding| {
+        let mut encoder = BodyEncoder::new(coding)?;
+        encoder.input().write_all(rendered.as_bytes()).ok()?;
+        encoder.finish().ok()?;
+        Some(([(header::CONTENT_ENCODING, coding.name())], encoder.output()))
+    });
+    match compressed {
+        Some(compressed) => text(compressed, TYPE),
+        None => text(rendered, TYPE),
     }
 }
 
-fn text(text: String, content_type: &'static str) -> Response {
+fn text(text: impl IntoResponse, content_type: &'static str) -> Response {
     let mut response = text.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_compressed_scrape_has_the_same_series() {
+        let series: String = (0..10_000)
+            .map(|route| format!("requests{{route=\"{route}\"}} 0\n"))
+            .collect();
+        let (head, body) = scrape(series.clone(), Some(ContentCoding::Gzip)).into_parts();
+        assert_eq!(head.headers["content-encoding"], "gzip");
+        assert_eq!(
+            head.headers["content-type"],
+            "text/plain; version=0.0.4; charset=utf-8"
+        );
+        let body = body.collect().await.unwrap().to_bytes();
+        assert!(body.len() < series.len() / 5);
+        let mut unpacked = String::new();
+        flate2::read::GzDecoder::new(&body[..])
+            .read_to_string(&mut unpacked)
+            .unwrap();
+        assert_eq!(unpacked, series);
+        assert!(!scrape(series, None).headers().contains_key("content-encoding"));
+    }
 }
