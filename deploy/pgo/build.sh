@@ -35,7 +35,7 @@ cd "$here/../.."
 most_without_profile=500
 
 # The packages that requests pass. bellwether-app has the event loop of the workers.
-packages=(bellwether bellwether-core bytes h2 http mio rustls tokio tokio-rustls tokio-util)
+packages=(bellwether bellwether-core bytes h2 http mio quinn quinn-proto quinn-udp rustls tokio tokio-rustls tokio-util)
 for manifest in src/*/Cargo.toml; do
     name=$(basename "$(dirname "$manifest")")
     [[ $name =~ ^(admin|cli|config|raft|store)$ ]] || packages+=("bellwether-$name")
@@ -68,7 +68,7 @@ find_profdata() {
 
 check_training_tools() {
     local pair missing=()
-    for pair in python3:python3 nginx:nginx h2load:nghttp2-client nghttpd:nghttp2-server openssl:openssl; do
+    for pair in python3:python3 nginx:nginx h2load:nghttp2-client nghttpd:nghttp2-server gtlsclient:ngtcp2-client openssl:openssl; do
         PATH=$PATH:/usr/sbin:/usr/local/sbin command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
     done
     [ ${#missing[@]} -eq 0 ] || fail "programs for the training are missing: apt-get install ${missing[*]}"

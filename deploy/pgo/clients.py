@@ -1,4 +1,4 @@
-"""Training traffic that h2load cannot send: field names with capitals, chunked uploads and WebSocket."""
+"""Training traffic that h2load cannot send: field names with capitals, sessions, chunked uploads and WebSocket."""
 
 import contextlib
 import http.client
@@ -36,6 +36,17 @@ def browse(port: int, requests: int) -> None:
     with connect(port) as connection:
         for number in range(requests):
             request(connection, "GET", f"/shop/items/{number}.html?q=red%20shoes", fields)
+
+
+def keep_session(port: int, requests: int) -> None:
+    with connect(port) as connection:
+        connection.request("POST", "/session", b"x")
+        response = connection.getresponse()
+        response.read()
+        if not (cookie := response.getheader("set-cookie", "").partition(";")[0]):
+            raise RuntimeError(f"a write began no session: status {response.status}")
+        for number in range(requests):
+            request(connection, "GET" if number % 10 else "DELETE", "/session", (f"Cookie: theme=dark; {cookie}",))
 
 
 def upload_in_chunks(port: int, requests: int) -> None:

@@ -11,6 +11,7 @@ import http.client
 import json
 import os
 import pathlib
+import re
 import signal
 import string
 import subprocess
@@ -28,7 +29,7 @@ import tools
 from load import BROWSER, CLOSE, GRPC, Traffic
 from process import Process, free_ports
 
-LISTENERS = ("plain", "secure", "to_http2", "routed", "tcp", "admin")
+LISTENERS = ("plain", "secure", "quic", "to_http2", "routed", "tcp", "admin")
 JSON = ("content-type: application/json", "traceparent: 00-0123456789abcdef0123456789abcdef-0123456789abcdef-01")
 CALL = load.grpc_message(37)
 Load = tuple[str, int, Traffic]
@@ -65,6 +66,8 @@ LOADS: list[Load] = [
     ("tcp", 500, Traffic(headers=CLOSE)),
     ("tcp", 100, Traffic("/large", connections=4)),
 ]
+#: Path, number of connections, and requests on each.
+HTTP3 = [("/", 4, 2_500), ("/large", 2, 40), ("/", 20, 1)]
 LOGGED: list[Load] = [("plain", 4_000, Traffic()), ("plain", 1_000, Traffic(connections=16, streams=8))]
 
 
@@ -78,6 +81,8 @@ class Service(peers.Upstream):
     ssl_certificate_key {certificate}.key;
     ssl_protocols TLSv1.3;
     ssi_types *;
+    location = /replication {{ return 200 '{{"port": "$server_port", "epoch": 7, "position": 1000}}'; }}
+    location = /session {{ add_header x-commit-position 1000; return 200 "ok"; }}
     location = /chunked {{ ssi on; return 200 "{"x" * 2000}"; }}
     location = /chunked/large {{ ssi on; alias {directory}/upstream/files/large; }}
     location / {{ default_type text/html; expires 1h; add_header Set-Cookie "visitor=1"; return 200 "{"text " * 400}"; }}
@@ -107,6 +112,8 @@ class Training:
         with self.proxy():
             self.send(LOADS)
             clients.browse(self.ports["plain"], 2_000)
+            self.send_http3()
+            clients.keep_session(self.ports["routed"], 1_000)
             clients.upload_in_chunks(self.ports["plain"], 300)
             clients.chat(self.ports["routed"], connections=40, messages=50)
         for form, workers in (("json", 1), ("text", 2)):
@@ -123,6 +130,7 @@ class Training:
         names = [f"service-{number}" for number in range(routes)]
         text = string.Template((HERE / "training.yaml").read_text()).substitute(
             self.values | self.ports,
+            leader_port=self.values["http1_0"].rpartition(":")[2],
             access_log=access_log,
             workers=workers,
             more_routes="".join(f"\n  - {{ listeners: routed, match: {{ path_prefix: /{name} }}, cluster: {name} }}" for name in names),
@@ -151,6 +159,19 @@ class Training:
         for listener, requests, traffic in loads:
             if failed := load.Generator(None, self.directory).h2load(self.ports[listener], traffic, requests).failed:
                 raise RuntimeError(f"{failed} of {requests} requests to listener `{listener}` failed: {traffic}")
+
+    def send_http3(self) -> None:
+        """The client's exit code says nothing about the responses, so the proxy's count is checked."""
+        port = self.ports["quic"]
+        for path, connections, requests in HTTP3:
+            options = ["--quiet", "--exit-on-all-streams-close", "--timeout=60s", f"--nstreams={requests}"]
+            command = ["gtlsclient", *options, "127.0.0.1", str(port), f"https://bench.test:{port}{path}"]
+            for client in [subprocess.Popen(command) for _ in range(connections)]:
+                client.wait(300)
+        sent = sum(connections * requests for _, connections, requests in HTTP3)
+        counts = re.findall(rb'^bellwether_requests_total{route="quic",code="200".*} (\d+)$', self.admin("GET", "/metrics"), re.MULTILINE)
+        if failed := sent - sum(map(int, counts)):
+            raise RuntimeError(f"{failed} of {sent} requests over HTTP/3 failed")
 
     def admin(self, method: str, path: str) -> bytes:
         with clients.connect(self.ports["admin"]) as connection:

@@ -6,18 +6,24 @@ listeners:
   secure:
     address: "127.0.0.1:$secure"
     limits: *limits
-    tls: { certificates: [{ cert: "$certificate.crt", key: "$certificate.key" }] }
+    tls: &tls { certificates: [{ cert: "$certificate.crt", key: "$certificate.key" }] }
+  quic: { address: "127.0.0.1:$quic", limits: *limits, tls: *tls, protocols: [http1, http2, http3] }
   to_http2: { address: "127.0.0.1:$to_http2", limits: *limits }
   routed: { address: "127.0.0.1:$routed", limits: *limits }
   tcp: { address: "127.0.0.1:$tcp", limits: *limits, tcp: { cluster: tcp } }
 
 routes:
   - { listeners: [plain, secure], cluster: http1 }
+  - { name: quic, listeners: quic, cluster: http1 }
   - { listeners: to_http2, cluster: http2 }
   - { listeners: routed, match: { path: /call.grpc }, cluster: grpc }
   - { listeners: routed, match: { path: /tls }, cluster: tls }
   - { listeners: routed, match: { host: bench.test, path: /chat }, cluster: echo }
   - { listeners: routed, match: { path_prefix: /leader }, cluster: replicated }
+  - listeners: routed
+    match: { path: /session }
+    cluster: probed
+    consistency: { policy: read_your_writes, token: { response_header: x-commit-position } }
   - name: policies
     listeners: routed
     match: { path_prefix: /policies, method: GET, headers: { x-tenant: { present: true } } }
@@ -55,6 +61,9 @@ clusters:
   replicated:
     endpoints: [{ address: "$http1_0", role: leader }, { address: "$http1_1", role: replica }]
     leader: { static: true }
+  probed:
+    endpoints: *http1
+    leader: { http: { path: /replication, leader_when: { json: /port, equals: "$leader_port" }, epoch: /epoch, position: /position } }
   # $more_clusters
 
 telemetry:
