@@ -18,6 +18,9 @@ use super::cookie::CookieScope;
 /// Field for clients that store their token themselves.
 pub const SESSION: HeaderName = HeaderName::from_static("x-bellwether-session");
 
+/// Start of the name of a cookie; the name of its cluster follows.
+const COOKIE_PREFIX: &str = "__bellwether_s_";
+
 /// Time for which a token is valid, in seconds: long enough for every replica to have caught up or to have been given up.
 pub const MAX_AGE: u32 = 3600;
 
@@ -132,18 +135,16 @@ pub fn take(headers: &mut Headers, has_ours: bool, cluster: &str) -> Vec<HeaderV
     let Some(cookies) = headers.get(header::COOKIE) else {
         return tokens;
     };
-    let name = cookie_name(cluster);
+    let before = tokens.len();
     let pairs = || cookie::pairs(cookies.as_bytes());
-    let mut own = pairs().filter_map(|pair| cookie::value(pair, &name)).peekable();
-    if own.peek().is_none() {
+    let token_of = |pair| cookie::value(<[u8]>::strip_prefix(pair, COOKIE_PREFIX.as_bytes())?, cluster);
+    tokens.extend(pairs().filter_map(token_of).flat_map(HeaderValue::from_bytes));
+    if tokens.len() == before {
         return tokens;
     }
-    tokens.extend(own.flat_map(HeaderValue::from_bytes));
-    let others: Vec<&[u8]> = pairs()
-        .filter(|pair| cookie::value(pair, &name).is_none())
-        .collect();
-    match HeaderValue::from_bytes(&others.join(&b"; "[..])) {
-        Ok(others) if !others.is_empty() => headers.insert(header::COOKIE, others),
+    let others: Vec<&[u8]> = pairs().filter(|pair| token_of(pair).is_none()).collect();
+    match ValueRef::new(&others.join(&b"; "[..])) {
+        Some(others) if !others.is_empty() => headers.insert(header::COOKIE, others),
         _ => headers.remove(header::COOKIE),
     }
     tokens
@@ -183,7 +184,7 @@ pub fn give(headers: &mut Headers, cluster: &str, token: &str, carrier: Carrier,
 /// Name of the cookie for a cluster. Cluster names have letters, digits, `-`, `_` and `.`, all of which are allowed in cookie
 /// names.
 fn cookie_name(cluster: &str) -> String {
-    format!("__bellwether_s_{cluster}")
+    [COOKIE_PREFIX, cluster].concat()
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName, StatusCode, header};
 use serde_json::{Map, Value};
 
 use crate::endpoint::Endpoint;
-use bellwether_headers::Headers;
+use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::grpc::{self, GRPC_MESSAGE, GrpcCode};
 use bellwether_net::SocketAddress;
 
@@ -134,7 +134,7 @@ impl Refusals {
                 false => Needs::Nothing,
             };
         }
-        if self.texts_of(status).next().is_none() && !self.reads_redis_errors && !self.is_replay(headers) {
+        if !self.reads_content(status) && !self.is_replay(headers) {
             return Needs::Nothing;
         }
         let length = headers.get(header::CONTENT_LENGTH);
@@ -153,11 +153,11 @@ impl Refusals {
             .into_iter()
             .flatten();
         ranges.any(|range| range.contains(&status.as_u16()))
-            || headers.contains_key(&STALE_EPOCH)
+            || (headers.has(HeaderFlags::OURS) && headers.contains_key(&STALE_EPOCH))
             || (self.replays && headers.contains_key(&FLY_REPLAY))
             || self.is_replay(headers)
             || (self.looks_at_calls() && grpc::is_grpc(headers))
-            || self.needs(status, headers) != Needs::Nothing
+            || (self.reads_content(status) && self.needs(status, headers) != Needs::Nothing)
     }
 
     /// True if the content of the response asks for another instance.
@@ -228,6 +228,10 @@ impl Refusals {
     fn texts_of(&self, status: StatusCode) -> impl Iterator<Item = &str> {
         let failures = self.failures.iter().filter(move |_| status.is_server_error());
         self.texts.iter().chain(failures).map(|text| &**text)
+    }
+
+    fn reads_content(&self, status: StatusCode) -> bool {
+        self.reads_redis_errors || self.texts_of(status).next().is_some()
     }
 
     fn is_text(&self, answer: PartialResponse<'_>) -> bool {

@@ -72,10 +72,12 @@ impl Remembered {
     /// Adds a new entry to a session, and returns the combined one, as far as histories are connected.
     pub fn note(&self, session: u64, seen: &TokenEntry, forks: &Forks) -> TokenEntry {
         let mut generations = self.generations.lock();
-        let before = {
-            let [young, old] = &mut *generations;
-            young.remove(&session).or_else(|| old.remove(&session))
-        };
+        let [young, old] = &mut *generations;
+        if let Some(known) = young.get_mut(&session) {
+            *known = known.after(seen, forks).0;
+            return known.clone();
+        }
+        let before = old.remove(&session);
         let all = before.map_or_else(|| seen.clone(), |before| before.after(seen, forks).0);
         Self::keep(&mut generations, session, all.clone());
         all

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use bellwether_core::Moment;
 use bellwether_core::budget::Budget;
 use bellwether_core::group::observation::{Member, Observation};
@@ -180,8 +180,8 @@ impl Group {
     }
 
     /// Present state.
-    pub fn snapshot(&self) -> Arc<GroupSnapshot> {
-        self.snapshot.load_full()
+    pub fn snapshot(&self) -> Guard<Arc<GroupSnapshot>> {
+        self.snapshot.load()
     }
 
     /// Subscribes to changes of the state.

@@ -147,22 +147,17 @@ pub fn to_base64url(bytes: &[u8]) -> String {
 /// Returned for a text that does not encode any bytes.
 pub fn from_base64url(text: &[u8]) -> Result<Vec<u8>, Malformed> {
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3 + 2);
-    for chunk in text.chunks(4) {
-        let mut bits = 0u32;
-        for place in 0..4 {
-            let value = match chunk.get(place) {
-                Some(&character) => value_of(character)?,
-                None => 0,
-            };
-            bits = bits << 6 | u32::from(value);
+    let (quads, rest) = text.as_chunks();
+    for quad in quads {
+        bytes.extend_from_slice(&three_bytes(*quad)?);
+    }
+    if let Some(length) = rest.len().checked_sub(1) {
+        let mut quad = [ALPHABET[0]; 4];
+        quad[..rest.len()].copy_from_slice(rest);
+        let whole = three_bytes(quad)?;
+        if length == 0 {
+            return Err(Malformed::Truncated);
         }
-        let whole = [(bits >> 16) as u8, (bits >> 8) as u8, bits as u8];
-        let length = match chunk.len() {
-            2 => 1,
-            3 => 2,
-            4 => 3,
-            _ => return Err(Malformed::Truncated),
-        };
         if whole[length..].iter().any(|&byte| byte != 0) {
             return Err(Malformed::Alphabet);
         }
@@ -171,13 +166,20 @@ pub fn from_base64url(text: &[u8]) -> Result<Vec<u8>, Malformed> {
     Ok(bytes)
 }
 
-const fn value_of(character: u8) -> Result<u8, Malformed> {
-    match character {
-        b'A'..=b'Z' => Ok(character - b'A'),
-        b'a'..=b'z' => Ok(character - b'a' + 26),
-        b'0'..=b'9' => Ok(character - b'0' + 52),
-        b'-' => Ok(62),
-        b'_' => Ok(63),
+#[inline]
+fn three_bytes(quad: [u8; 4]) -> Result<[u8; 3], Malformed> {
+    /// Value of each character; all bits are set for one outside the alphabet.
+    static VALUES: [u32; 256] = {
+        let (mut values, mut value) = ([u32::MAX; 256], 0);
+        while value < 64 {
+            values[ALPHABET[value] as usize] = value as u32;
+            value += 1;
+        }
+        values
+    };
+    let [a, b, c, d] = quad.map(|character| VALUES[usize::from(character)]);
+    match (a << 18 | b << 12 | c << 6 | d).to_be_bytes() {
+        [0, bytes @ ..] => Ok(bytes),
         _ => Err(Malformed::Alphabet),
     }
 }

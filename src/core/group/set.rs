@@ -32,18 +32,24 @@ impl Set {
     }
 
     /// Adds a member. True if it was not in the set.
+    #[inline]
     pub fn insert(&mut self, member: Member) -> bool {
-        let (word, bit) = (member.index() / 64, 1 << (member.index() % 64));
-        if word > self.more.len() {
-            self.more.resize(word, 0);
-        }
-        let word = match word {
+        let bit = 1 << (member.index() % 64);
+        let word = match member.index() / 64 {
             0 => &mut self.first,
-            n => &mut self.more[n - 1],
+            n => self.later_word(n),
         };
         let new = *word & bit == 0;
         *word |= bit;
         new
+    }
+
+    #[cold]
+    fn later_word(&mut self, n: usize) -> &mut u64 {
+        if n > self.more.len() {
+            self.more.resize(n, 0);
+        }
+        &mut self.more[n - 1]
     }
 
     /// Removes a member.
@@ -86,15 +92,17 @@ impl Set {
     }
 
     /// Members of the set, in order.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Member> {
-        let words = std::iter::once(self.first).chain(self.more.iter().copied());
-        words.enumerate().flat_map(|(n, mut word)| {
-            std::iter::from_fn(move || {
-                let bit = word.trailing_zeros();
-                // Clears the lowest bit; of none, none.
-                word &= word.wrapping_sub(1);
-                (bit < 64).then_some(Member((n * 64) as u16 + bit as u16))
-            })
+        let (mut word, mut more, mut start) = (self.first, self.more.iter(), 0);
+        std::iter::from_fn(move || {
+            while word == 0 {
+                (word, start) = (*more.next()?, start + 64);
+            }
+            let bit = word.trailing_zeros() as u16;
+            // Clears the lowest bit.
+            word &= word - 1;
+            Some(Member(start + bit))
         })
     }
 }

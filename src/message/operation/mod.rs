@@ -20,7 +20,7 @@ mod sql;
 
 use std::collections::{HashMap, HashSet};
 
-use bellwether_headers::{Headers, ValueRef};
+use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use http::Method;
 use http::header::{self, HeaderName};
 
@@ -37,11 +37,7 @@ pub const PEEK: usize = 64 << 10;
 pub const CLIENT_SAYS: HeaderName = HeaderName::from_static("x-bellwether-op");
 
 /// Fields by which some frameworks override the method of the request line.
-const OTHER_METHOD: [HeaderName; 3] = [
-    HeaderName::from_static("x-http-method-override"),
-    HeaderName::from_static("x-http-method"),
-    HeaderName::from_static("x-method-override"),
-];
+const OTHER_METHOD: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 
 /// Source of a classification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,7 +187,7 @@ impl Rules {
             return is(Operation::Write, ClassifiedBy::OtherMethod);
         }
         // Extended CONNECT has no such field, but is a write by its method.
-        if head.headers.contains_key(header::UPGRADE) {
+        if head.headers.has(HeaderFlags::UPGRADE) {
             return is(Operation::Write, ClassifiedBy::Tunnel);
         }
         if let Some(answer) = self.grpc.as_ref().and_then(|grpc| grpc.find(head)) {
@@ -243,6 +239,9 @@ fn is_safe(method: &str) -> bool {
 
 /// Classification declared by the client. Several fields that disagree count as a write; invalid values are ignored.
 fn said_by_client(headers: &Headers) -> Option<Operation> {
+    if !headers.has(HeaderFlags::OURS) {
+        return None;
+    }
     let mut said = None;
     for value in headers.get_all(&CLIENT_SAYS) {
         let value = value.as_bytes().trim_ascii();
@@ -258,11 +257,9 @@ fn said_by_client(headers: &Headers) -> Option<Operation> {
 
 /// True if a service may execute another method than the one of the request line, and the other method is not safe.
 fn names_other_method(head: &Head<'_>) -> bool {
-    let mut named = OTHER_METHOD
-        .into_iter()
-        .flat_map(|name| head.headers.get_all(name));
-    named.any(|value| {
-        let value = value.as_bytes().trim_ascii().to_ascii_uppercase();
+    let mut named = (head.headers.lines()).filter(|line| OTHER_METHOD.iter().any(|name| line.is(name)));
+    named.any(|line| {
+        let value = line.value.as_bytes().trim_ascii().to_ascii_uppercase();
         let method = std::str::from_utf8(&value).unwrap_or_default();
         !is_safe(method) && method != head.method.as_str()
     })

@@ -9,13 +9,13 @@ use std::time::Duration;
 use bellwether_core::shed::Priority;
 use bellwether_core::{Deadline, Reason};
 use bellwether_wire::OutgoingRequest;
-use http::{HeaderValue, Method, header};
+use http::{HeaderName, HeaderValue, Method, header};
 
 use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::{admit, extras};
 use bellwether_cluster::Cluster;
-use bellwether_headers::Headers;
+use bellwether_headers::{Headers, ValueRef};
 use bellwether_message::{deadline, hygiene, reply};
 use bellwether_snapshot::{EXPIRED, Route};
 use bellwether_telemetry::DeadlineStage;
@@ -131,6 +131,13 @@ impl<'a> RequestHead<'a> {
     pub(crate) fn edit(&mut self, edit: impl FnOnce(Cow<'a, str>, &mut Headers) -> Cow<'a, str>) {
         let target = std::mem::take(&mut self.target);
         self.target = edit(target, self.headers);
+    }
+
+    /// Sets a header of the proxy, in place of all that a service could take for it.
+    pub(crate) fn replace(&mut self, name: &HeaderName, value: ValueRef<'_>) {
+        self.headers.remove_other_spellings(name);
+        self.headers.remove(name);
+        self.added.insert(name, value);
     }
 
     /// Writes the parts that depend on the endpoint and the attempt.

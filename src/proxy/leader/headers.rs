@@ -8,9 +8,10 @@ use bellwether_core::group::fence::WriteOutcome;
 use bellwether_core::group::{Basis, ConsistencyLevel};
 use http::{HeaderValue, StatusCode};
 
+use crate::forward::request_head::RequestHead;
 use crate::leader::session::RequestSession;
 use crate::leader::{CONSISTENCY, GroupRequest};
-use bellwether_headers::Headers;
+use bellwether_headers::{Headers, ValueRef};
 use bellwether_message::reply::OUTCOME;
 
 impl GroupRequest {
@@ -36,7 +37,7 @@ impl GroupRequest {
     }
 
     /// Stamps a write with the epoch of the leader that it is meant for.
-    pub(crate) fn stamp(&self, headers: &mut Headers) -> Result<(), Reason> {
+    pub(crate) fn stamp(&self, head: &mut RequestHead<'_>) -> Result<(), Reason> {
         let (Some(name), Some(leader), true) = (
             &self.leadership.epoch_header,
             self.routing.leader(),
@@ -44,10 +45,15 @@ impl GroupRequest {
         ) else {
             return Ok(());
         };
-        let value = HeaderValue::try_from(leader.epoch.to_string()).or(Err(Reason::NoLeader))?;
-        headers.remove_other_spellings(name);
-        headers.insert(name.clone(), value);
+        let mut epoch = String::with_capacity(32);
+        write!(epoch, "{}", leader.epoch).or(Err(Reason::NoLeader))?;
+        head.replace(name, ValueRef::new(epoch.as_bytes()).ok_or(Reason::NoLeader)?);
         Ok(())
+    }
+
+    /// True if [`Self::label`] has nothing to say about a response without a session.
+    pub(super) fn needs_no_label(&self, status: StatusCode) -> bool {
+        status.as_u16() < 500 && !self.is_short && !matches!(self.routing.basis(), Basis::Degraded(_))
     }
 
     /// Labels a response: with the outcome of a write that failed, and with a consistency that is less than was promised.
@@ -61,7 +67,7 @@ impl GroupRequest {
     }
 
     fn consistency_label(&self) -> Option<HeaderValue> {
-        if self.session.as_ref().is_some_and(RequestSession::is_unstored) {
+        if self.session.as_deref().is_some_and(RequestSession::is_unstored) {
             return Some(HeaderValue::from_static("degraded; reason=session-not-stored"));
         }
         if let Basis::Degraded(degraded) = self.routing.basis() {
@@ -79,7 +85,7 @@ impl GroupRequest {
         if self.is_reset {
             return Some(HeaderValue::from_static("reset; reason=lineage-lost"));
         }
-        let is_unprovable = self.session.as_ref().is_some_and(RequestSession::is_unprovable);
+        let is_unprovable = self.session.as_deref().is_some_and(RequestSession::is_unprovable);
         if self.is_write() || !is_unprovable {
             return None;
         }

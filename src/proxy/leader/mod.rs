@@ -20,7 +20,7 @@ use bellwether_core::group::{
     Basis, ConsistencyLevel, Leader, LeaderRouting, Member, Need, Operation, RouteTo, RoutingInput, Set,
 };
 use bellwether_core::{Moment, Phase, Reason};
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderName, HeaderValue};
 
 use crate::leader::lease::{LeaderClaim, LeaseGuard};
 use crate::leader::session::RequestSession;
@@ -39,6 +39,8 @@ use bellwether_net::wheel::Wheel;
 use bellwether_route::combined_hash;
 use bellwether_snapshot as snapshot;
 use bellwether_telemetry::{LeaderWait, SessionToken};
+use bellwether_wire::boxed;
+use bellwether_wire::http1::head::declared_length;
 
 /// Header by which a client classifies its request as a read or a write.
 const OPERATION: HeaderName = HeaderName::from_static("x-bellwether-op");
@@ -57,7 +59,7 @@ pub(crate) struct GroupRequest {
     /// Replicas that must have a write before it is acknowledged.
     pub(crate) ack: Option<snapshot::WriteAck>,
     /// State that the client has seen, where that matters.
-    pub(crate) session: Option<RequestSession>,
+    pub(crate) session: Option<Box<RequestSession>>,
     /// Place in responses that names the position behind them.
     pub(crate) position_in: Option<question::FactLocation>,
     /// Size of the content, if it is known.
@@ -90,7 +92,7 @@ impl GroupRequest {
         target: &str,
         headers: &mut Headers,
         time_limit: Option<Duration>,
-    ) -> Result<Option<Self>, Reason> {
+    ) -> Result<Option<Box<Self>>, Reason> {
         let Request { route, entered, .. } = *request;
         let Some(leadership) = &cluster.leadership else {
             return Ok(None);
@@ -123,14 +125,15 @@ impl GroupRequest {
         let stored = match route.session.as_ref().filter(|terms| terms.fleet.is_some()) {
             Some(terms) => {
                 let restored_counts = StoredSession::restore(request, cx, terms, &cluster.name, headers);
-                restored_counts.await?
+                Box::pin(restored_counts).await?
             }
             None => None,
         };
         tokens.extend(stored.iter().flat_map(StoredSession::tokens));
+        let now = cx.worker.tools.wheel.now();
         let session = route.session.as_ref().map(|terms| {
             let client = client_hash(request, cx, terms, headers);
-            RequestSession::open(cx, terms, leadership, cluster, &tokens, client, stored)
+            boxed(|| RequestSession::open(cx, terms, leadership, cluster, &tokens, client, stored))
         });
         if let Some(session) = &session {
             session.write_to(headers);
@@ -140,9 +143,8 @@ impl GroupRequest {
         policy.verifiable = position_in.is_some();
         let may_return_value = leadership.refusals.reads_redis_errors
             && may_return_bare_value(&cx.method, target, cx.replay.complete().as_deref());
-        let now = cx.worker.tools.wheel.now();
         let deadline = time_limit.map_or(Moment::FAR_FUTURE, |limit| cx.upstream.began.plus(limit));
-        Ok(Some(Self {
+        Ok(Some(boxed(|| Self {
             routing: LeaderRouting::new(operation, policy, now, deadline, leadership.max_wait()),
             leadership: Arc::clone(leadership),
             ack: route.ack,
@@ -156,7 +158,7 @@ impl GroupRequest {
             is_ambiguous: false,
             fallback: None,
             pass: None,
-        }))
+        })))
     }
 
     /// True if the request may change something.
@@ -165,16 +167,21 @@ impl GroupRequest {
     }
 
     /// Finds the endpoints that may get the next attempt, by place in the cluster, after waiting for a leader if need be.
+    /// Waits are boxed, so that the many requests without one have a small future.
     ///
     /// # Errors
     /// Why there is none, or none in time.
-    pub(crate) async fn route(&mut self, cx: &mut RequestCx, cluster: &Cluster) -> Result<Set, Reason> {
+    pub(crate) async fn route(
+        &mut self,
+        cx: &mut RequestCx,
+        cluster: &Cluster,
+        mut now: Moment,
+    ) -> Result<Set, Reason> {
         let mut has_waited = self.pass.is_some();
-        if self.routing.tried.is_empty() && self.routing.is_for_replicas(needed(self.session.as_ref())) {
+        if self.routing.tried.is_empty() && self.routing.is_for_replicas(needed(self.session.as_deref())) {
             self.leadership.offer_to_replicas(cx.worker.tools.wheel.recent());
         }
         loop {
-            let now = cx.worker.tools.wheel.now();
             let snapshot = self.leadership.group.snapshot();
             let is_queued = !has_waited && self.leadership.group.queue.is_busy();
             let route = self.next(cluster, &snapshot, is_queued, now);
@@ -190,25 +197,26 @@ impl GroupRequest {
                 RouteTo::Lost(leader) => {
                     self.lose(cx, cluster);
                     if self.is_strict() {
-                        return Err(self.turn_away(cx, cluster).await);
+                        return Err(Box::pin(self.turn_away(cx, cluster)).await);
                     }
                     return Ok(self.endpoints(cluster, &snapshot, &Set::only(leader.member)));
                 }
-                RouteTo::Wait(until) => self.wait_for_news(cx, until).await,
-                RouteTo::Confirm(leader) => self.wait_for_position(cx, &leader).await,
+                RouteTo::Wait(until) => Box::pin(self.wait_for_news(cx, until)).await,
+                RouteTo::Confirm(leader) => Box::pin(self.wait_for_position(cx, &leader)).await,
                 RouteTo::Hold(reason) => {
-                    self.wait_for_leader(cx, cluster, &snapshot, reason).await?;
+                    Box::pin(self.wait_for_leader(cx, cluster, &snapshot, reason)).await?;
                     has_waited = true;
                 }
                 RouteTo::Refuse(reason) => return Err(refuse(cx, &snapshot, reason, now)),
             }
+            now = cx.worker.tools.wheel.now();
         }
     }
 
     fn next(&mut self, cluster: &Cluster, snapshot: &GroupSnapshot, is_queued: bool, now: Moment) -> RouteTo {
         let input = RoutingInput {
             view: &snapshot.view,
-            session: needed(self.session.as_ref()),
+            session: needed(self.session.as_deref()),
             is_queued,
             now,
         };
@@ -353,7 +361,7 @@ impl GroupRequest {
 
     /// True if a client whose session has lost what it had seen is refused once, and not just told.
     pub(crate) fn is_strict(&self) -> bool {
-        self.session.as_ref().is_some_and(RequestSession::is_strict)
+        self.session.as_deref().is_some_and(RequestSession::is_strict)
     }
 
     /// Refuses a client whose session has lost what it had seen. The client begins anew with the token that it is given.
@@ -385,7 +393,7 @@ impl GroupRequest {
 fn body_size(cx: &RequestCx, headers: &Headers) -> Option<u64> {
     match cx.replay.is_empty() {
         true => Some(0),
-        false => headers.get(header::CONTENT_LENGTH)?.as_str()?.parse().ok(),
+        false => declared_length(headers),
     }
 }
 

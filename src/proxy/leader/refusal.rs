@@ -11,6 +11,7 @@ use crate::leader::GroupRequest;
 use crate::request::cx::RequestCx;
 use bellwether_cluster::Cluster;
 use bellwether_cluster::group::refusals::{self, MemberRefusal, Needs};
+use bellwether_headers::HeaderFlags;
 use bellwether_snapshot::Route;
 
 impl GroupRequest {
@@ -31,7 +32,8 @@ impl GroupRequest {
     /// True if a response can refuse the request at all.
     pub(crate) fn may_be_refused(&self, response: &UpstreamResponse) -> bool {
         let head = &response.head;
-        self.routing.leader().is_some() || self.leadership.refusals.may_be(head.status, &head.headers)
+        self.leadership.refusals.may_be(head.status, &head.headers)
+            || (self.routing.leader().is_some() && (self.is_ambiguous || head.headers.has(HeaderFlags::GRPC)))
     }
 
     /// Reads a refusal for which another member is asked; none if the response goes to the client.

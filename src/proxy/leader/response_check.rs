@@ -49,6 +49,32 @@ impl GroupRequest {
             || matches!(self.routing.basis(), Basis::Leader(_) | Basis::Unproven)
     }
 
+    /// True if the checks would pass a response unchanged and without a wait, as they do with most.
+    pub(crate) fn passes_at_once(&self, response: &UpstreamResponse) -> bool {
+        let is_current = || match (self.routing.basis(), self.routing.operation) {
+            (Basis::Proven, Operation::Read) => true,
+            (Basis::Leader(leader), Operation::Read) => {
+                !self.is_outdated_read(leader, &self.leadership.group.snapshot())
+            }
+            (Basis::Leader(leader), Operation::Write) => {
+                self.ack.is_none() && self.lost_with(leader).is_none()
+            }
+            _ => false,
+        };
+        self.session.is_none()
+            && self.pass.is_none()
+            && !self.is_reset
+            && self.needs_no_label(response.head.status)
+            && !self.may_be_refused(response)
+            && is_current()
+    }
+
+    /// True if a read that only the leader may answer went to a former one.
+    fn is_outdated_read(&self, leader: &Leader, snapshot: &GroupSnapshot) -> bool {
+        self.routing.policy.level >= ConsistencyLevel::Leader
+            && !is_read_current(leader.epoch, snapshot.view.highest_like(leader.epoch))
+    }
+
     /// Checks a response, and gives the client what its session has seen.
     pub(crate) async fn check_response(
         &mut self,
@@ -109,7 +135,7 @@ impl GroupRequest {
             None => self.ask_position(cx, leader.member).await,
         };
         if let Some(ack) = self.ack {
-            match self.wait_for_copies(cx, ack, &leader, at.as_ref()).await {
+            match Box::pin(self.wait_for_copies(cx, ack, &leader, at.as_ref())).await {
                 Replicated::Yes => {}
                 Replicated::Outbid => {
                     let outcome = WriteOutcome::ExecutedByStaleLeader;
@@ -186,10 +212,7 @@ impl GroupRequest {
         let snapshot = self.leadership.group.snapshot();
         let level = self.routing.policy.level;
         let leader = self.routing.leader();
-        if let Some(leader) = leader
-            && level >= ConsistencyLevel::Leader
-            && !is_read_current(leader.epoch, snapshot.view.highest_like(leader.epoch))
-        {
+        if leader.is_some_and(|leader| self.is_outdated_read(&leader, &snapshot)) {
             return ResponseCheck::Again(Reason::LeaderChanged);
         }
         let member = snapshot.member(index, cluster.endpoints[index].state.id);
@@ -232,7 +255,7 @@ impl GroupRequest {
 
     /// True if a state has what the read needs.
     fn is_covered(&self, snapshot: &GroupSnapshot, at: Option<(Lineage, &Position)>) -> bool {
-        match (self.routing.need(needed(self.session.as_ref())), at) {
+        match (self.routing.need(needed(self.session.as_deref())), at) {
             (Need::Nothing, _) => true,
             (Need::Position(lineage, position), Some(at)) => {
                 snapshot.view.forks.satisfies(at, (lineage, position)) == Covers::Covered
@@ -245,7 +268,7 @@ impl GroupRequest {
     async fn named_position(&self, cx: &RequestCx, response: &mut UpstreamResponse) -> Option<Position> {
         let place = self.position_in.as_ref()?;
         let body = match place.is_in_content() {
-            true => response.rest.gather(cx, PEEK).await,
+            true => Box::pin(response.rest.gather(cx, PEEK)).await,
             false => None,
         };
         let body = body.and_then(|body| serde_json::from_slice(&body).ok());
@@ -261,10 +284,7 @@ impl GroupRequest {
         let wheel = &cx.worker.tools.wheel;
         let now = wheel.now();
         let until = now.plus(ASK_WITHIN).min(self.routing.deadline);
-        self.leadership
-            .group
-            .position_after(member, now, until, wheel)
-            .await
+        Box::pin(self.leadership.group.position_after(member, now, until, wheel)).await
     }
 }
 

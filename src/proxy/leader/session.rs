@@ -64,7 +64,7 @@ impl RequestSession {
         stored: Option<StoredSession>,
     ) -> Self {
         let worker = &cx.worker;
-        let now = session::seconds(worker.since_epoch(worker.tools.wheel.now()));
+        let now = session::seconds(worker.since_epoch(worker.tools.wheel.recent()));
         let (token, is_doubtful) = join_tokens(cx, cluster, tokens, now);
         let group = GroupId::of(&cluster.name);
         let is_new = token.is_none();
@@ -249,7 +249,7 @@ impl RequestSession {
                     cx.cookie_scope(cx.scheme),
                 );
             }
-            (Store::Memory(_), Some(stored)) => self.is_unstored = !stored.replace(cx, &text).await,
+            (Store::Memory(_), Some(stored)) => self.is_unstored = !Box::pin(stored.replace(cx, &text)).await,
             (Store::Memory(_), None) => {}
         }
         cluster.metrics.session_token(cx.worker.id, SessionToken::Issued);

@@ -34,7 +34,7 @@ pub(crate) async fn operation(
     };
     let mut answer = route.operation.classify(&head, AvailableContent::NotRead);
     if answer == Classification::Look {
-        let content = cx.gather(PEEK).await?;
+        let content = Box::pin(cx.gather(PEEK)).await?;
         let content = content
             .as_deref()
             .map_or(AvailableContent::TooLong, AvailableContent::Whole);

@@ -17,9 +17,8 @@ impl<'a> Forwarding<'a> {
     /// Prepares the routing in a cluster with a leader.
     pub(super) async fn prepare_group(&mut self, cx: &mut RequestCx) -> Result<(), Reason> {
         let (target, headers) = self.head.parts();
-        let group_request =
+        self.group_request =
             GroupRequest::prepare(self.request, cx, self.cluster, target, headers, self.time_limit).await?;
-        self.group_request = group_request.map(Box::new);
         Ok(())
     }
 
@@ -29,14 +28,18 @@ impl<'a> Forwarding<'a> {
             return Ok(());
         };
         let is_first = self.among.is_none();
-        let mut routed = group_request.route(cx, self.cluster).await;
+        let wheel = &cx.worker.tools.wheel;
+        // Before the first attempt, `prepare_group` has just read the clock.
+        let now = if is_first { wheel.recent() } else { wheel.now() };
+        let mut routed = group_request.route(cx, self.cluster, now).await;
         if routed
             .as_ref()
             .map_or_else(|reason| *reason == Reason::NoEndpoint, Set::is_empty)
             && self.follow_new_endpoints(cx, later)
             && let Some(group_request) = &mut self.group_request
         {
-            routed = group_request.route(cx, self.cluster).await;
+            let now = cx.worker.tools.wheel.now();
+            routed = group_request.route(cx, self.cluster, now).await;
         }
         self.among = match routed {
             Ok(among) => Some(among),

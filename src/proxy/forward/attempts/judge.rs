@@ -30,7 +30,7 @@ fn refuses_http2_upload(cx: &RequestCx, response: &UpstreamResponse) -> bool {
 impl Forwarding<'_> {
     /// True if the head of a response is not enough to judge it. Most responses need no further wait.
     pub(super) fn needs_more(&self, cx: &RequestCx, response: &UpstreamResponse) -> bool {
-        self.group_request.is_some()
+        (self.group_request.as_ref()).is_some_and(|group_request| !group_request.passes_at_once(response))
             || response.rest.attempt.is_probe()
             || self.awaits_grpc_status(response)
             || refuses_http2_upload(cx, response)
@@ -57,16 +57,16 @@ impl Forwarding<'_> {
             && !cx.is_grpc
             && self.cluster.has_other_usable(index)
         {
-            response = match attempt::read_probe(cx, response).await {
+            response = match Box::pin(attempt::read_probe(cx, response)).await {
                 Ok(response) => response,
                 Err(failed) => return self.judge_failure(cx, index, failed),
             };
         }
         if self.awaits_grpc_status(&response) {
-            response.rest.peek(cx, &self.request.route.failure_when).await;
+            Box::pin(response.rest.peek(cx, &self.request.route.failure_when)).await;
         }
         if refuses_http2_upload(cx, &response) {
-            response.rest.gather(cx, SHORT_REFUSAL).await;
+            Box::pin(response.rest.gather(cx, SHORT_REFUSAL)).await;
         }
         self.count(cx, index, &response);
         match self.judge_by_group(cx, index, response).await {

@@ -413,7 +413,7 @@ impl<'a> Forwarding<'a> {
         self.retries.begin_attempt();
         self.head.address(cx, self.cluster, index)?;
         if let Some(group_request) = &self.group_request {
-            group_request.stamp(self.head.headers)?;
+            group_request.stamp(&mut self.head)?;
             self.lease =
                 group_request.lease(&cx.worker, self.cluster, self.request.entered.upgrade.is_some());
         }
