@@ -3,7 +3,9 @@
 /// The pairs of one header line, without the space around them.
 #[inline]
 pub fn pairs(line: &[u8]) -> impl Iterator<Item = &[u8]> {
-    line.split(|byte| *byte == b';').map(<[u8]>::trim_ascii)
+    let mut start = 0;
+    let ends = memchr::memchr_iter(b';', line).chain([line.len()]);
+    ends.map(move |end| line[std::mem::replace(&mut start, end + 1)..end].trim_ascii())
 }
 
 /// The value of a pair, if it has this name. Case matters.

@@ -48,10 +48,18 @@ impl LinePlace {
         }
     }
 
-    #[inline]
+    /// Inlined, because the length alone rules out most lines.
+    #[inline(always)]
     fn is(&self, text: &[u8], name: &str) -> bool {
-        self.colon - self.start == name.len()
-            && text[self.start..self.colon].eq_ignore_ascii_case(name.as_bytes())
+        self.colon - self.start == name.len() && self.is_spelled(text, name)
+    }
+
+    #[inline(never)]
+    fn is_spelled(&self, text: &[u8], name: &str) -> bool {
+        let (own, name) = (&text[self.start..self.colon], name.as_bytes());
+        // Names of one length mostly differ in their last byte, and HTTP/2 spells them as the proxy does.
+        own.last().map(u8::to_ascii_lowercase) == name.last().map(u8::to_ascii_lowercase)
+            && (own == name || own.eq_ignore_ascii_case(name))
     }
 }
 
@@ -216,7 +224,9 @@ impl Headers {
     /// Removes all headers with this name.
     pub fn remove(&mut self, name: impl AsRef<str>) {
         let name = name.as_ref();
-        self.keep(|place, text| !place.is(text, name));
+        if self.position(name).is_some() {
+            self.keep(|place, text| !place.is(text, name));
+        }
     }
 
     /// Removes all headers with this name, and returns the first value.

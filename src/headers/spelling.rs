@@ -26,8 +26,14 @@ impl Headers {
     /// the length.
     pub fn remove_other_spellings(&mut self, name: impl AsRef<str>) {
         let name = name.as_ref();
-        self.retain(|line| {
-            !is_alike(line.name, name.as_bytes()) || line.is(name) || line.kind != HeaderFlags::NONE
-        });
+        if self
+            .places
+            .iter()
+            .any(|place| place.colon - place.start == name.len())
+        {
+            self.retain(|line| {
+                !is_alike(line.name, name.as_bytes()) || line.is(name) || line.kind != HeaderFlags::NONE
+            });
+        }
     }
 }

@@ -15,6 +15,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
 use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::net::SendFlags;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::coop::unconstrained;
@@ -286,6 +287,19 @@ impl Io {
         }
     }
 
+    /// Sends a few bytes to a TCP socket that has room; none if it has to be polled. This skips tokio's budget, which reads use up
+    /// anyway, and libc's points of cancellation. Long writes are left to tokio, which saves a call when they fill the socket.
+    #[inline]
+    fn send_short(&self, bytes: &[u8]) -> Option<io::Result<usize>> {
+        const SHORT: usize = 8 << 10;
+        let stream = self.as_tcp().filter(|_| bytes.len() <= SHORT)?;
+        let send = || Ok(rustix::net::send(stream, bytes, SendFlags::NOSIGNAL)?);
+        match stream.try_io(Interest::WRITABLE, send) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
+            sent => Some(sent),
+        }
+    }
+
     /// Passes on the result of a write, and keeps a reset for the reader.
     #[inline]
     pub(super) fn written(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
@@ -417,7 +431,10 @@ macro_rules! forward {
 impl AsyncWrite for Io {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let result = forward!(this, stream => stream.poll_write(cx, buf), Poll::Ready(Err(gone())));
+        let result = match this.send_short(buf) {
+            Some(result) => Poll::Ready(result),
+            None => forward!(this, stream => stream.poll_write(cx, buf), Poll::Ready(Err(gone()))),
+        };
         this.written(result)
     }
 
@@ -434,6 +451,9 @@ impl AsyncWrite for Io {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let [only] = bufs {
+            return self.poll_write(cx, only);
+        }
         let this = self.get_mut();
         let result = forward!(this, stream => stream.poll_write_vectored(cx, bufs), Poll::Ready(Err(gone())));
         this.written(result)

@@ -66,7 +66,8 @@ pub(crate) async fn discard<E>(
     poll_fn(|cx| {
         loop {
             match poll_frame(cx) {
-                Poll::Ready(Some(Ok(frame))) if linger.goes_on_after(frame.data_ref().map_or(0, Bytes::len)) => {}
+                Poll::Ready(Some(Ok(frame)))
+                    if linger.goes_on_after(frame.data_ref().map_or(0, Bytes::len)) => {}
                 Poll::Ready(_) => return Poll::Ready(()),
                 Poll::Pending => return timer.poll_expired(cx),
             }

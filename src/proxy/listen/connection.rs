@@ -255,12 +255,12 @@ fn requests(
     let mut rng: Prng = worker.rng.borrow_mut().split();
     let settings = (listener.http1.clone(), listener.http2.clone());
     let client = peer.client();
-    let early_end = early_end(&peer);
+    let time_left = time_left(&peer);
     let (service, permit) = Frontend::new(worker, source, listener, peer, role, place.crowd());
     let service = Rc::new(service);
     let serving = match (is_http2, settings) {
         (true, (_, Some(mut settings))) => {
-            if let Some(end) = early_end.filter(|end| settings.max_age.is_none_or(|age| *end < age)) {
+            if let Some(end) = early_end(time_left, settings.max_age) {
                 Arc::make_mut(&mut settings).max_age = Some(end);
             }
             let drain = Rc::clone(drain);
@@ -271,7 +271,7 @@ fn requests(
             }))
         }
         (false, (Some(mut settings), _)) => {
-            if let Some(end) = early_end.filter(|end| settings.max_age.is_none_or(|age| *end < age)) {
+            if let Some(end) = early_end(time_left, settings.max_age) {
                 Arc::make_mut(&mut settings).max_age = Some(end);
             }
             Serving::Http1(Box::pin(http1::server::serve(
@@ -283,10 +283,15 @@ fn requests(
     Rest::Requests(serving, permit)
 }
 
-/// Age at which a connection ends in good order, so that the expiry of its client's certificate cuts no request. The
-/// factor leaves room for the jitter of that age.
-pub(super) fn early_end(peer: &PeerInfo) -> Option<Duration> {
-    Some(peer.tls.as_ref()?.chain.as_ref()?.time_left().mul_f64(0.8))
+/// Time until the certificate of the client expires.
+pub(super) fn time_left(peer: &PeerInfo) -> Option<Duration> {
+    Some(peer.tls.as_ref()?.chain.as_ref()?.time_left())
+}
+
+/// Age below `max_age` at which a connection ends in good order, so that the expiry of its client's certificate cuts no request.
+/// The factor leaves room for the jitter of that age.
+pub(super) fn early_end(time_left: Option<Duration>, max_age: Option<Duration>) -> Option<Duration> {
+    Some(time_left?.mul_f64(0.8)).filter(|end| max_age.is_none_or(|age| *end < age))
 }
 
 /// Takes a place under the limit per client address. Trusted proxies are exempt, because they have connections for many

@@ -20,7 +20,7 @@ use bellwether_telemetry::QuicHandshake;
 use bellwether_wire::Drain;
 use bellwether_wire::http3::{self, server::Http3End};
 
-use super::connection::{CountedConnection, early_end, has_room, within};
+use super::connection::{CountedConnection, early_end, has_room, time_left, within};
 use super::refusal::{ConnectionRefusal, ConnectionStep, RefusalCause};
 use super::{ConnectionPlace, ListenerCounts};
 use crate::{Frontend, Worker};
@@ -197,7 +197,7 @@ impl QuicTask {
         let tools = worker.tools.clone();
         let mut rng = worker.rng.borrow_mut().split();
         let mut settings = Arc::clone(&self.http3.settings);
-        if let Some(end) = early_end(&peer).filter(|end| settings.max_age.is_none_or(|age| *end < age)) {
+        if let Some(end) = early_end(time_left(&peer), settings.max_age) {
             Arc::make_mut(&mut settings).max_age = Some(end);
         }
         let listener = Arc::clone(&self.target.listener);

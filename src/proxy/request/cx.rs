@@ -17,7 +17,7 @@ use bellwether_core::retry::Exposure;
 use bellwether_core::shed::Priority;
 use bellwether_core::turn::{RequestClock, TimeLimit, TurnLimits};
 use bellwether_core::{Moment, Phase, Reason};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
+use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 
 use crate::edge::edge_request::EdgeRequest;
 use crate::leader::lease::LeaseGuard;
@@ -26,7 +26,7 @@ use crate::request::trace::RequestTrace;
 use crate::request::view::ConnectionView;
 use crate::worker::Worker;
 use bellwether_cluster::{Cluster, ClusterSeat, Endpoint};
-use bellwether_headers::{Headers, ValueRef};
+use bellwether_headers::{Headers, TextValue};
 use bellwether_message::cookie::CookieScope;
 use bellwether_message::forwarded::{Scheme, Trust};
 use bellwether_message::log_field::LoggedHeaders;
@@ -222,9 +222,9 @@ pub(crate) struct RefusalDetails {
 /// Data for the access log and the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct RequestRecord {
-    pub(crate) user_agent: Option<HeaderValue>,
+    pub(crate) user_agent: Option<Box<[u8]>>,
     /// Kept only if the access log has custom fields, the listener HTTP/3, or the route an error page or edits of responses.
-    pub(crate) host: Option<Box<str>>,
+    pub(crate) host: Option<TextValue>,
     /// Kept only if the access log shows headers.
     pub(crate) headers: Option<Box<LoggedHeaders>>,
     pub(crate) trace: Option<TraceContext>,
@@ -313,7 +313,10 @@ impl RequestCx {
             refusal: RefusalDetails::default(),
             record: RequestRecord {
                 user_agent: match is_logged {
-                    true => head.headers.get(header::USER_AGENT).map(ValueRef::to_value),
+                    true => head
+                        .headers
+                        .get(header::USER_AGENT)
+                        .map(|agent| agent.as_bytes().into()),
                     false => None,
                 },
                 ..RequestRecord::default()
@@ -445,3 +448,12 @@ const LARGE: u64 = 1024 * 1024;
 
 /// Minimum time between two aborted exchanges of a worker: as often as memory is measured.
 const CUT_AFTER: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_context_takes_the_fast_path_of_the_allocator() {
+        let bytes = size_of::<super::RequestCx>();
+        assert!(bytes <= 1024, "{bytes} bytes");
+    }
+}

@@ -229,7 +229,7 @@ pub(crate) fn enter(
         false => hygiene::clean_request(headers, view.hop.trust()),
     }
     if !route.response_headers.is_empty() && route.response_headers.uses(TemplateField::Host) {
-        cx.record.host = Some((*host).into());
+        cx.record.host = Some(host.clone());
     }
     if !body.is_end_stream() {
         cx.replay = content(cx, route, body)?;
@@ -361,6 +361,12 @@ fn host_of(
     version: Version,
 ) -> Result<TextValue, Reason> {
     let named = if version >= Version::HTTP_2 {
+        if let (Some(last), Some(sent)) = (&*cx.view.last_host.borrow(), uri.authority())
+            && **last == *sent.as_str()
+            && !headers.has(HeaderFlags::HOST)
+        {
+            return Ok(last.clone());
+        }
         Some(hygiene::authority(uri.authority(), headers, version).map_err(|error| bad_request(cx, &error))?)
     } else {
         // The parser has refused requests without a host, with two, or with an invalid one; only HTTP/1.0 may have none.
@@ -427,14 +433,14 @@ fn content(cx: &RequestCx, route: &Route, body: RequestBody) -> Result<Replay, R
 
 #[cold]
 #[inline(never)]
-fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &str, headers: &mut Headers) {
+fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &TextValue, headers: &mut Headers) {
     let scheme = cx.view.hop.client_scheme(headers, cx.client_ip);
     cx.edge = Some(Box::new(EdgeRequest::new(rules, headers, scheme)));
     if rules.compression.is_some() {
         etag::restore(headers);
     }
     if rules.error_page.is_some() {
-        cx.record.host = Some(host.into());
+        cx.record.host = Some(host.clone());
     }
 }
 

@@ -5,7 +5,7 @@ use http::{HeaderName, HeaderValue, header};
 
 use crate::request::cx::RequestCx;
 use crate::request::view::{ConnectionView, RequestSource};
-use bellwether_headers::{HeaderFlags, Headers};
+use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
 use bellwether_message::etag;
 use bellwether_message::log_field::{LogTemplate, LoggedHeaders};
 use bellwether_route::ConnectionFacts;
@@ -42,12 +42,12 @@ pub(crate) fn are_needed(snapshot: &Snapshot, listener: Option<&Listener>) -> bo
 pub(crate) fn prepare(
     view: &ConnectionView,
     cx: &mut RequestCx,
-    host: &str,
+    host: &TextValue,
     headers: &mut Headers,
 ) -> Result<(), Reason> {
     let is_logged = !view.snapshot.access_fields.is_empty();
     if is_logged {
-        cx.record.host = Some(host.into());
+        cx.record.host = Some(host.clone());
         for template in templates(view).filter(|template| template.shows_headers()) {
             template.keep_request(headers, cx.record.headers.get_or_insert_default());
         }
@@ -56,7 +56,7 @@ pub(crate) fn prepare(
         return Ok(());
     };
     if listener.http3.is_some() && !is_logged {
-        cx.record.host = Some(host.into());
+        cx.record.host = Some(host.clone());
     }
     // Also from trusted proxies: the application takes it for what this proxy has verified.
     if listener.names_peer && headers.has(HeaderFlags::FORWARDED) {
@@ -96,10 +96,9 @@ fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
     if listener.http3.is_none() {
         return;
     }
-    let port = host
-        .rsplit_once(':')
-        .and_then(|(_, port)| port.parse::<u16>().ok());
-    if let Ok(value) = HeaderValue::try_from(format!("h3=\":{}\"; ma=3600", port.unwrap_or(443))) {
+    let port = host.rsplit_once(':').map(|(_, port)| port);
+    let port = port.filter(|port| port.parse::<u16>().is_ok()).unwrap_or("443");
+    if let Some(value) = ValueRef::new(["h3=\":", port, "\"; ma=3600"].concat().as_bytes()) {
         headers.insert(header::ALT_SVC, value);
         counts.record_advertisement();
     }

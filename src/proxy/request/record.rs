@@ -8,7 +8,7 @@ use std::time::Duration;
 use bellwether_core::blame::Ending;
 use bellwether_core::{AttemptOutcome, Origin, Phase, Reason, TerminatedBy};
 use bytes::Bytes;
-use http::{HeaderValue, Response, Version};
+use http::{Response, Version};
 
 use crate::request::cx::{RequestCx, RoutedTo, Timings};
 use crate::request::subrequest::peer_at;
@@ -189,7 +189,7 @@ impl RequestCx {
             client: Some(self.client_ip),
             bytes_in: self.replay.received(),
             bytes_out: self.record.bytes_out,
-            user_agent: self.record.user_agent.as_ref().map_or(b"", HeaderValue::as_bytes),
+            user_agent: self.record.user_agent.as_deref().unwrap_or_default(),
             t_connect: self.record.connect,
             t_ttfb: self.record.ttfb,
             t_total: total,

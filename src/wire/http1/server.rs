@@ -184,43 +184,51 @@ enum NextRequest {
 }
 
 impl Http1ServerConnection {
-    async fn run<S: Service>(mut self, service: Rc<S>) -> Http1End {
-        loop {
-            let (mut call, exchange) = match self.next().await {
-                NextRequest::Request(inbound, exchange) => (service.call(inbound), exchange),
-                NextRequest::Close => return Http1End::Cleanly,
-                NextRequest::Failed(error) => return gone(error),
-                NextRequest::Gone => return Http1End::ClientGone,
-                NextRequest::Bad(refusal, head_only) => {
-                    return Box::pin(self.refuse(&*service, refusal, head_only)).await;
-                }
-            };
-            self.requests += 1;
-            let mut reply = match poll_fn(|cx| self.poll_reply(cx, call.as_mut())).await {
-                Ok(reply) => reply,
-                Err(ended) => return ended,
-            };
-            drop(call);
-            let after = self.answer(&exchange, &mut reply).await;
-            drop(reply);
-            self.shared
-                .spare
-                .output
-                .take_back(&mut self.shared.output.borrow_mut().flat);
-            match after {
-                Ok(After::Continue) if self.is_read() || self.swallow().await => {}
-                Ok(After::Close) if exchange.is_last && self.shared.is_quiet() => return Http1End::Cleanly,
-                Ok(After::Continue | After::Close) => {
-                    self.linger().await;
-                    return Http1End::Cleanly;
-                }
-                Ok(After::Tunnel(start)) => {
-                    if let Some(tunnel) = self.into_tunnel() {
-                        start(tunnel).await;
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "its future would hold the connection twice"
+    )]
+    fn run<S: Service>(mut self, service: Rc<S>) -> impl Future<Output = Http1End> {
+        async move {
+            loop {
+                let (mut call, exchange) = match self.next().await {
+                    NextRequest::Request(inbound, exchange) => (service.call(inbound), exchange),
+                    NextRequest::Close => return Http1End::Cleanly,
+                    NextRequest::Failed(error) => return gone(error),
+                    NextRequest::Gone => return Http1End::ClientGone,
+                    NextRequest::Bad(refusal, head_only) => {
+                        return Box::pin(self.refuse(&*service, refusal, head_only)).await;
                     }
-                    return Http1End::Cleanly;
+                };
+                self.requests += 1;
+                let mut reply = match poll_fn(|cx| self.poll_reply(cx, call.as_mut())).await {
+                    Ok(reply) => reply,
+                    Err(ended) => return ended,
+                };
+                drop(call);
+                let after = self.answer(&exchange, &mut reply).await;
+                drop(reply);
+                self.shared
+                    .spare
+                    .output
+                    .take_back(&mut self.shared.output.borrow_mut().flat);
+                match after {
+                    Ok(After::Continue) if self.is_read() || Box::pin(self.swallow()).await => {}
+                    Ok(After::Close) if exchange.is_last && self.shared.is_quiet() => {
+                        return Http1End::Cleanly;
+                    }
+                    Ok(After::Continue | After::Close) => {
+                        Box::pin(self.linger()).await;
+                        return Http1End::Cleanly;
+                    }
+                    Ok(After::Tunnel(start)) => {
+                        if let Some(tunnel) = self.into_tunnel() {
+                            start(tunnel).await;
+                        }
+                        return Http1End::Cleanly;
+                    }
+                    Err(ended) => return ended,
                 }
-                Err(ended) => return ended,
             }
         }
     }

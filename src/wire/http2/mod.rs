@@ -35,12 +35,15 @@ pub struct RecvBody {
     unreleased: usize,
     left: Option<u64>,
     data_done: bool,
+    /// True if nothing is left to read. Kept here, because the crate takes a lock to tell, and only a read changes it.
+    is_ended: bool,
 }
 
 impl RecvBody {
     /// Reads from `stream`; `headers` may announce the length.
     fn new(stream: RecvStream, headers: &Headers) -> Self {
         Self {
+            is_ended: stream.is_end_stream(),
             stream,
             unreleased: 0,
             left: declared_length(headers),
@@ -52,6 +55,13 @@ impl RecvBody {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let frame = ready!(self.poll_stream(cx));
+        self.is_ended = self.stream.is_end_stream();
+        Poll::Ready(frame)
+    }
+
+    #[inline]
+    fn poll_stream(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.release();
         if !self.data_done {
             match self.stream.poll_data(cx) {
@@ -94,7 +104,7 @@ impl RecvBody {
     }
 
     pub(super) fn is_end_stream(&self) -> bool {
-        self.stream.is_end_stream()
+        self.is_ended
     }
 
     /// True if the peer has yet to send content.
@@ -103,7 +113,7 @@ impl RecvBody {
     }
 
     pub(super) fn size_hint(&self) -> SizeHint {
-        if self.stream.is_end_stream() {
+        if self.is_ended {
             return SizeHint::with_exact(0);
         }
         self.left.map_or_else(SizeHint::default, SizeHint::with_exact)

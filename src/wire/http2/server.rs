@@ -238,7 +238,8 @@ impl<S: Service> ServedConnection<S> {
         if is_upload && let Some(uploads) = shared.upload_began() {
             // One more, for a stream that begins in an overload.
             let window = (uploads + 1).saturating_mul(STREAM_WINDOW);
-            self.connection.set_target_window_size(window.clamp(CONNECTION_WINDOW, LARGEST_WINDOW));
+            self.connection
+                .set_target_window_size(window.clamp(CONNECTION_WINDOW, LARGEST_WINDOW));
         }
         let task = ServedStream {
             shared: Rc::clone(&self.shared),
@@ -482,7 +483,8 @@ fn received(
     is_upload: bool,
 ) -> (Box<ReceivedRequest<RequestBody>>, Option<RecvStream>) {
     let (parts, recv) = request.into_parts();
-    let mut request: Box<ReceivedRequest<_>> = boxed(|| Request::from_parts(parts, RequestBody::Empty).into());
+    let mut request: Box<ReceivedRequest<_>> =
+        boxed(|| Request::from_parts(parts, RequestBody::Empty).into());
     if request.protocol.is_some() {
         return (request, Some(recv));
     }

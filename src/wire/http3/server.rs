@@ -293,7 +293,13 @@ impl<S: Service> StreamTask<S> {
         };
         if is_sent {
             if stream.is_unread.get() {
-                let rest = |cx: &mut Context<'_>| stream.incoming.borrow_mut().poll_content(cx).map(Result::transpose);
+                let rest = |cx: &mut Context<'_>| {
+                    stream
+                        .incoming
+                        .borrow_mut()
+                        .poll_content(cx)
+                        .map(Result::transpose)
+                };
                 Box::pin(linger::discard(&streams.tools, rest)).await;
             }
             drop(settled.await);
@@ -346,7 +352,6 @@ impl<S: Service> StreamTask<S> {
         })
         .await
     }
-
 }
 
 impl<S> Drop for StreamTask<S> {
