@@ -132,17 +132,19 @@ pub fn take(headers: &mut Headers, has_ours: bool, cluster: &str) -> Vec<HeaderV
         tokens.extend(headers.get_all(SESSION).map(ValueRef::to_value));
         headers.remove(SESSION);
     }
-    let Some(cookies) = headers.get(header::COOKIE) else {
+    if !headers.contains_key(header::COOKIE) {
         return tokens;
-    };
+    }
     let before = tokens.len();
-    let pairs = || cookie::pairs(cookies.as_bytes());
+    let pairs = || (headers.get_all(header::COOKIE)).flat_map(|line| cookie::pairs(line.as_bytes()));
     let token_of = |pair| cookie::value(<[u8]>::strip_prefix(pair, COOKIE_PREFIX.as_bytes())?, cluster);
     tokens.extend(pairs().filter_map(token_of).flat_map(HeaderValue::from_bytes));
     if tokens.len() == before {
         return tokens;
     }
-    let others: Vec<&[u8]> = pairs().filter(|pair| token_of(pair).is_none()).collect();
+    let others: Vec<&[u8]> = pairs()
+        .filter(|pair| !pair.is_empty() && token_of(pair).is_none())
+        .collect();
     match ValueRef::new(&others.join(&b"; "[..])) {
         Some(others) if !others.is_empty() => headers.insert(header::COOKIE, others),
         _ => headers.remove(header::COOKIE),
@@ -269,5 +271,14 @@ mod tests {
         let mut answer = Headers::new();
         give(&mut answer, "db", "T1", Carrier::Header, CookieScope::Secure);
         assert_eq!(answer.to_map()[SESSION], "T1");
+    }
+
+    #[test]
+    fn a_token_is_found_in_any_line_of_cookies() {
+        let lines = ["a=1", "b=2;__bellwether_s_db=T;"];
+        let mut headers =
+            Headers::from_iter(lines.map(|line| (header::COOKIE, HeaderValue::from_static(line))));
+        assert_eq!(take(&mut headers, false, "db"), ["T"]);
+        assert_eq!(headers.get_all(header::COOKIE).collect::<Vec<_>>(), ["a=1; b=2"]);
     }
 }
