@@ -349,7 +349,7 @@ object! {
         grpc_status: Option<Sp<Many<GrpcStatus>>> = none;
         /// texts in the message or details of a failed gRPC call that make it a refusal
         grpc_contains: Option<Sp<Many<String>>> = none as "`etcd`: its error";
-        /// texts that make a response a refusal, whatever its status, if its body has at most 4 KiB; clients must not be able to place them there
+        /// texts that make a response a refusal, whatever its status, if its `Content-Length` is at most 4 KiB (a 5xx needs none); clients must not be able to place them there
         body_contains: Option<Sp<Many<String>>> = none as "`webdis`: its error";
         /// the same, for statuses from 500 on only
         error_contains: Option<Sp<Many<String>>> = none as "`etcd`, `vault`: their errors";

@@ -82,6 +82,28 @@ async fn uploads_that_wait_do_not_starve_the_one_that_runs() {
 }
 
 #[tokio::test]
+async fn paused_downloads_do_not_stop_other_clients_of_the_endpoint() {
+    let (told, mut sent) = tokio::sync::mpsc::unbounded_channel();
+    let upstream = H2Upstream::each(move |_, mut respond| {
+        let told = told.clone();
+        async move {
+            let mut send = respond.send_response(Response::new(()), false).expect("a stream");
+            drop(told.send(write(&mut send, vec![0; 500_000].into(), true).await.is_ok()));
+        }
+    });
+    let proxy = proxy(&with("", HTTP2, &[upstream.address()])).await;
+    let mut pausing = H2::connect(proxy.web()).await;
+    let mut paused = Vec::new();
+    for _ in 0..20 {
+        let request = Request::get(uri("/")).body(()).expect("a request");
+        paused.push(pausing.start(request, true).await);
+        assert_eq!(soon("room in the window", sent.recv()).await, Some(true));
+    }
+    assert_eq!(client::get(proxy.web(), "/").await.body.len(), 500_000);
+    assert_eq!(upstream.connections(), 1);
+}
+
+#[tokio::test]
 async fn cookies_come_together_for_http_1() {
     let upstream = Upstream::echo();
     let proxy = proxy(&to(&[upstream.address()])).await;

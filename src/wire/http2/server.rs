@@ -25,7 +25,7 @@ use http_body::{Frame, SizeHint};
 
 use super::batch::{Batch, Batched};
 use super::meter::{FRAMES_PER_REQUEST, Meter, Metered};
-use super::{PumpError, RecvBody, SendPump, StreamTunnel};
+use super::{LARGEST_WINDOW, PumpError, RecvBody, SendPump, StreamTunnel};
 use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams, expects_continue, has_too_many};
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Reply, RequestBody, Service,
@@ -62,12 +62,11 @@ const SEND_BUFFER: usize = 64 * 1024;
 const STREAM_WINDOW: u32 = 256 * 1024;
 /// Least window of a connection. It grows with the number of uploads.
 const CONNECTION_WINDOW: u32 = 1 << 20;
-const LARGEST_WINDOW: u32 = (1 << 31) - 1;
 /// Time over which early resets are counted.
 pub const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. The crate's default would end the connection of a client
 /// that sends many small messages to a slow service, although windows limit the buffered bytes anyway.
-const SMALL_FRAMES: usize = 2 * 1024 * 1024;
+const SMALL_FRAMES: usize = 16 * 1024 * 1024;
 
 /// Result of a connection.
 #[derive(Debug)]
