@@ -56,6 +56,7 @@ impl Sampler {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut due = Instant::now();
         let mut guard = OverloadGuard::new();
+        let mut in_turn = self.workers.iter().cycle();
         let mut lags = [Duration::ZERO; LOOKS as usize];
         loop {
             ticks.tick().await;
@@ -92,6 +93,16 @@ impl Sampler {
             // A single delay can be a coincidence, but delays in all measurements of a second mean too much work.
             let lag = lags.iter().min().copied().unwrap_or_default();
             self.guard(&mut guard, &reading, lag, now);
+            if second.looks == 0
+                && !self.overload.has_spare_memory()
+                && guard.danger().level > OverloadLevel::Normal
+                && let Some(usage) = ProcessUsage::read()
+            {
+                // Not all at once, because it takes a little memory first.
+                for worker in in_turn.by_ref().take(self.workers.len().div_ceil(8)) {
+                    drop(worker.send(WorkerOrder::ReturnMemory(usage.resident)));
+                }
+            }
             if let Some(max) = descriptors.and_then(|descriptors| descriptors.max) {
                 self.close_idle(guard.surplus() * max as f64);
             }
@@ -130,10 +141,12 @@ impl Sampler {
         let before = guard.danger();
         let change = guard.observe(&sample, now);
         let danger = guard.danger();
-        self.overload.post(match mode {
-            Mode::Enforce => danger,
-            Mode::Observe => Danger::default(),
-        });
+        let (posted, memory) = match mode {
+            Mode::Enforce => (danger, sample.memory),
+            Mode::Observe => (Danger::default(), 0.0),
+        };
+        self.overload.post(posted);
+        self.overload.post_memory(memory);
         if change.is_none() && danger.level == before.level {
             return;
         }

@@ -1,4 +1,4 @@
-//! Gives the memory that reading and compiling a configuration needed back to the system.
+//! Gives memory back to the system: what reading and compiling a configuration needed, and what an overload has left.
 //!
 //! The allocator keeps a heap for each thread, and returns free pages only while that thread allocates, which the supervisor
 //! of an idle proxy hardly does. The heap of a thread that has ended is cleaned up whenever another thread ends. So the work
@@ -44,6 +44,26 @@ pub(super) async fn release() {
     for _ in 0..4 {
         tokio::time::sleep(PAUSE).await;
         drop(Builder::new().spawn(|| drop(std::hint::black_box(Box::new(0_u8)))));
+    }
+}
+
+/// Makes the allocator return the free pages of this thread, whose heap has at most `resident` bytes. A worker that takes no
+/// connections for lack of memory allocates nothing, and would so stay short of it for ever.
+///
+/// A segment of the heap returns its free pages when a block in it is freed after a pause. So this takes enough blocks to reach every
+/// segment, without writing to them, and frees every other one until none is left. That takes less than a second.
+pub(super) async fn return_free_pages(resident: u64) {
+    /// Longer than the 10 ms, and 1 ms for each freed block, for which a segment keeps its free pages.
+    const QUIET: Duration = Duration::from_millis(50);
+    const BLOCK: usize = 1 << 20;
+    let block = |_| {
+        let mut block = Vec::<u8>::new();
+        block.try_reserve_exact(BLOCK).ok().map(|()| block)
+    };
+    let mut blocks: Vec<_> = (0..resident / BLOCK as u64).map_while(block).collect();
+    while !std::hint::black_box(&blocks).is_empty() {
+        blocks = blocks.into_iter().skip(1).step_by(2).collect();
+        tokio::time::sleep(QUIET).await;
     }
 }
 

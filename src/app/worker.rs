@@ -111,6 +111,8 @@ pub enum WorkerOrder {
     Review,
     /// Close up to this many idle connections, because descriptors are short.
     CloseIdle(usize),
+    /// Give free memory back to the system; the process has this many resident bytes.
+    ReturnMemory(u64),
     /// Close the idle connections to the application of a mesh whose drain has been announced.
     CloseIdleInbound,
     /// Continue a transaction from the store.
@@ -382,6 +384,9 @@ impl Orders {
                 WorkerOrder::Sweep => self.sweep(),
                 WorkerOrder::Review => self.worker.reviews.begin(),
                 WorkerOrder::CloseIdle(count) => self.close_idle(count),
+                WorkerOrder::ReturnMemory(resident) => {
+                    tokio::task::spawn_local(super::scratch::return_free_pages(resident));
+                }
                 WorkerOrder::CloseIdleInbound => self.close_idle_inbound(),
                 WorkerOrder::Stop { done } => {
                     self.cut_off().await;

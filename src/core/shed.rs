@@ -414,13 +414,20 @@ impl Danger {
 
 /// Present danger, shared with every worker.
 #[derive(Debug)]
-pub struct Overload(AtomicU32);
+pub struct Overload {
+    danger: AtomicU32,
+    /// 1 while little memory is to spare.
+    is_tight: AtomicU32,
+}
 
 impl Overload {
     /// No danger.
     #[must_use]
     pub fn new() -> Self {
-        Self(AtomicU32::new(0))
+        Self {
+            danger: AtomicU32::new(0),
+            is_tight: AtomicU32::new(0),
+        }
     }
 
     /// Publishes the danger to all workers.
@@ -428,7 +435,22 @@ impl Overload {
         let word =
             (danger.connection_level as u32) << 16 | (danger.level as u32) << 8 | u32::from(danger.pressure);
         // Ordering: Relaxed; one word, and a worker that reads it late sheds late.
-        self.0.store(word, Ordering::Relaxed);
+        self.danger.store(word, Ordering::Relaxed);
+    }
+
+    /// Publishes the share of the memory limit that is in use.
+    pub fn post_memory(&self, share: f64) {
+        /// Well below the first level, because clients fill what they are granted faster than memory is measured.
+        const TIGHT: f64 = 0.6;
+        // Ordering: Relaxed, as above.
+        self.is_tight.store(u32::from(share >= TIGHT), Ordering::Relaxed);
+    }
+
+    /// True if clients may be granted more room to send ahead.
+    #[must_use]
+    pub fn has_spare_memory(&self) -> bool {
+        // Ordering: Relaxed, as above.
+        self.is_tight.load(Ordering::Relaxed) == 0
     }
 
     /// Danger that was published last.
@@ -436,7 +458,7 @@ impl Overload {
     #[inline]
     pub fn danger(&self) -> Danger {
         // Ordering: Relaxed, as above.
-        let word = self.0.load(Ordering::Relaxed);
+        let word = self.danger.load(Ordering::Relaxed);
         let level = |bits: u32| match bits & 3 {
             0 => OverloadLevel::Normal,
             1 => OverloadLevel::Elevated,

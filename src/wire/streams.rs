@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
 use bellwether_headers::{HeaderFlags, Headers};
+use bellwether_net::wheel::Timer;
 use http::{HeaderName, HeaderValue, StatusCode, header};
 
 use crate::http2::server::{Http2Settings, RESET_WINDOW};
@@ -22,6 +22,8 @@ const RESET_AT_ONCE: Duration = Duration::from_millis(500);
 /// Time after the first GOAWAY for which new streams are still accepted, because they may have been under way (RFC 9113 §6.8).
 /// Also the time after which a connection without streams is dropped if the client does not close it.
 pub(crate) const GOAWAY_GRACE: Duration = Duration::from_secs(2);
+/// Number of uploads for which a window gains room, and the pause after that: slowly enough to see the memory that they take.
+const GROWTH: (u32, Duration) = (4, Duration::from_millis(100));
 /// A header that all browsers send.
 pub(crate) const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
@@ -37,7 +39,9 @@ pub(crate) struct Streams {
     /// Number of running requests that have content.
     uploads: Cell<u32>,
     /// Number of them for which the window has room. It never shrinks, because what was granted cannot be taken back.
-    most_uploads: Cell<u32>,
+    room: Cell<u32>,
+    /// Runs until the room may grow again.
+    growth: Timer,
     resets: Cell<u32>,
     opened: Cell<u32>,
     /// Time at which resets are counted from zero again.
@@ -51,21 +55,24 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
+    /// Creates the state of a connection whose window has `room` for so many uploads.
     pub(crate) fn new(
         tools: Toolbox,
         settings: Arc<Http2Settings>,
         is_shared: bool,
+        room: u32,
         now: Moment,
         rng: &mut Prng,
     ) -> Self {
         Self {
             old_at: (settings.max_age).map(|age| now.plus(age.mul_f64(0.9 + 0.2 * rng.unit()))),
+            growth: tools.wheel.timer(),
             tools,
             settings,
             active: Cell::new(0),
             idle_since: Cell::new(now),
             uploads: Cell::new(0),
-            most_uploads: Cell::new(0),
+            room: Cell::new(room),
             resets: Cell::new(0),
             opened: Cell::new(0),
             window_ends: Cell::new(now.plus(RESET_WINDOW)),
@@ -109,15 +116,34 @@ impl Streams {
         }
     }
 
-    /// Counts a request with content. Returns the number of uploads if the window of the connection has to grow for them: those
-    /// that wait must not fill it, because they may wait for the others.
+    /// Counts a request with content.
     #[inline]
-    pub(crate) fn upload_began(&self) -> Option<u32> {
-        let uploads = self.uploads.get() + 1;
-        self.uploads.set(uploads);
-        (uploads > self.most_uploads.get() && self.tools.level() < OverloadLevel::High).then(|| {
-            self.most_uploads.set(uploads);
-            uploads
+    pub(crate) fn upload_began(&self) {
+        self.uploads.set(self.uploads.get() + 1);
+        if self.uploads.get() == self.room.get() + 1
+            && let Some(waker) = self.waker.borrow_mut().take()
+        {
+            waker.wake();
+        }
+    }
+
+    /// Returns the number of uploads for which the window is to have room from now on, if that is more than before. Uploads that
+    /// wait must not fill the window, because they may wait for the others.
+    #[inline]
+    pub(crate) fn poll_room(&self, cx: &mut Context<'_>) -> Option<u32> {
+        if self.uploads.get() <= self.room.get() {
+            return None;
+        }
+        if self.growth.deadline().is_some() && self.growth.poll_expired(cx).is_pending() {
+            return None;
+        }
+        let (more, pause) = GROWTH;
+        self.growth.set(self.tools.wheel.now().plus(pause));
+        // Only for the waker.
+        _ = self.growth.poll_expired(cx);
+        self.tools.overload.has_spare_memory().then(|| {
+            self.room.set(self.room.get() + more);
+            self.room.get()
         })
     }
 

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::support::client::{Answer, Client, ask, get, request};
-use crate::support::h2::H2;
+use crate::support::h2::{H2, uri, write};
 use crate::support::proxy::{Proxy, proxy, with};
 use crate::support::upstream::Upstream;
 use crate::support::{background, eventually, eventually_async, soon};
@@ -756,6 +756,32 @@ async fn flows(mut peer: crate::support::upstream::Peer) -> std::io::Result<()> 
         }
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn memory_comes_back_when_its_clients_have_left() {
+    let upstream = Upstream::answers(200, "ok");
+    let delay = "    fault: { require_header: x-wait, delay: { duration: 50s } }\n";
+    let config = with(delay, "", &[upstream.address()]);
+    let proxy = proxy(&may_use(&config, "4GiB")).await;
+    let limit = format!("{}MiB", (proxy.memory() >> 20) * 3 / 2 + 30);
+    let mut waiting = Vec::new();
+    for _ in 0..200 {
+        let mut client = H2::connect(proxy.web()).await;
+        for _ in 0..4 {
+            let request = http::Request::post(uri("/")).header("x-wait", "1");
+            let (answer, mut send) = client.start(request.body(()).expect("a request"), false).await;
+            write(&mut send, vec![0; 200_000].into(), false)
+                .await
+                .expect("a stream");
+            waiting.push((answer, send));
+        }
+    }
+    proxy.reload(&may_use(&config, &limit)).await;
+    level(&proxy, "critical").await;
+    drop(waiting);
+    level(&proxy, "normal").await;
+    assert_eq!(get(proxy.web(), "/").await.status, 200);
 }
 
 #[tokio::test]

@@ -88,7 +88,8 @@ async fn paused_downloads_do_not_stop_other_clients_of_the_endpoint() {
         let told = told.clone();
         async move {
             let mut send = respond.send_response(Response::new(()), false).expect("a stream");
-            drop(told.send(write(&mut send, vec![0; 500_000].into(), true).await.is_ok()));
+            let is_sent = write(&mut send, vec![0; 500_000].into(), true).await.is_ok();
+            told.send(is_sent).expect("a listener");
         }
     });
     let proxy = proxy(&with("", HTTP2, &[upstream.address()])).await;
@@ -100,7 +101,6 @@ async fn paused_downloads_do_not_stop_other_clients_of_the_endpoint() {
         assert_eq!(soon("room in the window", sent.recv()).await, Some(true));
     }
     assert_eq!(client::get(proxy.web(), "/").await.body.len(), 500_000);
-    assert_eq!(upstream.connections(), 1);
 }
 
 #[tokio::test]

@@ -18,6 +18,10 @@ use crate::tls::{HandshakeError, ServerTls, quic};
 /// Bytes that a client may send ahead of what has been read.
 const CONNECTION_WINDOW: u32 = 1 << 20;
 const STREAM_WINDOW: u32 = 256 * 1024;
+/// Number of uploads for which that has room.
+pub const FIRST_UPLOADS: u32 = CONNECTION_WINDOW / WINDOW_PER_UPLOAD;
+/// The eighth beyond the window of its stream is what quinn collects before it tells the client.
+const WINDOW_PER_UPLOAD: u32 = STREAM_WINDOW / 7 * 8;
 /// Bytes that are kept until the client has acknowledged them.
 const SEND_WINDOW: u64 = 2 << 20;
 /// HTTP/3 needs three; the others are for extensions, which are ignored.
@@ -137,10 +141,9 @@ impl QuicAttempt {
     }
 }
 
-/// Window of a connection with so many uploads. The eighth beyond their windows is what quinn collects before it tells the client.
+/// Window of a connection that has room for so many uploads.
 pub fn window_for(uploads: u32) -> VarInt {
-    let needed = uploads.saturating_add(1).saturating_mul(STREAM_WINDOW / 7 * 8);
-    needed.max(CONNECTION_WINDOW).into()
+    uploads.saturating_mul(WINDOW_PER_UPLOAD).into()
 }
 
 fn transport(limits: QuicLimits) -> TransportConfig {

@@ -60,8 +60,9 @@ pub struct Http2Settings {
 /// Greatest number of bytes buffered per stream for a client that does not read.
 const SEND_BUFFER: usize = 64 * 1024;
 const STREAM_WINDOW: u32 = 256 * 1024;
-/// Least window of a connection. It grows with the number of uploads.
-const CONNECTION_WINDOW: u32 = 1 << 20;
+/// First window of a connection for each stream that it may have, within [`CONNECTION_WINDOWS`]. It grows with the uploads.
+const WINDOW_PER_STREAM: u32 = 8 * 1024;
+const CONNECTION_WINDOWS: (u32, u32) = (1 << 20, 64 << 20);
 /// Time over which early resets are counted.
 pub const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. The crate's default would end the connection of a client
@@ -101,7 +102,8 @@ pub async fn serve<S: Service>(
         Ok(connection) => connection,
         Err(ended) => return ended,
     };
-    let shared = Streams::new(tools, settings, service.is_shared(), now, rng);
+    let room = first_window(&settings) / STREAM_WINDOW;
+    let shared = Streams::new(tools, settings, service.is_shared(), room, now, rng);
     timer.set(shared.first_look());
     let mut served = ServedConnection {
         connection,
@@ -116,6 +118,10 @@ pub async fn serve<S: Service>(
     };
     let member = drain.join();
     poll_fn(move |cx| served.poll(cx, &member)).await
+}
+
+fn first_window(settings: &Http2Settings) -> u32 {
+    (settings.max_streams.saturating_mul(WINDOW_PER_STREAM)).clamp(CONNECTION_WINDOWS.0, CONNECTION_WINDOWS.1)
 }
 
 /// Reads the preface and exchanges settings.
@@ -133,7 +139,7 @@ async fn handshake(
         .max_header_list_size(settings.header_list)
         .max_send_buffer_size(SEND_BUFFER)
         .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_connection_window_size(first_window(settings))
         .max_pending_accept_reset_streams(unseen_resets)
         .max_local_error_reset_streams(settings.max_resets.map(|most| most as usize))
         .data_frame_budget(SMALL_FRAMES)
@@ -185,6 +191,11 @@ impl<S: Service> ServedConnection<S> {
             }
             let shared = &*self.shared;
             shared.wake_later(cx);
+            if let Some(uploads) = shared.poll_room(cx) {
+                let window = uploads.saturating_mul(STREAM_WINDOW);
+                self.connection.set_target_window_size(window.min(LARGEST_WINDOW));
+                continue;
+            }
             let flooded = shared.flooded.get() || self.meter.exhausted();
             let slow = self.late.is_late(cx, &self.meter, shared);
             if (flooded || slow) && !matches!(self.course, Course::Thrown { .. }) {
@@ -234,11 +245,8 @@ impl<S: Service> ServedConnection<S> {
         shared.stream_opened(now);
         let is_last = self.requests >= shared.settings.max_requests.unwrap_or(u32::MAX);
         let is_upload = !request.body().is_end_stream();
-        if is_upload && let Some(uploads) = shared.upload_began() {
-            // One more, for a stream that begins in an overload.
-            let window = (uploads + 1).saturating_mul(STREAM_WINDOW);
-            self.connection
-                .set_target_window_size(window.clamp(CONNECTION_WINDOW, LARGEST_WINDOW));
+        if is_upload {
+            shared.upload_began();
         }
         let task = ServedStream {
             shared: Rc::clone(&self.shared),

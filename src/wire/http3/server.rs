@@ -14,7 +14,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bellwether_core::{Moment, Prng};
-use bellwether_net::quic::{QuicConnection, window_for};
+use bellwether_net::quic::{FIRST_UPLOADS, QuicConnection, window_for};
 use bellwether_net::wheel::{TICK, Timer};
 use h3::error::Code;
 use http::Method;
@@ -65,7 +65,7 @@ pub async fn serve<S: Service>(
     )));
     let timer = tools.wheel.timer();
     let now = tools.wheel.now();
-    let streams = Streams::new(tools, settings, service.is_shared(), now, rng);
+    let streams = Streams::new(tools, settings, service.is_shared(), FIRST_UPLOADS, now, rng);
     timer.set(streams.first_look());
     let mut served = ServedConnection {
         shared: Rc::new(Shared {
@@ -106,21 +106,19 @@ struct Shared<S> {
     reset: Cell<u32>,
 }
 
-/// Room for the content of a request in the window of its connection.
-struct UploadRoom<'a, S>(&'a Shared<S>);
+/// Counts a request with content for as long as it runs.
+struct CountedUpload<'a>(&'a Streams);
 
-impl<'a, S> UploadRoom<'a, S> {
-    fn new(shared: &'a Shared<S>) -> Self {
-        if let Some(uploads) = shared.streams.upload_began() {
-            shared.connection.set_receive_window(window_for(uploads));
-        }
-        Self(shared)
+impl<'a> CountedUpload<'a> {
+    fn new(streams: &'a Streams) -> Self {
+        streams.upload_began();
+        Self(streams)
     }
 }
 
-impl<S> Drop for UploadRoom<'_, S> {
+impl Drop for CountedUpload<'_> {
     fn drop(&mut self) {
-        self.0.streams.upload_ended();
+        self.0.upload_ended();
     }
 }
 
@@ -171,6 +169,9 @@ impl<S: Service> ServedConnection<S> {
     fn poll(&mut self, cx: &mut Context<'_>, member: &DrainMember) -> Poll<Http3End> {
         let streams = &self.shared.streams;
         streams.wake_later(cx);
+        if let Some(uploads) = streams.poll_room(cx) {
+            self.shared.connection.set_receive_window(window_for(uploads));
+        }
         if streams.flooded.get() {
             self.shared.connection.close(EXCESSIVE_LOAD, b"");
             return Poll::Ready(Http3End::Flood);
@@ -262,7 +263,7 @@ impl<S: Service> StreamTask<S> {
         .await;
         drop(timer);
         let has_content = !stream.incoming.borrow().guard.is_done();
-        let _room = has_content.then(|| UploadRoom::new(&self.shared));
+        let _counted = has_content.then(|| CountedUpload::new(streams));
         let is_sent = match head {
             Ok(head) => {
                 let head_only = head.method == Method::HEAD;
