@@ -382,8 +382,14 @@ async fn sessions_of_etcd_see_their_own_writes_and_followers_answer_most_reads()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_their_tokens_sessions_of_etcd_miss_their_own_writes() {
-    let (report, _) = sessions(false).await;
-    assert!(report.broken(session::Guarantee::ReadYourWrites) > 0, "{report}");
+    // A read has to overtake the replication, which on a busy machine it may never do in one run.
+    for _ in 0..4 {
+        let (report, _) = sessions(false).await;
+        if report.broken(session::Guarantee::ReadYourWrites) > 0 {
+            return;
+        }
+    }
+    panic!("no read has missed a write");
 }
 
 /// What clients see of a group whose leader falls asleep and wakes up, and whose next one is killed.
