@@ -446,7 +446,7 @@ impl Overload {
         self.is_tight.store(u32::from(share >= TIGHT), Ordering::Relaxed);
     }
 
-    /// True if clients may be granted more room to send ahead.
+    /// True if clients may quickly be granted more room to send ahead.
     #[must_use]
     pub fn has_spare_memory(&self) -> bool {
         // Ordering: Relaxed, as above.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_net::wheel::Timer;
@@ -24,6 +25,8 @@ const RESET_AT_ONCE: Duration = Duration::from_millis(500);
 pub(crate) const GOAWAY_GRACE: Duration = Duration::from_secs(2);
 /// Number of uploads for which a window gains room, and the pause after that: slowly enough to see the memory that they take.
 const GROWTH: (u32, Duration) = (4, Duration::from_millis(100));
+/// The same while little memory is to spare.
+const SLOW_GROWTH: (u32, Duration) = (1, Duration::from_millis(250));
 /// A header that all browsers send.
 pub(crate) const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
@@ -137,11 +140,14 @@ impl Streams {
         if self.growth.deadline().is_some() && self.growth.poll_expired(cx).is_pending() {
             return None;
         }
-        let (more, pause) = GROWTH;
+        let (more, pause) = match self.tools.overload.has_spare_memory() {
+            true => GROWTH,
+            false => SLOW_GROWTH,
+        };
         self.growth.set(self.tools.wheel.now().plus(pause));
         // Only for the waker.
         _ = self.growth.poll_expired(cx);
-        self.tools.overload.has_spare_memory().then(|| {
+        (self.tools.level() == OverloadLevel::Normal).then(|| {
             self.room.set(self.room.get() + more);
             self.room.get()
         })

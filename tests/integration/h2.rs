@@ -88,19 +88,19 @@ async fn paused_downloads_do_not_stop_other_clients_of_the_endpoint() {
         let told = told.clone();
         async move {
             let mut send = respond.send_response(Response::new(()), false).expect("a stream");
-            let is_sent = write(&mut send, vec![0; 500_000].into(), true).await.is_ok();
+            let is_sent = write(&mut send, vec![0; 120_000].into(), true).await.is_ok();
             told.send(is_sent).expect("a listener");
         }
     });
     let proxy = proxy(&with("", HTTP2, &[upstream.address()])).await;
     let mut pausing = H2::connect(proxy.web()).await;
     let mut paused = Vec::new();
-    for _ in 0..20 {
+    for _ in 0..60 {
         let request = Request::get(uri("/")).body(()).expect("a request");
         paused.push(pausing.start(request, true).await);
         assert_eq!(soon("room in the window", sent.recv()).await, Some(true));
     }
-    assert_eq!(client::get(proxy.web(), "/").await.body.len(), 500_000);
+    assert_eq!(client::get(proxy.web(), "/").await.body.len(), 120_000);
 }
 
 #[tokio::test]

@@ -20,29 +20,31 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Batched};
-use super::{LARGEST_WINDOW, PumpError, RecvBody, SendPump, StreamTunnel};
+use super::{PumpError, RecvBody, SendPump, StreamTunnel};
 use crate::{BodyError, ExchangeError, ReceivedHead, ResponseParts, Tunnel};
 use bellwether_net::Io;
 
-/// Bytes that a server may send on a stream before they are read. The connection has the largest window there is, because its
-/// streams belong to many clients, and those that pause must not stop the others.
+/// Bytes that a server may send before they are read.
 #[derive(Debug, Clone, Copy)]
 pub struct Windows {
     stream: u32,
+    connection: u32,
 }
 
 impl Windows {
-    /// Enough for a fast download from a distant endpoint.
-    pub const USUAL: Self = Self { stream: 512 << 10 };
-    /// For applications that pause many streams at once.
-    pub const INDEPENDENT: Self = Self { stream: 128 << 10 };
+    /// The streams belong to many clients, and those that pause must neither stop the others nor take much memory: 512 can pause
+    /// at once.
+    pub const USUAL: Self = Self {
+        stream: 128 << 10,
+        connection: 64 << 20,
+    };
 }
 
 const SEND_BUFFER: usize = 128 * 1024;
 const HEADER_LIST: u32 = 64 * 1024;
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. One client that reads slowly must not end the connection
-/// of all others, so this is the cost of some hundred windows full of them.
-const SMALL_FRAMES: usize = 256 * 1024 * 1024;
+/// of all others, so this is the cost of many windows full of them.
+const SMALL_FRAMES: usize = 32 * 1024 * 1024;
 
 /// Connection that several exchanges share. Clones share it too.
 #[derive(Debug, Clone)]
@@ -101,7 +103,7 @@ async fn start(batch: Rc<Batch>, windows: Windows) -> Result<Http2Connection, h2
     let (send, mut connection) = h2::client::Builder::new()
         .enable_push(false)
         .initial_window_size(windows.stream)
-        .initial_connection_window_size(LARGEST_WINDOW)
+        .initial_connection_window_size(windows.connection)
         .max_send_buffer_size(SEND_BUFFER)
         .max_header_list_size(HEADER_LIST)
         .initial_max_send_streams(100)

@@ -27,9 +27,6 @@ use http_body::{Body, Frame, SizeHint};
 use super::BodyError;
 use super::http1::head::declared_length;
 
-/// RFC 9113 §6.9.1.
-const LARGEST_WINDOW: u32 = (1 << 31) - 1;
-
 /// Content of a message received on a stream.
 #[derive(Debug)]
 pub struct RecvBody {

@@ -25,7 +25,7 @@ use http_body::{Frame, SizeHint};
 
 use super::batch::{Batch, Batched};
 use super::meter::{FRAMES_PER_REQUEST, Meter, Metered};
-use super::{LARGEST_WINDOW, PumpError, RecvBody, SendPump, StreamTunnel};
+use super::{PumpError, RecvBody, SendPump, StreamTunnel};
 use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams, expects_continue, has_too_many};
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Reply, RequestBody, Service,
@@ -63,6 +63,8 @@ const STREAM_WINDOW: u32 = 256 * 1024;
 /// First window of a connection for each stream that it may have, within [`CONNECTION_WINDOWS`]. It grows with the uploads.
 const WINDOW_PER_STREAM: u32 = 8 * 1024;
 const CONNECTION_WINDOWS: (u32, u32) = (1 << 20, 64 << 20);
+/// RFC 9113 §6.9.1.
+const LARGEST_WINDOW: u32 = (1 << 31) - 1;
 /// Time over which early resets are counted.
 pub const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. The crate's default would end the connection of a client
