@@ -29,6 +29,8 @@ const MOST: u64 = 10_000;
 const PER_SECOND: u64 = 200;
 /// Bytes of content, in either direction, that earn a frame: a client may answer every DATA frame with two window updates.
 const BYTES_PER_FRAME: u64 = 256;
+/// Length below which the crate limits the number of unread DATA frames.
+const SMALL: u64 = 256;
 /// Length of the connection preface, which precedes the first frame.
 const PREFACE: u64 = 24;
 const HEADER: usize = 9;
@@ -48,6 +50,8 @@ pub(super) struct Meter {
     /// Number of header blocks that have begun; wraps.
     heads: Cell<u32>,
     in_head: Cell<bool>,
+    /// Bytes of content in frames that are not small, since the window last grew.
+    pub(super) bulk: Cell<u64>,
     /// Here, because the stream that is read and the connection that accepts both need it.
     pub(super) targets: RefCell<RawTargets>,
 }
@@ -62,6 +66,7 @@ impl Meter {
             exhausted: Cell::new(false),
             heads: Cell::new(0),
             in_head: Cell::new(false),
+            bulk: Cell::new(0),
             targets: RefCell::default(),
         }
     }
@@ -158,6 +163,9 @@ impl Metered {
                         self.meter.spend();
                         self.meter.earn(1);
                         self.meter.carried(length);
+                        if length >= SMALL {
+                            self.meter.bulk.set(self.meter.bulk.get() + length);
+                        }
                     }
                     // Requests earn credit when they are accepted.
                     (HEADERS, _) => self.meter.heads.set(self.meter.heads.get().wrapping_add(1)),

@@ -69,7 +69,7 @@ const LARGEST_WINDOW: u32 = (1 << 31) - 1;
 pub const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. The crate's default would end the connection of a client
 /// that sends many small messages to a slow service, although windows limit the buffered bytes anyway.
-const SMALL_FRAMES: usize = 16 * 1024 * 1024;
+const SMALL_FRAMES: usize = 2 * 1024 * 1024;
 
 /// Result of a connection.
 #[derive(Debug)]
@@ -193,7 +193,11 @@ impl<S: Service> ServedConnection<S> {
             }
             let shared = &*self.shared;
             shared.wake_later(cx);
-            if let Some(uploads) = shared.poll_room(cx) {
+            // A larger window full of small frames would exceed `SMALL_FRAMES`.
+            if self.meter.bulk.get() >= u64::from(STREAM_WINDOW / 2)
+                && let Some(uploads) = shared.poll_room(cx)
+            {
+                self.meter.bulk.set(0);
                 let window = uploads.saturating_mul(STREAM_WINDOW);
                 self.connection.set_target_window_size(window.min(LARGEST_WINDOW));
                 continue;
