@@ -331,10 +331,10 @@ async fn handshakes(
             (_, fixed, _) => fixed,
         };
     } else if speaks == Speaks::Http2 {
-        return Ok((try_http2(io, endpoint).await?, None));
+        return Ok((try_http2(io, endpoint, windows(cluster)).await?, None));
     }
     let opened = match protocol {
-        Protocol::Http2 => http2::client::handshake(io, Windows::USUAL)
+        Protocol::Http2 => http2::client::handshake(io, windows(cluster))
             .await
             .map(Opened::Http2)
             .map_err(|error| ConnectError::Protocol(error.to_string().into())),
@@ -343,10 +343,18 @@ async fn handshakes(
     Ok((opened?, valid_for))
 }
 
+/// Captured clients would each have had a connection of their own.
+fn windows(cluster: &Cluster) -> Windows {
+    match cluster.settings.keeps_version {
+        true => Windows::INDEPENDENT,
+        false => Windows::USUAL,
+    }
+}
+
 /// Opens an HTTP/2 connection without TLS to an endpoint that may not speak it.
-async fn try_http2(io: Io, endpoint: &Endpoint) -> Result<Opened, ConnectError> {
+async fn try_http2(io: Io, endpoint: &Endpoint, windows: Windows) -> Result<Opened, ConnectError> {
     let support = &endpoint.state.http2;
-    match http2::client::try_handshake(io, Windows::USUAL).await {
+    match http2::client::try_handshake(io, windows).await {
         PrefaceReply::Http2(connection) => {
             support.confirm();
             Ok(Opened::Http2(connection))

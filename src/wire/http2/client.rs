@@ -32,9 +32,13 @@ pub struct Windows {
 }
 
 impl Windows {
-    /// The streams belong to many clients, and those that pause must neither stop the others nor take much memory: 512 can pause
-    /// at once.
+    /// Little memory, whatever clients do: 64 can pause at once before the others wait too.
     pub const USUAL: Self = Self {
+        stream: 128 << 10,
+        connection: 8 << 20,
+    };
+    /// For applications that expect back-pressure on one stream to leave the others alone: 512 can pause at once.
+    pub const INDEPENDENT: Self = Self {
         stream: 128 << 10,
         connection: 64 << 20,
     };

@@ -50,7 +50,7 @@ pub(super) struct Meter {
     /// Number of header blocks that have begun; wraps.
     heads: Cell<u32>,
     in_head: Cell<bool>,
-    /// Bytes of content in frames that are not small, since the window last grew.
+    /// Bytes of content since the window last grew, less [`SMALL`] for each frame, as the crate counts them.
     pub(super) bulk: Cell<u64>,
     /// Here, because the stream that is read and the connection that accepts both need it.
     pub(super) targets: RefCell<RawTargets>,
@@ -163,9 +163,8 @@ impl Metered {
                         self.meter.spend();
                         self.meter.earn(1);
                         self.meter.carried(length);
-                        if length >= SMALL {
-                            self.meter.bulk.set(self.meter.bulk.get() + length);
-                        }
+                        let bulk = self.meter.bulk.get() + length;
+                        self.meter.bulk.set(bulk.saturating_sub(SMALL));
                     }
                     // Requests earn credit when they are accepted.
                     (HEADERS, _) => self.meter.heads.set(self.meter.heads.get().wrapping_add(1)),
