@@ -494,10 +494,8 @@ pub(super) async fn resume(
 ) -> Result<Response, Problem> {
     let now = context.clock.now();
     with(&context, &name, |cluster, leadership| {
-        if let Some(limits) = &leadership.hold {
-            let has_leader = leadership.group.snapshot().view.leader_at(now).is_some();
-            leadership.group.queue.resume(has_leader, limits, now);
-        }
+        leadership.group.queue.resume();
+        leadership.update_queue(now);
         push_event(&context, cluster, "resumed", String::new());
         Ok(problem::ok(&view(cluster, leadership, now)))
     })

@@ -99,6 +99,13 @@ impl LeaderKeeper {
             self.control_cx
                 .with(&self.cluster, |cluster, _| cluster.show_leader(&leadership, now));
             let mut until = next.min(leadership.group.next_tick());
+            // After a pause or a failed first write the queue waits for a confirmation, which only probes are sure to bring.
+            if leadership.sources.question.is_none() {
+                if leadership.group.queue.is_busy() {
+                    leadership.update_queue(now);
+                }
+                until = until.min(now.plus(leadership.sources.interval));
+            }
             if self.awaited.is_some() {
                 let has_leader = leadership.group.snapshot().view.leader_at(now).is_some();
                 if has_leader || has_asked_all(&turns) || registries.have_spoken() || wait_limit <= now {

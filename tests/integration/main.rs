@@ -84,6 +84,7 @@ mod sidecar_trust;
 mod smuggling;
 mod sni;
 mod spiffe;
+mod static_leader;
 mod status;
 mod status_incidents;
 mod streaming;

@@ -88,7 +88,7 @@ impl Leadership {
     /// Tells the queue whether there is a leader.
     pub fn update_queue(&self, now: Moment) {
         if let Some(limits) = &self.hold {
-            let has_leader = self.group.snapshot().view.leader_at(now).is_some();
+            let has_leader = || self.group.snapshot().view.leader_at(now).is_some();
             self.group.queue.set_leader(has_leader, limits, now);
         }
     }

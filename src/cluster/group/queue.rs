@@ -90,10 +90,10 @@ impl LeaderQueue {
         self.is_busy.load(Ordering::Relaxed)
     }
 
-    /// Sets whether there is a leader. Called with every confirmation.
-    pub fn set_leader(&self, has_leader: bool, limits: &HoldLimits, now: Moment) {
+    /// Sets whether there is a leader. That is asked under the lock, so that no thread overwrites a newer answer with its older one.
+    pub fn set_leader(&self, has_leader: impl FnOnce() -> bool, limits: &HoldLimits, now: Moment) {
         let mut inner = self.inner.lock();
-        if has_leader {
+        if has_leader() {
             inner.hold.leader(now);
         } else {
             inner.hold.leaderless(limits, now);
@@ -108,10 +108,9 @@ impl LeaderQueue {
         self.release(&mut inner, limits, now);
     }
 
-    /// Ends a pause.
-    pub fn resume(&self, has_leader: bool, limits: &HoldLimits, now: Moment) {
+    /// Ends a pause. The requests go with the next [`set_leader`](Self::set_leader).
+    pub fn resume(&self) {
         self.inner.lock().hold.resume();
-        self.set_leader(has_leader, limits, now);
     }
 
     /// True if an operator has paused the group.
@@ -309,5 +308,30 @@ impl Drop for Pass {
             PassResult::EndedBadly => inner.hold.ended_badly(),
         }
         self.queue.release(&mut inner, &self.limits, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_thread_that_saw_no_leader_does_not_undo_the_news_of_one() {
+        let (queue, limits) = (LeaderQueue::default(), HoldLimits::default());
+        let (announced, announcement) = std::sync::mpsc::channel();
+        std::thread::scope(|threads| {
+            let overtaken = || {
+                threads.spawn(|| {
+                    queue.set_leader(|| true, &limits, Moment::ZERO);
+                    announced.send(()).unwrap();
+                });
+                assert!(announcement.recv_timeout(Duration::from_millis(100)).is_err());
+                false
+            };
+            queue.set_leader(overtaken, &limits, Moment::ZERO);
+        });
+        assert!(!queue.is_busy());
     }
 }

@@ -301,7 +301,7 @@ impl GroupRequest {
         };
         let queue = &self.leadership.group.queue;
         if snapshot.view.leader_at(now).is_none() {
-            queue.set_leader(false, limits, now);
+            self.leadership.update_queue(now);
         }
         cx.phase.set(Phase::Queue);
         self.pass = None;
