@@ -129,4 +129,11 @@ class SessionRead(Added):
         headers, _ = load.fetch(urllib.request.Request(f"http://127.0.0.1:{peer.ports.http}/", data=b"x"))
         if "set-cookie" not in headers:
             raise RuntimeError(f"{peer.label} has issued no session after a write")
-        self.traffic = load.Traffic(headers=(f"cookie: {headers['set-cookie'].partition(';')[0]}",))
+        self.traffic = load.Traffic(headers=(*type(self).traffic.headers, f"cookie: {headers['set-cookie'].partition(';')[0]}"))
+
+
+class FirstSessionRead(SessionRead):
+    """A connection remembers its last token, so only a new one has its signature checked."""
+
+    case, title = "first-session", "the same with a token that is new on its connection"
+    traffic = load.Traffic(headers=load.CLOSE)

@@ -31,6 +31,7 @@ ALL = [
     leader.EventualRead,
     leader.Write,
     leader.SessionRead,
+    leader.FirstSessionRead,
     sizes.IdleConnections,
     sizes.IdleProcess,
     sizes.Scrape,

@@ -58,8 +58,8 @@ impl LinePlace {
     fn is_spelled(&self, text: &[u8], name: &str) -> bool {
         let (own, name) = (&text[self.start..self.colon], name.as_bytes());
         // Names of one length mostly differ in their last byte, and HTTP/2 spells them as the proxy does.
-        own.last().map(u8::to_ascii_lowercase) == name.last().map(u8::to_ascii_lowercase)
-            && (own == name || own.eq_ignore_ascii_case(name))
+        let is_same = |(own, named): (&u8, &u8)| own == named || own.eq_ignore_ascii_case(named);
+        own.last().zip(name.last()).is_some_and(is_same) && (own == name || own.iter().zip(name).all(is_same))
     }
 }
 

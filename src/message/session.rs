@@ -110,6 +110,30 @@ impl Keyring {
     }
 }
 
+/// The last token that was accepted on a connection. A client sends the same one until it sees something new, and the check of its
+/// signature is half of what a session costs. Use it with one [`Keyring`] only.
+#[derive(Debug, Default)]
+pub struct LastToken(Option<Box<(HeaderValue, Token)>>);
+
+impl LastToken {
+    /// As [`Keyring::open`].
+    ///
+    /// # Errors
+    /// The reason why the token is not accepted.
+    pub fn open(&mut self, keys: &Keyring, text: &HeaderValue, now: u32) -> Result<Token, Unbelieved> {
+        // In constant time, because several clients may share the connection.
+        if let Some((known, token)) = self.0.as_deref()
+            && verify_slices_are_equal(known.as_bytes(), text.as_bytes()).is_ok()
+            && !token.is_older_than(MAX_AGE, now)
+        {
+            return Ok(token.clone());
+        }
+        let token = keys.open(text.as_bytes(), now)?;
+        self.0 = Some(Box::new((text.clone(), token.clone())));
+        Ok(token)
+    }
+}
+
 fn mac(key: &hmac::Key, body: &[u8]) -> [u8; MAC] {
     let mut context = hmac::Context::with_key(key);
     context.update(DOMAIN);
@@ -238,6 +262,26 @@ mod tests {
             ring.open(text.as_bytes(), 10_001 + MAX_AGE),
             Err(Unbelieved::Expired)
         );
+    }
+
+    #[test]
+    fn a_remembered_token_expires_and_stands_for_no_other() {
+        let (keys, mut last) = (ring(&["one"]), LastToken::default());
+        let sealed = |keys: &Keyring, issued| keys.seal(token(issued), GroupId::of("db")).unwrap();
+        let (first, second) = (sealed(&keys, 1000), sealed(&keys, 1001));
+        let foreign = sealed(&ring(&["two"]), 1000);
+        for (text, now) in [
+            (&first, 1000),
+            (&first, 1000 + MAX_AGE),
+            (&first, 1001 + MAX_AGE),
+            (&foreign, 1000),
+            (&foreign, 1000),
+            (&second, 1000),
+            (&first, 1000),
+        ] {
+            let opened = last.open(&keys, &text.parse().unwrap(), now);
+            assert_eq!(opened, keys.open(text.as_bytes(), now));
+        }
     }
 
     #[test]

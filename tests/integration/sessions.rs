@@ -4,7 +4,7 @@
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::support::client::{Answer, ask};
+use crate::support::client::{Answer, Client, ask};
 use crate::support::h2::{H2, uri};
 use crate::support::proxy::{Proxy, proxy_over};
 use crate::support::relay::{Version, over_both};
@@ -372,6 +372,25 @@ async fn leadership_14_two_proxies_with_the_same_keys_honour_each_others_tokens(
         .await
         .sum("bellwether_session_tokens_total", &[("result", "accepted")]);
     assert_eq!(accepted, 9.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_connection_stops_believing_a_token_whose_key_was_removed() {
+    let members = three(true);
+    let proxy = in_front_of(&members, &BY_HEADER).await;
+    let mut browser = Browser::default();
+    browser.writes(&proxy).await;
+    let fields = format!("x-bellwether-session: {}\r\n", browser.token.expect("a token"));
+    let mut client = Client::connect(proxy.web()).await;
+    for _ in 0..2 {
+        assert_eq!(client.ask("GET", "/", &fields, b"").await.text(), "1");
+    }
+    let config = std::fs::read_to_string(proxy.config()).expect("the file");
+    proxy.reload(&config.replace("[one]", "[two]")).await;
+    assert_eq!(client.ask("GET", "/", &fields, b"").await.text(), "1");
+    let metrics = proxy.metrics().await;
+    let count = |result| metrics.sum("bellwether_session_tokens_total", &[("result", result)]);
+    assert_eq!((count("accepted"), count("foreign")), (2.0, 1.0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -162,11 +162,12 @@ impl Refusals {
 
     /// True if the content of the response asks for another instance.
     fn is_replay(&self, headers: &Headers) -> bool {
-        let kind = headers.get(header::CONTENT_TYPE).filter(|_| self.replays);
-        kind.is_some_and(|kind| {
-            let kind = kind.as_bytes().split(|byte| *byte == b';').next();
-            kind.is_some_and(|kind| kind.trim_ascii().eq_ignore_ascii_case(FLY_REPLAY_JSON))
-        })
+        let kind = self.replays.then(|| headers.get(header::CONTENT_TYPE)).flatten();
+        kind.filter(|kind| kind.as_bytes().len() >= FLY_REPLAY_JSON.len())
+            .is_some_and(|kind| {
+                let kind = kind.as_bytes().split(|byte| *byte == b';').next();
+                kind.is_some_and(|kind| kind.trim_ascii().eq_ignore_ascii_case(FLY_REPLAY_JSON))
+            })
     }
 
     /// Refusal in a response of the member `by`; `None` for an ordinary response.

@@ -261,8 +261,9 @@ fn join_tokens(cx: &RequestCx, cluster: &Cluster, tokens: &[HeaderValue], now: u
     let count = |result| cluster.metrics.session_token(cx.worker.id, result);
     let mut token: Option<Token> = None;
     let mut is_doubtful = false;
+    let mut last = cx.view.last_token.borrow_mut();
     for text in tokens {
-        match cx.view.snapshot.session_keys.open(text.as_bytes(), now) {
+        match last.open(&cx.view.snapshot.session_keys, text, now) {
             Ok(known) => {
                 count(SessionToken::Accepted);
                 token = Some(match token {

@@ -77,6 +77,7 @@ impl Subrequest {
             role: None,
             logins: self.logins,
             last_host: std::cell::RefCell::default(),
+            last_token: std::cell::RefCell::default(),
             has_extras: super::extras::are_needed(snapshot, None),
         };
         let inbound = Inbound {

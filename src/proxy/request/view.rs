@@ -13,6 +13,7 @@ use crate::request::extras;
 use bellwether_headers::TextValue;
 use bellwether_message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
 use bellwether_message::reply::Detail;
+use bellwether_message::session::LastToken;
 use bellwether_net::PeerInfo;
 use bellwether_route::ConnectionFacts;
 use bellwether_snapshot::mesh::MeshConnection;
@@ -45,6 +46,8 @@ pub(crate) struct ConnectionView {
     pub(crate) has_extras: bool,
     /// Host of the last request. The next one usually has the same, and saves its check and its copy.
     pub(crate) last_host: RefCell<Option<TextValue>>,
+    /// Here, so that it is forgotten when a reload changes the keys.
+    pub(crate) last_token: RefCell<LastToken>,
 }
 
 /// Sender of a request.
@@ -99,6 +102,7 @@ impl ConnectionView {
             },
             has_extras: extras::are_needed(snapshot, Some(&listener)),
             last_host: RefCell::default(),
+            last_token: RefCell::default(),
             hop: Hop::new(client, scheme, port, trust).in_mesh(mesh.is_some()),
             source: RequestSource::Listener(listener, counts),
             client,
