@@ -9,7 +9,7 @@ use bellwether_core::{Moment, turn};
 use bellwether_net::splice::Spliced;
 use bytes::Bytes;
 use http::uri::{PathAndQuery, Scheme};
-use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header};
+use http::{HeaderValue, Method, Request, Uri, Version, header};
 use http_body::{Frame, SizeHint};
 
 use super::connect::{ConnectError, Speaks, log_tls_failure};
@@ -422,10 +422,7 @@ fn http2_request(
 ) -> Result<Request<()>, ExchangeError> {
     // The first request of a connection leaves the names in the table.
     let unindexed = if is_first { HeaderFlags::NONE } else { EVER_NEW };
-    let mut headers = HeaderMap::with_capacity(outgoing.headers.len() + outgoing.added.len());
-    for part in [outgoing.headers, outgoing.added] {
-        part.append_to(&mut headers, HeaderFlags::HOST, unindexed);
-    }
+    let headers = (outgoing.headers).to_map_with(outgoing.added, HeaderFlags::HOST, unindexed);
     let host = outgoing.headers.of_kind(HeaderFlags::HOST).next();
     let invalid = |_| ExchangeError::Protocol("invalid_target");
     // Some bytes that are passed on unchanged over HTTP/1.1 are not allowed in `:path`, so they are percent-encoded.

@@ -1,6 +1,8 @@
 //! Conversion from and to `http::HeaderMap`, which HTTP/2, trailers and messages of the proxy itself use.
 
-use bytes::Bytes;
+use std::ops::Range;
+
+use bytes::{Buf as _, Bytes};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::flags::HeaderFlags;
@@ -49,15 +51,17 @@ impl Headers {
         map
     }
 
-    /// Adds the headers to a map, `except` those of some kinds. Values of `unindexed` kinds stay out of HPACK's table.
-    pub fn append_to(&self, map: &mut HeaderMap, except: HeaderFlags, unindexed: HeaderFlags) {
-        fill(
-            map,
-            &Bytes::copy_from_slice(&self.text),
-            &self.places,
-            except,
-            unindexed,
-        );
+    /// Map of these headers and the `added` ones, `except` those of some kinds. Values of `unindexed` kinds stay out of HPACK's table.
+    pub fn to_map_with(&self, added: &Self, except: HeaderFlags, unindexed: HeaderFlags) -> HeaderMap {
+        let mut map = HeaderMap::with_capacity(self.len() + added.len());
+        let mut text = Vec::with_capacity(self.text.len() + added.text.len());
+        text.extend_from_slice(&self.text);
+        text.extend_from_slice(&added.text);
+        let mut text = Bytes::from(text);
+        fill(&mut map, &text, &self.places, except, unindexed);
+        text.advance(self.text.len());
+        fill(&mut map, &text, &added.places, except, unindexed);
+        map
     }
 
     /// Sets the headers of a map, in place of those with the same names.
@@ -80,13 +84,39 @@ fn fill(
     unindexed: HeaderFlags,
 ) {
     for place in places.iter().filter(|place| !place.kind.any(except)) {
-        let value = HeaderValue::from_maybe_shared(text.slice(place.colon + 2..place.end - 2));
+        let value = value(text, place.colon + 2..place.end - 2);
         // Listed lines are valid, so none is left out.
-        if let (Some(name), Ok(mut value)) = (name(&text[place.start..place.colon]), value) {
+        if let (Some(name), Some(mut value)) = (name(&text[place.start..place.colon]), value) {
             value.set_sensitive(place.is_sensitive || place.kind.any(unindexed));
             map.append(name, value);
         }
     }
+}
+
+/// Converts a value. A frequent one needs neither a second check nor a count of references.
+#[inline]
+fn value(text: &Bytes, range: Range<usize>) -> Option<HeaderValue> {
+    let bytes = &text[range.clone()];
+    macro_rules! frequent {
+        ($($value:literal),*) => {
+            $(if bytes == $value.as_bytes() {
+                return Some(const { HeaderValue::from_static($value) });
+            })*
+        };
+    }
+    frequent!(
+        "http",
+        "https",
+        "trailers",
+        "2 bellwether",
+        "1.1 bellwether",
+        "application/grpc",
+        "application/json",
+        "application/octet-stream",
+        "text/plain",
+        "no-cache"
+    );
+    HeaderValue::from_maybe_shared(text.slice(range)).ok()
 }
 
 /// Converts a name. `http` looks up each byte, and allocates for names that it does not know, so frequent ones are compared first.

@@ -9,7 +9,7 @@
 //! Invariants: a returned head has exactly one framing; the boundaries of reads change neither the result nor the error; the work
 //! is linear in the length of a head, however slowly it arrives.
 
-use bellwether_headers::{AnyHeaders, HeaderFlags, Headers, LineError, MessageKind, is_text, is_token, trim};
+use bellwether_headers::{HeaderFlags, Headers, LineError, MessageKind, is_text, is_token, trim};
 use bytes::{Buf, Bytes, BytesMut};
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode, Uri, Version, header};
@@ -412,10 +412,8 @@ pub fn same_host(a: &[u8], b: &[u8]) -> bool {
 
 /// Length announced in `headers`, if there is one: for responses to `HEAD` and for 304, whose framing is [`Framing::None`] and
 /// whose `content-length` is that of the omitted body.
-pub fn declared_length(headers: &impl AnyHeaders) -> Option<u64> {
-    headers
-        .get(&header::CONTENT_LENGTH)
-        .and_then(|value| scan::length(value.as_bytes()))
+pub fn declared_length(headers: &Headers) -> Option<u64> {
+    scan::length(headers.of_kind(HeaderFlags::CONTENT_LENGTH).next()?.as_bytes())
 }
 
 /// Bit of `scanned` that marks that the first line has been found and accepted.

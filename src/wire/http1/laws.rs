@@ -348,7 +348,7 @@ fn framing_is_unambiguous(headers: &HeaderMap, framing: Framing) {
     let encodings = headers.get_all(header::TRANSFER_ENCODING).iter().count();
     assert!(lengths + encodings <= 1);
     match framing {
-        Framing::Length(length) => assert_eq!(head::declared_length(headers), Some(length)),
+        Framing::Length(length) => assert_eq!(head::declared_length(&headers.into()), Some(length)),
         Framing::Chunked => assert_eq!(encodings, 1),
         Framing::None | Framing::UntilClose => {}
     }
