@@ -332,6 +332,11 @@ pub trait Service: 'static {
         false
     }
 
+    /// True if the peer is a trusted proxy, a sidecar, or the application of this one.
+    fn is_trusted(&self) -> bool {
+        false
+    }
+
     /// True if an HTTP/2 connection ends as soon as a drain is announced, because its service is about to stop.
     fn leaves_when_announced(&self) -> bool {
         false

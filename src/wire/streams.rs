@@ -13,7 +13,7 @@ use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_net::wheel::Timer;
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 
 use crate::http2::server::{Http2Settings, RESET_WINDOW};
 use crate::{Content, ResponseParts, Toolbox};
@@ -27,8 +27,6 @@ pub(crate) const GOAWAY_GRACE: Duration = Duration::from_secs(2);
 const GROWTH: (u32, Duration) = (4, Duration::from_millis(100));
 /// The same while little memory is to spare.
 const SLOW_GROWTH: (u32, Duration) = (1, Duration::from_millis(250));
-/// A header that all browsers send.
-pub(crate) const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
 /// State that a connection shares with the tasks of its streams.
 pub(crate) struct Streams {

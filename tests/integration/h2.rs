@@ -82,6 +82,31 @@ async fn uploads_that_wait_do_not_starve_the_one_that_runs() {
 }
 
 #[tokio::test]
+async fn a_window_full_of_small_messages_does_not_end_the_connection_of_a_trusted_proxy() {
+    let upstream = Upstream::answers(200, "ok");
+    let delay = "    fault: { require_header: x-wait, delay: { duration: 50s } }\n";
+    for (trusted, survives) in [("127.0.0.1", true), ("127.0.0.2", false)] {
+        let listener = format!("web: {{ address: 127.0.0.1:0, trusted_proxies: [{trusted}] }}");
+        let config = with(delay, "", &[upstream.address()]).replace("web: 127.0.0.1:0", &listener);
+        let proxy = proxy(&config).await;
+        let mut client = H2::connect(proxy.web()).await;
+        let upload = |request: http::request::Builder| request.body(()).expect("a request");
+        let (_answer, mut waiting) = client
+            .start(upload(Request::post(uri("/")).header("x-wait", "1")), false)
+            .await;
+        let (answer, mut other) = client.start(upload(Request::post(uri("/"))), false).await;
+        // The streams take turns, so the second ends after all messages of the first.
+        for _ in 0..12_000 {
+            for stream in [&mut waiting, &mut other] {
+                drop(stream.send_data(Bytes::from_static(&[0; 20]), false));
+            }
+        }
+        drop(other.send_data(Bytes::new(), true));
+        assert_eq!(collect(answer).await.is_ok(), survives, "{trusted}");
+    }
+}
+
+#[tokio::test]
 async fn paused_downloads_do_not_stop_other_clients_of_the_endpoint() {
     let (told, mut sent) = tokio::sync::mpsc::unbounded_channel();
     let upstream = H2Upstream::each(move |_, mut respond| {

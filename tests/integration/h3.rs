@@ -243,6 +243,57 @@ async fn a_response_that_breaks_is_reset_and_does_not_look_whole() {
 }
 
 #[tokio::test]
+async fn the_head_of_a_response_that_breaks_at_once_is_sent_before_the_reset() {
+    let upstream = Upstream::sends(&b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\nno chunk\r\n"[..]);
+    let (_proxy, client, _site) = serve([""; 3], upstream.address()).await;
+    let (upload, mut response) = client.raw(&head("POST", "/", &[])).await;
+    // Frames are counted, because a reset discards what a busy test has not read yet.
+    let frames = || client.quic.stats().frame_rx.stream;
+    eventually("the three control streams have begun", || frames() >= 3).await;
+    let before = frames();
+    drop(upload);
+    let reset = soon("the reset", response.received_reset()).await;
+    assert!(reset.expect("a connection").is_some());
+    assert!(frames() > before);
+}
+
+#[tokio::test]
+async fn downloads_share_a_full_window() {
+    let upstream = Upstream::each(|mut peer| async move {
+        peer.request().await?;
+        peer.send(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+        let piece = vec![0; 1 << 16];
+        loop {
+            peer.send(&piece).await?;
+        }
+    });
+    let (proxy, _, site) = serve([""; 3], upstream.address()).await;
+    let (mut config, mut transport) = (site.client(None), quinn::TransportConfig::default());
+    transport.receive_window(16_000_u32.into());
+    config.transport_config(transport.into());
+    let client = H3::connect(proxy.web(), config).await.expect("a connection");
+    let mut downloads = Vec::new();
+    for _ in 0..6 {
+        downloads.push(client.raw(&head("GET", "/", &[])).await.1);
+    }
+    eventually("all have begun", || upstream.requests() == 6).await;
+    let received = [(); 6].map(|()| std::cell::Cell::new(0));
+    let reads = downloads.iter_mut().zip(&received).map(|(download, received)| {
+        Box::pin(async move {
+            while received.get() < 4 << 20 {
+                let chunk = download.read_chunk(usize::MAX, true).await.expect("a stream");
+                received.set(received.get() + chunk.expect("no end").bytes.len());
+            }
+        })
+    });
+    drop(soon("the fastest download", futures_util::future::select_all(reads)).await);
+    assert!(
+        received.iter().all(|bytes| bytes.get() > 256 << 10),
+        "{received:?}"
+    );
+}
+
+#[tokio::test]
 async fn malformed_heads_are_refused_and_reach_no_endpoint() {
     let upstream = Upstream::echo();
     let (proxy, client, _site) = serve([""; 3], upstream.address()).await;

@@ -8,7 +8,7 @@ use http::Request;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::Notify;
 
-use crate::support::h3::{H3, NAME, Site, any_port, collect, uri};
+use crate::support::h3::{H3, NAME, Site, any_port, collect, head, uri};
 use crate::support::proxy::{Proxy, children, proxy};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon, tls};
@@ -109,6 +109,32 @@ async fn until_told_to_leave(client: &H3) {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn requests_that_wait_for_a_stream_get_one_at_a_drain_and_are_rejected_unexecuted() {
+    let (upstream, site) = (Upstream::stalls(), Site::new());
+    let listener = "    limits: { max_concurrent_streams: 3 }\n";
+    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let request = head("POST", "/", &[]);
+    let mut running = Vec::new();
+    for _ in 0..4 {
+        running.push(client.raw(&request).await.1);
+    }
+    eventually("all streams are in use", || upstream.requests() == 4).await;
+    proxy.signal(Signal::TERM);
+    for _ in 0..20 {
+        let (_, mut queued) = client.raw(&request).await;
+        let code = soon("a reset", queued.received_reset())
+            .await
+            .expect("a connection");
+        assert_eq!(
+            code.map(u64::from),
+            Some(h3::error::Code::H3_REQUEST_REJECTED.value())
+        );
+    }
+    assert_eq!((upstream.requests(), upstream.open()), (4, 4));
 }
 
 #[tokio::test]

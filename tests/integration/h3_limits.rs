@@ -1,7 +1,7 @@
 //! When the proxy ends a connection or an upload over HTTP/3, and when it does not. The same cases for HTTP/2 look at GOAWAY
 //! and RST_STREAM, so they share no code with these.
 
-use crate::support::h3::{H3, Site, head, status};
+use crate::support::h3::{H3, Site, frame, head, status};
 use crate::support::proxy::proxy;
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon};
@@ -99,6 +99,20 @@ async fn a_refused_upload_that_stalls_is_stopped_without_an_error() {
             .expect("a connection");
         assert_eq!(code, Some(NO_ERROR.into()), "{sender}");
     }
+}
+
+#[tokio::test]
+async fn a_browser_may_finish_an_upload_that_was_refused() {
+    let (upstream, site) = (Upstream::stalls(), Site::new());
+    let proxy = proxy(&site.config(["", "    max_body_size: 1KiB\n", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let fields = [("content-length", "2000000"), ("sec-fetch-mode", "cors")];
+    let (mut upload, response) = client.raw(&head("PUT", "/", &fields)).await;
+    let content = frame(0, &vec![0; 2_000_000]);
+    soon("the upload", upload.write_all(&content))
+        .await
+        .expect("it is not stopped");
+    assert_eq!(status(response).await, 413);
 }
 
 #[tokio::test]

@@ -146,12 +146,16 @@ pub fn window_for(uploads: u32) -> VarInt {
     uploads.saturating_mul(WINDOW_PER_UPLOAD).into()
 }
 
+/// Number of streams that a client may open, for so many concurrent requests. quinn gives places back only when an eighth of them
+/// is free, so without the surplus long requests would keep short ones waiting below the limit.
+pub const fn streams_for(requests: u32) -> u32 {
+    requests.saturating_add(requests / 7 + 1)
+}
+
 fn transport(limits: QuicLimits) -> TransportConfig {
     let mut transport = TransportConfig::default();
-    // quinn gives places back only when an eighth of them is free, so long requests would keep short ones waiting below the limit.
-    let streams = limits.streams.saturating_add(limits.streams / 7 + 1);
     transport
-        .max_concurrent_bidi_streams(streams.into())
+        .max_concurrent_bidi_streams(streams_for(limits.streams).into())
         .max_concurrent_uni_streams(UNIDIRECTIONAL_STREAMS.into())
         .receive_window(CONNECTION_WINDOW.into())
         .stream_receive_window(STREAM_WINDOW.into())

@@ -6,7 +6,7 @@
 mod endpoint;
 mod sockets;
 
-pub use endpoint::{FIRST_UPLOADS, QuicAttempt, QuicEndpoint, QuicLimits, window_for};
+pub use endpoint::{FIRST_UPLOADS, QuicAttempt, QuicEndpoint, QuicLimits, streams_for, window_for};
 pub use sockets::{QuicHandover, QuicSocket, QuicSockets, WANTED_BUFFER};
 
 /// Connection whose handshake has ended.

@@ -126,4 +126,8 @@ impl Service for Frontend {
     fn is_shared(&self) -> bool {
         self.seen.borrow().1.hop.trust() == Trust::Trusted
     }
+
+    fn is_trusted(&self) -> bool {
+        self.seen.borrow().1.hop.trust() != Trust::Untrusted
+    }
 }

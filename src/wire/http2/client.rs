@@ -20,7 +20,7 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Batched};
-use super::{PumpError, RecvBody, SendPump, StreamTunnel};
+use super::{PumpError, RecvBody, SHARED_SMALL_FRAMES, SendPump, StreamTunnel};
 use crate::{BodyError, ExchangeError, ReceivedHead, ResponseParts, Tunnel};
 use bellwether_net::Io;
 
@@ -46,9 +46,6 @@ impl Windows {
 
 const SEND_BUFFER: usize = 128 * 1024;
 const HEADER_LIST: u32 = 64 * 1024;
-/// Greatest bookkeeping cost of small DATA frames that are not read yet. One client that reads slowly must not end the connection
-/// of all others, so this is the cost of many windows full of them.
-const SMALL_FRAMES: usize = 32 * 1024 * 1024;
 
 /// Connection that several exchanges share. Clones share it too.
 #[derive(Debug, Clone)]
@@ -111,7 +108,7 @@ async fn start(batch: Rc<Batch>, windows: Windows) -> Result<Http2Connection, h2
         .max_send_buffer_size(SEND_BUFFER)
         .max_header_list_size(HEADER_LIST)
         .initial_max_send_streams(100)
-        .data_frame_budget(SMALL_FRAMES)
+        .data_frame_budget(SHARED_SMALL_FRAMES)
         .handshake::<_, Bytes>(Batched(Rc::clone(&batch)))
         .await?;
     let state = Rc::new(Http2ConnectionState {
@@ -137,7 +134,7 @@ async fn start(batch: Rc<Batch>, windows: Windows) -> Result<Http2Connection, h2
             Err(error) if error.is_remote() && error.reason() == Some(Reason::ENHANCE_YOUR_CALM) => {
                 tracing::warn!(
                     %error,
-                    help = "it takes the proxy for one client: raise its limit on cancelled requests, or write `protocol: http1`",
+                    help = "it takes the proxy for one client: raise its limits (in Bellwether: `trusted_proxies`), or write `protocol: http1`",
                     "an endpoint has ended an HTTP/2 connection with the requests of all its clients"
                 );
             }

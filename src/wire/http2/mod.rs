@@ -27,6 +27,10 @@ use http_body::{Body, Frame, SizeHint};
 use super::BodyError;
 use super::http1::head::declared_length;
 
+/// Greatest bookkeeping cost of small DATA frames that are not read yet, where many clients share a connection. One slow stream must
+/// not end it for all others, so this is the cost of many windows full of them.
+const SHARED_SMALL_FRAMES: usize = 32 * 1024 * 1024;
+
 /// Content of a message received on a stream.
 #[derive(Debug)]
 pub struct RecvBody {
@@ -56,7 +60,8 @@ impl RecvBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let frame = ready!(self.poll_stream(cx));
-        self.is_ended = self.stream.is_end_stream();
+        self.is_ended =
+            matches!(&frame, Some(Ok(frame)) if frame.is_trailers()) || self.stream.is_end_stream();
         Poll::Ready(frame)
     }
 

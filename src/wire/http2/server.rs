@@ -25,8 +25,8 @@ use http_body::{Frame, SizeHint};
 
 use super::batch::{Batch, Batched};
 use super::meter::{FRAMES_PER_REQUEST, Meter, Metered};
-use super::{PumpError, RecvBody, SendPump, StreamTunnel};
-use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams, expects_continue, has_too_many};
+use super::{PumpError, RecvBody, SHARED_SMALL_FRAMES, SendPump, StreamTunnel};
+use crate::streams::{GOAWAY_GRACE, Streams, expects_continue, has_too_many};
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Reply, RequestBody, Service,
     Stall, Toolbox, Tunnel, boxed, linger,
@@ -70,6 +70,8 @@ pub const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. The crate's default would end the connection of a client
 /// that sends many small messages to a slow service, although windows limit the buffered bytes anyway.
 const SMALL_FRAMES: usize = 2 * 1024 * 1024;
+/// A header that all browsers send.
+const FETCH_MODE: &str = "sec-fetch-mode";
 
 /// Result of a connection.
 #[derive(Debug)]
@@ -100,7 +102,12 @@ pub async fn serve<S: Service>(
     let meter = Rc::new(Meter::new(wheel));
     let batch = Batch::new(io);
     let io = Metered::new(Batched(Rc::clone(&batch)), Rc::clone(&meter));
-    let connection = match handshake(io, &batch, &settings, &timer).await {
+    let small_frames = if service.is_trusted() {
+        SHARED_SMALL_FRAMES
+    } else {
+        SMALL_FRAMES
+    };
+    let connection = match handshake(io, &batch, &settings, small_frames, &timer).await {
         Ok(connection) => connection,
         Err(ended) => return ended,
     };
@@ -131,6 +138,7 @@ async fn handshake(
     io: Metered,
     batch: &Batch,
     settings: &Http2Settings,
+    small_frames: usize,
     timer: &Timer,
 ) -> Result<h2::server::Connection<Metered, Bytes>, Http2End> {
     // A client may cancel all its streams and their successors before a busy worker has seen one. Their heads are in memory until then.
@@ -144,7 +152,7 @@ async fn handshake(
         .initial_connection_window_size(first_window(settings))
         .max_pending_accept_reset_streams(unseen_resets)
         .max_local_error_reset_streams(settings.max_resets.map(|most| most as usize))
-        .data_frame_budget(SMALL_FRAMES)
+        .data_frame_budget(small_frames)
         .enable_connect_protocol();
     let mut handshake = std::pin::pin!(builder.handshake::<_, Bytes>(io));
     let connection = poll_fn(|cx| {
@@ -429,7 +437,7 @@ impl<S: Service> ServedStream<S> {
 
     /// Reads the rest of an upload whose response is complete. If that takes too long, dropping the stream resets it with NO_ERROR.
     async fn discard(&self, mut rest: Box<RecvBody>) {
-        linger::discard(&self.shared.tools, |cx| rest.poll_frame(cx)).await;
+        linger::discard(&self.shared.tools, linger::AT_MOST, |cx| rest.poll_frame(cx)).await;
     }
 
     async fn answer<B>(

@@ -229,7 +229,9 @@ impl Guard {
             }
         }
         if headers.has(HeaderFlags::OF_CONNECTION)
-            || headers.of_kind(HeaderFlags::TE).any(|te| te != "trailers")
+            || headers
+                .of_kind(HeaderFlags::TE)
+                .any(|te| !te.as_bytes().eq_ignore_ascii_case(b"trailers"))
         {
             return Err(malformed(Malformed::ConnectionHeader));
         }

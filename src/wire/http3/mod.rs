@@ -6,6 +6,7 @@
 //!
 //! Invariants: a request that is malformed never looks complete, and neither does a response that has failed.
 
+mod blocked;
 mod control;
 mod frames;
 pub mod guard;

@@ -10,21 +10,22 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bellwether_core::{Moment, Prng};
-use bellwether_net::quic::{FIRST_UPLOADS, QuicConnection, window_for};
+use bellwether_net::quic::{FIRST_UPLOADS, QuicConnection, streams_for, window_for};
 use bellwether_net::wheel::{TICK, Timer};
 use h3::error::Code;
 use http::Method;
 use tokio::sync::watch;
 
+use super::blocked::BlockedStreams;
 use super::guard::Guard;
 use super::stream::{Broken, Incoming, Outgoing, Stream};
 use super::{EXCESSIVE_LOAD, Http3Interim, Http3RequestBody, NO_ERROR, control, on_the_wire};
 use crate::http2::server::Http2Settings;
-use crate::streams::{FETCH_MODE, GOAWAY_GRACE, Streams, expects_continue};
+use crate::streams::{GOAWAY_GRACE, Streams, expects_continue};
 use crate::{
     Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply, RequestBody, Service,
     Stall, Toolbox, boxed, linger,
@@ -33,8 +34,14 @@ use crate::{
 /// Limits and timeouts of a listener's HTTP/3 connections, which are those of HTTP/2.
 pub type Http3Settings = Http2Settings;
 
-/// Greatest ID of a request stream (RFC 9114 §5.2).
-const LAST_STREAM: u64 = (1 << 62) - 4;
+/// Number of the last possible request stream (RFC 9114 §5.2). Its ID is four times that.
+const LAST_REQUEST: u64 = (1 << 60) - 1;
+/// More requests than a browser keeps waiting for a stream.
+const QUEUED_AT_CLIENT: u32 = 2048;
+/// Time for the rest of an upload of known length after its response. Chromium never shows the response to one that is stopped.
+const FINISH_UPLOAD: Duration = Duration::from_hours(1);
+/// Least time that a client gets to read the head of a response before its reset.
+const READ_HEAD: Duration = Duration::from_millis(100);
 
 /// Number of reset responses after which a connection ends in good order, because quinn keeps a few bytes for each.
 const MAX_RESET: u32 = 10_000;
@@ -71,6 +78,7 @@ pub async fn serve<S: Service>(
         shared: Rc::new(Shared {
             connection: connection.clone(),
             streams,
+            blocked: BlockedStreams::new(own_waker().await),
             service,
             malformed: Cell::new(0),
             reset: Cell::new(0),
@@ -78,6 +86,8 @@ pub async fn serve<S: Service>(
         timer,
         goaway,
         requests: 0,
+        first_rejected: LAST_REQUEST,
+        crowded_until: now,
         course: Course::Serving,
     };
     let member = drain.join();
@@ -95,15 +105,32 @@ pub async fn serve<S: Service>(
     .await
 }
 
+async fn own_waker() -> Waker {
+    poll_fn(|cx| Poll::Ready(cx.waker().clone())).await
+}
+
 /// What a connection shares with the tasks of its streams.
 struct Shared<S> {
     connection: QuicConnection,
     streams: Streams,
+    blocked: BlockedStreams,
     service: Rc<S>,
     /// Number of malformed requests, over the life of the connection.
     malformed: Cell<u32>,
     /// Number of responses that were reset.
     reset: Cell<u32>,
+}
+
+impl<S> Shared<S> {
+    /// Time within which written bytes usually arrive, also after a loss.
+    fn delivery(&self) -> Duration {
+        (3 * self.connection.rtt()).clamp(TICK, GOAWAY_GRACE)
+    }
+
+    /// True if so many streams are open that the client may be at its limit, with the others on their way.
+    fn is_crowded(&self) -> bool {
+        self.streams.active.get() >= self.streams.settings.max_streams.div_ceil(2)
+    }
 }
 
 /// Counts a request with content for as long as it runs.
@@ -138,13 +165,17 @@ struct ServedConnection<S> {
     goaway: watch::Sender<u64>,
     /// Number of accepted streams. QUIC opens them in order.
     requests: u64,
+    /// Number of the request that the last GOAWAY has named.
+    first_rejected: u64,
+    /// Time until which the client may have requests that wait for a stream.
+    crowded_until: Moment,
     course: Course,
 }
 
 impl<S: Service> ServedConnection<S> {
     /// Starts the task of a request.
     fn accept(&mut self, mut send: quinn::SendStream, mut recv: quinn::RecvStream) {
-        if self.course == Course::Closing {
+        if self.requests >= self.first_rejected {
             // The client can safely repeat this request on another connection.
             let code = on_the_wire(Code::H3_REQUEST_REJECTED);
             _ = (send.reset(code), recv.stop(code));
@@ -154,6 +185,9 @@ impl<S: Service> ServedConnection<S> {
         let now = streams.tools.wheel.now();
         streams.stream_opened(now);
         self.requests += 1;
+        if self.shared.is_crowded() {
+            self.crowded_until = now.plus(GOAWAY_GRACE);
+        }
         let is_last = (streams.settings.max_requests).is_some_and(|most| self.requests >= most.into());
         let task = StreamTask {
             shared: Rc::clone(&self.shared),
@@ -169,6 +203,7 @@ impl<S: Service> ServedConnection<S> {
     fn poll(&mut self, cx: &mut Context<'_>, member: &DrainMember) -> Poll<Http3End> {
         let streams = &self.shared.streams;
         streams.wake_later(cx);
+        self.shared.blocked.take_turns();
         if let Some(uploads) = streams.poll_room(cx) {
             self.shared.connection.set_receive_window(window_for(uploads));
         }
@@ -194,10 +229,9 @@ impl<S: Service> ServedConnection<S> {
                     None => self.leave(),
                 },
                 Course::Leaving => {
-                    self.goaway.send_replace(4 * self.requests);
+                    self.send_goaway(self.requests);
                     self.course = Course::Closing;
-                    let delivery = (3 * self.shared.connection.rtt()).clamp(TICK, GOAWAY_GRACE);
-                    self.timer.set(now.plus(delivery));
+                    self.timer.set(now.plus(self.shared.delivery()));
                 }
                 Course::Closing if streams.active.get() > 0 => break,
                 Course::Closing if now < quiet => self.timer.set(quiet),
@@ -208,12 +242,29 @@ impl<S: Service> ServedConnection<S> {
     }
 
     fn leave(&mut self) {
-        if self.course == Course::Serving {
-            self.goaway.send_replace(LAST_STREAM);
-            self.course = Course::Leaving;
-            self.timer
-                .set(self.shared.streams.tools.wheel.now().plus(GOAWAY_GRACE));
+        if self.course != Course::Serving {
+            return;
         }
+        let streams = &self.shared.streams;
+        let now = streams.tools.wheel.now();
+        self.course = Course::Leaving;
+        self.timer.set(now.plus(GOAWAY_GRACE));
+        if now >= self.crowded_until && !self.shared.is_crowded() {
+            return self.send_goaway(LAST_REQUEST);
+        }
+        // After a GOAWAY Chromium repeats the requests that it rejects, but fails those that still wait for a stream. So these get
+        // one: quinn sends the new limit ahead of the GOAWAY, which allows the streams of the old limit only.
+        let limit = streams_for(streams.settings.max_streams);
+        self.send_goaway(self.requests + u64::from(limit.saturating_sub(streams.active.get())));
+        let raised = limit.saturating_add(limit.max(QUEUED_AT_CLIENT));
+        self.shared
+            .connection
+            .set_max_concurrent_bi_streams(raised.into());
+    }
+
+    fn send_goaway(&mut self, first_rejected: u64) {
+        self.first_rejected = first_rejected;
+        self.goaway.send_replace(4 * first_rejected);
     }
 }
 
@@ -238,7 +289,7 @@ struct StreamTask<S> {
 
 impl<S: Service> StreamTask<S> {
     async fn run(mut self, send: quinn::SendStream, recv: quinn::RecvStream) {
-        let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+        let task = own_waker().await;
         let settled = pin!(send.stopped());
         let settings = &self.shared.streams.settings;
         let guard = Guard::new(settings.header_list, settings.headers);
@@ -246,6 +297,7 @@ impl<S: Service> StreamTask<S> {
             incoming: RefCell::new(Incoming::new(recv, self.shared.connection.clone(), guard)),
             outgoing: RefCell::new(Outgoing::new(send)),
             is_unread: Cell::new(false),
+            is_blocked: Cell::new(false),
             task,
         });
         self.stream = Some(Rc::clone(&stream));
@@ -273,7 +325,7 @@ impl<S: Service> StreamTask<S> {
                         return Poll::Ready(Some(reply));
                     }
                     // For interim responses. What makes this fail also settles the stream.
-                    _ = stream.outgoing.borrow_mut().poll_flush(cx);
+                    _ = self.shared.blocked.flush(stream);
                     settled.as_mut().poll(cx).map(|_| None)
                 })
                 .await;
@@ -301,7 +353,13 @@ impl<S: Service> StreamTask<S> {
                         .poll_content(cx)
                         .map(Result::transpose)
                 };
-                Box::pin(linger::discard(&streams.tools, rest)).await;
+                let has_length = stream.incoming.borrow().guard.left().is_some();
+                let at_most = if has_length {
+                    FINISH_UPLOAD
+                } else {
+                    linger::AT_MOST
+                };
+                Box::pin(linger::discard(&streams.tools, at_most, rest)).await;
             }
             drop(settled.await);
         }
@@ -329,7 +387,7 @@ impl<S: Service> StreamTask<S> {
     /// Writes a response. Returns true if it is whole.
     async fn answer<B: Content>(
         &self,
-        stream: &Stream,
+        stream: &Rc<Stream>,
         reply: Reply<B>,
         head_only: bool,
         mut settled: Settled<'_>,
@@ -347,11 +405,34 @@ impl<S: Service> StreamTask<S> {
             idle,
             stall: Stall::default(),
         };
-        poll_fn(|cx| match pump.poll(cx, &stream.outgoing, &streams.tools) {
-            Poll::Pending => settled.as_mut().poll(cx).map(|_| false),
-            sent @ Poll::Ready(_) => sent,
+        let is_whole = poll_fn(|cx| match pump.poll(cx, stream, &self.shared) {
+            Poll::Pending => settled.as_mut().poll(cx).map(|_| None),
+            Poll::Ready(is_whole) => Poll::Ready(Some(is_whole)),
         })
-        .await
+        .await;
+        drop(pump);
+        if is_whole == Some(false) {
+            Box::pin(self.delay_reset(stream, settled)).await;
+        }
+        is_whole == Some(true)
+    }
+
+    /// Lets the beginning of a broken response arrive, which its reset would discard. Chromium repeats even a POST that is reset
+    /// before its head, and quinn does not tell when that was acknowledged.
+    async fn delay_reset(&self, stream: &Rc<Stream>, settled: Settled<'_>) {
+        let wheel = &self.shared.streams.tools.wheel;
+        let delivered = async {
+            drop(poll_fn(|_| self.shared.blocked.flush(stream)).await);
+            wheel
+                .sleep_until(wheel.now().plus(READ_HEAD + self.shared.delivery()))
+                .await;
+        };
+        tokio::select! {
+            biased;
+            _ = settled => {}
+            () = delivered => {}
+            () = wheel.sleep_until(wheel.now().plus(GOAWAY_GRACE)) => {}
+        }
     }
 }
 
@@ -392,7 +473,6 @@ fn inbound(head: ReceivedRequest<()>, stream: &Rc<Stream>) -> Inbound {
             stream: Rc::clone(stream),
             is_continue_owed: expects_continue(&head.headers),
             is_continue_withheld: false,
-            is_from_browser: guard.left().is_some() && head.headers.contains_key(FETCH_MODE),
         }),
     };
     Inbound {
@@ -420,7 +500,8 @@ struct Pump<B> {
 
 impl<B: Content> Pump<B> {
     /// Ready with true when the whole response is written. `outgoing` is not borrowed while the body is polled, which may use it.
-    fn poll(&mut self, cx: &mut Context<'_>, outgoing: &RefCell<Outgoing>, tools: &Toolbox) -> Poll<bool> {
+    fn poll<S>(&mut self, cx: &mut Context<'_>, stream: &Rc<Stream>, shared: &Shared<S>) -> Poll<bool> {
+        let (outgoing, tools) = (&stream.outgoing, &shared.streams.tools);
         loop {
             let mut is_dry = false;
             while !self.is_ended && !is_dry && !outgoing.borrow().is_full() {
@@ -434,8 +515,7 @@ impl<B: Content> Pump<B> {
                     Poll::Pending => is_dry = true,
                 }
             }
-            let flushed = outgoing.borrow_mut().poll_flush(cx);
-            match flushed {
+            match shared.blocked.flush(stream) {
                 Poll::Ready(Err(_)) => return Poll::Ready(false),
                 Poll::Ready(Ok(())) if self.is_ended => {
                     return Poll::Ready(outgoing.borrow_mut().stream.finish().is_ok());

@@ -26,7 +26,9 @@ pub(super) struct Stream {
     pub(super) outgoing: RefCell<Outgoing>,
     /// True if the body of the request was dropped before its end.
     pub(super) is_unread: Cell<bool>,
-    /// Task of the request, which finishes the write of an interim response.
+    /// True while the stream waits for its turn to write.
+    pub(super) is_blocked: Cell<bool>,
+    /// Task of the request.
     pub(super) task: Waker,
 }
 
@@ -194,6 +196,10 @@ impl Outgoing {
     }
 
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), WriteError>> {
+        // Saves quinn a second copy. Not for an interim response, which the final head would overtake.
+        if self.has_final_head && self.kept.is_empty() {
+            self.kept = std::mem::take(&mut self.copied).freeze();
+        }
         while !self.copied.is_empty() {
             let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.copied))?;
             self.copied.advance(written);
@@ -215,8 +221,6 @@ pub struct Http3RequestBody {
     pub(crate) is_continue_owed: bool,
     /// True if polling must not send the `100 Continue` yet.
     pub(crate) is_continue_withheld: bool,
-    /// Browsers show a response only when its upload has ended or was stopped, and lose nothing by that.
-    pub(super) is_from_browser: bool,
 }
 
 // Not inlined, so that the code of other protocols stays as small as it is without this one.
@@ -256,9 +260,7 @@ impl Http3RequestBody {
 impl Drop for Http3RequestBody {
     #[inline(never)]
     fn drop(&mut self) {
-        self.stream
-            .is_unread
-            .set(!self.is_from_browser && !self.is_end_stream());
+        self.stream.is_unread.set(!self.is_end_stream());
     }
 }
 
