@@ -36,6 +36,10 @@ pub type Http3Settings = Http2Settings;
 
 /// Number of the last possible request stream (RFC 9114 §5.2). Its ID is four times that.
 const LAST_REQUEST: u64 = (1 << 60) - 1;
+/// Time without a new request that the first GOAWAY waits for, and its longest wait. Chromium fails the requests that it is just
+/// starting when a GOAWAY arrives.
+const LULL: Duration = Duration::from_millis(200);
+const WAIT_FOR_LULL: Duration = Duration::from_secs(1);
 /// More requests than a browser keeps waiting for a stream.
 const QUEUED_AT_CLIENT: u32 = 2048;
 /// Time for the rest of an upload of known length after its response. Chromium never shows the response to one that is stopped.
@@ -88,6 +92,7 @@ pub async fn serve<S: Service>(
         requests: 0,
         first_rejected: LAST_REQUEST,
         crowded_until: now,
+        lull_from: now.plus(LULL),
         course: Course::Serving,
     };
     let member = drain.join();
@@ -153,6 +158,8 @@ impl Drop for CountedUpload<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Course {
     Serving,
+    /// The first GOAWAY waits for a lull, until then at most.
+    AboutToLeave(Moment),
     /// The first GOAWAY was sent; new streams are accepted until the timer expires.
     Leaving,
     /// The final GOAWAY was sent.
@@ -169,6 +176,8 @@ struct ServedConnection<S> {
     first_rejected: u64,
     /// Time until which the client may have requests that wait for a stream.
     crowded_until: Moment,
+    /// [`LULL`] after the last request has arrived.
+    lull_from: Moment,
     course: Course,
 }
 
@@ -185,6 +194,7 @@ impl<S: Service> ServedConnection<S> {
         let now = streams.tools.wheel.now();
         streams.stream_opened(now);
         self.requests += 1;
+        self.lull_from = now.plus(LULL);
         if self.shared.is_crowded() {
             self.crowded_until = now.plus(GOAWAY_GRACE);
         }
@@ -228,6 +238,7 @@ impl<S: Service> ServedConnection<S> {
                     Some(next) => self.timer.set(next),
                     None => self.leave(),
                 },
+                Course::AboutToLeave(latest) => self.leave_in_lull(latest, now),
                 Course::Leaving => {
                     self.send_goaway(self.requests);
                     self.course = Course::Closing;
@@ -242,11 +253,20 @@ impl<S: Service> ServedConnection<S> {
     }
 
     fn leave(&mut self) {
-        if self.course != Course::Serving {
-            return;
+        if self.course == Course::Serving {
+            let now = self.shared.streams.tools.wheel.now();
+            self.leave_in_lull(now.plus(WAIT_FOR_LULL), now);
+        }
+    }
+
+    /// Sends the first GOAWAY, or sets the timer for it.
+    fn leave_in_lull(&mut self, latest: Moment, now: Moment) {
+        let due = self.lull_from.min(latest);
+        if now < due {
+            self.course = Course::AboutToLeave(latest);
+            return self.timer.set(due);
         }
         let streams = &self.shared.streams;
-        let now = streams.tools.wheel.now();
         self.course = Course::Leaving;
         self.timer.set(now.plus(GOAWAY_GRACE));
         if now >= self.crowded_until && !self.shared.is_crowded() {
