@@ -290,23 +290,14 @@ impl Io {
     /// Sends a few bytes to a TCP socket that has room; none if it has to be polled. This skips tokio's budget, which reads use up
     /// anyway, and libc's points of cancellation. Long writes are left to tokio, which saves a call when they fill the socket.
     #[inline]
-    fn send_short(&self, bytes: &[u8], flags: SendFlags) -> Option<io::Result<usize>> {
+    fn send_short(&self, bytes: &[u8]) -> Option<io::Result<usize>> {
         const SHORT: usize = 8 << 10;
         let stream = self.as_tcp().filter(|_| bytes.len() <= SHORT)?;
-        let send = || Ok(rustix::net::send(stream, bytes, flags | SendFlags::NOSIGNAL)?);
+        let send = || Ok(rustix::net::send(stream, bytes, SendFlags::NOSIGNAL)?);
         match stream.try_io(Interest::WRITABLE, send) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
             sent => Some(sent),
         }
-    }
-
-    /// Tries to send the last bytes of a connection in one packet with its end, and returns how many were taken. The kernel holds
-    /// them back, so shut the stream down next: a mere close drops them if the peer has sent something unread.
-    ///
-    /// # Errors
-    /// The error of the write.
-    pub fn send_last(&self, bytes: &[u8]) -> io::Result<usize> {
-        self.send_short(bytes, SendFlags::MORE).unwrap_or(Ok(0))
     }
 
     /// Passes on the result of a write, and keeps a reset for the reader.
@@ -440,7 +431,7 @@ macro_rules! forward {
 impl AsyncWrite for Io {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let result = match this.send_short(buf, SendFlags::empty()) {
+        let result = match this.send_short(buf) {
             Some(result) => Poll::Ready(result),
             None => forward!(this, stream => stream.poll_write(cx, buf), Poll::Ready(Err(gone()))),
         };

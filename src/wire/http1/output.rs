@@ -187,26 +187,6 @@ impl Output {
         self.tail = self.tail.get(count - flat - chunk..).unwrap_or_default();
     }
 
-    /// Writes what [`Io::send_last`] takes; [`Output::poll_flush`] writes the rest.
-    pub(super) fn send_last(&mut self, io: &Io) -> io::Result<()> {
-        if !self.flat.is_empty() {
-            let count = io.send_last(&self.flat)?;
-            self.count_written(count);
-        }
-        Ok(())
-    }
-
-    #[inline]
-    fn count_written(&mut self, count: usize) {
-        self.written += count as u64;
-        if count == self.flat.len() {
-            // Unlike advancing, this keeps the whole buffer for the next message.
-            self.flat.clear();
-        } else {
-            self.advance(count);
-        }
-    }
-
     /// Writes everything to `io` and flushes it.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>, io: &mut Io) -> Poll<io::Result<()>> {
         while !self.flat.is_empty() || !self.chunk.is_empty() || !self.tail.is_empty() {
@@ -223,8 +203,14 @@ impl Output {
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+            self.written += count as u64;
             self.unflushed = !io.is_plain_tcp();
-            self.count_written(count);
+            if count == self.flat.len() {
+                // Unlike advancing, this keeps the whole buffer for the next message.
+                self.flat.clear();
+            } else {
+                self.advance(count);
+            }
         }
         while !self.spliced.is_empty() {
             self.written += ready!(self.spliced.poll_write(cx, io))? as u64;

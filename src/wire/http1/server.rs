@@ -214,7 +214,7 @@ impl Http1ServerConnection {
                     .take_back(&mut self.shared.output.borrow_mut().flat);
                 match after {
                     Ok(After::Continue) if self.is_read() || Box::pin(self.swallow()).await => {}
-                    Ok(After::Close) if exchange.is_last && self.shared.shut_down_if_quiet() => {
+                    Ok(After::Close) if exchange.is_last && self.shared.is_quiet() => {
                         return Http1End::Cleanly;
                     }
                     Ok(After::Continue | After::Close) => {
@@ -440,7 +440,6 @@ impl Http1ServerConnection {
             false => answer_framing(exchange, head.status, &head.headers, body),
         };
         let keep_alive = self.write_head(exchange, head, framing, upgraded);
-        let closes = !keep_alive && !upgraded;
         let sent = if bodiless { Framing::None } else { framing };
         let mut writer = BodyWriter::new(sent, shared.io.borrow().as_ref().is_some_and(Io::is_plain_tcp));
         let mut stall = Stall::default();
@@ -450,9 +449,6 @@ impl Http1ServerConnection {
                 let filled = writer
                     .fill(cx, &mut shared.output.borrow_mut(), body)
                     .map_err(Http1End::AnswerFailed)?;
-                if closes && filled == Filled::Ended {
-                    shared.send_last().map_err(gone)?;
-                }
                 match shared.poll_flush(cx) {
                     Poll::Ready(Ok(())) => match filled {
                         Filled::Ended => return Poll::Ready(Ok(())),
@@ -723,20 +719,14 @@ impl Http1Shared {
         polled
     }
 
-    /// Ends the connection if that needs no wait: unread bytes would cause a reset, and TLS has a last message to send.
-    fn shut_down_if_quiet(&self) -> bool {
-        let cx = &mut Context::from_waker(Waker::noop());
+    /// True if the connection can be closed at once: unread bytes would cause a reset, and TLS has a last message to send.
+    fn is_quiet(&self) -> bool {
         self.input.borrow().buffer.is_empty()
-            && self.io.borrow_mut().as_mut().is_some_and(|io| {
-                io.is_plain_tcp()
-                    && io.idle_state() != IdleState::Readable
-                    && Pin::new(io).poll_shutdown(cx).is_ready()
-            })
-    }
-
-    #[inline(never)]
-    fn send_last(&self) -> io::Result<()> {
-        (self.io.borrow().as_ref()).map_or(Ok(()), |io| self.output.borrow_mut().send_last(io))
+            && self
+                .io
+                .borrow_mut()
+                .as_mut()
+                .is_some_and(|io| io.is_plain_tcp() && io.idle_state() != IdleState::Readable)
     }
 
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -106,30 +106,6 @@ fn pipelined_requests_are_answered_in_order_whatever_follows_them() {
 }
 
 #[test]
-fn the_last_response_arrives_although_the_client_has_just_sent_more() {
-    use std::io::{Read, Write};
-    run(|tools| async move {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        client.set_nodelay(true).unwrap();
-        client.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
-        let (far, _) = listener.accept().await.unwrap();
-        far.readable().await.unwrap();
-        let late = client.try_clone().unwrap();
-        // The runtime has no chance to see these bytes, so the close becomes a reset.
-        let service = service(move |_: Inbound| {
-            (&late).write_all(b"\r\n").unwrap();
-            async { text(200, "whole") }
-        });
-        let (drain, mut rng) = (Rc::default(), Prng::new(1));
-        server::serve(far.into(), service, Arc::new(settings()), tools, &drain, &mut rng).await;
-        let mut response = String::new();
-        client.read_to_string(&mut response).unwrap();
-        assert!(response.ends_with("whole"), "{response}");
-    });
-}
-
-#[test]
 fn a_head_that_began_behind_a_long_answer_has_its_full_time() {
     run(|tools| async move {
         let script = tools.clone();
