@@ -18,7 +18,7 @@ use crate::Toolbox;
 const STEP: Duration = Duration::from_secs(2);
 const STEP_BYTES: usize = 16 * 1024;
 /// Time for which it may go on sending.
-pub(crate) const AT_MOST: Duration = Duration::from_secs(30);
+const AT_MOST: Duration = Duration::from_secs(30);
 /// Greatest number of bytes that are read in an overload.
 const IN_OVERLOAD: usize = 256 * 1024;
 
@@ -32,13 +32,13 @@ pub(crate) struct Linger<'a> {
 
 impl<'a> Linger<'a> {
     /// Sets the timer, which expires when the client sends too slowly.
-    pub(crate) fn begin(tools: &'a Toolbox, timer: &'a Timer, at_most: Duration) -> Self {
+    pub(crate) fn begin(tools: &'a Toolbox, timer: &'a Timer) -> Self {
         let now = tools.wheel.now();
         timer.set(now.plus(STEP));
         Self {
             tools,
             timer,
-            until: now.plus(at_most),
+            until: now.plus(AT_MOST),
             dropped: 0,
         }
     }
@@ -59,11 +59,10 @@ impl<'a> Linger<'a> {
 /// Reads and drops the rest of a stream's content, until it ends, fails or takes too long.
 pub(crate) async fn discard<E>(
     tools: &Toolbox,
-    at_most: Duration,
     mut poll_frame: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, E>>>,
 ) {
     let timer = tools.wheel.timer();
-    let mut linger = Linger::begin(tools, &timer, at_most);
+    let mut linger = Linger::begin(tools, &timer);
     poll_fn(|cx| {
         loop {
             match poll_frame(cx) {

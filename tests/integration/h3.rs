@@ -258,6 +258,27 @@ async fn the_head_of_a_response_that_breaks_at_once_is_sent_before_the_reset() {
 }
 
 #[tokio::test]
+async fn an_upload_may_end_before_its_broken_response_is_reset() {
+    let upstream = Upstream::each(|mut peer| async move {
+        peer.head().await?;
+        peer.send(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf")
+            .await
+    });
+    let (proxy, client, _site) = serve([""; 3], upstream.address()).await;
+    let (mut upload, mut response) = client
+        .raw(&head("POST", "/", &[("content-length", "2000000")]))
+        .await;
+    proxy.logged(|line| line["method"] == "POST").await;
+    let content = frame(0, &vec![0; 2_000_000]);
+    soon("the upload", upload.write_all(&content))
+        .await
+        .expect("it is not stopped");
+    drop(upload);
+    let reset = soon("the reset", response.received_reset()).await;
+    assert!(reset.expect("a connection").is_some());
+}
+
+#[tokio::test]
 async fn downloads_share_a_full_window() {
     let upstream = Upstream::each(|mut peer| async move {
         peer.request().await?;

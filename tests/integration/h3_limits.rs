@@ -108,6 +108,8 @@ async fn a_browser_may_finish_an_upload_that_was_refused() {
     let client = site.connect(proxy.web()).await;
     let fields = [("content-length", "2000000"), ("sec-fetch-mode", "cors")];
     let (mut upload, response) = client.raw(&head("PUT", "/", &fields)).await;
+    // Longer than an upload may pause over HTTP/2.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     let content = frame(0, &vec![0; 2_000_000]);
     soon("the upload", upload.write_all(&content))
         .await

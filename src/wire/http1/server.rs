@@ -27,7 +27,7 @@ use super::head::{self, Framing, ParsedRequest};
 use super::output::{BodyWriter, Filled, Output};
 use super::spare::SpareBuffers;
 use super::{BodyDecoder, HEAD_READ, encode, poll_fill};
-use crate::linger::{self, Linger};
+use crate::linger::Linger;
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply,
     RequestBody as AnyBody, ResponseParts, Service, Stall, Toolbox, Tunnel, boxed,
@@ -623,7 +623,7 @@ impl Http1ServerConnection {
         let Some(mut io) = shared.io.borrow_mut().take() else {
             return;
         };
-        let mut linger = Linger::begin(&self.tools, &shared.timer, linger::AT_MOST);
+        let mut linger = Linger::begin(&self.tools, &shared.timer);
         let mut scratch = BytesMut::with_capacity(8 * 1024);
         let mut shut = false;
         poll_fn(|cx| {

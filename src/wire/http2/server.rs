@@ -437,7 +437,7 @@ impl<S: Service> ServedStream<S> {
 
     /// Reads the rest of an upload whose response is complete. If that takes too long, dropping the stream resets it with NO_ERROR.
     async fn discard(&self, mut rest: Box<RecvBody>) {
-        linger::discard(&self.shared.tools, linger::AT_MOST, |cx| rest.poll_frame(cx)).await;
+        linger::discard(&self.shared.tools, |cx| rest.poll_frame(cx)).await;
     }
 
     async fn answer<B>(

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
 use bellwether_net::quic::{FIRST_UPLOADS, QuicConnection, streams_for, window_for};
 use bellwether_net::wheel::{TICK, Timer};
@@ -42,10 +43,6 @@ const LULL: Duration = Duration::from_millis(200);
 const WAIT_FOR_LULL: Duration = Duration::from_secs(1);
 /// More requests than a browser keeps waiting for a stream.
 const QUEUED_AT_CLIENT: u32 = 2048;
-/// Time for the rest of an upload of known length after its response. Chromium never shows the response to one that is stopped.
-const FINISH_UPLOAD: Duration = Duration::from_hours(1);
-/// Least time that a client gets to read the head of a response before its reset.
-const READ_HEAD: Duration = Duration::from_millis(100);
 
 /// Number of reset responses after which a connection ends in good order, because quinn keeps a few bytes for each.
 const MAX_RESET: u32 = 10_000;
@@ -366,20 +363,7 @@ impl<S: Service> StreamTask<S> {
         };
         if is_sent {
             if stream.is_unread.get() {
-                let rest = |cx: &mut Context<'_>| {
-                    stream
-                        .incoming
-                        .borrow_mut()
-                        .poll_content(cx)
-                        .map(Result::transpose)
-                };
-                let has_length = stream.incoming.borrow().guard.left().is_some();
-                let at_most = if has_length {
-                    FINISH_UPLOAD
-                } else {
-                    linger::AT_MOST
-                };
-                Box::pin(linger::discard(&streams.tools, at_most, rest)).await;
+                Box::pin(self.finish_upload(stream)).await;
             }
             drop(settled.await);
         }
@@ -425,33 +409,77 @@ impl<S: Service> StreamTask<S> {
             idle,
             stall: Stall::default(),
         };
-        let is_whole = poll_fn(|cx| match pump.poll(cx, stream, &self.shared) {
-            Poll::Pending => settled.as_mut().poll(cx).map(|_| None),
-            Poll::Ready(is_whole) => Poll::Ready(Some(is_whole)),
+        let pumped = poll_fn(|cx| match pump.poll(cx, stream, &self.shared) {
+            Poll::Pending => settled.as_mut().poll(cx).map(|_| Pumped::Unread),
+            pumped @ Poll::Ready(_) => pumped,
         })
         .await;
         drop(pump);
-        if is_whole == Some(false) {
+        if pumped == Pumped::Broken {
             Box::pin(self.delay_reset(stream, settled)).await;
         }
-        is_whole == Some(true)
+        pumped == Pumped::Whole
     }
 
     /// Lets the beginning of a broken response arrive, which its reset would discard. Chromium repeats even a POST that is reset
     /// before its head, and quinn does not tell when that was acknowledged.
     async fn delay_reset(&self, stream: &Rc<Stream>, settled: Settled<'_>) {
-        let wheel = &self.shared.streams.tools.wheel;
+        /// Time for the client to read the head, and for a packet of each other stream at 1 Mbit/s.
+        const READ: Duration = Duration::from_millis(100);
+        const PACKET: Duration = Duration::from_millis(10);
+        const AT_MOST: Duration = Duration::from_secs(60);
+        let Shared { streams, blocked, .. } = &*self.shared;
+        let wheel = &streams.tools.wheel;
+        // It reads no head before its upload has ended.
+        if stream.is_unread.get() && stream.incoming.borrow().guard.left().is_some() {
+            _ = blocked.flush(stream);
+            self.finish_upload(stream).await;
+        }
+        let acks = || self.shared.connection.stats().frame_rx.acks;
         let delivered = async {
-            drop(poll_fn(|_| self.shared.blocked.flush(stream)).await);
-            wheel
-                .sleep_until(wheel.now().plus(READ_HEAD + self.shared.delivery()))
-                .await;
+            drop(poll_fn(|_| blocked.flush(stream)).await);
+            // An acknowledgement after this shows that the path works.
+            stream.outgoing.borrow_mut().put_padding();
+            drop(poll_fn(|_| blocked.flush(stream)).await);
+            let before = acks();
+            while acks() == before {
+                wheel.sleep_until(wheel.now().plus(READ / 4)).await;
+            }
+            let pause = streams.active.get() * PACKET + self.shared.delivery() + READ;
+            wheel.sleep_until(wheel.now().plus(pause)).await;
         };
         tokio::select! {
             biased;
             _ = settled => {}
             () = delivered => {}
-            () = wheel.sleep_until(wheel.now().plus(GOAWAY_GRACE)) => {}
+            () = wheel.sleep_until(wheel.now().plus(AT_MOST)) => {}
+        }
+    }
+
+    /// Reads the rest of an upload whose response is complete. Chromium never shows the response to one that is stopped, so one of
+    /// known length may go on while the client sends on any stream: its uploads may share a slow link.
+    async fn finish_upload(&self, stream: &Stream) {
+        const SILENCE: Duration = Duration::from_secs(10);
+        const AT_MOST: Duration = Duration::from_hours(1);
+        let tools = &self.shared.streams.tools;
+        let frames = || self.shared.connection.stats().frame_rx.stream;
+        let began = tools.wheel.now();
+        let mut heard = began;
+        loop {
+            let before = frames();
+            linger::discard(tools, |cx| {
+                (stream.incoming.borrow_mut().poll_content(cx)).map(Result::transpose)
+            })
+            .await;
+            let (now, incoming) = (tools.wheel.now(), stream.incoming.borrow());
+            if frames() > before {
+                heard = now;
+            }
+            let has_more = incoming.broken.is_none() && incoming.guard.left().is_some_and(|left| left > 0);
+            let is_late = now >= heard.plus(SILENCE).min(began.plus(AT_MOST));
+            if !has_more || is_late || tools.connection_level() > OverloadLevel::Normal {
+                return;
+            }
         }
     }
 }
@@ -518,9 +546,19 @@ struct Pump<B> {
     stall: Stall,
 }
 
+/// How much of a response was written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pumped {
+    Whole,
+    /// Its content has failed.
+    Broken,
+    /// The client has left, or takes too long.
+    Unread,
+}
+
 impl<B: Content> Pump<B> {
-    /// Ready with true when the whole response is written. `outgoing` is not borrowed while the body is polled, which may use it.
-    fn poll<S>(&mut self, cx: &mut Context<'_>, stream: &Rc<Stream>, shared: &Shared<S>) -> Poll<bool> {
+    /// `outgoing` is not borrowed while the body is polled, which may use it.
+    fn poll<S>(&mut self, cx: &mut Context<'_>, stream: &Rc<Stream>, shared: &Shared<S>) -> Poll<Pumped> {
         let (outgoing, tools) = (&stream.outgoing, &shared.streams.tools);
         loop {
             let mut is_dry = false;
@@ -530,20 +568,21 @@ impl<B: Content> Pump<B> {
                         self.is_ended = frame.is_trailers() || self.body.is_end_stream();
                         outgoing.borrow_mut().put(frame);
                     }
-                    Poll::Ready(Some(Err(_))) => return Poll::Ready(false),
+                    Poll::Ready(Some(Err(_))) => return Poll::Ready(Pumped::Broken),
                     Poll::Ready(None) => self.is_ended = true,
                     Poll::Pending => is_dry = true,
                 }
             }
             match shared.blocked.flush(stream) {
-                Poll::Ready(Err(_)) => return Poll::Ready(false),
+                Poll::Ready(Err(_)) => return Poll::Ready(Pumped::Unread),
                 Poll::Ready(Ok(())) if self.is_ended => {
-                    return Poll::Ready(outgoing.borrow_mut().stream.finish().is_ok());
+                    let finished = outgoing.borrow_mut().stream.finish();
+                    return Poll::Ready(finished.map_or(Pumped::Unread, |()| Pumped::Whole));
                 }
                 Poll::Ready(Ok(())) if is_dry => return Poll::Pending,
                 Poll::Ready(Ok(())) => {}
                 Poll::Pending if !self.is_ended && self.body.poll_overdue(cx).is_ready() => {
-                    return Poll::Ready(false);
+                    return Poll::Ready(Pumped::Unread);
                 }
                 Poll::Pending => {
                     let Some(idle) = self.idle else {
@@ -552,7 +591,7 @@ impl<B: Content> Pump<B> {
                     let writes = outgoing.borrow().writes;
                     ready!(self.stall.poll(cx, &tools.wheel, idle, writes));
                     self.body.unread();
-                    return Poll::Ready(false);
+                    return Poll::Ready(Pumped::Unread);
                 }
             }
         }

@@ -191,6 +191,11 @@ impl Outgoing {
         }
     }
 
+    /// Adds a frame that the client ignores (RFC 9114 §7.2.8).
+    pub(super) fn put_padding(&mut self) {
+        frames::put_header(&mut self.copied, 0x21, 0);
+    }
+
     pub(super) fn is_full(&self) -> bool {
         !self.kept.is_empty() || self.copied.len() >= COPIED
     }
