@@ -333,8 +333,9 @@ async fn a_refusal_by_the_head_saves_the_upload(version: Version) {
         client.send(WAITS).await;
         let old = client.answer().await;
         assert_eq!((old.status, old.text().as_str()), (401, "no"));
-        // Whether the content follows is not known, so nothing may follow on this connection.
-        assert!(!old.keep_alive);
+        // Whether the content follows is not known, so nothing may follow on this connection. After a 100, which a late
+        // endpoint causes, it is known, and the try does not count.
+        assert!(!old.keep_alive || !old.interim.is_empty());
         let mut client = H2::connect(proxy.streams()).await;
         let put = http::Request::put(uri("/")).header("expect", "100-continue");
         let (answer, _content) = client.start(put.body(()).expect("a request"), false).await;
