@@ -315,6 +315,20 @@ async fn downloads_share_a_full_window() {
 }
 
 #[tokio::test]
+async fn the_refusal_of_a_malformed_head_request_has_no_content() {
+    let upstream = Upstream::echo();
+    let (_proxy, client, _site) = serve([""; 3], upstream.address()).await;
+    for (method, is_empty) in [("HEAD", true), ("GET", false)] {
+        let request = Request::get(uri("/"))
+            .method(method)
+            .header("connection", "close");
+        let stream = client.start(request).await.expect("a stream");
+        let answer = collect(stream).await.expect("an answer");
+        assert_eq!((answer.status, answer.body.is_empty()), (400, is_empty));
+    }
+}
+
+#[tokio::test]
 async fn malformed_heads_are_refused_and_reach_no_endpoint() {
     let upstream = Upstream::echo();
     let (proxy, client, _site) = serve([""; 3], upstream.address()).await;

@@ -89,6 +89,8 @@ pub struct Guard {
     trailers: Option<Headers>,
     /// True when the stream has ended, and nothing is wrong with it.
     is_whole: bool,
+    /// True if the method is HEAD, even if the request is refused.
+    pub(super) head_only: bool,
 }
 
 impl Guard {
@@ -104,6 +106,7 @@ impl Guard {
             data: None,
             trailers: None,
             is_whole: false,
+            head_only: false,
         }
     }
 
@@ -199,7 +202,9 @@ impl Guard {
 
     fn read_head(&mut self, section: &[u8]) -> Result<ReceivedRequest<()>, Fault> {
         let mut pseudo = PseudoHeaders::default();
-        let headers = self.read_fields(section, |name, value| pseudo.add(name, value))?;
+        let headers = self.read_fields(section, |name, value| pseudo.add(name, value));
+        self.head_only = pseudo.method == Some(Method::HEAD);
+        let headers = headers?;
         self.left = match headers.of_kind(HeaderFlags::CONTENT_LENGTH).count() {
             0 => None,
             1 => Some(declared_length(&headers).ok_or(HeadError::BadContentLength)?),

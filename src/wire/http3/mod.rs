@@ -8,6 +8,7 @@
 
 mod blocked;
 mod control;
+mod early_end;
 mod frames;
 pub mod guard;
 #[cfg(any(test, feature = "testing"))]

@@ -13,12 +13,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use bellwether_core::shed::OverloadLevel;
 use bellwether_core::{Moment, Prng};
 use bellwether_net::quic::{FIRST_UPLOADS, QuicConnection, streams_for, window_for};
 use bellwether_net::wheel::{TICK, Timer};
 use h3::error::Code;
-use http::Method;
 use tokio::sync::watch;
 
 use super::blocked::BlockedStreams;
@@ -29,7 +27,7 @@ use crate::http2::server::Http2Settings;
 use crate::streams::{GOAWAY_GRACE, Streams, expects_continue};
 use crate::{
     Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply, RequestBody, Service,
-    Stall, Toolbox, boxed, linger,
+    Stall, Toolbox, boxed,
 };
 
 /// Limits and timeouts of a listener's HTTP/3 connections, which are those of HTTP/2.
@@ -112,10 +110,10 @@ async fn own_waker() -> Waker {
 }
 
 /// What a connection shares with the tasks of its streams.
-struct Shared<S> {
-    connection: QuicConnection,
-    streams: Streams,
-    blocked: BlockedStreams,
+pub(super) struct Shared<S> {
+    pub(super) connection: QuicConnection,
+    pub(super) streams: Streams,
+    pub(super) blocked: BlockedStreams,
     service: Rc<S>,
     /// Number of malformed requests, over the life of the connection.
     malformed: Cell<u32>,
@@ -125,7 +123,7 @@ struct Shared<S> {
 
 impl<S> Shared<S> {
     /// Time within which written bytes usually arrive, also after a loss.
-    fn delivery(&self) -> Duration {
+    pub(super) fn delivery(&self) -> Duration {
         (3 * self.connection.rtt()).clamp(TICK, GOAWAY_GRACE)
     }
 
@@ -294,7 +292,8 @@ impl<S> Drop for ServedConnection<S> {
 }
 
 /// Completes when the client has stopped the response or has acknowledged its end, or the connection has ended.
-type Settled<'a> = Pin<&'a mut dyn Future<Output = Result<Option<quinn::VarInt>, quinn::StoppedError>>>;
+pub(super) type Settled<'a> =
+    Pin<&'a mut dyn Future<Output = Result<Option<quinn::VarInt>, quinn::StoppedError>>>;
 
 /// A request on its own task. Dropping it resets a response that was not delivered, which quinn would end as if it were whole.
 struct StreamTask<S> {
@@ -335,7 +334,6 @@ impl<S: Service> StreamTask<S> {
         let _counted = has_content.then(|| CountedUpload::new(streams));
         let is_sent = match head {
             Ok(head) => {
-                let head_only = head.method == Method::HEAD;
                 let mut call = service.call(inbound(head, stream));
                 let reply = poll_fn(|cx| {
                     if let Poll::Ready(reply) = call.as_mut().poll(cx) {
@@ -350,7 +348,7 @@ impl<S: Service> StreamTask<S> {
                 let Some(reply) = reply else {
                     return streams.reset_unanswered(self.opened);
                 };
-                self.answer(stream, reply, head_only, settled.as_mut()).await
+                self.answer(stream, reply, settled.as_mut()).await
             }
             Err(Broken::Gone) => return streams.reset_unanswered(self.opened),
             Err(Broken::Refused(refusal)) => {
@@ -358,12 +356,12 @@ impl<S: Service> StreamTask<S> {
                     idle: Some(streams.settings.head),
                     ..service.refuse(refusal).map(RequestBody::Full).into()
                 };
-                Box::pin(self.answer(stream, reply, false, settled.as_mut())).await
+                Box::pin(self.answer(stream, reply, settled.as_mut())).await
             }
         };
         if is_sent {
             if stream.is_unread.get() {
-                Box::pin(self.finish_upload(stream)).await;
+                Box::pin(self.shared.finish_upload(stream)).await;
             }
             drop(settled.await);
         }
@@ -393,13 +391,13 @@ impl<S: Service> StreamTask<S> {
         &self,
         stream: &Rc<Stream>,
         reply: Reply<B>,
-        head_only: bool,
         mut settled: Settled<'_>,
     ) -> bool {
         let streams = &self.shared.streams;
         let Reply {
             mut head, body, idle, ..
         } = reply;
+        let head_only = stream.incoming.borrow().guard.head_only;
         let is_ended = streams.complete_head(&mut head, &body, false, head_only);
         (stream.outgoing.borrow_mut()).put_head(head.status, &head.headers, body.size_hint().exact());
         drop(head);
@@ -416,71 +414,9 @@ impl<S: Service> StreamTask<S> {
         .await;
         drop(pump);
         if pumped == Pumped::Broken {
-            Box::pin(self.delay_reset(stream, settled)).await;
+            Box::pin(self.shared.delay_reset(stream, settled)).await;
         }
         pumped == Pumped::Whole
-    }
-
-    /// Lets the beginning of a broken response arrive, which its reset would discard. Chromium repeats even a POST that is reset
-    /// before its head, and quinn does not tell when that was acknowledged.
-    async fn delay_reset(&self, stream: &Rc<Stream>, settled: Settled<'_>) {
-        /// Time for the client to read the head, and for a packet of each other stream at 1 Mbit/s.
-        const READ: Duration = Duration::from_millis(100);
-        const PACKET: Duration = Duration::from_millis(10);
-        const AT_MOST: Duration = Duration::from_secs(60);
-        let Shared { streams, blocked, .. } = &*self.shared;
-        let wheel = &streams.tools.wheel;
-        // It reads no head before its upload has ended.
-        if stream.is_unread.get() && stream.incoming.borrow().guard.left().is_some() {
-            _ = blocked.flush(stream);
-            self.finish_upload(stream).await;
-        }
-        let acks = || self.shared.connection.stats().frame_rx.acks;
-        let delivered = async {
-            drop(poll_fn(|_| blocked.flush(stream)).await);
-            // An acknowledgement after this shows that the path works.
-            stream.outgoing.borrow_mut().put_padding();
-            drop(poll_fn(|_| blocked.flush(stream)).await);
-            let before = acks();
-            while acks() == before {
-                wheel.sleep_until(wheel.now().plus(READ / 4)).await;
-            }
-            let pause = streams.active.get() * PACKET + self.shared.delivery() + READ;
-            wheel.sleep_until(wheel.now().plus(pause)).await;
-        };
-        tokio::select! {
-            biased;
-            _ = settled => {}
-            () = delivered => {}
-            () = wheel.sleep_until(wheel.now().plus(AT_MOST)) => {}
-        }
-    }
-
-    /// Reads the rest of an upload whose response is complete. Chromium never shows the response to one that is stopped, so one of
-    /// known length may go on while the client sends on any stream: its uploads may share a slow link.
-    async fn finish_upload(&self, stream: &Stream) {
-        const SILENCE: Duration = Duration::from_secs(10);
-        const AT_MOST: Duration = Duration::from_hours(1);
-        let tools = &self.shared.streams.tools;
-        let frames = || self.shared.connection.stats().frame_rx.stream;
-        let began = tools.wheel.now();
-        let mut heard = began;
-        loop {
-            let before = frames();
-            linger::discard(tools, |cx| {
-                (stream.incoming.borrow_mut().poll_content(cx)).map(Result::transpose)
-            })
-            .await;
-            let (now, incoming) = (tools.wheel.now(), stream.incoming.borrow());
-            if frames() > before {
-                heard = now;
-            }
-            let has_more = incoming.broken.is_none() && incoming.guard.left().is_some_and(|left| left > 0);
-            let is_late = now >= heard.plus(SILENCE).min(began.plus(AT_MOST));
-            if !has_more || is_late || tools.connection_level() > OverloadLevel::Normal {
-                return;
-            }
-        }
     }
 }
 

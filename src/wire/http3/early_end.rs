@@ -1,0 +1,75 @@
+//! Waits that let a browser see a response that has ended early: before its own end, or before that of the upload.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bellwether_core::shed::OverloadLevel;
+
+use super::server::{Settled, Shared};
+use super::stream::Stream;
+use crate::linger;
+
+impl<S> Shared<S> {
+    /// Lets the beginning of a broken response arrive, which its reset would discard. Chromium repeats even a POST that is reset
+    /// before its head, and quinn does not tell when that was acknowledged.
+    pub(super) async fn delay_reset(&self, stream: &Rc<Stream>, settled: Settled<'_>) {
+        /// Time for the client to read the head, and for a packet of each other stream at 1 Mbit/s.
+        const READ: Duration = Duration::from_millis(100);
+        const PACKET: Duration = Duration::from_millis(10);
+        const AT_MOST: Duration = Duration::from_secs(60);
+        let Self { streams, blocked, .. } = self;
+        let wheel = &streams.tools.wheel;
+        // It reads no head before its upload has ended.
+        if stream.is_unread.get() && stream.incoming.borrow().guard.left().is_some() {
+            _ = blocked.flush(stream);
+            self.finish_upload(stream).await;
+        }
+        let acks = || self.connection.stats().frame_rx.acks;
+        let delivered = async {
+            drop(poll_fn(|_| blocked.flush(stream)).await);
+            // An acknowledgement after this shows that the path works.
+            stream.outgoing.borrow_mut().put_padding();
+            drop(poll_fn(|_| blocked.flush(stream)).await);
+            let before = acks();
+            while acks() == before {
+                wheel.sleep_until(wheel.now().plus(READ / 4)).await;
+            }
+            let pause = streams.active.get() * PACKET + self.delivery() + READ;
+            wheel.sleep_until(wheel.now().plus(pause)).await;
+        };
+        tokio::select! {
+            biased;
+            _ = settled => {}
+            () = delivered => {}
+            () = wheel.sleep_until(wheel.now().plus(AT_MOST)) => {}
+        }
+    }
+
+    /// Reads the rest of an upload whose response is complete. Chromium never shows the response to one that is stopped, so one of
+    /// known length may go on while the client sends on any stream: its uploads may share a slow link.
+    pub(super) async fn finish_upload(&self, stream: &Stream) {
+        const SILENCE: Duration = Duration::from_secs(10);
+        const AT_MOST: Duration = Duration::from_hours(1);
+        let tools = &self.streams.tools;
+        let frames = || self.connection.stats().frame_rx.stream;
+        let began = tools.wheel.now();
+        let mut heard = began;
+        loop {
+            let before = frames();
+            linger::discard(tools, |cx| {
+                (stream.incoming.borrow_mut().poll_content(cx)).map(Result::transpose)
+            })
+            .await;
+            let (now, incoming) = (tools.wheel.now(), stream.incoming.borrow());
+            if frames() > before {
+                heard = now;
+            }
+            let has_more = incoming.broken.is_none() && incoming.guard.left().is_some_and(|left| left > 0);
+            let is_late = now >= heard.plus(SILENCE).min(began.plus(AT_MOST));
+            if !has_more || is_late || tools.connection_level() > OverloadLevel::Normal {
+                return;
+            }
+        }
+    }
+}
