@@ -305,6 +305,18 @@ impl Exchange {
         }
     }
 
+    /// Sends more of the request without reading the response.
+    ///
+    /// # Errors
+    /// The body of the request has failed, and the response has to fail too.
+    pub fn continue_upload(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
+        match &mut self.kind {
+            ExchangeKind::Http1 { exchange, .. } => exchange.continue_upload(cx),
+            ExchangeKind::Http2 { exchange, .. } => exchange.drive_upload(cx),
+            ExchangeKind::Done => Ok(()),
+        }
+    }
+
     /// Polls the content of the final response. At its end the connection goes back to its pool.
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let frame = match &mut self.kind {

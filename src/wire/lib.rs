@@ -184,7 +184,8 @@ pub trait Content: Body<Data = Bytes, Error = BodyError> + Unpin {
     /// Called when the client is cut off because it has read nothing for [`Reply::idle`].
     fn unread(&mut self) {}
 
-    /// Polled while the client has no room for more. Ready if the message may take no longer; it has failed then.
+    /// Polled while the client has no room for more, so that its upload goes on. Ready if the message may take no longer; it has
+    /// failed then.
     fn poll_overdue(&mut self, _: &mut Context<'_>) -> Poll<()> {
         Poll::Pending
     }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use http::Request;
+use http::{Request, Response};
 use tokio::io::AsyncWriteExt;
 
 use crate::support::client::Client;
-use crate::support::h2::{H2, head, uri, write};
+use crate::support::h2::{H2, H2Upstream, head, read, uri, write};
 use crate::support::http1::Framing;
 use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
 use crate::support::relay::{Version, over_both};
@@ -139,6 +139,59 @@ async fn many_mebibytes_each_way_on_a_stream_leave_memory_flat(version: Version)
         assert_eq!(received, LENGTH);
     })
     .await;
+}
+
+/// More than all buffers between a client and an endpoint hold.
+const BEYOND_BUFFERS: usize = 24 << 20;
+
+#[tokio::test]
+async fn an_upload_goes_on_while_its_response_is_not_read() {
+    let upstream = Upstream::each(|mut peer| async move {
+        peer.head().await?;
+        peer.send(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+        let (mut from, mut to) = peer.reader.io.split();
+        let (mut sink, mut endless) = (tokio::io::sink(), tokio::io::repeat(0));
+        tokio::try_join!(
+            tokio::io::copy(&mut from, &mut sink),
+            tokio::io::copy(&mut endless, &mut to)
+        )
+        .map(drop)
+    });
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let mut client = Client::connect(proxy.web()).await;
+    client
+        .send(format!(
+            "PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {GIB}\r\n\r\n"
+        ))
+        .await;
+    assert_eq!(client.answer_head().await.0, 200);
+    let block = vec![0; BEYOND_BUFFERS];
+    for _ in 0..8 {
+        client.try_send(&block).await.expect("the proxy reads");
+    }
+}
+
+over_both!(an_upload_on_a_stream_goes_on_while_its_response_is_not_read);
+async fn an_upload_on_a_stream_goes_on_while_its_response_is_not_read(version: Version) {
+    let (told, mut received) = tokio::sync::mpsc::unbounded_channel();
+    let upstream = H2Upstream::each(move |request, mut respond| {
+        let told = told.clone();
+        async move {
+            let mut send = respond.send_response(Response::new(()), false).expect("a stream");
+            send.send_data(vec![0; BEYOND_BUFFERS].into(), false)
+                .expect("a stream");
+            let (content, _) = read(request.into_body()).await.expect("the upload");
+            told.send((content.len(), send)).expect("a listener");
+        }
+    });
+    let proxy = proxy_over(version, &with("", "    protocol: http2\n", &[upstream.address()])).await;
+    let mut client = H2::connect(proxy.streams()).await;
+    let request = Request::put(uri("/")).body(()).expect("a request");
+    let (_unread, mut send) = client.start(request, false).await;
+    send.send_data(vec![0; BEYOND_BUFFERS].into(), true)
+        .expect("a stream");
+    let (length, _response) = soon("the upload", received.recv()).await.expect("an endpoint");
+    assert_eq!(length, BEYOND_BUFFERS);
 }
 
 #[tokio::test]

@@ -599,7 +599,14 @@ impl Content for Body {
         match (&mut self.kind, &mut self.cx) {
             (BodyKind::Compressed(compressed), _) => compressed.inner.poll_overdue(task),
             (BodyKind::GrpcWeb(web), _) => web.inner.poll_overdue(task),
-            (BodyKind::Upstream(streaming), Some(request)) if let Some((_, most)) = streaming.ends => {
+            (BodyKind::Upstream(streaming), Some(request)) => {
+                // Many clients read only when they have sent all.
+                if let Err(error) = streaming.exchange.continue_upload(task) {
+                    streaming.ahead.push_back(Some(Err(error)));
+                }
+                let Some((_, most)) = streaming.ends else {
+                    return Poll::Pending;
+                };
                 streaming.stop_waiting(request);
                 let expired = request.time.timer.poll_expired(task);
                 expired.map(|()| drop(self.time_out(TimeLimit::MaxDuration(most))))

@@ -232,13 +232,21 @@ impl<B: Content> Http1Exchange<B> {
         Ok(ReceivedHead::Final(ResponseParts { status, headers }))
     }
 
-    /// Polls the content of the final response, and continues the upload.
-    pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if let Err(error) = self.drive_upload(cx) {
-            // Both sides have to learn of the error: the endpoint lacks a part of the request, and the client would wait for the
-            // rest of the response.
+    /// Sends more of a request whose response has begun.
+    ///
+    /// # Errors
+    /// The body of the request has failed, and the response has to fail too.
+    pub fn continue_upload(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
+        self.drive_upload(cx).inspect_err(|_| {
+            // The endpoint lacks a part of the request.
             self.upload = None;
             self.keep_alive = false;
+        })
+    }
+
+    /// Polls the content of the final response, and continues the upload.
+    pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        if let Err(error) = self.continue_upload(cx) {
             return Poll::Ready(Some(Err(error)));
         }
         let Http1Connection { io, input, .. } = &mut *self.connection;

@@ -362,7 +362,11 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http2Exchange<B> {
         Some(Tunnel::Http2(Box::new(StreamTunnel::new(send, recv))))
     }
 
-    fn drive_upload(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
+    /// Sends as much of the request as is possible without waiting.
+    ///
+    /// # Errors
+    /// The body of the request has failed, and the stream is reset.
+    pub fn drive_upload(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
         let Some(upload) = self.upload.as_mut() else {
             return Ok(());
         };
