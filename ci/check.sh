@@ -5,6 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 ci/install.sh --linters
+PATH=$PATH:$PWD/target/deny/bin
 
 # Nothing is built twice here, and the incremental caches would be a third of the disk space.
 export CARGO_INCREMENTAL=0

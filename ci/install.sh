@@ -5,7 +5,8 @@
 # Required: a Rust toolchain, and a C compiler (TLS). Wanted by some tests: nginx, Node, Flask, PHP, Tomcat,
 # redis, etcd, PostgreSQL, curl, and `script` for a terminal; each says what it misses.
 # With --linters, as ci/check.sh calls it: also rustfmt, clippy, shellcheck, ruff of one version in target/ruff, and cargo-deny,
-# which is built here within ten minutes or left out. With --browser, for tests/applications: also Chromium.
+# which comes from conda-forge, is built here within ten minutes, or is left out.
+# With --browser, for tests/applications: also Chromium.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -96,9 +97,11 @@ if [ "$(target/ruff/bin/ruff --version 2>/dev/null)" != "ruff $ruff" ]; then
 fi
 
 say "cargo-deny"
+PATH=$PATH:$PWD/target/deny/bin
 if cargo deny --version >/dev/null 2>&1; then
     cargo deny --version
 elif [ "${BELLWETHER_CI_DENY:-yes}" = yes ]; then
     # A debug build is made in a third of the time, and what it reads here is small.
-    timeout 600 cargo install --quiet --locked --debug cargo-deny || echo "could not be built; its checks are left out"
+    { have micromamba && micromamba create --quiet --yes --prefix "$PWD/target/deny" --override-channels --channel conda-forge cargo-deny; } ||
+        timeout 600 cargo install --quiet --locked --debug cargo-deny || echo "could not be built; its checks are left out"
 fi
