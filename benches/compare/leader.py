@@ -20,6 +20,7 @@ LEADER = """
     leader:
       http: { path: /replication, leader_when: { json: /role, equals: leader }, epoch: /epoch, position: /position }
       interval: 10m
+      timeout: 20s
       max_age: 30m
 """
 
