@@ -57,10 +57,25 @@ impl LinePlace {
     #[inline(never)]
     fn is_spelled(&self, text: &[u8], name: &str) -> bool {
         let (own, name) = (&text[self.start..self.colon], name.as_bytes());
-        // Names of one length mostly differ in their last byte, and HTTP/2 spells them as the proxy does.
-        let is_same = |(own, named): (&u8, &u8)| own == named || own.eq_ignore_ascii_case(named);
-        own.last().zip(name.last()).is_some_and(is_same) && (own == name || own.iter().zip(name).all(is_same))
+        // Names of one length mostly differ at their end.
+        let Some(last) = own.last_chunk().zip(name.last_chunk()) else {
+            return own.eq_ignore_ascii_case(name);
+        };
+        let is_same = |(own, named): (&[u8; 8], &[u8; 8])| lower_case(*own) == lower_case(*named);
+        is_same(last) && own.as_chunks().0.iter().zip(name.as_chunks().0).all(is_same)
     }
+}
+
+/// Eight bytes in lower case, without a branch.
+#[inline(always)]
+const fn lower_case(bytes: [u8; 8]) -> u64 {
+    const EACH: u64 = u64::from_ne_bytes([1; 8]);
+    let word = u64::from_ne_bytes(bytes);
+    let ascii = word & (0x7f * EACH);
+    // Each sum sets the highest bit of the bytes from its limit on.
+    let from_a = ascii + (0x80 - b'A' as u64) * EACH;
+    let after_z = ascii + (0x7f - b'Z' as u64) * EACH;
+    word | ((from_a & !after_z & !word & (0x80 * EACH)) >> 2)
 }
 
 /// One header.

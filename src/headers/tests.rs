@@ -144,6 +144,25 @@ fn every_name_near_a_special_one_has_the_right_kind() {
     }
 }
 
+#[test]
+fn a_name_is_found_in_any_case_and_by_no_other_name() {
+    let tokens = || (0..=255).filter(|byte| is_token(*byte)).map(char::from);
+    for (length, at) in [(3, 1), (8, 0), (8, 7), (12, 3), (12, 11), (21, 10)] {
+        let name = |sign| format!("{}{sign}{}", "z".repeat(at), "A".repeat(length - at - 1));
+        for own in tokens() {
+            let headers = parsed(format!("{}: 1\r\n", name(own)).as_bytes()).expect("a line");
+            for asked in tokens() {
+                let is_found = headers.contains_key(name(asked).to_lowercase().as_str());
+                assert_eq!(
+                    is_found,
+                    own.eq_ignore_ascii_case(&asked),
+                    "{own} {asked} at {at}"
+                );
+            }
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
