@@ -129,6 +129,25 @@ async fn paused_downloads_do_not_stop_other_clients_of_the_endpoint() {
 }
 
 #[tokio::test]
+async fn the_head_of_a_response_that_breaks_at_once_is_sent_before_the_reset() {
+    let upstream =
+        Upstream::sends(&b"HTTP/1.1 201 Created\r\ntransfer-encoding: chunked\r\n\r\nno chunk\r\n"[..]);
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let mut client = H2::connect(proxy.web()).await;
+    let request = Request::post(uri("/")).body(()).expect("a request");
+    let (answer, _) = client.start(request, true).await;
+    let mut response = soon("the head", answer).await.expect("a head");
+    assert_eq!(response.status(), 201);
+    let end = soon("the reset", response.body_mut().data())
+        .await
+        .expect("no end");
+    assert_eq!(
+        end.expect_err("a reset").reason(),
+        Some(h2::Reason::INTERNAL_ERROR)
+    );
+}
+
+#[tokio::test]
 async fn cookies_come_together_for_http_1() {
     let upstream = Upstream::echo();
     let proxy = proxy(&to(&[upstream.address()])).await;

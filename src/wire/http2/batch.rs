@@ -39,6 +39,8 @@ struct BatchState {
     gathered: BytesMut,
     /// True if the stream may still hold back bytes that it took (TLS).
     unflushed: bool,
+    /// True if the last write of the crate had to wait.
+    is_full: bool,
     /// Error of the last flush, for the next read.
     failed: Option<io::Error>,
     /// Gets the first byte that the peer sends.
@@ -53,6 +55,7 @@ impl Batch {
             io,
             gathered: BytesMut::new(),
             unflushed: false,
+            is_full: false,
             failed: None,
             first_byte: None,
             prefers_read: false,
@@ -74,6 +77,11 @@ impl Batch {
                 false
             }
         })
+    }
+
+    /// True if the crate has frames for which the stream has no room.
+    pub(super) fn is_full(&self) -> bool {
+        self.inner.borrow().is_full
     }
 
     /// The first byte that the peer sends; an error if the stream ends before it.
@@ -138,10 +146,13 @@ impl BatchState {
                 self.gathered.reserve(MOST - self.gathered.len());
             }
             self.gathered.extend_from_slice(bytes);
+            self.is_full = false;
             return Poll::Ready(Ok(bytes.len()));
         }
         loop {
-            let count = ready!(self.poll_send(cx, bytes))?;
+            let sent = self.poll_send(cx, bytes);
+            self.is_full = sent.is_pending();
+            let count = ready!(sent)?;
             if count > 0 {
                 return Poll::Ready(Ok(count));
             }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bellwether_core::{Moment, Prng};
 use bytes::Bytes;
 use h2::server::SendResponse;
-use h2::{Reason, RecvStream};
+use h2::{Reason, RecvStream, SendStream};
 use http::uri::PathAndQuery;
 use http::{Method, Request, Response, StatusCode, Uri, header};
 use http_body::{Frame, SizeHint};
@@ -33,7 +33,7 @@ use crate::{
 };
 use bellwether_headers::Headers;
 use bellwether_net::Io;
-use bellwether_net::wheel::Timer;
+use bellwether_net::wheel::{TICK, Timer};
 
 /// Limits and timeouts of a listener's HTTP/2 connections.
 #[derive(Debug, Clone)]
@@ -264,6 +264,7 @@ impl<S: Service> ServedConnection<S> {
         }
         let task = ServedStream {
             shared: Rc::clone(&self.shared),
+            batch: Rc::clone(&self.batch),
             service: Rc::clone(&self.service),
             opened: now,
             is_upload,
@@ -374,6 +375,7 @@ impl Course {
 /// A request on its own task.
 struct ServedStream<S> {
     shared: Rc<Streams>,
+    batch: Rc<Batch>,
     service: Rc<S>,
     opened: Moment,
     /// True if the head has not ended the request.
@@ -491,8 +493,32 @@ impl<S: Service> ServedStream<S> {
         .await;
         match result {
             Ok(()) | Err(PumpError::Reset | PumpError::Connection) => {}
-            // Not CANCEL, which would look like the client's own decision.
-            Err(PumpError::Body(_)) => pump.stream.send_reset(Reason::INTERNAL_ERROR),
+            Err(PumpError::Body(error)) => {
+                if !matches!(error, BodyError::Unread) {
+                    Box::pin(self.delay_reset(&mut pump.stream)).await;
+                }
+                // Not CANCEL, which would look like the client's own decision.
+                pump.stream.send_reset(Reason::INTERNAL_ERROR);
+            }
+        }
+    }
+
+    /// Lets the connection write the beginning of a broken response, which its reset would discard. Firefox repeats even a POST
+    /// that is reset before its head.
+    async fn delay_reset(&self, stream: &mut SendStream<Bytes>) {
+        const AT_MOST: Duration = Duration::from_secs(10);
+        let tools = &self.shared.tools;
+        let until = tools.wheel.now().plus(AT_MOST);
+        let mut pause = TICK;
+        loop {
+            tokio::select! {
+                biased;
+                _ = poll_fn(|cx| stream.poll_reset(cx)) => return,
+                () = tools.wheel.sleep_until(until.min(tools.wheel.now().plus(pause))) => pause *= 2,
+            }
+            if !self.batch.is_full() || tools.wheel.now() >= until || tools.level().resets_streams() {
+                return;
+            }
         }
     }
 }
