@@ -546,7 +546,8 @@ async fn client_certificates_are_required_as_over_tcp() {
     let client = H3::connect(proxy.web(), site.client(Some(&identity)))
         .await
         .expect("a connection");
-    assert_eq!(client.get("/").await.status, 200);
+    let answer = client.get("/").await;
+    assert_eq!((answer.status, answer.fields.get("alt-svc")), (200, None));
     assert_eq!(upstream.requests(), 1);
 }
 

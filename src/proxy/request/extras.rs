@@ -93,7 +93,9 @@ fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
     let (RequestSource::Listener(listener, counts), Some(host)) = (&cx.view.source, &cx.record.host) else {
         return;
     };
-    if listener.http3.is_none() {
+    // Firefox shows no certificate over QUIC, so it would lose its identity.
+    let asks_certificate = || (listener.tls.as_ref()).is_some_and(|tls| tls.settings().client_auth.is_some());
+    if listener.http3.is_none() || asks_certificate() {
         return;
     }
     let port = host.rsplit_once(':').map(|(_, port)| port);
