@@ -44,6 +44,8 @@ struct ReplaySource {
     /// True if more was received than is kept, so that only the present attempt can continue.
     outgrown: bool,
     finished: bool,
+    /// True if [`Replay::discard`] has reached the end or an error.
+    is_discarded: bool,
     /// See [`Replay::is_abandoned`].
     has_waited: bool,
     /// Bytes that [`Replay::catch_up`] has added to `kept`.
@@ -168,6 +170,7 @@ impl Replay {
             received: 0,
             outgrown: false,
             finished: false,
+            is_discarded: false,
             has_waited: false,
             backlog: Backlog::default(),
             failed: None,
@@ -324,6 +327,26 @@ impl Replay {
         let polled = Pin::new(&mut reader).poll_frame(task);
         source.borrow_mut().keep = keep;
         polled.map(drop)
+    }
+
+    /// Reads and drops what has arrived of a content that no attempt takes any more.
+    pub fn discard(&self, task: &mut Context<'_>) {
+        let Some(source) = &self.source else { return };
+        let source = &mut *source.borrow_mut();
+        if source.finished
+            || matches!(
+                source.failed,
+                Some(ContentFailure::Gone | ContentFailure::Malformed)
+            )
+        {
+            return;
+        }
+        source.outgrown = true;
+        while !source.is_discarded
+            && let Poll::Ready(frame) = Pin::new(&mut source.body).poll_frame(task)
+        {
+            source.is_discarded = !matches!(frame, Some(Ok(_)));
+        }
     }
 
     /// Reason why the client's content failed, if it did.

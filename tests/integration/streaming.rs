@@ -8,7 +8,7 @@ use http::{Request, Response};
 use tokio::io::AsyncWriteExt;
 
 use crate::support::client::Client;
-use crate::support::h2::{H2, H2Upstream, head, read, uri, write};
+use crate::support::h2::{H2, H2Upstream, collect, head, read, uri, write};
 use crate::support::http1::Framing;
 use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
 use crate::support::relay::{Version, over_both};
@@ -192,6 +192,48 @@ async fn an_upload_on_a_stream_goes_on_while_its_response_is_not_read(version: V
         .expect("a stream");
     let (length, _response) = soon("the upload", received.recv()).await.expect("an endpoint");
     assert_eq!(length, BEYOND_BUFFERS);
+}
+
+over_both!(an_upload_that_nobody_takes_can_end_before_its_response_is_read);
+async fn an_upload_that_nobody_takes_can_end_before_its_response_is_read(version: Version) {
+    let upstream = H2Upstream::each(|request, mut respond| async move {
+        let mut send = respond.send_response(Response::new(()), false).expect("a stream");
+        send.send_data(vec![0; BEYOND_BUFFERS].into(), false)
+            .expect("a stream");
+        let (mut body, mut received) = (request.into_body(), 0);
+        while received < 20 << 20
+            && let Some(Ok(data)) = body.data().await
+        {
+            received += data.len();
+            drop(body.flow_control().release_capacity(data.len()));
+        }
+        send.send_reset(h2::Reason::INTERNAL_ERROR);
+    });
+    for (route, reason) in [
+        ("", "upstream_reset"),
+        ("    max_body_size: 18MiB\n", "body_too_large"),
+    ] {
+        let proxy = proxy_over(
+            version,
+            &with(route, "    protocol: http2\n", &[upstream.address()]),
+        )
+        .await;
+        let mut client = H2::connect(proxy.streams()).await;
+        let request = Request::put(uri("/")).body(()).expect("a request");
+        let (answer, mut send) = client.start(request, false).await;
+        drop(
+            soon(
+                "the upload",
+                write(&mut send, vec![0; BEYOND_BUFFERS].into(), true),
+            )
+            .await,
+        );
+        collect(answer).await.expect_err("a broken response");
+        assert_eq!(
+            proxy.logged(|line| line["method"] == "PUT").await["reason"],
+            reason
+        );
+    }
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bellwether_core::retry::RetryVeto;
-use bellwether_core::turn::TimeLimit;
+use bellwether_core::turn::{TimeLimit, Upload};
 use bellwether_core::{Moment, Phase, Reason};
 use bellwether_net::splice::Spliced;
 use bytes::{Bytes, BytesMut};
@@ -273,6 +273,16 @@ impl Streaming {
             }
         }
         self.progressed(request);
+    }
+
+    /// Moves the upload of a client that does not read. Many read only when they have sent all, even if that is of no use any more.
+    fn continue_upload(&mut self, request: &RequestCx, task: &mut Context<'_>) {
+        if let Err(error) = self.exchange.continue_upload(task) {
+            self.ahead.push_back(Some(Err(error)));
+        }
+        if matches!(self.exchange.upload(), (Upload::Done, _)) || request.replay.failure().is_some() {
+            request.replay.discard(task);
+        }
     }
 
     /// Reports a body that has stopped coming.
@@ -600,10 +610,7 @@ impl Content for Body {
             (BodyKind::Compressed(compressed), _) => compressed.inner.poll_overdue(task),
             (BodyKind::GrpcWeb(web), _) => web.inner.poll_overdue(task),
             (BodyKind::Upstream(streaming), Some(request)) => {
-                // Many clients read only when they have sent all.
-                if let Err(error) = streaming.exchange.continue_upload(task) {
-                    streaming.ahead.push_back(Some(Err(error)));
-                }
+                streaming.continue_upload(request, task);
                 let Some((_, most)) = streaming.ends else {
                     return Poll::Pending;
                 };
