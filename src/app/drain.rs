@@ -235,6 +235,7 @@ impl Supervisor {
                 () = due(&mut self.watchdog) => told(systemd::watchdog()),
                 // Requests still arrive, and endpoints are often replaced at the same time as the proxy.
                 Some(event) = self.inbox.discovery.recv() => self.discovered(event),
+                Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
                 Some(signal) = self.inbox.signals.recv() => {
                     // This can be the first signal, if the drain has another reason.
                     if let Signal::Stop(number) = signal

@@ -153,3 +153,30 @@ async fn a_removed_or_revoked_certificate_loses_its_connection() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_revocation_counts_during_a_drain() {
+    let (upstream, mut site) = (Upstream::stalls_after_headers(), Site::new());
+    let eve = site.ca.issue("eve", &["eve.example"]);
+    let crl = site.ca.revoke("crl", &[]);
+    let auth = format!(
+        "      client_auth: {{ ca: {}, crl: {} }}\n",
+        site.ca.ca().display(),
+        crl.display()
+    );
+    let config = site.config([&auth, "", ""], upstream.address());
+    let proxy = proxy(&format!(
+        "{config}runtime:\n  overload: off\n  drain: {{ min: 0s, max: 5m }}\n"
+    ))
+    .await;
+    let client = H3::connect(proxy.web(), site.client(Some(&eve)))
+        .await
+        .expect("a connection");
+    let _running = client.raw(&head("GET", "/", &[])).await.1;
+    eventually("the request runs", || upstream.requests() == 1).await;
+    proxy.signal(rustix::process::Signal::TERM);
+    eventually("the drain", || proxy.stderr().contains("draining")).await;
+    assert_eq!(upstream.open(), 1);
+    site.ca.revoke("crl", &[eve.serial]);
+    client.closed().await;
+}
