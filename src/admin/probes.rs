@@ -97,7 +97,11 @@ fn scrape(rendered: String, coding: Option<ContentCoding>) -> Response {
         let mut encoder = BodyEncoder::new(coding)?;
         encoder.input().write_all(rendered.as_bytes()).ok()?;
         encoder.finish().ok()?;
-        Some(([(header::CONTENT_ENCODING, coding.name())], encoder.output()))
+        let headers = [
+            (header::CONTENT_ENCODING, coding.name()),
+            (header::VARY, "accept-encoding"),
+        ];
+        Some((headers, encoder.output()))
     });
     match compressed {
         Some(compressed) => text(compressed, TYPE),

@@ -524,7 +524,8 @@ async fn alt_svc_names_the_port_that_the_client_has_used() {
 
 #[tokio::test]
 async fn client_certificates_are_required_as_over_tcp() {
-    let upstream = Upstream::echo();
+    let upstream =
+        Upstream::sends(&b"HTTP/1.1 200 OK\r\nalt-svc: h3=\":9\"\r\ncontent-length: 0\r\n\r\n"[..]);
     let mut site = Site::new();
     let identity = site.ca.issue("client", &["client.example"]);
     let auth = format!(

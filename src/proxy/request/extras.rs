@@ -93,10 +93,12 @@ fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
     let (RequestSource::Listener(listener, counts), Some(host)) = (&cx.view.source, &cx.record.host) else {
         return;
     };
-    // Firefox shows no certificate over QUIC, so it would lose its identity.
-    let asks_certificate = || (listener.tls.as_ref()).is_some_and(|tls| tls.settings().client_auth.is_some());
-    if listener.http3.is_none() || asks_certificate() {
+    if listener.http3.is_none() {
         return;
+    }
+    // Firefox shows no certificate over QUIC, so it would lose its identity.
+    if (listener.tls.as_ref()).is_some_and(|tls| tls.settings().client_auth.is_some()) {
+        return headers.remove(header::ALT_SVC);
     }
     let port = host.rsplit_once(':').map(|(_, port)| port);
     let port = port.filter(|port| port.parse::<u16>().is_ok()).unwrap_or("443");
