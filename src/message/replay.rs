@@ -28,6 +28,7 @@ pub struct Replay {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct ReplaySource {
     body: RequestBody,
     announced: Option<u64>,
