@@ -78,8 +78,12 @@ class Added(Instructions):
             return {kind.name: [self.added(bench, kind)] for kind in bench.builds}
 
     def added(self, bench: Bench, kind: type[peers.Peer]) -> float:
+        # A check that times out under callgrind would take a member out.
+        kind = kind.variant(health_check="{ path: /healthz, interval: 1m, timeout: 30s }")
         with self.under_callgrind(bench, kind.variant(route=self.route, cluster=LEADER)) as peer:
             self.prepare(peer)
+            # The first requests may still wait for a member. They are not counted.
+            self.send(bench, peer, self.FEW)
             before = Metrics.of(peer)
             with_leader = self.per_request(bench, peer, f"{self.key}.{self.case}.with-leader")
             self.verify(before, Metrics.of(peer))

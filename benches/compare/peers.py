@@ -115,6 +115,7 @@ class Bellwether(Peer):
     collector: int | None = None
     #: Lines for the route and for the cluster, besides the defaults.
     route = cluster = ""
+    health_check: str = "/healthz"
 
     def config(self, reloadable):
         ports = self.ports
@@ -140,7 +141,7 @@ routes:
 {self.route}
 clusters:
 {clusters}  app:
-    health_check: {"{ tcp: true }" if self.to_http2 else "/healthz"}
+    health_check: {"{ tcp: true }" if self.to_http2 else self.health_check}
 {self.cluster}
     {"protocol: http2" if self.to_http2 else ""}
     endpoints: [{endpoints}]
