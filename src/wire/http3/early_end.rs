@@ -4,8 +4,6 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bellwether_core::shed::OverloadLevel;
-
 use super::server::{Settled, Shared};
 use super::stream::Stream;
 use crate::linger;
@@ -67,7 +65,7 @@ impl<S> Shared<S> {
             }
             let has_more = incoming.broken.is_none() && incoming.guard.left().is_some_and(|left| left > 0);
             let is_late = now >= heard.plus(SILENCE).min(began.plus(AT_MOST));
-            if !has_more || is_late || tools.connection_level() > OverloadLevel::Normal {
+            if !has_more || is_late || tools.level().resets_streams() {
                 return;
             }
         }
