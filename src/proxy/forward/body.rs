@@ -280,7 +280,9 @@ impl Streaming {
         if let Err(error) = self.exchange.continue_upload(task) {
             self.ahead.push_back(Some(Err(error)));
         }
-        if matches!(self.exchange.upload(), (Upload::Done, _)) || request.replay.failure().is_some() {
+        let is_useless =
+            matches!(self.exchange.upload(), (Upload::Done, _)) || request.replay.failure().is_some();
+        if is_useless && !request.worker.tools.level().resets_streams() {
             request.replay.discard(task);
         }
     }
@@ -627,6 +629,13 @@ impl Content for Body {
             BodyKind::Compressed(compressed) => compressed.inner.unread(),
             BodyKind::GrpcWeb(web) => web.inner.unread(),
             BodyKind::Done | BodyKind::Local(_) | BodyKind::Upstream(_) => {}
+        }
+        // A failure that has waited for the client to read came first.
+        if let (BodyKind::Upstream(streaming), Some(cx)) = (&self.kind, &self.cx)
+            && let Some(Some(Err(error))) = streaming.ahead.back()
+        {
+            let (reason, what) = why_broken(cx, error);
+            return drop(self.fail(reason, what));
         }
         if let Some(cx) = &self.cx
             && let Some(route) = cx.route()
