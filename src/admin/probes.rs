@@ -132,6 +132,7 @@ mod tests {
             .collect();
         let (head, body) = scrape(series.clone(), Some(ContentCoding::Gzip)).into_parts();
         assert_eq!(head.headers["content-encoding"], "gzip");
+        assert_eq!(head.headers["vary"], "accept-encoding");
         assert_eq!(
             head.headers["content-type"],
             "text/plain; version=0.0.4; charset=utf-8"

@@ -112,6 +112,18 @@ async fn until_told_to_leave(client: &H3) {
 }
 
 #[tokio::test]
+async fn the_goaway_waits_for_a_lull_and_comes_without_one_too() {
+    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
+    let listener = "    limits: { max_requests_per_connection: 1 }\n";
+    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let began = std::time::Instant::now();
+    until_told_to_leave(&client).await;
+    // A busy machine can only make it later.
+    assert!(began.elapsed().as_millis() >= 180, "{:?}", began.elapsed());
+}
+
+#[tokio::test]
 async fn requests_that_wait_for_a_stream_get_one_at_a_drain_and_are_rejected_unexecuted() {
     let (upstream, site) = (Upstream::stalls(), Site::new());
     let listener = "    limits: { max_concurrent_streams: 3 }\n";

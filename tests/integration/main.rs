@@ -30,6 +30,7 @@ mod claims;
 mod commands;
 mod demo;
 mod discovery;
+mod early_ends;
 mod edge;
 mod ejection;
 mod election_registries;

@@ -4,17 +4,31 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
 use super::server::{Settled, Shared};
 use super::stream::Stream;
 use crate::linger;
 
+/// A frame that the client ignores (RFC 9114 §7.2.8). quinn reports no acknowledgement before the end of a stream, but it drops
+/// this when the stream is acknowledged up to here.
+struct Marker {
+    _alive: oneshot::Sender<()>,
+}
+
+impl AsRef<[u8]> for Marker {
+    fn as_ref(&self) -> &[u8] {
+        &[0x21, 0]
+    }
+}
+
 impl<S> Shared<S> {
     /// Lets the beginning of a broken response arrive, which its reset would discard. Chromium repeats even a POST that is reset
-    /// before its head, and quinn does not tell when that was acknowledged.
+    /// before its head.
     pub(super) async fn delay_reset(&self, stream: &Rc<Stream>, settled: Settled<'_>) {
-        /// Time for the client to read the head, and for a packet of each other stream at 1 Mbit/s.
+        /// Time for the client to read a head that it has acknowledged.
         const READ: Duration = Duration::from_millis(100);
-        const PACKET: Duration = Duration::from_millis(10);
         const AT_MOST: Duration = Duration::from_secs(60);
         let Self { streams, blocked, .. } = self;
         let wheel = &streams.tools.wheel;
@@ -23,18 +37,16 @@ impl<S> Shared<S> {
             _ = blocked.flush(stream);
             self.finish_upload(stream).await;
         }
-        let acks = || self.connection.stats().frame_rx.acks;
         let delivered = async {
             drop(poll_fn(|_| blocked.flush(stream)).await);
-            // An acknowledgement after this shows that the path works.
-            stream.outgoing.borrow_mut().put_padding();
+            let (marker, acknowledged) = oneshot::channel();
+            stream
+                .outgoing
+                .borrow_mut()
+                .put_encoded(Bytes::from_owner(Marker { _alive: marker }));
             drop(poll_fn(|_| blocked.flush(stream)).await);
-            let before = acks();
-            while acks() == before {
-                wheel.sleep_until(wheel.now().plus(READ / 4)).await;
-            }
-            let pause = streams.active.get() * PACKET + self.delivery() + READ;
-            wheel.sleep_until(wheel.now().plus(pause)).await;
+            _ = acknowledged.await;
+            wheel.sleep_until(wheel.now().plus(READ)).await;
         };
         tokio::select! {
             biased;

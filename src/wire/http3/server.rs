@@ -123,7 +123,7 @@ pub(super) struct Shared<S> {
 
 impl<S> Shared<S> {
     /// Time within which written bytes usually arrive, also after a loss.
-    pub(super) fn delivery(&self) -> Duration {
+    fn delivery(&self) -> Duration {
         (3 * self.connection.rtt()).clamp(TICK, GOAWAY_GRACE)
     }
 

@@ -191,9 +191,9 @@ impl Outgoing {
         }
     }
 
-    /// Adds a frame that the client ignores (RFC 9114 §7.2.8).
-    pub(super) fn put_padding(&mut self) {
-        frames::put_header(&mut self.copied, 0x21, 0);
+    /// Adds a whole frame without copying it, unless [`Self::is_full`].
+    pub(super) fn put_encoded(&mut self, frame: Bytes) {
+        self.kept = frame;
     }
 
     pub(super) fn is_full(&self) -> bool {
