@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::shed::OverloadLevel;
+use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_net::wheel::Timer;
 use bytes::Bytes;
 use http_body::Frame;
@@ -19,6 +20,8 @@ const STEP: Duration = Duration::from_secs(2);
 const STEP_BYTES: usize = 16 * 1024;
 /// Time for which it may go on sending.
 const AT_MOST: Duration = Duration::from_secs(30);
+/// The same for a call, so that one with a single message can end without a reset.
+const OF_CALL: Duration = Duration::from_millis(250);
 /// Greatest number of bytes that are read in an overload.
 const IN_OVERLOAD: usize = 256 * 1024;
 
@@ -56,13 +59,27 @@ impl<'a> Linger<'a> {
     }
 }
 
+/// True for a call of gRPC, gRPC-Web or Connect that may be a stream. Its client can send until it is stopped, and read the status
+/// only then.
+pub(crate) fn is_call(headers: &Headers) -> bool {
+    !headers.has(HeaderFlags::CONTENT_LENGTH)
+        && headers.get(&http::header::CONTENT_TYPE).is_some_and(|kind| {
+            let kind = kind.as_bytes();
+            kind.starts_with(b"application/grpc") || kind.starts_with(b"application/connect+")
+        })
+}
+
 /// Reads and drops the rest of a stream's content, until it ends, fails or takes too long.
 pub(crate) async fn discard<E>(
     tools: &Toolbox,
+    is_call: bool,
     mut poll_frame: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, E>>>,
 ) {
     let timer = tools.wheel.timer();
     let mut linger = Linger::begin(tools, &timer);
+    if is_call {
+        linger.until = tools.wheel.now().plus(OF_CALL);
+    }
     poll_fn(|cx| {
         loop {
             match poll_frame(cx) {

@@ -13,11 +13,11 @@ use tokio::time::sleep;
 
 use crate::admission::may_use;
 use crate::support::h2::{H2, uri, write};
-use crate::support::h3::{H3, Site, any_port, frame, head};
+use crate::support::h3::{H3, NAME, Site, any_port, frame, head, status};
 use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
 use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
-use crate::support::{eventually_async, soon};
+use crate::support::{eventually_async, soon, tls};
 
 /// Longer than a reset is delayed on a connection that works.
 const DELAY: Duration = Duration::from_millis(700);
@@ -197,4 +197,36 @@ async fn a_failed_upload_keeps_its_reason_if_its_response_is_never_read(version:
         proxy.logged(|line| line["method"] == "PUT").await["reason"],
         "body_too_large"
     );
+}
+
+#[tokio::test]
+async fn a_streaming_call_that_has_its_status_is_stopped() {
+    // Fast enough to be read on if it were no call, and then the test would get to its last message.
+    const MESSAGES: usize = 300;
+    const PAUSE: Duration = Duration::from_millis(50);
+    let (upstream, site) = (Upstream::stalls(), Site::new());
+    let proxy = proxy(&site.config(["", "    match: { path: /other }\n", ""], upstream.address())).await;
+    let config = tls::client(site.ca.ca(), None, &["h2"]);
+    let mut over_tcp = H2::over(tls::handshake(proxy.web(), NAME, &config).await.expect("TLS")).await;
+    let over_quic = site.connect(proxy.web()).await;
+    for kind in ["application/grpc", "application/connect+proto"] {
+        let request = Request::post(uri("/")).header("content-type", kind);
+        let (answer, mut upload2) = over_tcp.start(request.body(()).expect("a request"), false).await;
+        let (mut upload3, response) = over_quic.raw(&head("POST", "/", &[("content-type", kind)])).await;
+        for sent in 0.. {
+            let is_open = [
+                upload2.send_data(vec![0; 8000].into(), false).is_ok(),
+                upload3.write_all(&frame(0, &[0; 8000])).await.is_ok(),
+            ];
+            if is_open == [false; 2] {
+                break;
+            }
+            assert!(sent < MESSAGES, "{kind}: {is_open:?}");
+            sleep(PAUSE).await;
+        }
+        assert_eq!(
+            soon("the head", answer).await.expect("a head").status(),
+            status(response).await
+        );
+    }
 }

@@ -1,7 +1,7 @@
 //! When the proxy ends a connection or an upload over HTTP/3, and when it does not. The same cases for HTTP/2 look at GOAWAY
 //! and RST_STREAM, so they share no code with these.
 
-use crate::support::h3::{H3, Site, frame, head, status};
+use crate::support::h3::{H3, NAME, Site, any_port, frame, head, status};
 use crate::support::proxy::proxy;
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon};
@@ -83,6 +83,38 @@ async fn a_map_that_cancels_its_tiles_keeps_its_connection() {
         eventually("only the report is left", || upstream.open() == 1).await;
     }
     assert!(client.quic.close_reason().is_none());
+}
+
+#[tokio::test]
+async fn cancellations_do_not_use_up_a_connection() {
+    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
+    let listener = "    limits: { max_cancelled_requests: off }\n";
+    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    for _ in 0..10_500 {
+        let (mut request, mut response) = client.raw(&[]).await;
+        response.stop(REQUEST_CANCELLED.into()).expect("a stream");
+        request.reset(REQUEST_CANCELLED.into()).expect("a stream");
+    }
+    // Longer than a GOAWAY waits.
+    tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
+    assert_eq!(client.get("/").await.status, 200);
+}
+
+#[tokio::test]
+async fn cancellations_on_the_stream_of_the_qpack_decoder_fill_no_window() {
+    let (upstream, site) = (Upstream::stalls(), Site::new());
+    let proxy = proxy(&site.config([""; 3], upstream.address())).await;
+    let endpoint = quinn::Endpoint::client(any_port()).expect("a socket");
+    let connecting = endpoint
+        .connect_with(site.client(None), proxy.web(), NAME)
+        .expect("a name");
+    let quic = soon("a handshake", connecting).await.expect("a connection");
+    let mut decoder = quic.open_uni().await.expect("a stream");
+    let instructions = [vec![3], vec![0x40; 2 << 20]].concat();
+    soon("all is taken", decoder.write_all(&instructions))
+        .await
+        .expect("a stream");
 }
 
 #[tokio::test]

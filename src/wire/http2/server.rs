@@ -396,6 +396,7 @@ impl<S: Service> ServedStream<S> {
             return;
         }
         let head_only = request.method == Method::HEAD;
+        let is_call = self.is_upload && linger::is_call(&request.headers);
         if has_too_many(&request.headers, self.shared.settings.headers) {
             let refusal = crate::Refusal::Head(crate::http1::head::HeadError::TooManyHeaders);
             let (head, content) = self.service.refuse(refusal).into_parts();
@@ -408,7 +409,7 @@ impl<S: Service> ServedStream<S> {
             drop(request);
             Box::pin(self.answer(&respond.send, reply, None, head_only)).await;
             if let Some(rest) = respond.unread.take() {
-                Box::pin(self.discard(rest)).await;
+                Box::pin(self.discard(rest, is_call)).await;
             }
             return;
         }
@@ -433,13 +434,13 @@ impl<S: Service> ServedStream<S> {
         };
         self.answer(&respond.send, reply, tunnel_half, head_only).await;
         if let Some(rest) = respond.unread.take() {
-            Box::pin(self.discard(rest)).await;
+            Box::pin(self.discard(rest, is_call)).await;
         }
     }
 
     /// Reads the rest of an upload whose response is complete. If that takes too long, dropping the stream resets it with NO_ERROR.
-    async fn discard(&self, mut rest: Box<RecvBody>) {
-        linger::discard(&self.shared.tools, |cx| rest.poll_frame(cx)).await;
+    async fn discard(&self, mut rest: Box<RecvBody>, is_call: bool) {
+        linger::discard(&self.shared.tools, is_call, |cx| rest.poll_frame(cx)).await;
     }
 
     async fn answer<B>(

@@ -19,6 +19,7 @@ use crate::LocalFuture;
 
 const CONTROL_STREAM: u64 = 0x0;
 const PUSH_STREAM: u64 = 0x1;
+const DECODER_STREAM: u64 = 0x3;
 /// Greatest length of a control frame; SETTINGS have a few dozen bytes.
 const MAX_FRAME: u32 = 4096;
 
@@ -84,8 +85,10 @@ impl quic::Connection<Bytes> for Transport {
         });
         let stream = ready!(accepting.as_mut().poll(cx));
         self.accepting = None;
+        let stream = stream.map_err(lost)?;
         Poll::Ready(Ok(Received {
-            stream: stream.map_err(lost)?,
+            id: stream.id(),
+            stream: Some(stream),
             connection: self.connection.clone(),
             frames: Frames::new(MAX_FRAME),
             kind: None,
@@ -134,7 +137,9 @@ fn id_of(id: quinn::StreamId) -> StreamId {
 
 /// A stream from the client.
 struct Received {
-    stream: quinn::RecvStream,
+    id: quinn::StreamId,
+    /// None once [`ignore`] has it.
+    stream: Option<quinn::RecvStream>,
     connection: quinn::Connection,
     frames: Frames,
     kind: Option<u64>,
@@ -150,6 +155,9 @@ impl Received {
                 None => return Ok(None),
                 Some(PUSH_STREAM) => return Err(Code::H3_STREAM_CREATION_ERROR),
                 Some(kind) => frames::put_number(&mut out, kind),
+            }
+            if let Some(stream) = self.stream.take_if(|_| self.kind == Some(DECODER_STREAM)) {
+                tokio::task::spawn_local(ignore(stream));
             }
             return Ok(Some(out.freeze()));
         }
@@ -171,6 +179,12 @@ impl Received {
     }
 }
 
+/// Reads and drops a stream. Browsers report each cancelled request on that of QPACK's decoder, which the crate never reads, so it
+/// would take window from the uploads.
+async fn ignore(mut stream: quinn::RecvStream) {
+    while let Ok(Some(_)) = stream.read_chunk(usize::MAX, true).await {}
+}
+
 impl quic::RecvStream for Received {
     type Buf = Bytes;
 
@@ -184,7 +198,8 @@ impl quic::RecvStream for Received {
                     break;
                 }
             }
-            let read = tokio_util::io::poll_read_buf(Pin::new(&mut self.stream), cx, self.frames.room());
+            let Some(stream) = &mut self.stream else { break };
+            let read = tokio_util::io::poll_read_buf(Pin::new(stream), cx, self.frames.room());
             if ready!(read).map_err(broken)? == 0 {
                 break;
             }
@@ -193,11 +208,13 @@ impl quic::RecvStream for Received {
     }
 
     fn stop_sending(&mut self, code: u64) {
-        _ = self.stream.stop(on_the_wire(code.into()));
+        if let Some(stream) = &mut self.stream {
+            _ = stream.stop(on_the_wire(code.into()));
+        }
     }
 
     fn recv_id(&self) -> StreamId {
-        id_of(self.stream.id())
+        id_of(self.id)
     }
 }
 

@@ -35,7 +35,7 @@ impl<S> Shared<S> {
         // It reads no head before its upload has ended.
         if stream.is_unread.get() && stream.incoming.borrow().guard.left().is_some() {
             _ = blocked.flush(stream);
-            self.finish_upload(stream).await;
+            self.finish_upload(stream, false).await;
         }
         let delivered = async {
             drop(poll_fn(|_| blocked.flush(stream)).await);
@@ -50,7 +50,7 @@ impl<S> Shared<S> {
         };
         tokio::select! {
             biased;
-            _ = settled => {}
+            () = settled => {}
             () = delivered => {}
             () = wheel.sleep_until(wheel.now().plus(AT_MOST)) => {}
         }
@@ -58,7 +58,7 @@ impl<S> Shared<S> {
 
     /// Reads the rest of an upload whose response is complete. Chromium never shows the response to one that is stopped, so one of
     /// known length may go on while the client sends on any stream: its uploads may share a slow link.
-    pub(super) async fn finish_upload(&self, stream: &Stream) {
+    pub(super) async fn finish_upload(&self, stream: &Stream, is_call: bool) {
         const SILENCE: Duration = Duration::from_secs(10);
         const AT_MOST: Duration = Duration::from_hours(1);
         let tools = &self.streams.tools;
@@ -67,7 +67,7 @@ impl<S> Shared<S> {
         let mut heard = began;
         loop {
             let before = frames();
-            linger::discard(tools, |cx| {
+            linger::discard(tools, is_call, |cx| {
                 (stream.incoming.borrow_mut().poll_content(cx)).map(Result::transpose)
             })
             .await;

@@ -27,7 +27,7 @@ use crate::http2::server::Http2Settings;
 use crate::streams::{GOAWAY_GRACE, Streams, expects_continue};
 use crate::{
     Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Refusal, Reply, RequestBody, Service,
-    Stall, Toolbox, boxed,
+    Stall, Toolbox, boxed, linger,
 };
 
 /// Limits and timeouts of a listener's HTTP/3 connections, which are those of HTTP/2.
@@ -42,7 +42,8 @@ const WAIT_FOR_LULL: Duration = Duration::from_secs(1);
 /// More requests than a browser keeps waiting for a stream.
 const QUEUED_AT_CLIENT: u32 = 2048;
 
-/// Number of reset responses after which a connection ends in good order, because quinn keeps a few bytes for each.
+/// Number of reset responses after which a connection ends in good order, because quinn keeps a few bytes for each that the
+/// client has not stopped.
 const MAX_RESET: u32 = 10_000;
 
 /// Result of a connection.
@@ -117,7 +118,7 @@ pub(super) struct Shared<S> {
     service: Rc<S>,
     /// Number of malformed requests, over the life of the connection.
     malformed: Cell<u32>,
-    /// Number of responses that were reset.
+    /// Number of responses that were reset without the client having asked for it.
     reset: Cell<u32>,
 }
 
@@ -198,6 +199,7 @@ impl<S: Service> ServedConnection<S> {
             shared: Rc::clone(&self.shared),
             opened: now,
             stream: None,
+            is_settled: Cell::new(false),
         };
         tokio::task::spawn_local(Box::into_pin(boxed(|| task.run(send, recv))));
         if is_last {
@@ -292,8 +294,7 @@ impl<S> Drop for ServedConnection<S> {
 }
 
 /// Completes when the client has stopped the response or has acknowledged its end, or the connection has ended.
-pub(super) type Settled<'a> =
-    Pin<&'a mut dyn Future<Output = Result<Option<quinn::VarInt>, quinn::StoppedError>>>;
+pub(super) type Settled<'a> = Pin<&'a mut dyn Future<Output = ()>>;
 
 /// A request on its own task. Dropping it resets a response that was not delivered, which quinn would end as if it were whole.
 struct StreamTask<S> {
@@ -301,12 +302,18 @@ struct StreamTask<S> {
     opened: Moment,
     /// Set when the task runs.
     stream: Option<Rc<Stream>>,
+    /// True when its [`Settled`] has completed.
+    is_settled: Cell<bool>,
 }
 
 impl<S: Service> StreamTask<S> {
     async fn run(mut self, send: quinn::SendStream, recv: quinn::RecvStream) {
         let task = own_waker().await;
-        let settled = pin!(send.stopped());
+        let mut stopped = pin!(send.stopped());
+        let mut settled = pin!(poll_fn(|cx| stopped
+            .as_mut()
+            .poll(cx)
+            .map(|_| self.is_settled.set(true))));
         let settings = &self.shared.streams.settings;
         let guard = Guard::new(settings.header_list, settings.headers);
         let stream = Rc::new(Stream {
@@ -317,7 +324,11 @@ impl<S: Service> StreamTask<S> {
             task,
         });
         self.stream = Some(Rc::clone(&stream));
-        self.exchange(&stream, settled).await;
+        self.exchange(&stream, settled.as_mut()).await;
+        if !self.is_settled.get() {
+            // A failed write can have told of the client's stop first.
+            _ = settled.poll(&mut Context::from_waker(Waker::noop()));
+        }
     }
 
     async fn exchange(&self, stream: &Rc<Stream>, mut settled: Settled<'_>) {
@@ -325,13 +336,14 @@ impl<S: Service> StreamTask<S> {
         let mut timer = None;
         let head = poll_fn(|cx| match settled.as_mut().poll(cx) {
             // A stream that was cancelled before this task ran costs nothing further, in particular no upstream request.
-            Poll::Ready(_) => Poll::Ready(Err(Broken::Gone)),
+            Poll::Ready(()) => Poll::Ready(Err(Broken::Gone)),
             Poll::Pending => self.poll_head(cx, stream, &mut timer),
         })
         .await;
         drop(timer);
         let has_content = !stream.incoming.borrow().guard.is_done();
         let _counted = has_content.then(|| CountedUpload::new(streams));
+        let is_call = has_content && head.as_ref().is_ok_and(|head| linger::is_call(&head.headers));
         let is_sent = match head {
             Ok(head) => {
                 let mut call = service.call(inbound(head, stream));
@@ -341,7 +353,7 @@ impl<S: Service> StreamTask<S> {
                     }
                     // For interim responses. What makes this fail also settles the stream.
                     _ = self.shared.blocked.flush(stream);
-                    settled.as_mut().poll(cx).map(|_| None)
+                    settled.as_mut().poll(cx).map(|()| None)
                 })
                 .await;
                 drop(call);
@@ -361,9 +373,9 @@ impl<S: Service> StreamTask<S> {
         };
         if is_sent {
             if stream.is_unread.get() {
-                Box::pin(self.shared.finish_upload(stream)).await;
+                Box::pin(self.shared.finish_upload(stream, is_call)).await;
             }
-            drop(settled.await);
+            settled.await;
         }
     }
 
@@ -408,7 +420,7 @@ impl<S: Service> StreamTask<S> {
             stall: Stall::default(),
         };
         let pumped = poll_fn(|cx| match pump.poll(cx, stream, &self.shared) {
-            Poll::Pending => settled.as_mut().poll(cx).map(|_| Pumped::Unread),
+            Poll::Pending => settled.as_mut().poll(cx).map(|()| Pumped::Unread),
             pumped @ Poll::Ready(_) => pumped,
         })
         .await;
@@ -431,7 +443,7 @@ impl<S> Drop for StreamTask<S> {
         if let Some(stream) = &self.stream {
             // Fails for a response that was delivered. Not H3_REQUEST_CANCELLED, which would look like the client's own decision.
             let code = on_the_wire(Code::H3_INTERNAL_ERROR);
-            if stream.outgoing.borrow_mut().stream.reset(code).is_ok() {
+            if stream.outgoing.borrow_mut().stream.reset(code).is_ok() && !self.is_settled.get() {
                 reset.set(reset.get().saturating_add(1));
             }
             if stream.incoming.borrow().is_malformed() {
