@@ -117,7 +117,7 @@ async fn the_goaway_waits_for_a_lull_and_comes_without_one_too() {
     let listener = "    limits: { max_requests_per_connection: 1 }\n";
     let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
     let client = site.connect(proxy.web()).await;
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     until_told_to_leave(&client).await;
     // A busy machine can only make it later.
     assert!(began.elapsed().as_millis() >= 180, "{:?}", began.elapsed());

@@ -243,7 +243,8 @@ impl RefusalCause {
             }
             Self::Flood => format!(
                 "it reset more HTTP/2 or HTTP/3 streams than `listeners.{name}.limits.max_cancelled_requests` allows, or twice \
-                 `max_concurrent_streams` in one burst, or sent thousands of frames without a request"
+                 `max_concurrent_streams` in one burst, or sent thousands of frames without a request, or of small messages \
+                 that its service had not read yet"
             ),
             Self::NotCaptured => format!(
                 "it was not redirected by `bellwether capture install`, and `listeners.{name}.original_destination` takes \

@@ -20,6 +20,7 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Batched};
+use super::send_window::WindowWatch;
 use super::{PumpError, RecvBody, SHARED_SMALL_FRAMES, SendPump, StreamTunnel};
 use crate::{BodyError, ExchangeError, ReceivedHead, ResponseParts, Tunnel};
 use bellwether_net::Io;
@@ -45,6 +46,8 @@ impl Windows {
 }
 
 const SEND_BUFFER: usize = 128 * 1024;
+/// Window below which a connection counts as blocked: one frame.
+const LEAST_WINDOW: u32 = 16 * 1024;
 const HEADER_LIST: u32 = 64 * 1024;
 
 /// Connection that several exchanges share. Clones share it too.
@@ -59,6 +62,7 @@ struct Http2ConnectionState {
     closed: Cell<bool>,
     active: Cell<usize>,
     exchanges: Cell<u32>,
+    send_window: Rc<Cell<u32>>,
     /// Number of signs of life from the peer; wraps.
     heard: Cell<u32>,
     ping: RefCell<Option<PingPong>>,
@@ -101,6 +105,8 @@ pub async fn try_handshake(io: Io, windows: Windows) -> PrefaceReply {
 
 async fn start(batch: Rc<Batch>, windows: Windows) -> Result<Http2Connection, h2::Error> {
     batch.prefer_first_read();
+    let io = WindowWatch::new(Batched(Rc::clone(&batch)));
+    let send_window = Rc::clone(&io.window);
     let (send, mut connection) = h2::client::Builder::new()
         .enable_push(false)
         .initial_window_size(windows.stream)
@@ -109,12 +115,13 @@ async fn start(batch: Rc<Batch>, windows: Windows) -> Result<Http2Connection, h2
         .max_header_list_size(HEADER_LIST)
         .initial_max_send_streams(100)
         .data_frame_budget(SHARED_SMALL_FRAMES)
-        .handshake::<_, Bytes>(Batched(Rc::clone(&batch)))
+        .handshake::<_, Bytes>(io)
         .await?;
     let state = Rc::new(Http2ConnectionState {
         closed: Cell::new(false),
         active: Cell::new(0),
         exchanges: Cell::new(0),
+        send_window,
         heard: Cell::new(0),
         ping: RefCell::new(connection.ping_pong()),
         settled: OnceCell::new(),
@@ -160,6 +167,11 @@ impl Http2Connection {
             self.state.closed.set(true);
         }
         !self.is_closed() && self.state.active.get() < self.send.current_max_send_streams()
+    }
+
+    /// True if a new upload would wait until the peer reads those of other exchanges. With Go's server one is enough for that.
+    pub fn is_blocked(&self) -> bool {
+        self.state.send_window.get() < LEAST_WINDOW && self.active() > 0
     }
 
     /// Number of running exchanges.

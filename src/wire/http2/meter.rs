@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::batch::Batched;
 use super::raw_target::RawTargets;
+use super::walk::{FrameWalk, Step};
 use bellwether_net::wheel::Wheel;
 
 /// Frames that a request earns, for its priorities, window updates and reset.
@@ -31,9 +32,6 @@ const PER_SECOND: u64 = 200;
 const BYTES_PER_FRAME: u64 = 256;
 /// Length below which the crate limits the number of unread DATA frames.
 const SMALL: u64 = 256;
-/// Length of the connection preface, which precedes the first frame.
-const PREFACE: u64 = 24;
-const HEADER: usize = 9;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 const END_HEADERS: u8 = 4;
@@ -112,11 +110,8 @@ impl Meter {
 pub(super) struct Metered {
     io: Batched,
     meter: Rc<Meter>,
-    /// Number of bytes to skip before the next frame header.
-    skip: u64,
-    header: [u8; HEADER],
-    filled: usize,
-    /// True if the header block is complete after the skipped bytes.
+    frames: FrameWalk,
+    /// True if the header block is complete with the present frame.
     ends_head: bool,
 }
 
@@ -125,38 +120,19 @@ impl Metered {
         Self {
             io,
             meter,
-            skip: PREFACE,
-            header: [0; HEADER],
-            filled: 0,
+            frames: FrameWalk::of_client(),
             ends_head: false,
-        }
-    }
-
-    fn skip(&mut self, count: u64) {
-        self.skip -= count;
-        if self.skip == 0 && std::mem::take(&mut self.ends_head) {
-            self.meter.in_head.set(false);
         }
     }
 
     /// Walks over the frames in the bytes that were read.
     fn walk(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            if self.skip > 0 {
-                let count = usize::try_from(self.skip).unwrap_or(usize::MAX).min(bytes.len());
-                self.skip(count as u64);
-                bytes = &bytes[count..];
-                continue;
-            }
-            let count = (HEADER - self.filled).min(bytes.len());
-            self.header[self.filled..self.filled + count].copy_from_slice(&bytes[..count]);
-            self.filled += count;
-            bytes = &bytes[count..];
-            if self.filled == HEADER {
-                self.filled = 0;
-                let [high, middle, low, kind, flags, ..] = self.header;
-                let length = u64::from(u32::from_be_bytes([0, high, middle, low]));
-                self.skip = length;
+        while let Some(step) = self.frames.next(&mut bytes) {
+            if let Step::Header {
+                length, kind, flags, ..
+            } = step
+            {
+                let length = u64::from(length);
                 match (kind, length) {
                     // DATA earns as much as it costs; the crate limits small frames that are not read.
                     (0, 1..) => {
@@ -173,8 +149,10 @@ impl Metered {
                 if matches!(kind, HEADERS | CONTINUATION) {
                     self.meter.in_head.set(true);
                     self.ends_head = flags & END_HEADERS != 0;
-                    self.skip(0);
                 }
+            }
+            if self.frames.has_frame_ended() && std::mem::take(&mut self.ends_head) {
+                self.meter.in_head.set(false);
             }
         }
     }

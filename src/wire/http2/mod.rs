@@ -11,9 +11,11 @@ pub mod client;
 pub(crate) mod huffman;
 mod meter;
 mod raw_target;
+mod send_window;
 pub mod server;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 use std::io;
 use std::pin::Pin;

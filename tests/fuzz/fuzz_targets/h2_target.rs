@@ -1,12 +1,39 @@
-//! Paths that are taken out of HTTP/2 frames: the result does not depend on how the bytes are cut, and never grows.
+//! Paths that are taken out of HTTP/2 frames: the result does not depend on how the bytes are cut, and never grows. Nor do
+//! the borders of the frames depend on it.
 #![no_main]
 
 #[path = "../../../src/wire/http2/huffman.rs"]
 mod huffman;
 #[path = "../../../src/wire/http2/raw_target.rs"]
 mod raw_target;
+#[path = "../../../src/wire/http2/walk.rs"]
+mod walk;
 
 use raw_target::RawTargets;
+use walk::{FrameWalk, Step};
+
+/// Type, flags and stream of each frame.
+fn walked(sent: &[u8], piece: usize) -> Vec<(u8, u8, u32)> {
+    let (mut walk, mut frames, mut left) = (FrameWalk::of_client(), Vec::new(), 24);
+    for mut read in sent.chunks(piece) {
+        while let Some(step) = walk.next(&mut read) {
+            match step {
+                Step::Header {
+                    length,
+                    kind,
+                    flags,
+                    stream,
+                } => {
+                    assert_eq!(std::mem::replace(&mut left, length as usize), 0);
+                    frames.push((kind, flags, stream));
+                }
+                Step::Payload(payload) => left -= payload.len(),
+            }
+            assert_eq!(walk.has_frame_ended(), left == 0);
+        }
+    }
+    frames
+}
 
 fn filtered(sent: &[u8], piece: usize) -> (Vec<u8>, Option<Vec<u8>>) {
     let (mut targets, mut out) = (RawTargets::default(), Vec::new());
@@ -22,6 +49,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         return;
     };
     let sent = [&[0; 24], frames].concat();
+    assert_eq!(walked(&sent, usize::from(*piece) + 1), walked(&sent, sent.len()));
     let (out, first) = filtered(&sent, sent.len());
     assert_eq!(
         filtered(&sent, usize::from(*piece) + 1),
