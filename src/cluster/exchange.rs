@@ -51,6 +51,7 @@ pub struct Checkout {
     lease: PooledConnection,
     /// True if the connection is encrypted.
     secure: bool,
+    speaks: Speaks,
 }
 
 impl Checkout {
@@ -88,6 +89,7 @@ impl Checkout {
         Some(Self {
             lease,
             secure: cluster.tls.is_some(),
+            speaks,
         })
     }
 
@@ -201,7 +203,38 @@ impl Checkout {
                 .checkout(cluster, index, freshness, client)
                 .await?,
             secure: cluster.tls.is_some(),
+            speaks,
         })
+    }
+
+    /// True if content would wait for the uploads of other requests.
+    #[inline]
+    pub fn is_blocked(&self) -> bool {
+        matches!(&self.lease, PooledConnection::Http2(connection, _) if connection.is_blocked())
+    }
+
+    /// Exchanges a blocked connection for one that takes content, where possible.
+    ///
+    /// # Errors
+    /// The connection has ended meanwhile, and no other could be opened.
+    pub async fn unblocked(
+        self,
+        pools: &Pools,
+        cluster: &Arc<Cluster>,
+        index: usize,
+        client: Option<&Rc<PeerInfo>>,
+    ) -> Result<Self, ConnectError> {
+        let (endpoint, peer, speaks) = (
+            &cluster.endpoints[index],
+            client.map(|client| &**client),
+            self.speaks,
+        );
+        drop(self);
+        pools
+            .of(cluster, endpoint, peer, speaks)
+            .unblock(cluster, endpoint, peer)
+            .await;
+        Self::that_speaks(speaks, pools, cluster, index, Freshness::Any, client).await
     }
 
     /// Waits until the peer's settings show which upgrades the connection supports.

@@ -24,6 +24,8 @@ const AT_MOST: Duration = Duration::from_secs(30);
 const OF_CALL: Duration = Duration::from_millis(250);
 /// Greatest number of bytes that are read in an overload.
 const IN_OVERLOAD: usize = 256 * 1024;
+/// A header that all browsers send.
+pub(crate) const FETCH_MODE: &str = "sec-fetch-mode";
 
 /// Progress of an upload that is read only to be dropped.
 pub(crate) struct Linger<'a> {
@@ -60,13 +62,14 @@ impl<'a> Linger<'a> {
 }
 
 /// True for a call of gRPC, gRPC-Web or Connect that may be a stream. Its client can send until it is stopped, and read the status
-/// only then.
+/// only then. Not for a browser, which may miss the response to an upload that is stopped.
 pub(crate) fn is_call(headers: &Headers) -> bool {
     !headers.has(HeaderFlags::CONTENT_LENGTH)
         && headers.get(&http::header::CONTENT_TYPE).is_some_and(|kind| {
             let kind = kind.as_bytes();
             kind.starts_with(b"application/grpc") || kind.starts_with(b"application/connect+")
         })
+        && !headers.contains_key(FETCH_MODE)
 }
 
 /// Reads and drops the rest of a stream's content, until it ends, fails or takes too long.

@@ -113,6 +113,28 @@ async fn the_reset_waits_for_room_in_the_window_of_an_http3_connection() {
     assert!(reset.expect("a connection").is_some());
 }
 
+#[tokio::test]
+async fn a_time_limit_resets_only_responses_whose_head_has_arrived() {
+    for route in ["    max_duration: 3s\n", "    idle_timeout: 1s\n"] {
+        let (endpoint, site) = (Endpoint::start(), Site::new());
+        let routes = format!("    match: {{ path: /download }}\n  - cluster: app\n{route}");
+        let proxy = proxy(&site.config(["", &routes, ""], endpoint.upstream.address())).await;
+        let (mut config, mut transport) = (site.client(None), quinn::TransportConfig::default());
+        transport.receive_window(16_000_u32.into());
+        config.transport_config(transport.into());
+        let client = H3::connect(proxy.web(), config).await.expect("a connection");
+        let (_, download) = client.raw(&head("GET", "/download", &[])).await;
+        endpoint.until_blocked().await;
+        let (_, mut response) = client.raw(&head("PATCH", "/", &[])).await;
+        proxy.logged(|line| line["method"] == "PATCH").await;
+        sleep(DELAY).await;
+        assert_eq!(client.quic.stats().frame_rx.reset_stream, 0, "{route}");
+        drop(download);
+        let reset = soon("the reset", response.received_reset()).await;
+        assert!(reset.expect("a connection").is_some());
+    }
+}
+
 /// Passes on the packets of one client, and drops those of the server while the flag is set.
 async fn lossy_path(server: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
     let socket = UdpSocket::bind(any_port()).await.expect("a socket");
@@ -228,5 +250,17 @@ async fn a_streaming_call_that_has_its_status_is_stopped() {
             soon("the head", answer).await.expect("a head").status(),
             status(response).await
         );
+    }
+    let of_browser = [
+        ("content-type", "application/connect+proto"),
+        ("sec-fetch-mode", "cors"),
+    ];
+    let (mut upload, _response) = over_quic.raw(&head("POST", "/", &of_browser)).await;
+    for _ in 0..20 {
+        upload
+            .write_all(&frame(0, &[0; 8000]))
+            .await
+            .expect("it is not stopped");
+        sleep(PAUSE).await;
     }
 }

@@ -129,47 +129,6 @@ async fn paused_downloads_do_not_stop_other_clients_of_the_endpoint() {
 }
 
 #[tokio::test]
-async fn uploads_that_the_endpoint_does_not_read_stop_no_later_request() {
-    let (told, mut arrived) = tokio::sync::mpsc::unbounded_channel();
-    let upstream = H2Upstream::each(move |request, respond| {
-        let told = told.clone();
-        async move {
-            if request.method() == "POST" {
-                return crate::support::h2::echo(request, respond).await;
-            }
-            // No window is given back.
-            let mut body = request.into_body();
-            while let Some(Ok(data)) = body.data().await {
-                told.send(data.len()).expect("a listener");
-            }
-        }
-    });
-    let proxy = proxy(&with("", HTTP2, &[upstream.address()])).await;
-    let mut client = H2::connect(proxy.web()).await;
-    let post = || Request::post(uri("/")).body(&b"small"[..]).expect("a request");
-    let (mut paused, mut left) = (Vec::new(), 4 << 20);
-    for _ in 0..4 {
-        assert_eq!(client.ask(post()).await.status, 200);
-        assert_eq!(upstream.connections(), 1);
-        let (answer, mut send) = client
-            .start(Request::put(uri("/")).body(()).expect("a request"), false)
-            .await;
-        soon("the upload", write(&mut send, vec![0; 1 << 20].into(), false))
-            .await
-            .expect("a stream");
-        paused.push((answer, send));
-    }
-    // The small requests have used a little of the window too.
-    while left > 100 {
-        left -= soon("the window is full", arrived.recv())
-            .await
-            .expect("a length");
-    }
-    assert_eq!(client.ask(post()).await.status, 200);
-    assert_eq!(upstream.connections(), 2);
-}
-
-#[tokio::test]
 async fn the_head_of_a_response_that_breaks_at_once_is_sent_before_the_reset() {
     let upstream =
         Upstream::sends(&b"HTTP/1.1 201 Created\r\ntransfer-encoding: chunked\r\n\r\nno chunk\r\n"[..]);

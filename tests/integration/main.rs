@@ -84,6 +84,7 @@ mod shortages;
 mod sidecar_trust;
 mod smuggling;
 mod sni;
+mod spare_connections;
 mod spiffe;
 mod static_leader;
 mod status;

@@ -234,6 +234,13 @@ fn idle_connection(
         true => Checkout::idle_for_grpc(pools, call.cluster, index, client),
         false => Checkout::idle(pools, call.cluster, index, client),
     }
+    .filter(|idle| !would_wait(cx, idle))
+}
+
+/// True if the request has content for which the connection has no window.
+#[inline]
+fn would_wait(cx: &RequestCx, checkout: &Checkout) -> bool {
+    checkout.is_blocked() && !cx.replay.is_empty()
 }
 
 /// True for gRPC, and for a captured client that has chosen HTTP/2 for its destination. After ALPN it has only agreed on that
@@ -283,7 +290,7 @@ async fn check_out(
         .is_some()
         .then(|| Rc::clone(&cx.peer));
     let checkout = async {
-        match call.request.upgrade {
+        let found = match call.request.upgrade {
             None if prefers_http2(cx, cluster) => {
                 Box::pin(Checkout::for_grpc(
                     pools,
@@ -298,9 +305,13 @@ async fn check_out(
             Some(protocol) => {
                 let client = client.as_ref();
                 let open = Checkout::for_upgrade(pools, cluster, index, freshness, client, protocol);
-                Box::pin(open).await
+                return Box::pin(open).await;
             }
+        }?;
+        if would_wait(cx, &found) {
+            return Box::pin(found.unblocked(pools, cluster, index, client.as_ref())).await;
         }
+        Ok(found)
     };
     let endpoint = &cluster.endpoints[index];
     let is_to_leader = || cluster.is_led_by(endpoint, cx.worker.tools.wheel.recent());

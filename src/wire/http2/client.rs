@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use bellwether_core::Moment;
 use bellwether_core::turn::Upload;
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
@@ -20,7 +21,7 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Batched};
-use super::send_window::WindowWatch;
+use super::send_window::{SendWindow, WindowWatch};
 use super::{PumpError, RecvBody, SHARED_SMALL_FRAMES, SendPump, StreamTunnel};
 use crate::{BodyError, ExchangeError, ReceivedHead, ResponseParts, Tunnel};
 use bellwether_net::Io;
@@ -46,8 +47,6 @@ impl Windows {
 }
 
 const SEND_BUFFER: usize = 128 * 1024;
-/// Window below which a connection counts as blocked: one frame.
-const LEAST_WINDOW: u32 = 16 * 1024;
 const HEADER_LIST: u32 = 64 * 1024;
 
 /// Connection that several exchanges share. Clones share it too.
@@ -62,7 +61,7 @@ struct Http2ConnectionState {
     closed: Cell<bool>,
     active: Cell<usize>,
     exchanges: Cell<u32>,
-    send_window: Rc<Cell<u32>>,
+    send_window: Rc<SendWindow>,
     /// Number of signs of life from the peer; wraps.
     heard: Cell<u32>,
     ping: RefCell<Option<PingPong>>,
@@ -171,7 +170,17 @@ impl Http2Connection {
 
     /// True if a new upload would wait until the peer reads those of other exchanges. With Go's server one is enough for that.
     pub fn is_blocked(&self) -> bool {
-        self.state.send_window.get() < LEAST_WINDOW && self.active() > 0
+        self.state.send_window.is_full() && self.active() > 0
+    }
+
+    /// If the connection is blocked, the time of the first call of this since the peer last granted window.
+    pub fn blocked_since(&self, now: Moment) -> Option<Moment> {
+        self.is_blocked().then(|| self.state.send_window.full_since(now))
+    }
+
+    /// Waits until the peer grants window, after [`Self::blocked_since`] has returned a time.
+    pub async fn window_grown(&self) {
+        self.state.send_window.grown.notified().await;
     }
 
     /// Number of running exchanges.

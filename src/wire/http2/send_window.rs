@@ -6,20 +6,53 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
+use bellwether_core::Moment;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 
 use super::walk::{FrameWalk, Step, without_reserved_bit};
 
 const INITIAL: u32 = 65_535;
 const DATA: u8 = 0;
 const WINDOW_UPDATE: u8 = 8;
+/// Window below which it counts as full: one frame.
+const LEAST: u32 = 16 * 1024;
+
+#[derive(Debug)]
+pub(super) struct SendWindow {
+    /// Bytes of content that may be sent.
+    bytes: Cell<u32>,
+    /// First time since it last grew at which somebody found it full.
+    found_full: Cell<Option<Moment>>,
+    /// Notified when it grows after that.
+    pub(super) grown: Notify,
+}
+
+impl SendWindow {
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes.get() < LEAST
+    }
+
+    /// Records that it was found full, and returns since when.
+    pub(super) fn full_since(&self, now: Moment) -> Moment {
+        let since = self.found_full.get().unwrap_or(now);
+        self.found_full.set(Some(since));
+        since
+    }
+
+    fn grow(&self, increment: u32) {
+        self.bytes.update(|bytes| bytes.saturating_add(increment));
+        if self.found_full.take().is_some() {
+            self.grown.notify_waiters();
+        }
+    }
+}
 
 /// Stream to an endpoint that follows the window by the frames that pass.
 #[derive(Debug)]
 pub(super) struct WindowWatch<I> {
     io: I,
-    /// Bytes of content that may be sent.
-    pub(super) window: Rc<Cell<u32>>,
+    pub(super) window: Rc<SendWindow>,
     sent: FrameWalk,
     received: FrameWalk,
     /// The part of an increment that has arrived.
@@ -30,7 +63,11 @@ impl<I> WindowWatch<I> {
     pub(super) fn new(io: I) -> Self {
         Self {
             io,
-            window: Rc::new(Cell::new(INITIAL)),
+            window: Rc::new(SendWindow {
+                bytes: Cell::new(INITIAL),
+                found_full: Cell::new(None),
+                grown: Notify::new(),
+            }),
             sent: FrameWalk::of_client(),
             received: FrameWalk::default(),
             increment: None,
@@ -43,7 +80,7 @@ impl<I> WindowWatch<I> {
                 kind: DATA, length, ..
             } = step
             {
-                self.window.update(|window| window.saturating_sub(length));
+                self.window.bytes.update(|window| window.saturating_sub(length));
             }
         }
     }
@@ -59,8 +96,7 @@ impl<I> WindowWatch<I> {
                         .iter()
                         .fold(*increment, |number, byte| number << 8 | u32::from(*byte));
                     if self.received.has_frame_ended() {
-                        self.window
-                            .update(|window| window.saturating_add(without_reserved_bit(*increment)));
+                        self.window.grow(without_reserved_bit(*increment));
                     }
                 }
                 (Step::Payload(_), None) => {}
@@ -133,7 +169,7 @@ mod tests {
             received
                 .chunks(size)
                 .for_each(|piece| watch.count_received(piece));
-            assert_eq!(watch.window.get(), INITIAL - 301 + 1_000_020, "{size}");
+            assert_eq!(watch.window.bytes.get(), INITIAL - 301 + 1_000_020, "{size}");
         }
     }
 }

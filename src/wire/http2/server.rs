@@ -70,8 +70,6 @@ pub const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that are not read yet. The crate's default would end the connection of a client
 /// that sends many small messages to a slow service, although windows limit the buffered bytes anyway.
 const SMALL_FRAMES: usize = 2 * 1024 * 1024;
-/// A header that all browsers send.
-const FETCH_MODE: &str = "sec-fetch-mode";
 
 /// Result of a connection.
 #[derive(Debug)]
@@ -540,7 +538,7 @@ fn received(
         let headers = &request.headers;
         let body = RecvBody::new(recv, headers);
         request.body = RequestBody::Http2(Http2RequestBody {
-            is_from_browser: body.left.is_some() && headers.contains_key(FETCH_MODE),
+            is_from_browser: body.left.is_some() && headers.contains_key(linger::FETCH_MODE),
             body: Some(body),
             respond: Rc::clone(respond),
             is_continue_owed: expects_continue(headers),

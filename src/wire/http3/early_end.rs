@@ -4,31 +4,19 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::oneshot;
+use bellwether_net::wheel::TICK;
 
 use super::server::{Settled, Shared};
 use super::stream::Stream;
 use crate::linger;
 
-/// A frame that the client ignores (RFC 9114 §7.2.8). quinn reports no acknowledgement before the end of a stream, but it drops
-/// this when the stream is acknowledged up to here.
-struct Marker {
-    _alive: oneshot::Sender<()>,
-}
-
-impl AsRef<[u8]> for Marker {
-    fn as_ref(&self) -> &[u8] {
-        &[0x21, 0]
-    }
-}
-
 impl<S> Shared<S> {
     /// Lets the beginning of a broken response arrive, which its reset would discard. Chromium repeats even a POST that is reset
-    /// before its head.
-    pub(super) async fn delay_reset(&self, stream: &Rc<Stream>, settled: Settled<'_>) {
+    /// before its head. Of a response that the client does not read, only the head is waited for.
+    pub(super) async fn delay_reset(&self, stream: &Rc<Stream>, settled: Settled<'_>, is_read: bool) {
         /// Time for the client to read a head that it has acknowledged.
         const READ: Duration = Duration::from_millis(100);
+        const LONGEST_PAUSE: Duration = Duration::from_millis(500);
         const AT_MOST: Duration = Duration::from_secs(60);
         let Self { streams, blocked, .. } = self;
         let wheel = &streams.tools.wheel;
@@ -38,14 +26,17 @@ impl<S> Shared<S> {
             self.finish_upload(stream, false).await;
         }
         let delivered = async {
-            drop(poll_fn(|_| blocked.flush(stream)).await);
-            let (marker, acknowledged) = oneshot::channel();
-            stream
-                .outgoing
-                .borrow_mut()
-                .put_encoded(Bytes::from_owner(Marker { _alive: marker }));
-            drop(poll_fn(|_| blocked.flush(stream)).await);
-            _ = acknowledged.await;
+            if is_read {
+                drop(poll_fn(|_| blocked.flush(stream)).await);
+                stream.outgoing.borrow_mut().put_marker();
+            }
+            // If there is no room, the connection's task writes the rest.
+            _ = blocked.flush(stream);
+            let mut pause = TICK;
+            while !stream.outgoing.borrow().is_acknowledged() {
+                wheel.sleep_until(wheel.now().plus(pause)).await;
+                pause = (2 * pause).min(LONGEST_PAUSE);
+            }
             wheel.sleep_until(wheel.now().plus(READ)).await;
         };
         tokio::select! {

@@ -420,13 +420,13 @@ impl<S: Service> StreamTask<S> {
             stall: Stall::default(),
         };
         let pumped = poll_fn(|cx| match pump.poll(cx, stream, &self.shared) {
-            Poll::Pending => settled.as_mut().poll(cx).map(|()| Pumped::Unread),
+            Poll::Pending => settled.as_mut().poll(cx).map(|()| Pumped::Gone),
             pumped @ Poll::Ready(_) => pumped,
         })
         .await;
         drop(pump);
-        if pumped == Pumped::Broken {
-            Box::pin(self.shared.delay_reset(stream, settled)).await;
+        if matches!(pumped, Pumped::Broken | Pumped::Unread) {
+            Box::pin(self.shared.delay_reset(stream, settled, pumped == Pumped::Broken)).await;
         }
         pumped == Pumped::Whole
     }
@@ -500,8 +500,10 @@ enum Pumped {
     Whole,
     /// Its content has failed.
     Broken,
-    /// The client has left, or takes too long.
+    /// The client takes too long.
     Unread,
+    /// The client has left.
+    Gone,
 }
 
 impl<B: Content> Pump<B> {
@@ -522,10 +524,10 @@ impl<B: Content> Pump<B> {
                 }
             }
             match shared.blocked.flush(stream) {
-                Poll::Ready(Err(_)) => return Poll::Ready(Pumped::Unread),
+                Poll::Ready(Err(_)) => return Poll::Ready(Pumped::Gone),
                 Poll::Ready(Ok(())) if self.is_ended => {
                     let finished = outgoing.borrow_mut().stream.finish();
-                    return Poll::Ready(finished.map_or(Pumped::Unread, |()| Pumped::Whole));
+                    return Poll::Ready(finished.map_or(Pumped::Gone, |()| Pumped::Whole));
                 }
                 Poll::Ready(Ok(())) if is_dry => return Poll::Pending,
                 Poll::Ready(Ok(())) => {}

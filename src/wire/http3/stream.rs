@@ -148,9 +148,13 @@ impl Drop for Incoming {
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) stream: quinn::SendStream,
-    /// Bytes that are not written yet: first those of `copied`, then those of `kept`.
+    /// Bytes that are not written yet: first those of `copied`, then a piece that is kept as it is.
     copied: BytesMut,
-    kept: Bytes,
+    /// `copied` once a flush has begun, and that piece.
+    chunks: [Bytes; 2],
+    /// The buffer of the final head, or of the last marker. quinn reports no acknowledgement before the end of a stream, but it
+    /// drops a buffer when the stream is acknowledged up to there.
+    receipt: Option<Bytes>,
     has_final_head: bool,
     /// Number of writes, to tell a slow client from one that has stopped.
     pub(super) writes: u64,
@@ -161,7 +165,8 @@ impl Outgoing {
         Self {
             stream,
             copied: BytesMut::new(),
-            kept: Bytes::new(),
+            chunks: Default::default(),
+            receipt: None,
             has_final_head: false,
             writes: 0,
         }
@@ -183,7 +188,7 @@ impl Outgoing {
                 frames::put_header(&mut self.copied, frames::DATA, data.len());
                 match data.len() < COPIED {
                     true => self.copied.extend_from_slice(&data),
-                    false => self.kept = data,
+                    false => self.chunks[1] = data,
                 }
             }
             Err(Ok(trailers)) => qpack::put_frame(&mut self.copied, None, &Headers::from(&trailers)),
@@ -191,27 +196,38 @@ impl Outgoing {
         }
     }
 
-    /// Adds a whole frame without copying it, unless [`Self::is_full`].
-    pub(super) fn put_encoded(&mut self, frame: Bytes) {
-        self.kept = frame;
+    /// Adds a frame that the client ignores (RFC 9114 §7.2.8), unless [`Self::is_full`].
+    pub(super) fn put_marker(&mut self) {
+        frames::put_header(&mut self.copied, 0x21, 0);
+        self.receipt = None;
+    }
+
+    /// True if the client has the final head, and everything before the last marker.
+    pub(super) fn is_acknowledged(&self) -> bool {
+        self.receipt.as_ref().is_some_and(Bytes::is_unique)
     }
 
     pub(super) fn is_full(&self) -> bool {
-        !self.kept.is_empty() || self.copied.len() >= COPIED
+        self.has_chunks() || self.copied.len() >= COPIED
+    }
+
+    fn has_chunks(&self) -> bool {
+        !self.chunks.iter().all(Bytes::is_empty)
     }
 
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), WriteError>> {
-        // Saves quinn a second copy. Not for an interim response, which the final head would overtake.
-        if self.has_final_head && self.kept.is_empty() {
-            self.kept = std::mem::take(&mut self.copied).freeze();
+        // Saves quinn a second copy. Not for an interim response, behind which the final head can be added at any time.
+        if self.has_final_head && !self.copied.is_empty() {
+            self.chunks[0] = std::mem::take(&mut self.copied).freeze();
+            self.receipt.get_or_insert_with(|| self.chunks[0].clone());
         }
         while !self.copied.is_empty() {
             let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.copied))?;
             self.copied.advance(written);
             self.writes += 1;
         }
-        while !self.kept.is_empty() {
-            ready!(pin!(self.stream.write_chunks(std::slice::from_mut(&mut self.kept))).poll(cx))?;
+        while self.has_chunks() {
+            ready!(pin!(self.stream.write_chunks(&mut self.chunks)).poll(cx))?;
             self.writes += 1;
         }
         Poll::Ready(Ok(()))

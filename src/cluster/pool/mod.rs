@@ -9,6 +9,8 @@
 //!
 //! Invariant: every connection is counted at its endpoint exactly as long as it exists, by a guard.
 
+mod spare;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
@@ -33,8 +35,6 @@ use bellwether_wire::{Toolbox, http1, http2};
 const IDLE_HTTP2: Duration = Duration::from_secs(300);
 /// Idle timeout of connections that carry a login, unless one is configured. The login ends with its connection.
 const IDLE_LOGIN: Duration = Duration::from_secs(300);
-/// Number of HTTP/2 connections up to which a pool opens another because uploads block the others.
-const BESIDE_BLOCKED: usize = 32;
 const SWEEP: Duration = Duration::from_millis(250);
 /// Interval at which a request at the connection limit tries again.
 const LOOK_FOR_ROOM: Duration = Duration::from_millis(20);
@@ -105,8 +105,8 @@ pub struct Pool {
     max_idle: Cell<usize>,
     idle_timeout: Cell<Option<Duration>>,
     max_requests: Cell<Option<u32>>,
-    /// True if the connections to the endpoint are limited. A spare one could then be the one that another worker lacks.
-    is_limited: Cell<bool>,
+    /// Time before which no spare connection is opened.
+    next_spare: Cell<Moment>,
     owner: Rc<PoolsState>,
 }
 
@@ -296,7 +296,6 @@ impl Pools {
         pool.max_idle.set(cluster.settings.max_idle);
         pool.idle_timeout.set(cluster.settings.idle_timeout);
         pool.max_requests.set(cluster.settings.max_requests);
-        pool.is_limited.set(cluster.settings.max_connections.is_some());
         pool
     }
 
@@ -382,7 +381,7 @@ impl Pool {
             max_idle: Cell::new(0),
             idle_timeout: Cell::new(None),
             max_requests: Cell::new(None),
-            is_limited: Cell::new(false),
+            next_spare: Cell::default(),
             owner,
         }
     }
@@ -519,19 +518,26 @@ impl Pool {
         None
     }
 
-    /// Returns an HTTP/2 connection that has room for another exchange; one that uploads block only if no other may be opened.
+    /// Returns an HTTP/2 connection that has room for another exchange. If uploads block all, it is the one that has moved last.
     fn share(&self) -> Option<PooledConnection> {
         let limit = self.max_requests.get().unwrap_or(u32::MAX);
         let mut shared = self.shared.borrow_mut();
         let now = self.owner.tools.wheel.recent();
         shared.retain(|entry| entry.is_usable(limit, now));
-        let free = (shared.iter_mut())
-            .position(|entry| !entry.connection.is_blocked() && entry.connection.has_room());
-        let entry = match free {
-            Some(index) => &mut shared[index],
-            None if shared.len() < BESIDE_BLOCKED && !self.is_limited.get() => return None,
-            None => (shared.iter_mut()).find_map(|entry| entry.connection.has_room().then_some(entry))?,
-        };
+        let mut best: Option<(&mut SharedConnection, Moment)> = None;
+        for entry in shared
+            .iter_mut()
+            .filter_map(|entry| entry.connection.has_room().then_some(entry))
+        {
+            let Some(since) = entry.connection.blocked_since(now) else {
+                best = Some((entry, now));
+                break;
+            };
+            if best.as_ref().is_none_or(|(_, latest)| since > *latest) {
+                best = Some((entry, since));
+            }
+        }
+        let (entry, _) = best?;
         entry.used = now;
         Some(PooledConnection::Http2(
             entry.connection.clone(),
