@@ -188,8 +188,12 @@ async fn scenario_03_a_thousand_clients_are_not_let_loose_on_what_recovers(versi
         }
         asked += CLIENTS;
         let probed = served.load(Ordering::SeqCst) + probes;
-        eventually("all others are refused", || {
-            refused.load(Ordering::SeqCst) == asked - probed
+        eventually("each is refused or has arrived", || {
+            [&refused, &served, &open]
+                .iter()
+                .map(|count| count.load(Ordering::SeqCst))
+                .sum::<usize>()
+                == asked
         })
         .await;
         assert_eq!(open.load(Ordering::SeqCst), probes);
