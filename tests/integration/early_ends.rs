@@ -1,19 +1,18 @@
 //! Responses that end early on a connection that is full, loses packets or belongs to an overloaded proxy. Browsers repeat a
 //! POST whose head they do not get.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::Request;
 use tokio::io::copy;
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::admission::may_use;
 use crate::support::h2::{H2, uri, write};
-use crate::support::h3::{H3, NAME, Site, any_port, frame, head, status};
+use crate::support::h3::{H3, NAME, Site, frame, head, lossy_path, status};
 use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
 use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
@@ -135,30 +134,13 @@ async fn a_time_limit_resets_only_responses_whose_head_has_arrived() {
     }
 }
 
-/// Passes on the packets of one client, and drops those of the server while the flag is set.
-async fn lossy_path(server: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
-    let socket = UdpSocket::bind(any_port()).await.expect("a socket");
-    let (address, has_gap) = (socket.local_addr().expect("bound"), Arc::<AtomicBool>::default());
-    let drops = Arc::clone(&has_gap);
-    tokio::spawn(async move {
-        let (mut packet, mut client) = ([0; 2000], address);
-        while let Ok((length, from)) = socket.recv_from(&mut packet).await {
-            if from != server {
-                client = from;
-                drop(socket.send_to(&packet[..length], server).await);
-            } else if !drops.load(Ordering::Relaxed) {
-                drop(socket.send_to(&packet[..length], client).await);
-            }
-        }
-    });
-    (address, has_gap)
-}
-
 #[tokio::test]
 async fn a_lost_head_is_sent_again_before_the_reset() {
     let (endpoint, site) = (Endpoint::start(), Site::new());
     let proxy = proxy(&site.config([""; 3], endpoint.upstream.address())).await;
-    let (path, has_gap) = lossy_path(proxy.web()).await;
+    let has_gap = Arc::<AtomicBool>::default();
+    let drops = Arc::clone(&has_gap);
+    let path = lossy_path(proxy.web(), move |_| drops.load(Ordering::Relaxed)).await;
     let client = site.connect(path).await;
     eventually_async("the connection is quiet", || async {
         let before = client.quic.stats().udp_rx.datagrams;

@@ -8,7 +8,7 @@ use http::Request;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::Notify;
 
-use crate::support::h3::{H3, NAME, Site, any_port, collect, head, uri};
+use crate::support::h3::{H3, NAME, Site, any_port, collect, head, lossy_path, uri};
 use crate::support::proxy::{Proxy, children, proxy};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon, tls};
@@ -192,6 +192,24 @@ async fn the_old_process_finishes_its_requests_while_the_new_one_takes_connectio
     assert_eq!(ended.code(), Some(0));
     assert!(next.stderr().contains("still drains"), "{}", next.stderr());
     assert_eq!(handshakes(&next, "established").await, 8.0);
+}
+
+#[tokio::test]
+async fn a_handshake_with_a_large_certificate_survives_the_loss_of_its_first_packet() {
+    let (upstream, mut site) = (Upstream::echo(), Site::new());
+    let others: Vec<_> = (0..240).map(|number| format!("{number:0>40}.example")).collect();
+    let names: Vec<_> = [NAME]
+        .into_iter()
+        .chain(others.iter().map(String::as_str))
+        .collect();
+    site.issued = site.ca.issue("large", &names);
+    let proxy = proxy(&site.config([""; 3], upstream.address())).await;
+    let mut is_first = true;
+    let path = lossy_path(proxy.web(), move |packet| {
+        packet.len() > 1000 && std::mem::take(&mut is_first)
+    })
+    .await;
+    assert_eq!(site.connect(path).await.get("/").await.status, 200);
 }
 
 #[tokio::test]

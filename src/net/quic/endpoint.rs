@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::{hkdf, hmac};
+use quinn::congestion::CubicConfig;
 use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig, ServerConfig, TransportConfig, VarInt};
 
 use super::sockets::{ID_LENGTH, ID_TAG};
@@ -24,6 +25,9 @@ pub const FIRST_UPLOADS: u32 = CONNECTION_WINDOW / WINDOW_PER_UPLOAD;
 const WINDOW_PER_UPLOAD: u32 = STREAM_WINDOW / 7 * 8;
 /// Bytes that are kept until the client has acknowledged them.
 const SEND_WINDOW: u64 = 2 << 20;
+/// First congestion window, twice quinn's. What a loss leaves of it (70 %) must exceed the certificates. Otherwise quinn never
+/// repeats a lost ServerHello, without which the client cannot acknowledge them.
+const INITIAL_WINDOW: u64 = 24_000;
 /// HTTP/3 needs three; the others are for extensions, which are ignored.
 const UNIDIRECTIONAL_STREAMS: u32 = 8;
 /// Number and bytes of first packets that wait to be accepted.
@@ -153,6 +157,8 @@ pub const fn streams_for(requests: u32) -> u32 {
 }
 
 fn transport(limits: QuicLimits) -> TransportConfig {
+    let mut cubic = CubicConfig::default();
+    cubic.initial_window(INITIAL_WINDOW);
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(streams_for(limits.streams).into())
@@ -160,6 +166,7 @@ fn transport(limits: QuicLimits) -> TransportConfig {
         .receive_window(CONNECTION_WINDOW.into())
         .stream_receive_window(STREAM_WINDOW.into())
         .send_window(SEND_WINDOW)
+        .congestion_controller_factory(Arc::new(cubic))
         .datagram_receive_buffer_size(None)
         .keep_alive_interval(Some(PING))
         .max_idle_timeout(Some(VarInt::from_u32(SILENCE).into()));

@@ -61,6 +61,27 @@ pub(crate) fn any_port() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
+/// Passes on the packets of one client, and drops those of the server for which `drops` is true.
+pub(crate) async fn lossy_path(
+    server: SocketAddr,
+    mut drops: impl FnMut(&[u8]) -> bool + Send + 'static,
+) -> SocketAddr {
+    let socket = tokio::net::UdpSocket::bind(any_port()).await.expect("a socket");
+    let address = socket.local_addr().expect("bound");
+    tokio::spawn(async move {
+        let (mut packet, mut client) = ([0; 2000], address);
+        while let Ok((length, from)) = socket.recv_from(&mut packet).await {
+            if from != server {
+                client = from;
+                drop(socket.send_to(&packet[..length], server).await);
+            } else if !drops(&packet[..length]) {
+                drop(socket.send_to(&packet[..length], client).await);
+            }
+        }
+    });
+    address
+}
+
 /// One connection. Dropping it closes it.
 pub(crate) struct H3 {
     pub(crate) quic: quinn::Connection,
