@@ -8,7 +8,7 @@
 //! Statuses follow one sentence: **503 when no upstream can have acted, 502 when one was reached and broke, 504 when time
 //! ran out, 4xx when the client is at fault, 500 only for bugs of the proxy.** A client may therefore repeat any request
 //! after a 503 of the proxy. Where several attempts failed, the least certain one decides. Two reasons are finer than the
-//! sentence: an exchange that idles or lasts too long is 408, and a TLS failure is 502 although no request was sent.
+//! sentence: an exchange that idles is 408, and a TLS failure is 502 although no request was sent.
 //!
 //! Diagnosis has two more axes, which the shell keeps beside the reason: the side that ended the request
 //! ([`TerminatedBy`]) and the step in which it ended ([`Phase`]).
@@ -292,6 +292,7 @@ impl Reason {
             | Self::UpstreamTimeout
             | Self::PerTryTimeout
             | Self::DeadlineExpired
+            | Self::MaxDuration
             | Self::Unreplicated => 504,
             // An endpoint was reached and broke. TLS: an endpoint was reached, but the wrong one.
             Self::TlsFailed
@@ -301,7 +302,7 @@ impl Reason {
             | Self::RetryExhausted
             | Self::LeaderChanged => 502,
             // 408 and not 504: the exchange as a whole stalled, and no attempt is to blame.
-            Self::StreamIdle | Self::MaxDuration | Self::ClientTimeout => 408,
+            Self::StreamIdle | Self::ClientTimeout => 408,
             // nginx's number; the client is no longer there to read it.
             Self::ClientClosed => 499,
             Self::ClientProtocol => 400,
@@ -661,7 +662,7 @@ per_try_timeout    504  4 proxy_timeout  UT    The attempt was not answered in t
 deadline_expired   504  4 proxy_timeout  DT    The deadline of the request has passed
 retry_exhausted    502 14 upstream       URX   Every allowed attempt failed
 stream_idle        408  4 proxy_timeout  SI    The exchange was idle for too long
-max_duration       408  4 proxy_timeout  UMSDR The exchange lasted longer than allowed
+max_duration       504  4 proxy_timeout  UMSDR The exchange lasted longer than allowed
 client_closed      499  1 client         DC    The client closed the connection
 client_timeout     408  1 client         DR    The request did not arrive in time
 client_protocol    400 13 client         DPE   The request is malformed

@@ -328,6 +328,25 @@ async fn an_exchange_lasts_so_long_and_no_longer() {
     proxy.logged(|line| line["reason"] == "max_duration").await;
 }
 
+#[tokio::test]
+async fn the_longest_duration_invites_a_repetition_only_of_an_incomplete_request() {
+    let upstream = Upstream::stalls();
+    let proxy = proxy(&with("    max_duration: 1s\n", "", &[upstream.address()])).await;
+    for (length, status) in [(4, 504), (5, 408)] {
+        let mut client = Client::connect(proxy.web()).await;
+        client
+            .send(format!(
+                "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\nbody"
+            ))
+            .await;
+        assert_eq!(client.answer_head().await.0, status);
+        assert_eq!(
+            proxy.logged(|line| line["status"] == status).await["reason"],
+            "max_duration"
+        );
+    }
+}
+
 over_both!(the_longest_duration_also_ends_a_response_that_waits_for_its_client);
 async fn the_longest_duration_also_ends_a_response_that_waits_for_its_client(version: Version) {
     let upstream = Upstream::each(|mut peer| async move {

@@ -118,9 +118,10 @@ pub(crate) fn end(cx: &mut RequestCx) {
     span.number("bellwether.attempts", trace.attempts.get());
     span.text("bellwether.reason", record.reason.map_or("", Reason::name));
     describe_response(&mut span, record.status, record.grpc_status);
+    let is_planned_end = record.reason == Some(Reason::MaxDuration) && record.status < 500;
     // For a server, mistakes of the client are no errors.
     match (record.reason, record.grpc_status) {
-        (Some(reason), _) if reason.status() >= 500 => span.fail(reason.name()),
+        (Some(reason), _) if reason.status() >= 500 && !is_planned_end => span.fail(reason.name()),
         (_, Some(code @ (2 | 4 | 12..=15))) => span.fail(GrpcCode::new(code).name()),
         _ if record.status >= 500 => span.fail(&record.status.to_string()),
         _ => {}
