@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::h2::{H2, H2Upstream, collect, echo, uri, write};
 use crate::support::proxy::{proxy, with};
-use crate::support::{eventually, soon};
+use crate::support::{eventually, eventually_async, soon};
 
 const HTTP2: &str = "    protocol: http2\n";
 
@@ -78,6 +78,10 @@ async fn unread_uploads_stop_no_later_request() {
         assert_eq!(collect(answer).await.expect("an answer").json()["body"], "small");
     }
     assert_eq!(upstream.connections(), 2);
+    eventually_async("the spare connection is closed", || async {
+        proxy.metrics().await.sum("bellwether_upstream_connections", &[]) == 1.0
+    })
+    .await;
 }
 
 /// Passes on one connection, and closes all others at once, as Node does at its `maxConnections`.

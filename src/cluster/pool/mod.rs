@@ -122,6 +122,7 @@ struct SharedConnection {
     connection: http2::client::Http2Connection,
     guard: Rc<RefCell<OpenConnection>>,
     used: Moment,
+    is_spare: bool,
 }
 
 impl SharedConnection {
@@ -590,6 +591,7 @@ impl Pool {
                     connection: connection.clone(),
                     guard: Rc::clone(&guard),
                     used,
+                    is_spare: false,
                 });
                 PoolsState::sweep_soon(&self.owner);
                 Ok(PooledConnection::Http2(connection, guard))
@@ -654,6 +656,7 @@ impl Pool {
                 entry.used = now;
             } else if now.since(entry.used)
                 >= level.idle_timeout(self.idle_timeout.get().unwrap_or(IDLE_HTTP2))
+                || (entry.is_spare && now.since(entry.used) >= spare::IDLE)
                 || entry.guard.borrow().endpoint.is_room_wanted()
             {
                 entry.guard.borrow_mut().reason = CloseReason::Idle;

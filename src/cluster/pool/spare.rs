@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bellwether_net::PeerInfo;
 
-use super::{OpeningTurn, Pool, PooledConnection};
+use super::{OpeningTurn, Pool, PooledConnection, SharedConnection};
 use crate::{Cluster, Endpoint};
 
 /// Time for which a window must stay full.
@@ -18,6 +18,8 @@ const MOST: usize = 32;
 /// Time limit for opening one, and the pause after a failure.
 const OPENING: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_secs(5);
+/// Idle timeout of a spare connection, which may hold a place that another worker needs.
+pub(super) const IDLE: Duration = Duration::from_secs(1);
 
 impl Pool {
     /// Returns when the best connection of the pool takes content, or nothing can be done about that.
@@ -66,7 +68,10 @@ impl Pool {
             return false;
         };
         // Kept from other requests until it works: an endpoint at its limit may accept a connection only to close it.
-        let spare = self.shared.borrow_mut().pop();
+        let spare = self.shared.borrow_mut().pop().map(|entry| SharedConnection {
+            is_spare: true,
+            ..entry
+        });
         let _turn = OpeningTurn::take(self);
         connection.settled().await;
         let works = connection.has_room();
