@@ -156,6 +156,30 @@ async fn trailers_go_both_ways_with_an_http_2_upstream() {
 }
 
 #[tokio::test]
+async fn a_browser_gets_trailers_only_if_it_asks_for_them() {
+    let upstream = Upstream::each(|mut peer| async move {
+        while peer.request().await?.is_some() {
+            peer.send(
+                b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nx-sum: 42\r\n\r\n",
+            )
+            .await?;
+        }
+        Ok(())
+    });
+    let (_proxy, client, _site) = serve([""; 3], upstream.address()).await;
+    let browser = || Request::get(uri("/")).header("sec-fetch-mode", "cors");
+    for (request, sum) in [
+        (browser(), None),
+        (browser().header("te", "trailers"), Some("42")),
+        (Request::get(uri("/")), Some("42")),
+    ] {
+        let answer = client.ask(request, b"").await;
+        assert_eq!(answer.text(), "ok");
+        assert_eq!(answer.trailers.get("x-sum"), sum);
+    }
+}
+
+#[tokio::test]
 async fn early_hints_come_first_and_head_204_and_304_end_with_their_headers() {
     let upstream = Upstream::each(|mut peer| async move {
         while let Some(received) = peer.request().await? {

@@ -346,6 +346,7 @@ impl<S: Service> StreamTask<S> {
         let is_call = has_content && head.as_ref().is_ok_and(|head| linger::is_call(&head.headers));
         let is_sent = match head {
             Ok(head) => {
+                stream.outgoing.borrow_mut().adapt_to(&head.headers);
                 let mut call = service.call(inbound(head, stream));
                 let reply = poll_fn(|cx| {
                     if let Poll::Ready(reply) = call.as_mut().poll(cx) {

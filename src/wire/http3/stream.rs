@@ -156,6 +156,7 @@ pub(super) struct Outgoing {
     /// drops a buffer when the stream is acknowledged up to there.
     receipt: Option<Bytes>,
     has_final_head: bool,
+    drops_trailers: bool,
     /// Number of writes, to tell a slow client from one that has stopped.
     pub(super) writes: u64,
 }
@@ -168,8 +169,15 @@ impl Outgoing {
             chunks: Default::default(),
             receipt: None,
             has_final_head: false,
+            drops_trailers: false,
             writes: 0,
         }
+    }
+
+    /// Leaves out trailers for a browser that has not asked for them. Chromium often fails a response that has some.
+    pub(super) fn adapt_to(&mut self, request: &Headers) {
+        self.drops_trailers =
+            !request.has(HeaderFlags::TE) && request.contains_key(crate::linger::FETCH_MODE);
     }
 
     /// Adds the final head, with room for the content that is expected.
@@ -191,8 +199,10 @@ impl Outgoing {
                     false => self.chunks[1] = data,
                 }
             }
-            Err(Ok(trailers)) => qpack::put_frame(&mut self.copied, None, &Headers::from(&trailers)),
-            Err(Err(_)) => {}
+            Err(Ok(trailers)) if !self.drops_trailers => {
+                qpack::put_frame(&mut self.copied, None, &Headers::from(&trailers))
+            }
+            Err(_) => {}
         }
     }
 
