@@ -200,7 +200,7 @@ impl Outgoing {
                 }
             }
             Err(Ok(trailers)) if !self.drops_trailers => {
-                qpack::put_frame(&mut self.copied, None, &Headers::from(&trailers))
+                qpack::put_frame(&mut self.copied, None, &Headers::from(&trailers));
             }
             Err(_) => {}
         }
