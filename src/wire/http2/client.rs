@@ -173,12 +173,12 @@ impl Http2Connection {
         self.state.send_window.is_full() && self.active() > 0
     }
 
-    /// If the connection is blocked, the time of the first call of this since its window last had room.
+    /// If the connection is blocked, the time of the first call of this since the peer last granted window.
     pub fn blocked_since(&self, now: Moment) -> Option<Moment> {
         self.is_blocked().then(|| self.state.send_window.full_since(now))
     }
 
-    /// Waits until the window has room, after [`Self::blocked_since`] has returned a time.
+    /// Waits until the peer grants window, after [`Self::blocked_since`] has returned a time.
     pub async fn window_grown(&self) {
         self.state.send_window.grown.notified().await;
     }

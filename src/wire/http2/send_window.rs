@@ -22,9 +22,9 @@ const LEAST: u32 = 16 * 1024;
 pub(super) struct SendWindow {
     /// Bytes of content that may be sent.
     bytes: Cell<u32>,
-    /// First time since it last had room at which somebody found it full.
+    /// First time since it last grew at which somebody found it full.
     found_full: Cell<Option<Moment>>,
-    /// Notified when it has room again.
+    /// Notified when it grows after that.
     pub(super) grown: Notify,
 }
 
@@ -42,8 +42,7 @@ impl SendWindow {
 
     fn grow(&self, increment: u32) {
         self.bytes.update(|bytes| bytes.saturating_add(increment));
-        // A slow reader grants a few bytes at a time.
-        if !self.is_full() && self.found_full.take().is_some() {
+        if self.found_full.take().is_some() {
             self.grown.notify_waiters();
         }
     }
@@ -142,18 +141,6 @@ mod tests {
     fn frame(kind: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
         let length = (payload.len() as u32).to_be_bytes();
         [&length[1..], &[kind, 0], &stream.to_be_bytes(), payload].concat()
-    }
-
-    #[test]
-    fn a_trickle_does_not_end_a_stall() {
-        let (window, first) = (WindowWatch::new(()).window, Moment::default());
-        let later = first.plus(std::time::Duration::from_secs(1));
-        for (increment, since) in [(4096, first), (LEAST, later)] {
-            window.bytes.set(0);
-            window.full_since(first);
-            window.grow(increment);
-            assert_eq!(window.full_since(later), since);
-        }
     }
 
     #[test]
