@@ -521,6 +521,55 @@ async fn small_frames_for_a_service_that_does_not_read_are_not_read_ahead() {
 }
 
 #[tokio::test]
+async fn a_window_full_of_small_messages_of_mixed_sizes_arrives_whole() {
+    let reads = std::sync::Arc::new(tokio::sync::Notify::new());
+    let (resumed, (bodies, mut arrived)) = (reads.clone(), tokio::sync::mpsc::unbounded_channel());
+    let upstream = H2Upstream::each(move |request, respond| {
+        let (resumed, bodies) = (resumed.clone(), bodies.clone());
+        async move {
+            resumed.notified().await;
+            let (mut stream, mut body) = (request.into_body(), Vec::new());
+            while let Some(Ok(data)) = stream.data().await {
+                drop(stream.flow_control().release_capacity(data.len()));
+                body.extend_from_slice(&data);
+            }
+            drop((bodies.send(body), respond));
+        }
+    });
+    let (_proxy, client, _site) = serve(HTTP2, upstream.address()).await;
+    let frames = || client.quic.stats().frame_tx.stream;
+    for sizes in [&[200, 10, 10][..], &[400, 1, 1, 1, 1][..]] {
+        // Fills the upstream's window.
+        let mut sent = vec![0; 1 << 20];
+        let (mut send, _recv) = client
+            .raw(&[head("POST", "/", &[]), frame(0, &sent)].concat())
+            .await;
+        for (number, size) in sizes.iter().cycle().take(2400).enumerate() {
+            let (message, before) = (vec![number as u8; *size], frames());
+            soon("room", send.write_all(&frame(0, &message)))
+                .await
+                .expect("a stream");
+            sent.extend(message);
+            // Each in a packet of its own.
+            while frames() == before && client.quic.close_reason().is_none() {
+                tokio::task::yield_now().await;
+            }
+        }
+        send.finish().expect("a stream");
+        soon("the acknowledgement", send.stopped())
+            .await
+            .expect("a connection");
+        reads.notify_one();
+        assert!(
+            soon("the body", arrived.recv())
+                .await
+                .is_some_and(|body| body == sent)
+        );
+        client.quic.force_key_update();
+    }
+}
+
+#[tokio::test]
 async fn alt_svc_names_the_port_that_the_client_has_used() {
     let upstream =
         Upstream::sends(&b"HTTP/1.1 200 OK\r\nalt-svc: h3=\":9\"\r\ncontent-length: 0\r\n\r\n"[..]);

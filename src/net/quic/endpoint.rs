@@ -19,6 +19,7 @@ use crate::tls::{HandshakeError, ServerTls, quic};
 /// Bytes that a client may send ahead of what has been read.
 const CONNECTION_WINDOW: u32 = 1 << 20;
 const STREAM_WINDOW: u32 = 256 * 1024;
+const _: () = assert!(STREAM_WINDOW as usize <= super::padding::LARGEST_WINDOW);
 /// Number of uploads for which that has room.
 pub const FIRST_UPLOADS: u32 = CONNECTION_WINDOW / WINDOW_PER_UPLOAD;
 /// The eighth beyond the window of its stream is what quinn collects before it tells the client.

@@ -4,6 +4,7 @@
 //! stays on its socket, and so on its worker and in its process, whatever address its packets come from.
 
 mod endpoint;
+pub(crate) mod padding;
 mod sockets;
 
 pub use endpoint::{FIRST_UPLOADS, QuicAttempt, QuicEndpoint, QuicLimits, streams_for, window_for};

@@ -10,6 +10,7 @@ use rustls::{AlertDescription, ServerConfig};
 use rustls_pki_types::CertificateDer;
 
 use super::{Alpn, HandshakeError, HandshakeFailure, ServerTls, TlsInfo, alpn_on_the_wire, provider};
+use crate::quic::padding::Padding;
 
 /// Enough to read first packets and to answer with Retry; [`accept`] brings the certificates.
 pub(crate) fn without_certificates() -> io::Result<Arc<QuicServerConfig>> {
@@ -30,7 +31,8 @@ pub(crate) async fn accept(
     let rules = tls.rules().await?;
     let mut crypto = ServerConfig::clone(rules.config());
     crypto.alpn_protocols = alpn_on_the_wire(&[Alpn::Http3]);
-    config.crypto = Arc::new(QuicServerConfig::try_from(crypto).map_err(io::Error::other)?);
+    let crypto = QuicServerConfig::try_from(crypto).map_err(io::Error::other)?;
+    config.crypto = Arc::new(Padding(Arc::new(crypto)));
     let connecting = incoming.accept_with(Arc::new(config)).map_err(failed)?;
     let connection = connecting.await.map_err(failed)?;
     let hello = (connection.handshake_data()).and_then(|data| data.downcast::<HandshakeData>().ok());
