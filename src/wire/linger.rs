@@ -24,8 +24,6 @@ const AT_MOST: Duration = Duration::from_secs(30);
 const OF_CALL: Duration = Duration::from_millis(250);
 /// Greatest number of bytes that are read in an overload.
 const IN_OVERLOAD: usize = 256 * 1024;
-/// A header that all browsers send.
-pub(crate) const FETCH_MODE: &str = "sec-fetch-mode";
 
 /// Progress of an upload that is read only to be dropped.
 pub(crate) struct Linger<'a> {
@@ -69,7 +67,7 @@ pub(crate) fn is_call(headers: &Headers) -> bool {
             let kind = kind.as_bytes();
             kind.starts_with(b"application/grpc") || kind.starts_with(b"application/connect+")
         })
-        && !headers.contains_key(FETCH_MODE)
+        && !crate::streams::is_from_browser(headers)
 }
 
 /// Reads and drops the rest of a stream's content, until it ends, fails or takes too long.

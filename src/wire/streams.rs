@@ -233,6 +233,12 @@ pub(crate) fn has_too_many(headers: &Headers, limit: usize) -> bool {
     headers.len() > limit && headers.len() - headers.get_all(header::COOKIE).skip(1).count() > limit
 }
 
+/// True if a request has the header that all browsers send.
+#[inline]
+pub(crate) fn is_from_browser(headers: &Headers) -> bool {
+    headers.contains_key("sec-fetch-mode")
+}
+
 /// True if the client waits for a `100 Continue` before it sends its content (RFC 9110 §10.1.1).
 #[inline]
 pub(crate) fn expects_continue(headers: &Headers) -> bool {

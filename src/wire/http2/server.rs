@@ -26,7 +26,7 @@ use http_body::{Frame, SizeHint};
 use super::batch::{Batch, Batched};
 use super::meter::{FRAMES_PER_REQUEST, Meter, Metered};
 use super::{PumpError, RecvBody, SHARED_SMALL_FRAMES, SendPump, StreamTunnel};
-use crate::streams::{GOAWAY_GRACE, Streams, expects_continue, has_too_many};
+use crate::streams::{GOAWAY_GRACE, Streams, expects_continue, has_too_many, is_from_browser};
 use crate::{
     BodyError, Content, Drain, DrainMember, Early, Inbound, ReceivedRequest, Reply, RequestBody, Service,
     Stall, Toolbox, Tunnel, boxed, linger,
@@ -538,7 +538,7 @@ fn received(
         let headers = &request.headers;
         let body = RecvBody::new(recv, headers);
         request.body = RequestBody::Http2(Http2RequestBody {
-            is_from_browser: body.left.is_some() && headers.contains_key(linger::FETCH_MODE),
+            is_from_browser: body.left.is_some() && is_from_browser(headers),
             body: Some(body),
             respond: Rc::clone(respond),
             is_continue_owed: expects_continue(headers),

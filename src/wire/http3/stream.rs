@@ -14,6 +14,7 @@ use quinn::WriteError;
 
 use super::guard::{Fault, Guard};
 use super::{frames, on_the_wire, qpack};
+use crate::streams::is_from_browser;
 use crate::{BodyError, ReceivedRequest, Refusal};
 
 /// Content below this size is copied. A larger piece is kept as it is until the client has acknowledged it, with the whole
@@ -176,8 +177,7 @@ impl Outgoing {
 
     /// Leaves out trailers for a browser that has not asked for them. Chromium often fails a response that has some.
     pub(super) fn adapt_to(&mut self, request: &Headers) {
-        self.drops_trailers =
-            !request.has(HeaderFlags::TE) && request.contains_key(crate::linger::FETCH_MODE);
+        self.drops_trailers = !request.has(HeaderFlags::TE) && is_from_browser(request);
     }
 
     /// Adds the final head, with room for the content that is expected.
