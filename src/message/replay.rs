@@ -267,11 +267,6 @@ impl Replay {
         self.source.is_none()
     }
 
-    /// True if everything has arrived, whether or not it is kept.
-    pub fn has_arrived(&self) -> bool {
-        self.source.as_ref().is_none_or(|source| source.borrow().finished)
-    }
-
     /// True if everything has arrived and is kept, so that several attempts can send it at once.
     pub fn is_complete(&self) -> bool {
         self.source.as_ref().is_none_or(|source| {

@@ -1,7 +1,7 @@
 //! Limits and timeouts of a listener and a route: exact statuses, exact reasons, and what happens to the connection.
 
 use crate::support::client::{Client, ask, get, request};
-use crate::support::h2::H2;
+use crate::support::h2::{H2, H2Upstream};
 use crate::support::proxy::{proxy, proxy_over, to, with};
 use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
@@ -345,6 +345,32 @@ async fn the_longest_duration_invites_a_repetition_only_of_an_incomplete_request
             "max_duration"
         );
     }
+}
+
+over_both!(the_longest_duration_invites_no_repetition_of_an_upload_that_the_endpoint_holds_up);
+async fn the_longest_duration_invites_no_repetition_of_an_upload_that_the_endpoint_holds_up(
+    version: Version,
+) {
+    let upstream = H2Upstream::each(|request, respond| async move {
+        let _open = (request, respond);
+        std::future::pending::<()>().await;
+    });
+    let config = with(
+        "    max_duration: 4s\n",
+        "    protocol: http2\n",
+        &[upstream.address()],
+    );
+    let proxy = proxy_over(version, &config).await;
+    let mut client = H2::connect(proxy.streams()).await;
+    let request = http::Request::post(crate::support::h2::uri("/")).body(());
+    let (_answer, mut upload) = client.start(request.expect("a request"), false).await;
+    upload
+        .send_data(vec![0; 4 << 20].into(), false)
+        .expect("a stream");
+    assert_eq!(
+        proxy.logged(|line| line["reason"] == "max_duration").await["status"],
+        504
+    );
 }
 
 over_both!(the_longest_duration_also_ends_a_response_that_waits_for_its_client);

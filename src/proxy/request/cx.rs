@@ -15,7 +15,7 @@ use bellwether_core::group::fence;
 use bellwether_core::pages::Page;
 use bellwether_core::retry::Exposure;
 use bellwether_core::shed::Priority;
-use bellwether_core::turn::{RequestClock, TimeLimit, TurnLimits};
+use bellwether_core::turn::{RequestClock, TimeLimit, Turn, TurnLimits};
 use bellwether_core::{Moment, Phase, Reason};
 use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 
@@ -162,6 +162,8 @@ pub(crate) struct TimeLimits {
     pub(crate) client_deadline: Option<Duration>,
     /// The client's deadline applies; not so if its clock seems to be wrong.
     pub(crate) obeys_client: bool,
+    /// Side that was waited for when a limit was last reached.
+    pub(crate) turn_at_limit: Cell<Turn>,
 }
 
 /// The call as its breaker counts it.
@@ -302,6 +304,7 @@ impl RequestCx {
                 clock: RefCell::new(RequestClock::new(TurnLimits::NONE, started, started)),
                 client_deadline: None,
                 obeys_client: false,
+                turn_at_limit: Cell::new(Turn::Service),
                 attempt_ends: Moment::FAR_FUTURE,
             },
             upstream: UpstreamState::new(started, false),

@@ -4,6 +4,7 @@ use bellwether_core::Reason;
 use bellwether_core::blame::{Ending, reported};
 use bellwether_core::group::fence::WriteOutcome;
 use bellwether_core::retry::Exposure;
+use bellwether_core::turn::Turn;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response, StatusCode};
 
@@ -18,13 +19,13 @@ impl RequestCx {
     pub(crate) fn refusal(&self, reason: Reason, format: ErrorFormat) -> Response<Bytes> {
         let route = self.route();
         let cluster = self.cluster_in_use();
-        // Browsers repeat even a POST after a 408, so it is only for a request that no service has whole (RFC 9110 §15.5.9).
-        let is_incomplete = reason == Reason::MaxDuration && !self.replay.has_arrived();
+        // Browsers repeat even a POST after a 408, so it is only for a client that was waited for (RFC 9110 §15.5.9).
+        let is_client_late = reason == Reason::MaxDuration && self.time.turn_at_limit.get() == Turn::Client;
         let mut response = ErrorReply {
             status: self
                 .refusal
                 .status
-                .or(is_incomplete.then_some(StatusCode::REQUEST_TIMEOUT)),
+                .or(is_client_late.then_some(StatusCode::REQUEST_TIMEOUT)),
             route: route.map(|route| &*route.name),
             cluster: cluster.map(|cluster| &*cluster.name),
             detail: self.refusal.detail.as_deref(),

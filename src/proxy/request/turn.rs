@@ -105,6 +105,7 @@ impl RequestCx {
             let now = self.worker.tools.wheel.now();
             if let Some(limit) = clock.reached(now, || self.places()) {
                 self.upstream.reached.set(Some(limit));
+                self.time.turn_at_limit.set(clock.turn());
                 return Poll::Ready(limit);
             }
             self.arm(&clock);
