@@ -150,6 +150,26 @@ async fn a_browser_may_finish_an_upload_that_was_refused() {
 }
 
 #[tokio::test]
+async fn in_critical_danger_a_refused_upload_is_stopped() {
+    let (upstream, site) = (Upstream::stalls(), Site::new());
+    let config = site.config(["", "    max_body_size: 1KiB\n", ""], upstream.address());
+    let proxy = proxy(&crate::admission::may_use(&config, "4GiB")).await;
+    let client = site.connect(proxy.web()).await;
+    assert_eq!(
+        client
+            .raw_status(&[head("PUT", "/", &[]), frame(0, &[0; 2000])].concat())
+            .await,
+        413
+    );
+    proxy.reload(&crate::admission::may_use(&config, "1MiB")).await;
+    crate::admission::level(&proxy, "critical").await;
+    let fields = [("content-length", "2000000"), ("sec-fetch-mode", "cors")];
+    let (mut upload, _response) = client.raw(&head("PUT", "/", &fields)).await;
+    let sent = soon("the upload", upload.write_all(&frame(0, &vec![0; 2_000_000]))).await;
+    assert_eq!(sent, Err(quinn::WriteError::Stopped(NO_ERROR.into())));
+}
+
+#[tokio::test]
 async fn a_removed_or_revoked_certificate_loses_its_connection() {
     let (upstream, mut site) = (Upstream::answers(200, "ok"), Site::new());
     let [ada, bob, eve] =

@@ -608,3 +608,18 @@ async fn a_stream_continues_its_trace_and_names_its_version(version: Version) {
         Some(&*traceparent(&attempt))
     );
 }
+
+#[tokio::test]
+async fn the_longest_duration_is_an_error_only_before_the_response() {
+    let stream = Upstream::sends(&b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n"[..]);
+    for (app, is_error) in [(stream, false), (Upstream::stalls(), true)] {
+        let collector = collector();
+        let config = with("    max_duration: 2s\n", "", &[app.address()]);
+        let proxy = proxy(&(config + &tracing(collector.address(), ALL))).await;
+        let mut client = Client::connect(proxy.web()).await;
+        client.send(request("GET", "/", "", b"")).await;
+        let [span, _] = spans(&collector).await;
+        assert_eq!(span.get("bellwether.reason"), "max_duration");
+        assert_eq!(span.is_error(), is_error);
+    }
+}
