@@ -336,6 +336,12 @@ impl RequestClock {
         Some(due.limit)
     }
 
+    /// Starts `body_idle` again without any progress. The time so far still counts for the rate.
+    pub fn renew_wait(&mut self, now: Moment) {
+        self.waited += now.since(self.client);
+        self.client = now;
+    }
+
     /// Time at which a client that sends nothing more falls below `rate`, averaged over all waits for it.
     fn slow_at(&self, rate: u64) -> Due {
         let received = self.seen.map_or(0, |seen| seen.received);

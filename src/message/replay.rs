@@ -355,6 +355,12 @@ impl Replay {
         self.source.as_ref().and_then(|source| source.borrow().failed)
     }
 
+    /// See [`RequestBody::renew_wait`].
+    #[cold]
+    pub fn renew_wait(&self, waited: std::time::Duration) -> bool {
+        (self.source.as_ref()).is_some_and(|source| source.borrow().body.renew_wait(waited))
+    }
+
     /// Number of bytes received from the client so far.
     pub fn received(&self) -> u64 {
         self.source.as_ref().map_or(0, |source| source.borrow().received)

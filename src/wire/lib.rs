@@ -111,6 +111,15 @@ impl RequestBody {
         }
     }
 
+    /// True if content that has not come for so long deserves another wait, because the client was sending other requests instead.
+    pub fn renew_wait(&self, waited: Duration) -> bool {
+        match self {
+            Self::Empty | Self::Full(_) | Self::Http1(_) | Self::Http2(_) => false,
+            Self::Http3(body) => body.renew_wait(waited),
+            Self::Base64(body) => body.text.renew_wait(waited),
+        }
+    }
+
     /// True if the client waits for a `100 Continue` before it sends its content (RFC 9110 §10.1.1). Polling sends it, unless it
     /// is withheld.
     pub fn awaits_continue(&self) -> bool {

@@ -170,6 +170,47 @@ async fn in_critical_danger_a_refused_upload_is_stopped() {
 }
 
 #[tokio::test]
+async fn requests_may_wait_at_the_client_as_long_as_it_sends_another() {
+    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
+    let listener = "    timeouts: { headers: 2s, body_idle: 2s }\n";
+    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let post = head("POST", "/", &[("sec-fetch-mode", "cors")]);
+    let whole = [&post[..], &frame(0, b"body")].concat();
+    let mut waiting = Vec::new();
+    for sent in [0, 20, post.len()] {
+        waiting.push((
+            sent,
+            client.raw(&whole[..sent]).await,
+            client.raw(&whole[..sent]).await,
+        ));
+    }
+    let (_open, of_no_browser) = client.raw(&head("POST", "/", &[])).await;
+    let (mut upload, _response) = client.raw(&post).await;
+    let uploading = tokio::spawn(async move {
+        while upload.write_all(&frame(0, &[0; 4000])).await.is_ok() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    });
+    assert_eq!(status(of_no_browser).await, 408);
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    let mut stalled = Vec::new();
+    for (sent, (mut request, response), other) in waiting {
+        request
+            .write_all(&whole[sent..])
+            .await
+            .expect("it is not stopped");
+        drop(request);
+        assert_eq!(status(response).await, 200, "after {sent} bytes");
+        stalled.push(other);
+    }
+    uploading.abort();
+    for (_open, response) in stalled {
+        assert_eq!(status(response).await, 408);
+    }
+}
+
+#[tokio::test]
 async fn a_removed_or_revoked_certificate_loses_its_connection() {
     let (upstream, mut site) = (Upstream::answers(200, "ok"), Site::new());
     let [ada, bob, eve] =

@@ -103,10 +103,14 @@ impl RequestCx {
         while self.time.timer.poll_expired(task).is_ready() {
             let mut clock = self.time.clock.borrow_mut();
             let now = self.worker.tools.wheel.now();
-            if let Some(limit) = clock.reached(now, || self.places()) {
-                self.upstream.reached.set(Some(limit));
-                self.time.turn_at_limit.set(clock.turn());
-                return Poll::Ready(limit);
+            match clock.reached(now, || self.places()) {
+                Some(TimeLimit::BodyIdle(idle)) if self.replay.renew_wait(idle) => clock.renew_wait(now),
+                Some(limit) => {
+                    self.upstream.reached.set(Some(limit));
+                    self.time.turn_at_limit.set(clock.turn());
+                    return Poll::Ready(limit);
+                }
+                None => {}
             }
             self.arm(&clock);
         }

@@ -18,6 +18,7 @@ pub mod server;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod uplink;
 
 use h3::error::Code;
 use quinn::VarInt;

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bellwether_headers::{HeaderFlags, Headers};
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -13,6 +14,7 @@ use http_body::{Frame, SizeHint};
 use quinn::WriteError;
 
 use super::guard::{Fault, Guard};
+use super::uplink::Uplink;
 use super::{frames, on_the_wire, qpack};
 use crate::streams::is_from_browser;
 use crate::{BodyError, ReceivedRequest, Refusal};
@@ -60,15 +62,22 @@ pub(super) struct Incoming {
     stream: quinn::RecvStream,
     connection: quinn::Connection,
     pub(super) guard: Guard,
+    pub(super) uplink: Uplink,
     pub(super) broken: Option<Broken>,
 }
 
 impl Incoming {
-    pub(super) const fn new(stream: quinn::RecvStream, connection: quinn::Connection, guard: Guard) -> Self {
+    pub(super) const fn new(
+        stream: quinn::RecvStream,
+        connection: quinn::Connection,
+        guard: Guard,
+        uplink: Uplink,
+    ) -> Self {
         Self {
             stream,
             connection,
             guard,
+            uplink,
             broken: None,
         }
     }
@@ -77,7 +86,10 @@ impl Incoming {
         loop {
             let is_dry = self.poll_read(cx)?.is_pending();
             match self.guard.head(is_dry) {
-                Ok(Some(head)) => return Poll::Ready(Ok(head)),
+                Ok(Some(head)) => {
+                    self.uplink.deliver(head.headers.size_hint());
+                    return Poll::Ready(Ok(head));
+                }
                 Ok(None) if is_dry => return Poll::Pending,
                 Ok(None) => {}
                 Err(fault) => return Poll::Ready(Err(self.fail(fault))),
@@ -95,7 +107,11 @@ impl Incoming {
         loop {
             match self.guard.content() {
                 Ok(None) if !self.guard.is_done() => ready!(self.poll_read(cx))?,
-                Ok(frame) => return Poll::Ready(Ok(frame)),
+                Ok(frame) => {
+                    let data = frame.as_ref().and_then(Frame::data_ref);
+                    self.uplink.deliver(data.map_or(0, Bytes::len));
+                    return Poll::Ready(Ok(frame));
+                }
                 Err(fault) => return Poll::Ready(Err(self.fail(fault))),
             }
         }
@@ -252,6 +268,7 @@ pub struct Http3RequestBody {
     pub(crate) is_continue_owed: bool,
     /// True if polling must not send the `100 Continue` yet.
     pub(crate) is_continue_withheld: bool,
+    pub(super) is_from_browser: bool,
 }
 
 // Not inlined, so that the code of other protocols stays as small as it is without this one.
@@ -272,6 +289,11 @@ impl Http3RequestBody {
             Broken::Gone => BodyError::Truncated,
             Broken::Refused(refusal) => BodyError::Malformed(refusal.name()),
         })
+    }
+
+    /// Only for a browser: the connection of another proxy is always busy, and a stalled upload occupies an endpoint.
+    pub(crate) fn renew_wait(&self, waited: Duration) -> bool {
+        self.is_from_browser && self.stream.incoming.borrow_mut().uplink.renew_wait(waited)
     }
 
     #[cold]
