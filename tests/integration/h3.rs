@@ -570,6 +570,46 @@ async fn a_window_full_of_small_messages_of_mixed_sizes_arrives_whole() {
 }
 
 #[tokio::test]
+async fn single_bytes_reach_an_http_2_upstream_in_few_frames() {
+    let (pieces, mut arrived) = tokio::sync::mpsc::unbounded_channel();
+    let upstream = H2Upstream::each(move |request, respond| {
+        let pieces = pieces.clone();
+        async move {
+            let (mut stream, _open) = (request.into_body(), respond);
+            while let Some(Ok(data)) = stream.data().await {
+                drop(pieces.send(data));
+            }
+        }
+    });
+    let (proxy, client, site) = serve(HTTP2, upstream.address()).await;
+    let content: Vec<u8> = (0..=u8::MAX).cycle().take(10_000).collect();
+    // The uploads stay open: nothing may wait for more.
+    let mut check = async || {
+        let (mut body, mut frames) = (Vec::new(), 0);
+        while body.len() < content.len() {
+            body.extend(soon("content", arrived.recv()).await.expect("a piece"));
+            frames += 1;
+        }
+        assert!(body == content && frames < 1000, "{frames} frames");
+    };
+    let mut request = head("POST", "/", &[]);
+    request.extend(content.iter().flat_map(|byte| [0, 1, *byte]));
+    let _open = client.raw(&request).await;
+    check().await;
+    let config = tls::client(site.ca.ca(), None, &["http/1.1"]);
+    let mut tcp = tls::connect(proxy.web(), NAME, &config).await.expect("TLS");
+    let mut request =
+        format!("POST / HTTP/1.1\r\nhost: {NAME}\r\ntransfer-encoding: chunked\r\n\r\n").into_bytes();
+    request.extend(
+        content
+            .iter()
+            .flat_map(|byte| [b'1', b'\r', b'\n', *byte, b'\r', b'\n']),
+    );
+    tcp.send(request).await;
+    check().await;
+}
+
+#[tokio::test]
 async fn alt_svc_names_the_port_that_the_client_has_used() {
     let upstream =
         Upstream::sends(&b"HTTP/1.1 200 OK\r\nalt-svc: h3=\":9\"\r\ncontent-length: 0\r\n\r\n"[..]);

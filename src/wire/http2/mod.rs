@@ -147,6 +147,10 @@ impl From<h2::Error> for PumpError {
 
 /// Greatest length of content that is read before the peer has room for it.
 const LITTLE: u64 = 4 * 1024;
+/// Number of pieces in a row after which small ones are joined, and the length up to which they are. The crate needs 300 bytes to
+/// queue a frame, but limits only their content.
+const BURST: u64 = 16;
+const JOINED: usize = 4 * 1024;
 
 /// Sends the content of a message, one chunk at a time, and only into an open window.
 #[derive(Debug)]
@@ -186,14 +190,30 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> SendPump<B> {
 
     /// Ready once everything has been handed to the connection.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), PumpError>> {
+        let (joins_from, mut joined) = (self.sent + BURST, Vec::new());
         loop {
             // Short content is read whatever the window, because waiting for room costs more than holding it.
             let little = self.sent == 0 && self.body.size_hint().upper().is_some_and(|most| most <= LITTLE);
-            self.shut = !little && self.poll_room(cx)?.is_pending();
+            self.shut = !little && joined.is_empty() && self.poll_room(cx)?.is_pending();
             if self.shut {
                 return Poll::Pending;
             }
-            let frame = match Pin::new(&mut self.body).poll_frame(cx) {
+            let polled = Pin::new(&mut self.body).poll_frame(cx);
+            if self.sent >= joins_from {
+                if let Poll::Ready(Some(Ok(frame))) = &polled
+                    && let Some(data) = frame.data_ref()
+                    && joined.len() + data.len() <= JOINED
+                    && !self.body.is_end_stream()
+                {
+                    joined.extend_from_slice(data);
+                    continue;
+                }
+                if !joined.is_empty() {
+                    self.stream.send_data(std::mem::take(&mut joined).into(), false)?;
+                    self.sent += 1;
+                }
+            }
+            let frame = match polled {
                 Poll::Ready(frame) => frame,
                 Poll::Pending => {
                     // Only this registers a waker for a reset while the content is awaited.
