@@ -211,6 +211,39 @@ async fn requests_may_wait_at_the_client_as_long_as_it_sends_another() {
 }
 
 #[tokio::test]
+async fn a_request_may_also_wait_behind_an_upload_that_is_not_read() {
+    let upstream = crate::support::h2::H2Upstream::each(|request, respond| async move {
+        let _open = (request, respond);
+        std::future::pending::<()>().await;
+    });
+    let lines = [
+        "    timeouts: { headers: 2s }\n",
+        "    match: { path: /upload }\n",
+        "    protocol: http2\n",
+    ];
+    let site = Site::new();
+    let proxy = proxy(&site.config(lines, upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let (mut request, response) = client.raw(b"").await;
+    // Fills the upstream's window.
+    let (mut upload, _response) = client
+        .raw(&[head("POST", "/upload", &[]), frame(0, &vec![0; 1 << 20])].concat())
+        .await;
+    for _ in 0..100 {
+        soon("room", upload.write_all(&frame(0, &[0; 1000])))
+            .await
+            .expect("a stream");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    request
+        .write_all(&head("GET", "/", &[]))
+        .await
+        .expect("it is not stopped");
+    drop(request);
+    assert_eq!(status(response).await, 404);
+}
+
+#[tokio::test]
 async fn a_removed_or_revoked_certificate_loses_its_connection() {
     let (upstream, mut site) = (Upstream::answers(200, "ok"), Site::new());
     let [ada, bob, eve] =

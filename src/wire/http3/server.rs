@@ -22,7 +22,6 @@ use tokio::sync::watch;
 use super::blocked::BlockedStreams;
 use super::guard::Guard;
 use super::stream::{Broken, Incoming, Outgoing, Stream};
-use super::uplink::Uplink;
 use super::{EXCESSIVE_LOAD, Http3Interim, Http3RequestBody, NO_ERROR, control, on_the_wire};
 use crate::http2::server::Http2Settings;
 use crate::streams::{GOAWAY_GRACE, Streams, expects_continue, is_from_browser};
@@ -81,7 +80,6 @@ pub async fn serve<S: Service>(
             streams,
             blocked: BlockedStreams::new(own_waker().await),
             service,
-            delivered: Rc::default(),
             malformed: Cell::new(0),
             reset: Cell::new(0),
         }),
@@ -118,8 +116,6 @@ pub(super) struct Shared<S> {
     pub(super) streams: Streams,
     pub(super) blocked: BlockedStreams,
     service: Rc<S>,
-    /// Bytes of all requests, for their [`Uplink`].
-    delivered: Rc<Cell<u64>>,
     /// Number of malformed requests, over the life of the connection.
     malformed: Cell<u32>,
     /// Number of responses that were reset without the client having asked for it.
@@ -320,9 +316,8 @@ impl<S: Service> StreamTask<S> {
             .map(|_| self.is_settled.set(true))));
         let settings = &self.shared.streams.settings;
         let guard = Guard::new(settings.header_list, settings.headers);
-        let uplink = Uplink::new(&self.shared.delivered);
         let stream = Rc::new(Stream {
-            incoming: RefCell::new(Incoming::new(recv, self.shared.connection.clone(), guard, uplink)),
+            incoming: RefCell::new(Incoming::new(recv, self.shared.connection.clone(), guard)),
             outgoing: RefCell::new(Outgoing::new(send)),
             is_unread: Cell::new(false),
             is_blocked: Cell::new(false),
@@ -401,10 +396,9 @@ impl<S: Service> StreamTask<S> {
             timer.set(self.opened.plus(streams.settings.head));
             timer
         });
-        let uplink = &mut stream.incoming.borrow_mut().uplink;
         loop {
             ready!(timer.poll_expired(cx));
-            if !uplink.renew_wait(streams.settings.head) {
+            if !stream.incoming.borrow_mut().renew_wait(streams.settings.head) {
                 return Poll::Ready(Err(Broken::Refused(Refusal::HeadTimeout)));
             }
             timer.set(streams.tools.wheel.now().plus(streams.settings.head));

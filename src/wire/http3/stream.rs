@@ -14,7 +14,7 @@ use http_body::{Frame, SizeHint};
 use quinn::WriteError;
 
 use super::guard::{Fault, Guard};
-use super::uplink::Uplink;
+use super::uplink::Arrived;
 use super::{frames, on_the_wire, qpack};
 use crate::streams::is_from_browser;
 use crate::{BodyError, ReceivedRequest, Refusal};
@@ -62,22 +62,18 @@ pub(super) struct Incoming {
     stream: quinn::RecvStream,
     connection: quinn::Connection,
     pub(super) guard: Guard,
-    pub(super) uplink: Uplink,
+    /// State of the connection when the present wait for bytes began.
+    before_wait: Option<Arrived>,
     pub(super) broken: Option<Broken>,
 }
 
 impl Incoming {
-    pub(super) const fn new(
-        stream: quinn::RecvStream,
-        connection: quinn::Connection,
-        guard: Guard,
-        uplink: Uplink,
-    ) -> Self {
+    pub(super) const fn new(stream: quinn::RecvStream, connection: quinn::Connection, guard: Guard) -> Self {
         Self {
             stream,
             connection,
             guard,
-            uplink,
+            before_wait: None,
             broken: None,
         }
     }
@@ -86,10 +82,7 @@ impl Incoming {
         loop {
             let is_dry = self.poll_read(cx)?.is_pending();
             match self.guard.head(is_dry) {
-                Ok(Some(head)) => {
-                    self.uplink.deliver(head.headers.size_hint());
-                    return Poll::Ready(Ok(head));
-                }
+                Ok(Some(head)) => return Poll::Ready(Ok(head)),
                 Ok(None) if is_dry => return Poll::Pending,
                 Ok(None) => {}
                 Err(fault) => return Poll::Ready(Err(self.fail(fault))),
@@ -107,11 +100,7 @@ impl Incoming {
         loop {
             match self.guard.content() {
                 Ok(None) if !self.guard.is_done() => ready!(self.poll_read(cx))?,
-                Ok(frame) => {
-                    let data = frame.as_ref().and_then(Frame::data_ref);
-                    self.uplink.deliver(data.map_or(0, Bytes::len));
-                    return Poll::Ready(Ok(frame));
-                }
+                Ok(frame) => return Poll::Ready(Ok(frame)),
                 Err(fault) => return Poll::Ready(Err(self.fail(fault))),
             }
         }
@@ -119,12 +108,24 @@ impl Incoming {
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Broken>> {
         let read = tokio_util::io::poll_read_buf(Pin::new(&mut self.stream), cx, self.guard.room());
-        match ready!(read) {
+        let Poll::Ready(read) = read else {
+            self.before_wait
+                .get_or_insert_with(|| Arrived::on(&self.connection));
+            return Poll::Pending;
+        };
+        self.before_wait = None;
+        match read {
             Ok(0) => self.guard.end(),
             Ok(_) => {}
             Err(_) => return Poll::Ready(Err(*self.broken.insert(Broken::Gone))),
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Begins another wait. True if the client was busy with other requests during the last one.
+    pub(super) fn renew_wait(&mut self, waited: Duration) -> bool {
+        let arrived = Arrived::on(&self.connection);
+        (self.before_wait.replace(arrived)).is_some_and(|before| arrived.fills(waited, before))
     }
 
     fn fail(&mut self, fault: Fault) -> Broken {
@@ -293,7 +294,7 @@ impl Http3RequestBody {
 
     /// Only for a browser: the connection of another proxy is always busy, and a stalled upload occupies an endpoint.
     pub(crate) fn renew_wait(&self, waited: Duration) -> bool {
-        self.is_from_browser && self.stream.incoming.borrow_mut().uplink.renew_wait(waited)
+        self.is_from_browser && self.stream.incoming.borrow_mut().renew_wait(waited)
     }
 
     #[cold]

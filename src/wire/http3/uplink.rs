@@ -3,40 +3,34 @@
 //! A browser sends nothing on a stream while one of higher priority has bytes to send. Such a stream is open even before its first
 //! byte, as soon as a later one is (RFC 9000 §3.2).
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
-/// Bytes per second from which a client counts as busy.
-const BUSY: u128 = 1000;
+/// Rate per second above which a client counts as busy. Bytes alone could be the acknowledgements of a download.
+const BUSY: Arrived = Arrived {
+    bytes: 1000,
+    stream_frames: 1,
+};
 
-/// One request's view of what its connection delivers. Only whole heads and content count, so that unfinished heads cannot keep each
-/// other open.
-#[derive(Debug)]
-pub(super) struct Uplink {
-    delivered: Rc<Cell<u64>>,
-    /// Value of `delivered` when the present wait began.
-    before: u64,
+/// What has arrived on a connection, whether or not it has been read.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Arrived {
+    bytes: u64,
+    stream_frames: u64,
 }
 
-impl Uplink {
-    pub(super) fn new(delivered: &Rc<Cell<u64>>) -> Self {
+impl Arrived {
+    pub(super) fn on(connection: &quinn::Connection) -> Self {
+        let stats = connection.stats();
         Self {
-            delivered: Rc::clone(delivered),
-            before: delivered.get(),
+            bytes: stats.udp_rx.bytes,
+            stream_frames: stats.frame_rx.stream,
         }
     }
 
-    /// Counts bytes of this request.
-    pub(super) fn deliver(&mut self, bytes: usize) {
-        self.before = self.delivered.get() + bytes as u64;
-        self.delivered.set(self.before);
-    }
-
-    /// Begins another wait. True if the client was busy with other requests during the last one.
-    pub(super) fn renew_wait(&mut self, waited: Duration) -> bool {
-        let of_others = self.delivered.get() - self.before;
-        self.before = self.delivered.get();
-        u128::from(of_others) > BUSY * waited.as_millis() / 1000
+    /// True if what came after `before` has kept the client busy for that time.
+    pub(super) fn fills(self, time: Duration, before: Self) -> bool {
+        let exceeds = |count: u64, rate: u64| u128::from(count) * 1000 > u128::from(rate) * time.as_millis();
+        exceeds(self.bytes - before.bytes, BUSY.bytes)
+            && exceeds(self.stream_frames - before.stream_frames, BUSY.stream_frames)
     }
 }
