@@ -150,6 +150,21 @@ async fn requests_that_wait_for_a_stream_get_one_at_a_drain_and_are_rejected_une
 }
 
 #[tokio::test]
+async fn the_final_goaway_has_room_for_a_client_that_sends_on() {
+    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
+    let listener = "    limits: { max_requests_per_connection: 1 }\n";
+    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let _running = client.raw(&head("POST", "/", &[])).await;
+    until_told_to_leave(&client).await;
+    let request = head("GET", "/", &[]);
+    assert_eq!(client.raw_status(&request).await, 200);
+    // Until after the final GOAWAY.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    assert_eq!(client.raw_status(&request).await, 200);
+}
+
+#[tokio::test]
 async fn a_drain_delivers_the_running_response_before_the_process_ends() {
     let (upstream, go) = slow();
     let site = Site::new();

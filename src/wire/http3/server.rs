@@ -156,8 +156,8 @@ enum Course {
     Serving,
     /// The first GOAWAY waits for a lull, until then at most.
     AboutToLeave(Moment),
-    /// The first GOAWAY was sent; new streams are accepted until the timer expires.
-    Leaving,
+    /// The first GOAWAY was sent after so many requests; new streams are accepted until the timer expires.
+    Leaving(u64),
     /// The final GOAWAY was sent.
     Closing,
 }
@@ -236,8 +236,11 @@ impl<S: Service> ServedConnection<S> {
                     None => self.leave(),
                 },
                 Course::AboutToLeave(latest) => self.leave_in_lull(latest, now),
-                Course::Leaving => {
-                    self.send_goaway(self.requests);
+                Course::Leaving(before) => {
+                    // quic-go goes on until it reaches the ID, and cannot repeat a rejected call that streams its content. So there is
+                    // room for those under way.
+                    let room = (self.requests - before).min(streams_for(streams.settings.max_streams).into());
+                    self.send_goaway(self.first_rejected.min(self.requests + room));
                     self.course = Course::Closing;
                     self.timer.set(now.plus(self.shared.delivery()));
                 }
@@ -264,7 +267,7 @@ impl<S: Service> ServedConnection<S> {
             return self.timer.set(due);
         }
         let streams = &self.shared.streams;
-        self.course = Course::Leaving;
+        self.course = Course::Leaving(self.requests);
         self.timer.set(now.plus(GOAWAY_GRACE));
         if now >= self.crowded_until && !self.shared.is_crowded() {
             return self.send_goaway(LAST_REQUEST);
