@@ -25,7 +25,7 @@ fi
 
 wanted=$(cat "$here"/packages/* | sha256sum)
 if [ "$(cat "$into/installed" 2>/dev/null)" != "$wanted" ]; then
-    for program in micromamba python3 apt-get git curl openssl; do
+    for program in micromamba python3 apt-get curl openssl; do
         command -v "$program" >/dev/null || { echo "$program is missing; see tests/applications/README.md" >&2 && exit 1; }
     done
     echo "installing in $into"
