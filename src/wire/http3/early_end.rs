@@ -8,6 +8,7 @@ use bellwether_net::wheel::TICK;
 
 use super::server::{Settled, Shared};
 use super::stream::Stream;
+use super::uplink::{self, Arrived};
 use crate::linger;
 
 impl<S> Shared<S> {
@@ -51,23 +52,21 @@ impl<S> Shared<S> {
     /// known length may go on while the client sends on any stream: its uploads may share a slow link.
     pub(super) async fn finish_upload(&self, stream: &Stream, is_call: bool) {
         const SILENCE: Duration = Duration::from_secs(10);
-        const AT_MOST: Duration = Duration::from_hours(1);
         let tools = &self.streams.tools;
-        let frames = || self.connection.stats().frame_rx.stream;
         let began = tools.wheel.now();
         let mut heard = began;
         loop {
-            let before = frames();
+            let before = Arrived::on(&self.connection);
             linger::discard(tools, is_call, |cx| {
                 (stream.incoming.borrow_mut().poll_content(cx)).map(Result::transpose)
             })
             .await;
             let (now, incoming) = (tools.wheel.now(), stream.incoming.borrow());
-            if frames() > before {
+            if Arrived::on(&self.connection).has_frames_since(before) {
                 heard = now;
             }
             let has_more = incoming.broken.is_none() && incoming.guard.left().is_some_and(|left| left > 0);
-            let is_late = now >= heard.plus(SILENCE).min(began.plus(AT_MOST));
+            let is_late = now >= heard.plus(SILENCE).min(began.plus(uplink::AT_MOST));
             if !has_more || is_late || tools.level().resets_streams() {
                 return;
             }

@@ -14,7 +14,7 @@ use http_body::{Frame, SizeHint};
 use quinn::WriteError;
 
 use super::guard::{Fault, Guard};
-use super::uplink::Arrived;
+use super::uplink::{Arrived, Waits};
 use super::{frames, on_the_wire, qpack};
 use crate::streams::is_from_browser;
 use crate::{BodyError, ReceivedRequest, Refusal};
@@ -62,18 +62,17 @@ pub(super) struct Incoming {
     stream: quinn::RecvStream,
     connection: quinn::Connection,
     pub(super) guard: Guard,
-    /// State of the connection when the present wait for bytes began.
-    before_wait: Option<Arrived>,
+    waits: Waits,
     pub(super) broken: Option<Broken>,
 }
 
 impl Incoming {
-    pub(super) const fn new(stream: quinn::RecvStream, connection: quinn::Connection, guard: Guard) -> Self {
+    pub(super) fn new(stream: quinn::RecvStream, connection: quinn::Connection, guard: Guard) -> Self {
         Self {
             stream,
             connection,
             guard,
-            before_wait: None,
+            waits: Waits::default(),
             broken: None,
         }
     }
@@ -109,11 +108,10 @@ impl Incoming {
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Broken>> {
         let read = tokio_util::io::poll_read_buf(Pin::new(&mut self.stream), cx, self.guard.room());
         let Poll::Ready(read) = read else {
-            self.before_wait
-                .get_or_insert_with(|| Arrived::on(&self.connection));
+            self.waits.begin(|| Arrived::on(&self.connection));
             return Poll::Pending;
         };
-        self.before_wait = None;
+        self.waits.end();
         match read {
             Ok(0) => self.guard.end(),
             Ok(_) => {}
@@ -122,10 +120,9 @@ impl Incoming {
         Poll::Ready(Ok(()))
     }
 
-    /// Begins another wait. True if the client was busy with other requests during the last one.
+    /// True if a timeout is to start again, because the client was busy with other requests.
     pub(super) fn renew_wait(&mut self, waited: Duration) -> bool {
-        let arrived = Arrived::on(&self.connection);
-        (self.before_wait.replace(arrived)).is_some_and(|before| arrived.fills(waited, before))
+        self.waits.renew(waited, Arrived::on(&self.connection))
     }
 
     fn fail(&mut self, fault: Fault) -> Broken {
