@@ -6,9 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::Request;
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::Notify;
 
-use crate::support::h3::{H3, NAME, Site, any_port, collect, head, lossy_path, uri};
+use crate::support::h3::{H3, NAME, Site, any_port, collect, head, lossy_path, status, uri};
 use crate::support::proxy::{Proxy, children, proxy};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon, tls};
@@ -150,18 +151,38 @@ async fn requests_that_wait_for_a_stream_get_one_at_a_drain_and_are_rejected_une
 }
 
 #[tokio::test]
-async fn the_final_goaway_has_room_for_a_client_that_sends_on() {
+async fn a_client_that_sends_on_after_the_goaway_gets_room_until_it_pauses() {
     let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
     let listener = "    limits: { max_requests_per_connection: 1 }\n";
     let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
-    let client = site.connect(proxy.web()).await;
-    let _running = client.raw(&head("POST", "/", &[])).await;
-    until_told_to_leave(&client).await;
-    let request = head("GET", "/", &[]);
-    assert_eq!(client.raw_status(&request).await, 200);
-    // Until after the final GOAWAY.
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-    assert_eq!(client.raw_status(&request).await, 200);
+    // Without the h3 crate, which would read the control stream.
+    let endpoint = quinn::Endpoint::client(any_port()).expect("a socket");
+    let connecting = endpoint.connect_with(site.client(None), proxy.web(), NAME);
+    let quic = soon("a handshake", connecting.expect("a name"))
+        .await
+        .expect("a connection");
+    let mut control = soon("a stream", quic.accept_uni()).await.expect("a connection");
+    let mut until_goaway = async |id: &[u8]| {
+        let (goaway, mut read) = ([&[7, id.len() as u8], id].concat(), Vec::new());
+        while !read.ends_with(&goaway) {
+            read.push(soon("GOAWAY", control.read_u8()).await.expect("a stream"));
+        }
+    };
+    let open = async |method| {
+        let (mut send, recv) = quic.open_bi().await.expect("a stream");
+        send.write_all(&head(method, "/", &[])).await.expect("a stream");
+        (send, recv)
+    };
+
+    let _running = open("POST").await;
+    until_goaway(&(u64::MAX - 3).to_be_bytes()).await;
+    let _late = [open("POST").await, open("POST").await, open("POST").await];
+    until_goaway(&[4 * (4 + 3)]).await;
+    let (request, response) = open("GET").await;
+    drop(request);
+    assert_eq!(status(response).await, 200);
+    until_goaway(&[4 * (5 + 1)]).await;
+    until_goaway(&[4 * 5]).await;
 }
 
 #[tokio::test]

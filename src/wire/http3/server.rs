@@ -156,7 +156,7 @@ enum Course {
     Serving,
     /// The first GOAWAY waits for a lull, until then at most.
     AboutToLeave(Moment),
-    /// The first GOAWAY was sent after so many requests; new streams are accepted until the timer expires.
+    /// A GOAWAY with room for more was sent after so many requests; the next follows when the timer expires.
     Leaving(u64),
     /// The final GOAWAY was sent.
     Closing,
@@ -237,12 +237,18 @@ impl<S: Service> ServedConnection<S> {
                 },
                 Course::AboutToLeave(latest) => self.leave_in_lull(latest, now),
                 Course::Leaving(before) => {
-                    // quic-go goes on until it reaches the ID, and cannot repeat a rejected call that streams its content. So there is
-                    // room for those under way.
+                    // Older quic-go goes on until it reaches the ID, and cannot repeat a rejected call that streams its content. So
+                    // there is room for as many as last came. What is left of it at least halves with each GOAWAY.
                     let room = (self.requests - before).min(streams_for(streams.settings.max_streams).into());
+                    let is_in_use = streams.active.get() > 0;
                     self.send_goaway(self.first_rejected.min(self.requests + room));
-                    self.course = Course::Closing;
-                    self.timer.set(now.plus(self.shared.delivery()));
+                    if is_in_use && self.requests < self.first_rejected {
+                        self.course = Course::Leaving(self.requests);
+                        self.timer.set(now.plus(GOAWAY_GRACE));
+                    } else {
+                        self.course = Course::Closing;
+                        self.timer.set(now.plus(self.shared.delivery()));
+                    }
                 }
                 Course::Closing if streams.active.get() > 0 => break,
                 Course::Closing if now < quiet => self.timer.set(quiet),
