@@ -174,19 +174,18 @@ impl Streams {
         self.old_at.map_or(idle_at, |old| old.min(idle_at))
     }
 
-    /// Time for which a connection may be idle at the present load.
-    pub(crate) fn keep_alive(&self) -> Duration {
-        (self.tools.connection_level()).idle_timeout(self.settings.keep_alive)
-    }
-
     /// Time at which to ask again; none if the connection is too old, or has been idle for too long.
     pub(crate) fn next_look(&self, now: Moment) -> Option<Moment> {
+        let keep_alive = self
+            .tools
+            .connection_level()
+            .idle_timeout(self.settings.keep_alive);
         let from = if self.active.get() == 0 {
             self.idle_since.get()
         } else {
             now
         };
-        let next = from.plus(self.keep_alive());
+        let next = from.plus(keep_alive);
         Some(self.old_at.map_or(next, |old| old.min(next))).filter(|next| *next > now)
     }
 

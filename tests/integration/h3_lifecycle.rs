@@ -1,6 +1,6 @@
 //! QUIC connections through reloads, migrations, drains and replacements, and the limits for their handshakes.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::Notify;
 
-use crate::support::h3::{H3, NAME, Site, any_port, collect, head, lossy_path, relay, status, uri};
+use crate::support::h3::{H3, NAME, Site, any_port, collect, head, lossy_path, status, uri};
 use crate::support::proxy::{Proxy, children, proxy};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon, tls};
@@ -150,79 +150,17 @@ async fn requests_that_wait_for_a_stream_get_one_at_a_drain_and_are_rejected_une
     assert_eq!((upstream.requests(), upstream.open()), (4, 4));
 }
 
-/// A connection without the h3 crate, which would keep the unidirectional streams.
-async fn bare_quic(site: &Site, address: SocketAddr) -> quinn::Connection {
-    let endpoint = quinn::Endpoint::client(any_port()).expect("a socket");
-    let (mut config, mut transport) = (site.client(None), quinn::TransportConfig::default());
-    transport.max_idle_timeout(None);
-    config.transport_config(Arc::new(transport));
-    let connecting = endpoint.connect_with(config, address, NAME);
-    (soon("a handshake", connecting.expect("a name")).await).expect("a connection")
-}
-
-#[tokio::test]
-async fn a_drain_waits_for_the_close_only_of_a_live_client_like_quic_go() {
-    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
-    let config = site.config(["", "", ""], upstream.address());
-    let proxy = proxy(&format!(
-        "{config}runtime: {{ overload: off, drain: {{ min: 0s, max: 10m }} }}\n"
-    ))
-    .await;
-    let connect = async |address, setting: u8| {
-        let quic = bare_quic(&site, address).await;
-        let mut control = quic.open_uni().await.expect("a stream");
-        control
-            .write_all(&[0, 4, 2, setting, 63])
-            .await
-            .expect("a stream");
-        let (mut request, response) = quic.open_bi().await.expect("a stream");
-        request.write_all(&head("GET", "/", &[])).await.expect("a stream");
-        drop(request);
-        assert_eq!(status(response).await, 200);
-        (quic, control)
-    };
-    let (path, relay) = relay(proxy.web(), |_| false).await;
-    let (table_size, reserved) = (0x1, 0x21);
-    let vanished = bare_quic(&site, path).await;
-    let _served = soon("a stream", vanished.accept_uni())
-        .await
-        .expect("a connection");
-    relay.abort();
-    let (reading, _control) = connect(proxy.web(), reserved).await;
-    let (browser, _control) = connect(proxy.web(), table_size).await;
-    let with_qpack_streams = site.connect(proxy.web()).await;
-    assert_eq!(with_qpack_streams.get("/").await.status, 200);
-
-    proxy.signal(Signal::TERM);
-    soon("a close", browser.closed()).await;
-    assert_eq!(with_qpack_streams.closed().await, NO_ERROR);
-    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-    assert_eq!(reading.close_reason(), None);
-    reading.close(0x100_u32.into(), b"");
-    assert_eq!(proxy.finished().await.status.code(), Some(0));
-}
-
-#[tokio::test]
-async fn a_client_like_quic_go_that_never_closes_is_closed() {
-    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
-    let listener = "    timeouts: { keep_alive: 3s }\n";
-    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
-    let began = tokio::time::Instant::now();
-    let quic = bare_quic(&site, proxy.web()).await;
-    let end = soon("a close", quic.closed()).await;
-    assert!(
-        matches!(end, quinn::ConnectionError::ApplicationClosed(_)),
-        "{end}"
-    );
-    assert!(began.elapsed().as_secs() >= 6, "{:?}", began.elapsed());
-}
-
 #[tokio::test]
 async fn a_client_that_sends_on_after_the_goaway_gets_room_until_it_pauses() {
     let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
     let listener = "    limits: { max_requests_per_connection: 1 }\n";
     let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
-    let quic = bare_quic(&site, proxy.web()).await;
+    // Without the h3 crate, which would read the control stream.
+    let endpoint = quinn::Endpoint::client(any_port()).expect("a socket");
+    let connecting = endpoint.connect_with(site.client(None), proxy.web(), NAME);
+    let quic = soon("a handshake", connecting.expect("a name"))
+        .await
+        .expect("a connection");
     let mut control = soon("a stream", quic.accept_uni()).await.expect("a connection");
     let mut until_goaway = async |id: &[u8]| {
         let (goaway, mut read) = ([&[7, id.len() as u8], id].concat(), Vec::new());

@@ -3,10 +3,8 @@
 //! The crate would buffer a frame of any length, and one whose payload is too short for ever. So it gets only whole and valid
 //! frames, one at a time.
 
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -21,24 +19,16 @@ use crate::LocalFuture;
 
 const CONTROL_STREAM: u64 = 0x0;
 const PUSH_STREAM: u64 = 0x1;
-const ENCODER_STREAM: u64 = 0x2;
 const DECODER_STREAM: u64 = 0x3;
-const QPACK_MAX_TABLE_CAPACITY: u64 = 0x1;
 /// Greatest length of a control frame; SETTINGS have a few dozen bytes.
 const MAX_FRAME: u32 = 4096;
 
 /// Runs until the connection has ended. Each value of `goaways` is sent as the first stream that will not be served.
-/// `knows_table` is set when the client opens a stream for QPACK's dynamic table, or names a size for it.
-pub(super) async fn run(
-    connection: quinn::Connection,
-    max_head: u32,
-    mut goaways: watch::Receiver<u64>,
-    knows_table: Rc<Cell<bool>>,
-) {
+pub(super) async fn run(connection: quinn::Connection, max_head: u32, mut goaways: watch::Receiver<u64>) {
     let kept = async {
         let mut builder = h3::server::builder();
         builder.max_field_section_size(max_head.into()).send_grease(false);
-        let mut h3 = builder.build(Transport::new(connection, knows_table)).await?;
+        let mut h3 = builder.build(Transport::new(connection)).await?;
         let mut sent = None;
         loop {
             tokio::select! {
@@ -62,16 +52,14 @@ pub(super) async fn run(
 /// A connection as the crate sees it: without requests.
 struct Transport {
     connection: quinn::Connection,
-    knows_table: Rc<Cell<bool>>,
     accepting: Option<LocalFuture<Result<quinn::RecvStream, quinn::ConnectionError>>>,
     opening: Option<LocalFuture<Result<quinn::SendStream, quinn::ConnectionError>>>,
 }
 
 impl Transport {
-    const fn new(connection: quinn::Connection, knows_table: Rc<Cell<bool>>) -> Self {
+    const fn new(connection: quinn::Connection) -> Self {
         Self {
             connection,
-            knows_table,
             accepting: None,
             opening: None,
         }
@@ -104,7 +92,6 @@ impl quic::Connection<Bytes> for Transport {
             connection: self.connection.clone(),
             frames: Frames::new(MAX_FRAME),
             kind: None,
-            knows_table: Rc::clone(&self.knows_table),
         }))
     }
 
@@ -113,7 +100,7 @@ impl quic::Connection<Bytes> for Transport {
     }
 
     fn opener(&self) -> Self {
-        Self::new(self.connection.clone(), Rc::clone(&self.knows_table))
+        Self::new(self.connection.clone())
     }
 }
 
@@ -156,7 +143,6 @@ struct Received {
     connection: quinn::Connection,
     frames: Frames,
     kind: Option<u64>,
-    knows_table: Rc<Cell<bool>>,
 }
 
 impl Received {
@@ -169,9 +155,6 @@ impl Received {
                 None => return Ok(None),
                 Some(PUSH_STREAM) => return Err(Code::H3_STREAM_CREATION_ERROR),
                 Some(kind) => frames::put_number(&mut out, kind),
-            }
-            if matches!(self.kind, Some(ENCODER_STREAM | DECODER_STREAM)) {
-                self.knows_table.set(true);
             }
             if let Some(stream) = self.stream.take_if(|_| self.kind == Some(DECODER_STREAM)) {
                 tokio::task::spawn_local(ignore(stream));
@@ -186,10 +169,6 @@ impl Received {
                 let mut rest = &payload[..];
                 if kind != frames::SETTINGS && (frames::number(&mut rest).is_none() || !rest.is_empty()) {
                     return Err(Code::H3_FRAME_ERROR);
-                }
-                let mut settings = std::iter::from_fn(|| frames::number(&mut rest)).step_by(2);
-                if settings.any(|id| id == QPACK_MAX_TABLE_CAPACITY) {
-                    self.knows_table.set(true);
                 }
                 frames::put_header(&mut out, kind, payload.len());
                 out.extend_from_slice(&payload);

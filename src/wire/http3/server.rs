@@ -22,7 +22,6 @@ use tokio::sync::watch;
 use super::blocked::BlockedStreams;
 use super::guard::Guard;
 use super::stream::{Broken, Incoming, Outgoing, Stream};
-use super::uplink::Arrived;
 use super::{EXCESSIVE_LOAD, Http3Interim, Http3RequestBody, NO_ERROR, control, on_the_wire};
 use crate::http2::server::Http2Settings;
 use crate::streams::{GOAWAY_GRACE, Streams, expects_continue, is_from_browser};
@@ -66,12 +65,10 @@ pub async fn serve<S: Service>(
     rng: &mut Prng,
 ) -> Http3End {
     let (goaway, goaways) = watch::channel(u64::MAX);
-    let knows_table = Rc::default();
     tokio::task::spawn_local(Box::pin(control::run(
         connection.clone(),
         settings.header_list,
         goaways,
-        Rc::clone(&knows_table),
     )));
     let timer = tools.wheel.timer();
     let now = tools.wheel.now();
@@ -88,8 +85,6 @@ pub async fn serve<S: Service>(
         }),
         timer,
         goaway,
-        knows_table,
-        before_goaway: None,
         requests: 0,
         first_rejected: LAST_REQUEST,
         crowded_until: now,
@@ -171,9 +166,6 @@ struct ServedConnection<S> {
     shared: Rc<Shared<S>>,
     timer: Timer,
     goaway: watch::Sender<u64>,
-    /// False for quic-go, whatever its user agent: it has no dynamic table for QPACK.
-    knows_table: Rc<Cell<bool>>,
-    before_goaway: Option<Arrived>,
     /// Number of accepted streams. QUIC opens them in order.
     requests: u64,
     /// Number of the request that the last GOAWAY has named.
@@ -248,7 +240,7 @@ impl<S: Service> ServedConnection<S> {
                     // Older quic-go goes on until it reaches the ID, and cannot repeat a rejected call that streams its content. So
                     // there is room for as many as last came. What is left of it at least halves with each GOAWAY.
                     let room = (self.requests - before).min(streams_for(streams.settings.max_streams).into());
-                    let is_in_use = streams.active.get() > 0 || self.is_reading(now);
+                    let is_in_use = streams.active.get() > 0;
                     self.send_goaway(self.first_rejected.min(self.requests + room));
                     if is_in_use && self.requests < self.first_rejected {
                         self.course = Course::Leaving(self.requests);
@@ -260,23 +252,10 @@ impl<S: Service> ServedConnection<S> {
                 }
                 Course::Closing if streams.active.get() > 0 => break,
                 Course::Closing if now < quiet => self.timer.set(quiet),
-                Course::Closing if self.is_reading(now) => self.timer.set(now.plus(GOAWAY_GRACE)),
                 Course::Closing => return Poll::Ready(Http3End::Closed),
             }
         }
         Poll::Pending
-    }
-
-    /// True while the client seems to read a response that it has acknowledged. quic-go would lose it at a close, and after a GOAWAY
-    /// closes by itself when it has read all. Most other clients never do, nor one that has vanished, and would hold up a drain.
-    fn is_reading(&self, now: Moment) -> bool {
-        let Shared {
-            streams, connection, ..
-        } = &*self.shared;
-        !self.knows_table.get()
-            && !streams.tools.level().resets_streams()
-            && self.before_goaway != Some(Arrived::on(connection))
-            && now.since(streams.idle_since.get()) / 2 < streams.keep_alive()
     }
 
     fn leave(&mut self) {
@@ -295,7 +274,6 @@ impl<S: Service> ServedConnection<S> {
         }
         let streams = &self.shared.streams;
         self.course = Course::Leaving(self.requests);
-        self.before_goaway = Some(Arrived::on(&self.shared.connection));
         self.timer.set(now.plus(GOAWAY_GRACE));
         if now >= self.crowded_until && !self.shared.is_crowded() {
             return self.send_goaway(LAST_REQUEST);
@@ -304,11 +282,10 @@ impl<S: Service> ServedConnection<S> {
         // one: quinn sends the new limit ahead of the GOAWAY, which allows the streams of the old limit only.
         let limit = streams_for(streams.settings.max_streams);
         self.send_goaway(self.requests + u64::from(limit.saturating_sub(streams.active.get())));
-        // quic-go moves those that wait, and cannot repeat all that it has sent.
-        if self.knows_table.get() {
-            let raised = limit.saturating_add(limit.max(QUEUED_AT_CLIENT));
-            (self.shared.connection).set_max_concurrent_bi_streams(raised.into());
-        }
+        let raised = limit.saturating_add(limit.max(QUEUED_AT_CLIENT));
+        self.shared
+            .connection
+            .set_max_concurrent_bi_streams(raised.into());
     }
 
     fn send_goaway(&mut self, first_rejected: u64) {

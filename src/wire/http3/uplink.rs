@@ -15,7 +15,7 @@ const BUSY: Arrived = Arrived {
 pub(super) const AT_MOST: Duration = Duration::from_hours(1);
 
 /// What has arrived on a connection, whether or not it has been read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Arrived {
     bytes: u64,
     stream_frames: u64,

@@ -64,19 +64,11 @@ pub(crate) fn any_port() -> SocketAddr {
 /// Passes on the packets of one client, and drops those of the server for which `drops` is true.
 pub(crate) async fn lossy_path(
     server: SocketAddr,
-    drops: impl FnMut(&[u8]) -> bool + Send + 'static,
-) -> SocketAddr {
-    relay(server, drops).await.0
-}
-
-/// A [`lossy_path`] and its task, which can be aborted.
-pub(crate) async fn relay(
-    server: SocketAddr,
     mut drops: impl FnMut(&[u8]) -> bool + Send + 'static,
-) -> (SocketAddr, tokio::task::JoinHandle<()>) {
+) -> SocketAddr {
     let socket = tokio::net::UdpSocket::bind(any_port()).await.expect("a socket");
     let address = socket.local_addr().expect("bound");
-    let task = tokio::spawn(async move {
+    tokio::spawn(async move {
         let (mut packet, mut client) = ([0; 2000], address);
         while let Ok((length, from)) = socket.recv_from(&mut packet).await {
             if from != server {
@@ -87,7 +79,7 @@ pub(crate) async fn relay(
             }
         }
     });
-    (address, task)
+    address
 }
 
 /// One connection. Dropping it closes it.
