@@ -2,6 +2,7 @@
 
 use std::net::UdpSocket;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use http::Request;
@@ -228,6 +229,32 @@ async fn the_old_process_finishes_its_requests_while_the_new_one_takes_connectio
     assert_eq!(ended.code(), Some(0));
     assert!(next.stderr().contains("still drains"), "{}", next.stderr());
     assert_eq!(handshakes(&next, "established").await, 8.0);
+}
+
+/// A client that has got a response, and then loses the packets above this size until the flag is cleared.
+async fn losing_client(site: &Site, proxy: &Proxy, size: usize) -> (H3, Arc<AtomicBool>) {
+    let loses = Arc::<AtomicBool>::default();
+    let flag = Arc::clone(&loses);
+    let drops = move |packet: &[u8]| flag.load(Ordering::Relaxed) && packet.len() > size;
+    let client = site.connect(lossy_path(proxy.web(), drops).await).await;
+    assert_eq!(client.get("/").await.status, 200);
+    loses.store(true, Ordering::Relaxed);
+    (client, loses)
+}
+
+#[tokio::test]
+async fn a_download_that_a_drain_cuts_off_is_told_although_its_congestion_window_is_full() {
+    let ((upstream, go), site) = (slow(), Site::new());
+    let config = site.config([""; 3], upstream.address());
+    let proxy = proxy(&(config + "runtime: { overload: off, drain: { min: 0s, max: 1s } }\n")).await;
+    let (client, _loses) = losing_client(&site, &proxy, 500).await;
+    let (request, _response) = client.raw(&head("GET", "/slow", &[])).await;
+    drop(request);
+    go.notify_one();
+    eventually("the request has arrived", || upstream.requests() == 2).await;
+    proxy.signal(Signal::TERM);
+    assert_eq!(client.closed().await, NO_ERROR);
+    assert_eq!(proxy.finished().await.status.code(), Some(8));
 }
 
 #[tokio::test]

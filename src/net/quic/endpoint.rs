@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::{hkdf, hmac};
-use quinn::congestion::CubicConfig;
 use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig, ServerConfig, TransportConfig, VarInt};
 
+use super::congestion::Congestion;
 use super::sockets::{ID_LENGTH, ID_TAG};
 use super::{QuicConnection, QuicSocket};
 use crate::PeerInfo;
@@ -26,9 +26,6 @@ pub const FIRST_UPLOADS: u32 = CONNECTION_WINDOW / WINDOW_PER_UPLOAD;
 const WINDOW_PER_UPLOAD: u32 = STREAM_WINDOW / 7 * 8;
 /// Bytes that are kept until the client has acknowledged them.
 const SEND_WINDOW: u64 = 2 << 20;
-/// First congestion window, twice quinn's. What a loss leaves of it (70 %) must exceed the certificates. Otherwise quinn never
-/// repeats a lost ServerHello, without which the client cannot acknowledge them.
-const INITIAL_WINDOW: u64 = 24_000;
 /// HTTP/3 needs three; the others are for extensions, which are ignored.
 const UNIDIRECTIONAL_STREAMS: u32 = 8;
 /// Number and bytes of first packets that wait to be accepted.
@@ -50,6 +47,7 @@ pub struct QuicLimits {
 pub struct QuicEndpoint {
     endpoint: quinn::Endpoint,
     config: Arc<ServerConfig>,
+    congestion: Arc<Congestion>,
     local: SocketAddr,
 }
 
@@ -74,6 +72,7 @@ impl QuicEndpoint {
         Ok(Self {
             endpoint: quinn::Endpoint::new(of_endpoint, Some(config.clone()), socket, runtime)?,
             config: Arc::new(config),
+            congestion: Arc::default(),
             local,
         })
     }
@@ -85,6 +84,7 @@ impl QuicEndpoint {
         Some(QuicAttempt {
             local: SocketAddr::new(local.to_canonical(), self.local.port()),
             config: Arc::clone(&self.config),
+            congestion: Arc::clone(&self.congestion),
             incoming,
         })
     }
@@ -93,6 +93,7 @@ impl QuicEndpoint {
     /// delivers nothing after the process has ended.
     pub async fn close(&self, code: VarInt) {
         self.endpoint.close(code, b"");
+        self.congestion.lift();
         self.endpoint.wait_idle().await;
     }
 }
@@ -102,6 +103,7 @@ impl QuicEndpoint {
 pub struct QuicAttempt {
     incoming: quinn::Incoming,
     config: Arc<ServerConfig>,
+    congestion: Arc<Congestion>,
     local: SocketAddr,
 }
 
@@ -139,7 +141,7 @@ impl QuicAttempt {
         peer: &mut PeerInfo,
     ) -> Result<QuicConnection, HandshakeError> {
         let mut config = ServerConfig::clone(&self.config);
-        config.transport_config(Arc::new(transport(limits)));
+        config.transport_config(Arc::new(transport(limits, self.congestion)));
         let (connection, info) = quic::accept(tls, self.incoming, config).await?;
         peer.tls = Some(info);
         Ok(connection)
@@ -157,9 +159,7 @@ pub const fn streams_for(requests: u32) -> u32 {
     requests.saturating_add(requests / 7 + 1)
 }
 
-fn transport(limits: QuicLimits) -> TransportConfig {
-    let mut cubic = CubicConfig::default();
-    cubic.initial_window(INITIAL_WINDOW);
+fn transport(limits: QuicLimits, congestion: Arc<Congestion>) -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(streams_for(limits.streams).into())
@@ -167,7 +167,7 @@ fn transport(limits: QuicLimits) -> TransportConfig {
         .receive_window(CONNECTION_WINDOW.into())
         .stream_receive_window(STREAM_WINDOW.into())
         .send_window(SEND_WINDOW)
-        .congestion_controller_factory(Arc::new(cubic))
+        .congestion_controller_factory(congestion)
         .datagram_receive_buffer_size(None)
         .keep_alive_interval(Some(PING))
         .max_idle_timeout(Some(VarInt::from_u32(SILENCE).into()));

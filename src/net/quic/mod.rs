@@ -3,6 +3,7 @@
 //! [`QuicSockets`] are the UDP sockets of a listener, and a [`QuicEndpoint`] accepts connections from one of them. A connection
 //! stays on its socket, and so on its worker and in its process, whatever address its packets come from.
 
+mod congestion;
 mod endpoint;
 pub(crate) mod padding;
 mod sockets;
