@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bellwether_core::status::{Http3Notice, Notice};
 use rustix::process::{Pid, getppid};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::supervisor::Supervisor;
@@ -44,6 +45,8 @@ struct Group {
     serving: Option<Arc<ListenerCounts>>,
     /// Process that has handed the sockets over, and may still read the other bank.
     predecessor: Option<Pid>,
+    /// Tasks that read the other bank after that process; none until then. Empty once the bank was offered to a next process.
+    resets: Option<JoinSet<()>>,
     opened: Instant,
     advertised: Option<Instant>,
 }
@@ -77,6 +80,7 @@ impl QuicListeners {
             listener: Arc::clone(listener),
             serving: None,
             predecessor,
+            resets: None,
             opened: Instant::now(),
             advertised: None,
         };
@@ -99,7 +103,10 @@ impl QuicListeners {
     }
 
     /// Adds the sockets that serve to a handover.
-    pub(super) fn hand_over(&self, handover: &mut Handover) -> io::Result<()> {
+    pub(super) fn hand_over(&mut self, handover: &mut Handover) -> io::Result<()> {
+        for group in self.groups.values_mut() {
+            group.resets = Some(JoinSet::new());
+        }
         self.serving().try_for_each(|(address, group)| {
             handover.add_quic(*address, &group.sockets, group.counts.has_arrivals())
         })
@@ -108,8 +115,7 @@ impl QuicListeners {
     /// The previous process, if it still reads a bank that the next one would need.
     pub(super) fn draining_predecessor(&self) -> Option<Pid> {
         let mut steered = self.serving().filter(|(_, group)| group.sockets.is_steered());
-        // A process gets another parent when its own has ended.
-        steered.find_map(|(_, group)| group.predecessor.filter(|pid| Some(*pid) == getppid()))
+        steered.find_map(|(_, group)| group.running_predecessor())
     }
 
     /// Number of handshakes of listeners with these directions that do not count as connections yet.
@@ -140,6 +146,22 @@ impl QuicListeners {
 }
 
 impl Group {
+    fn running_predecessor(&self) -> Option<Pid> {
+        // A process gets another parent when its own has ended.
+        self.predecessor.filter(|pid| Some(*pid) == getppid())
+    }
+
+    /// Once the previous process has ended, tells those of its clients that have missed that.
+    fn reset_former_clients(&mut self) -> io::Result<()> {
+        if self.resets.is_none() && self.predecessor.is_some() && self.running_predecessor().is_none() {
+            let resets = self.resets.insert(JoinSet::new());
+            for socket in self.sockets.other_bank() {
+                resets.spawn(socket?.reset_clients()?);
+            }
+        }
+        Ok(())
+    }
+
     /// The worst condition of the sockets.
     fn notice(&mut self, port: u16) -> Option<Http3Notice> {
         if self.serving.as_ref()?.has_advertised() {
@@ -208,9 +230,12 @@ impl Supervisor {
         }
     }
 
-    /// Reports the conditions of the sockets, and closes those that have drained.
+    /// Reports the conditions of the sockets, takes over those of an ended process, and closes those that have drained.
     pub(super) fn tend_quic(&mut self) {
         self.sockets.quic.groups.retain(|address, group| {
+            if let Err(error) = group.reset_former_clients() {
+                tracing::warn!(%address, %error, "QUIC clients of the previous process may wait for their timeout");
+            }
             let notice = group.notice(address.port()).map(Notice::Http3);
             self.admin.kept.status.report(&format!("http3/{address}"), notice);
             let is_kept = group.serving.is_some() || !group.counts.is_idle();

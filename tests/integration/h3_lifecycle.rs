@@ -258,6 +258,37 @@ async fn a_download_that_a_drain_cuts_off_is_told_although_its_congestion_window
 }
 
 #[tokio::test]
+async fn a_client_that_has_missed_a_replacement_is_reset_and_those_of_the_next_process_are_not() {
+    let ((upstream, go), site) = (slow(), Site::new());
+    let proxy = proxy(&site.config([""; 3], upstream.address())).await;
+    let address = proxy.web();
+    let (client, loses) = losing_client(&site, &proxy, 0).await;
+    let (second, _) = proxy.replace().await;
+    // The last packets of the old process may still be on the path.
+    let running = site.connect(address).await;
+    assert_eq!(running.get("/").await.status, 200);
+    loses.store(false, Ordering::Relaxed);
+    let _request = client.raw(&head("POST", "/", &[])).await;
+    assert_eq!(
+        soon("a reset", client.quic.closed()).await,
+        quinn::ConnectionError::Reset
+    );
+
+    second.signal(Signal::USR2);
+    let (answer, ()) = tokio::join!(running.get("/slow"), async {
+        until_told_to_leave(&running).await;
+        let third = Pid::from_raw(children(second.pid())[0].cast_signed()).expect("a process");
+        for _ in 0..8 {
+            assert_eq!(site.connect(address).await.get("/").await.status, 200);
+            tokio::time::sleep(std::time::Duration::from_millis(250)).await;
+        }
+        kill_process(third, Signal::KILL).expect("a process");
+        go.notify_one();
+    });
+    assert_eq!(answer.body.len(), 1 << 20);
+}
+
+#[tokio::test]
 async fn a_handshake_with_a_large_certificate_survives_the_loss_of_its_first_packet() {
     let (upstream, mut site) = (Upstream::echo(), Site::new());
     let others: Vec<_> = (0..240).map(|number| format!("{number:0>40}.example")).collect();

@@ -3,6 +3,8 @@
 //! quinn holds that packet back while the window is full, and ignores the acknowledgements that would free it. A client whose
 //! download is cut off by the end of the process would wait for its idle timeout.
 
+#![expect(clippy::disallowed_types, reason = "quinn's traits pass an `Instant`")]
+
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

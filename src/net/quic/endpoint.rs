@@ -42,6 +42,31 @@ pub struct QuicLimits {
     pub streams: u32,
 }
 
+impl QuicSocket {
+    fn open(self, server: Option<ServerConfig>) -> io::Result<quinn::Endpoint> {
+        let Self { socket, index, key } = self;
+        let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key.as_ref())));
+        config
+            .cid_generator(move || Box::new(SteeredIds(index)))
+            .supported_versions(vec![1]);
+        quinn::Endpoint::new(config, server, socket, Arc::new(quinn::TokioRuntime))
+    }
+
+    /// Answers clients that have missed the end of their connection with a stateless reset (RFC 9000 §10.3), until all must have
+    /// given up or the future is dropped. No other process may serve this socket.
+    ///
+    /// # Errors
+    /// The error of the kernel.
+    pub fn reset_clients(self) -> io::Result<impl Future<Output = ()>> {
+        let endpoint = self.open(None)?;
+        Ok(async move {
+            // A client's first unanswered packet starts its idle timeout again.
+            tokio::time::sleep(2 * Duration::from_millis(SILENCE.into())).await;
+            drop(endpoint);
+        })
+    }
+}
+
 /// A socket in a worker's runtime.
 #[derive(Debug, Clone)]
 pub struct QuicEndpoint {
@@ -57,20 +82,14 @@ impl QuicEndpoint {
     /// # Errors
     /// The error of the kernel.
     pub fn new(socket: QuicSocket) -> io::Result<Self> {
-        let QuicSocket { socket, index, key } = socket;
-        let mut of_endpoint = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key.as_ref())));
-        of_endpoint
-            .cid_generator(move || Box::new(SteeredIds(index)))
-            .supported_versions(vec![1]);
-        let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"token").extract(key.as_ref());
+        let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"token").extract(socket.key.as_ref());
         let mut config = ServerConfig::new(quic::without_certificates()?, Arc::new(token_key));
         config
             .max_incoming(WAITING.0)
             .incoming_buffer_size_total(WAITING.1);
-        let local = socket.local_addr()?;
-        let runtime = Arc::new(quinn::TokioRuntime);
+        let local = socket.socket.local_addr()?;
         Ok(Self {
-            endpoint: quinn::Endpoint::new(of_endpoint, Some(config.clone()), socket, runtime)?,
+            endpoint: socket.open(Some(config.clone()))?,
             config: Arc::new(config),
             congestion: Arc::default(),
             local,

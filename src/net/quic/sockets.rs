@@ -136,16 +136,26 @@ impl QuicSockets {
     /// # Errors
     /// No descriptor is left.
     pub fn distribute(&self, workers: usize) -> io::Result<Vec<Vec<QuicSocket>>> {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, &self.handover.secret);
         let mut shares: Vec<Vec<QuicSocket>> = (0..workers).map(|_| Vec::new()).collect();
         for (index, worker) in self.bank().zip((0..workers).cycle()) {
-            shares[worker].push(QuicSocket {
-                socket: self.all[index].try_clone()?,
-                index: index as u8,
-                key: hmac::sign(&secret, &[index as u8]),
-            });
+            shares[worker].push(self.duplicate(index)?);
         }
         Ok(shares)
+    }
+
+    /// Duplicates of the sockets that the previous process has read, and the next one will.
+    pub fn other_bank(&self) -> impl Iterator<Item = io::Result<QuicSocket>> {
+        let others = (0..self.all.len()).filter(|index| !self.bank().contains(index));
+        others.map(|index| self.duplicate(index))
+    }
+
+    fn duplicate(&self, index: usize) -> io::Result<QuicSocket> {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &self.handover.secret);
+        Ok(QuicSocket {
+            socket: self.all[index].try_clone()?,
+            index: index as u8,
+            key: hmac::sign(&secret, &[index as u8]),
+        })
     }
 }
 
