@@ -29,6 +29,8 @@ def sync_move_and_fetch(way: Way) -> object:
         once = ["--retries=1", "--low-level-retries=1"]
         return way.lab.run("rclone", "--webdav-url", way.url, "--ca-cert", way.lab.certificate, *once, *words)
 
+    # Otherwise each transfer creates the folder, and WsgiDAV answers 500 if two do so at once.
+    rclone("mkdir", f":webdav:{way.name}/first")
     rclone("sync", "source", f":webdav:{way.name}/first")
     rclone("moveto", f":webdav:{way.name}/first", f":webdav:{way.name}/sec ond")
     rclone("copy", f":webdav:{way.name}", way.name)
