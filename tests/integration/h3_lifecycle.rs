@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::Notify;
 
-use crate::support::h3::{H3, NAME, Site, any_port, collect, head, lossy_path, status, uri};
+use crate::support::h3::{H3, NAME, Site, any_port, collect, frame, head, lossy_path, status, uri};
 use crate::support::proxy::{Proxy, children, proxy};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon, tls};
@@ -151,39 +151,71 @@ async fn requests_that_wait_for_a_stream_get_one_at_a_drain_and_are_rejected_une
     assert_eq!((upstream.requests(), upstream.open()), (4, 4));
 }
 
-#[tokio::test]
-async fn a_client_that_sends_on_after_the_goaway_gets_room_until_it_pauses() {
-    let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
-    let listener = "    limits: { max_requests_per_connection: 1 }\n";
-    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
-    // Without the h3 crate, which would read the control stream.
-    let endpoint = quinn::Endpoint::client(any_port()).expect("a socket");
-    let connecting = endpoint.connect_with(site.client(None), proxy.web(), NAME);
-    let quic = soon("a handshake", connecting.expect("a name"))
-        .await
-        .expect("a connection");
-    let mut control = soon("a stream", quic.accept_uni()).await.expect("a connection");
-    let mut until_goaway = async |id: &[u8]| {
+/// A client without the h3 crate, which would obey a GOAWAY.
+struct Persistent {
+    quic: quinn::Connection,
+    control: quinn::RecvStream,
+}
+
+impl Persistent {
+    /// Connects to a proxy that leaves after the first request.
+    async fn connect(upstream: &Upstream) -> (Self, Proxy) {
+        let site = Site::new();
+        let listener = "    limits: { max_requests_per_connection: 1 }\n";
+        let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+        let endpoint = quinn::Endpoint::client(any_port()).expect("a socket");
+        let connecting = endpoint.connect_with(site.client(None), proxy.web(), NAME);
+        let quic = soon("a handshake", connecting.expect("a name"))
+            .await
+            .expect("a connection");
+        let control = soon("a stream", quic.accept_uni()).await.expect("a connection");
+        (Self { quic, control }, proxy)
+    }
+
+    async fn until_goaway(&mut self, id: &[u8]) {
         let (goaway, mut read) = ([&[7, id.len() as u8], id].concat(), Vec::new());
         while !read.ends_with(&goaway) {
-            read.push(soon("GOAWAY", control.read_u8()).await.expect("a stream"));
+            read.push(soon("GOAWAY", self.control.read_u8()).await.expect("a stream"));
         }
-    };
-    let open = async |method| {
-        let (mut send, recv) = quic.open_bi().await.expect("a stream");
+    }
+
+    async fn open(&self, method: &str) -> (quinn::SendStream, quinn::RecvStream) {
+        let (mut send, recv) = self.quic.open_bi().await.expect("a stream");
         send.write_all(&head(method, "/", &[])).await.expect("a stream");
         (send, recv)
-    };
+    }
 
-    let _running = open("POST").await;
-    until_goaway(&(u64::MAX - 3).to_be_bytes()).await;
-    let _late = [open("POST").await, open("POST").await, open("POST").await];
-    until_goaway(&[4 * (4 + 3)]).await;
-    let (request, response) = open("GET").await;
-    drop(request);
-    assert_eq!(status(response).await, 200);
-    until_goaway(&[4 * (5 + 1)]).await;
-    until_goaway(&[4 * 5]).await;
+    async fn get(&self) {
+        let (request, response) = self.open("GET").await;
+        drop(request);
+        assert_eq!(status(response).await, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_sends_on_after_the_goaway_gets_room_until_it_pauses() {
+    let upstream = Upstream::answers(200, "ok");
+    let (mut client, _proxy) = Persistent::connect(&upstream).await;
+    let _running = client.open("POST").await;
+    client.until_goaway(&(u64::MAX - 3).to_be_bytes()).await;
+    let _late = tokio::join!(client.open("POST"), client.open("POST"), client.open("POST"));
+    client.until_goaway(&[4 * (4 + 3)]).await;
+    client.get().await;
+    client.until_goaway(&[4 * (5 + 1)]).await;
+    client.until_goaway(&[4 * 5]).await;
+}
+
+#[tokio::test]
+async fn the_room_of_a_goaway_also_expires_if_it_was_given_without_an_open_stream() {
+    let upstream = Upstream::answers(200, "ok");
+    let (mut client, _proxy) = Persistent::connect(&upstream).await;
+    client.get().await;
+    client.until_goaway(&(u64::MAX - 3).to_be_bytes()).await;
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    tokio::join!(client.get(), client.get(), client.get());
+    client.until_goaway(&[4 * (4 + 3)]).await;
+    let _running = client.open("POST").await;
+    client.until_goaway(&[4 * 5]).await;
 }
 
 #[tokio::test]
@@ -255,6 +287,22 @@ async fn a_download_that_a_drain_cuts_off_is_told_although_its_congestion_window
     proxy.signal(Signal::TERM);
     assert_eq!(client.closed().await, NO_ERROR);
     assert_eq!(proxy.finished().await.status.code(), Some(8));
+}
+
+#[tokio::test]
+async fn a_connection_that_is_closed_for_an_error_is_told_although_its_congestion_window_is_full() {
+    const FRAME_UNEXPECTED: u64 = 0x105;
+    let ((upstream, go), site) = (slow(), Site::new());
+    let proxy = proxy(&site.config([""; 3], upstream.address())).await;
+    let (client, _loses) = losing_client(&site, &proxy, 500).await;
+    let (request, _response) = client.raw(&head("GET", "/slow", &[])).await;
+    drop(request);
+    go.notify_one();
+    eventually("the request has arrived", || upstream.requests() == 2).await;
+    // Time to fill the window.
+    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    let _wrong = client.raw(&frame(0, b"content before a head")).await;
+    assert_eq!(client.closed().await, FRAME_UNEXPECTED);
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! CUBIC, with room for the packet that closes a connection.
 //!
 //! quinn holds that packet back while the window is full, and ignores the acknowledgements that would free it. A client whose
-//! download is cut off by the end of the process would wait for its idle timeout.
+//! download is cut off would wait for its idle timeout.
 
 #![expect(clippy::disallowed_types, reason = "quinn's traits pass an `Instant`")]
 
@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
+use quinn::{Connection, VarInt};
 use quinn_proto::RttEstimator;
 
 /// First congestion window, twice quinn's. What a loss leaves of it (70 %) must exceed the certificates. Otherwise quinn never
@@ -19,17 +20,19 @@ const INITIAL_WINDOW: u64 = 24_000;
 /// The least window that quinn does not pace.
 const OPEN_WINDOW: u64 = 1 << 32;
 
-/// Congestion control of the connections of one socket.
+/// Closes a connection with this code, unless it is closed already, and lets its closing packet pass the window.
+pub fn close(connection: &Connection, code: VarInt) {
+    if let Ok(window) = connection.congestion_state().into_any().downcast::<Window>() {
+        window.shared.is_lifted.store(true, Ordering::Relaxed);
+    }
+    // Of a closed connection this only wakes the task that sends.
+    connection.close(code, b"");
+}
+
+/// Congestion control of one connection. quinn builds a controller for each of its paths.
 #[derive(Debug, Default)]
 pub(super) struct Congestion {
     is_lifted: AtomicBool,
-}
-
-impl Congestion {
-    /// Only for when all connections are closed, and so send nothing else.
-    pub(super) fn lift(&self) {
-        self.is_lifted.store(true, Ordering::Relaxed);
-    }
 }
 
 impl ControllerFactory for Congestion {

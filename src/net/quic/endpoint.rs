@@ -72,7 +72,6 @@ impl QuicSocket {
 pub struct QuicEndpoint {
     endpoint: quinn::Endpoint,
     config: Arc<ServerConfig>,
-    congestion: Arc<Congestion>,
     local: SocketAddr,
 }
 
@@ -91,7 +90,6 @@ impl QuicEndpoint {
         Ok(Self {
             endpoint: socket.open(Some(config.clone()))?,
             config: Arc::new(config),
-            congestion: Arc::default(),
             local,
         })
     }
@@ -103,7 +101,6 @@ impl QuicEndpoint {
         Some(QuicAttempt {
             local: SocketAddr::new(local.to_canonical(), self.local.port()),
             config: Arc::clone(&self.config),
-            congestion: Arc::clone(&self.congestion),
             incoming,
         })
     }
@@ -112,7 +109,6 @@ impl QuicEndpoint {
     /// delivers nothing after the process has ended.
     pub async fn close(&self, code: VarInt) {
         self.endpoint.close(code, b"");
-        self.congestion.lift();
         self.endpoint.wait_idle().await;
     }
 }
@@ -122,7 +118,6 @@ impl QuicEndpoint {
 pub struct QuicAttempt {
     incoming: quinn::Incoming,
     config: Arc<ServerConfig>,
-    congestion: Arc<Congestion>,
     local: SocketAddr,
 }
 
@@ -160,7 +155,7 @@ impl QuicAttempt {
         peer: &mut PeerInfo,
     ) -> Result<QuicConnection, HandshakeError> {
         let mut config = ServerConfig::clone(&self.config);
-        config.transport_config(Arc::new(transport(limits, self.congestion)));
+        config.transport_config(Arc::new(transport(limits)));
         let (connection, info) = quic::accept(tls, self.incoming, config).await?;
         peer.tls = Some(info);
         Ok(connection)
@@ -178,7 +173,7 @@ pub const fn streams_for(requests: u32) -> u32 {
     requests.saturating_add(requests / 7 + 1)
 }
 
-fn transport(limits: QuicLimits, congestion: Arc<Congestion>) -> TransportConfig {
+fn transport(limits: QuicLimits) -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(streams_for(limits.streams).into())
@@ -186,7 +181,7 @@ fn transport(limits: QuicLimits, congestion: Arc<Congestion>) -> TransportConfig
         .receive_window(CONNECTION_WINDOW.into())
         .stream_receive_window(STREAM_WINDOW.into())
         .send_window(SEND_WINDOW)
-        .congestion_controller_factory(congestion)
+        .congestion_controller_factory(Arc::<Congestion>::default())
         .datagram_receive_buffer_size(None)
         .keep_alive_interval(Some(PING))
         .max_idle_timeout(Some(VarInt::from_u32(SILENCE).into()));

@@ -8,6 +8,7 @@ mod endpoint;
 pub(crate) mod padding;
 mod sockets;
 
+pub use congestion::close;
 pub use endpoint::{FIRST_UPLOADS, QuicAttempt, QuicEndpoint, QuicLimits, streams_for, window_for};
 pub use sockets::{QuicHandover, QuicSocket, QuicSockets, WANTED_BUFFER};
 

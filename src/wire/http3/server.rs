@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bellwether_core::{Moment, Prng};
-use bellwether_net::quic::{FIRST_UPLOADS, QuicConnection, streams_for, window_for};
+use bellwether_net::quic::{self, FIRST_UPLOADS, QuicConnection, streams_for, window_for};
 use bellwether_net::wheel::{TICK, Timer};
 use h3::error::Code;
 use tokio::sync::watch;
@@ -240,11 +240,14 @@ impl<S: Service> ServedConnection<S> {
                     // Older quic-go goes on until it reaches the ID, and cannot repeat a rejected call that streams its content. So
                     // there is room for as many as last came. What is left of it at least halves with each GOAWAY.
                     let room = (self.requests - before).min(streams_for(streams.settings.max_streams).into());
-                    let is_in_use = streams.active.get() > 0;
+                    let next = match streams.active.get() {
+                        0 => quiet,
+                        _ => now.plus(GOAWAY_GRACE),
+                    };
                     self.send_goaway(self.first_rejected.min(self.requests + room));
-                    if is_in_use && self.requests < self.first_rejected {
+                    if self.requests < self.first_rejected {
                         self.course = Course::Leaving(self.requests);
-                        self.timer.set(now.plus(GOAWAY_GRACE));
+                        self.timer.set(next);
                     } else {
                         self.course = Course::Closing;
                         self.timer.set(now.plus(self.shared.delivery()));
@@ -296,9 +299,8 @@ impl<S: Service> ServedConnection<S> {
 
 impl<S> Drop for ServedConnection<S> {
     fn drop(&mut self) {
-        if self.shared.connection.close_reason().is_none() {
-            self.shared.connection.close(NO_ERROR, b"");
-        }
+        // Also after any other close, all of which end this task.
+        quic::close(&self.shared.connection, NO_ERROR);
     }
 }
 
