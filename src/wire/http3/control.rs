@@ -20,15 +20,18 @@ use crate::LocalFuture;
 const CONTROL_STREAM: u64 = 0x0;
 const PUSH_STREAM: u64 = 0x1;
 const DECODER_STREAM: u64 = 0x3;
-/// Greatest length of a control frame; SETTINGS have a few dozen bytes.
+/// Greatest length of a control frame.
 const MAX_FRAME: u32 = 4096;
+/// SETTINGS have a few dozen bytes.
+const USUAL_FRAME: usize = 64;
 
 /// Runs until the connection has ended. Each value of `goaways` is sent as the first stream that will not be served.
 pub(super) async fn run(connection: quinn::Connection, max_head: u32, mut goaways: watch::Receiver<u64>) {
     let kept = async {
         let mut builder = h3::server::builder();
         builder.max_field_section_size(max_head.into()).send_grease(false);
-        let mut h3 = builder.build(Transport::new(connection)).await?;
+        // Boxed, so that an idle connection does not keep the room of this large future.
+        let mut h3 = Box::pin(builder.build(Transport::new(connection))).await?;
         let mut sent = None;
         loop {
             tokio::select! {
@@ -199,7 +202,7 @@ impl quic::RecvStream for Received {
                 }
             }
             let Some(stream) = &mut self.stream else { break };
-            let read = tokio_util::io::poll_read_buf(Pin::new(stream), cx, self.frames.room());
+            let read = tokio_util::io::poll_read_buf(Pin::new(stream), cx, self.frames.room(USUAL_FRAME));
             if ready!(read).map_err(broken)? == 0 {
                 break;
             }

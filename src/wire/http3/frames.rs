@@ -10,8 +10,8 @@ pub(super) const DATA: u64 = 0x0;
 pub(super) const HEADERS: u64 = 0x1;
 pub(super) const SETTINGS: u64 = 0x4;
 
-/// Room for a read: enough for most heads, and the most that is read of content at once.
-const ROOM: (usize, usize) = (1024, 32 * 1024);
+/// The most that is read of a payload at once.
+const LARGEST_READ: u64 = 32 * 1024;
 
 /// True for the types of RFC 9114 §11.2.1, with those of HTTP/2 that it forbids.
 const fn is_known(kind: u64) -> bool {
@@ -46,13 +46,11 @@ impl Frames {
         }
     }
 
-    /// Buffer to which the next bytes are to be appended.
-    pub(super) fn room(&mut self) -> &mut BytesMut {
-        if self.buffer.capacity() - self.buffer.len() < ROOM.0 / 16 {
-            let left = self
-                .current
-                .map_or(0, |(_, left)| left.min(ROOM.1 as u64) as usize);
-            self.buffer.reserve(left + ROOM.0);
+    /// Buffer to which the next bytes are to be appended. `usual` is a length that most frames do not exceed.
+    pub(super) fn room(&mut self, usual: usize) -> &mut BytesMut {
+        if self.buffer.capacity() - self.buffer.len() <= usual / 16 {
+            let left = self.current.map_or(0, |(_, left)| left.min(LARGEST_READ));
+            self.buffer.reserve(left as usize + usual);
         }
         &mut self.buffer
     }

@@ -20,6 +20,8 @@ use crate::{ReceivedRequest, Refusal};
 
 /// Bytes that a field counts beside its name and value (RFC 9114 §4.2.2).
 const FIELD_OVERHEAD: usize = 32;
+/// Bytes that are enough for most heads.
+const USUAL_HEAD: usize = 1024;
 const WRONG_LENGTH: Fault = malformed(Malformed::Length);
 const BAD_PSEUDO_HEADER: Fault = malformed(Malformed::PseudoHeader);
 
@@ -112,7 +114,7 @@ impl Guard {
 
     /// Buffer to which the next bytes of the stream are to be appended.
     pub fn room(&mut self) -> &mut BytesMut {
-        self.frames.room()
+        self.frames.room(USUAL_HEAD)
     }
 
     /// Reports the end of the stream.

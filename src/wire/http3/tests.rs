@@ -51,7 +51,7 @@ proptest! {
         let mut out = BytesMut::new();
         qpack::put_frame(&mut out, Some(StatusCode::NOT_FOUND), &fields.iter().map(pair).collect::<Headers>());
         let mut frames = Frames::new(u32::MAX);
-        frames.room().extend_from_slice(&out);
+        frames.room(0).extend_from_slice(&out);
         let Some(Piece::Whole(1, section)) = frames.next() else { panic!("no HEADERS") };
         let mut lines = FieldLines::new(&section).unwrap();
         prop_assert_eq!(lines.next().unwrap(), Some((&b":status"[..], &b"404"[..])));
