@@ -332,8 +332,7 @@ impl Supervisor {
                 Some(ended)
             }
             Err(error) => {
-                // The new process may have drawn new connections to itself.
-                self.sockets.quic.steer();
+                self.sockets.quic.take_back();
                 self.not_replaced(&error);
                 None
             }

@@ -45,8 +45,10 @@ struct Group {
     serving: Option<Arc<ListenerCounts>>,
     /// Process that has handed the sockets over, and may still read the other bank.
     predecessor: Option<Pid>,
-    /// Tasks that read the other bank after that process; none until then. Empty once the bank was offered to a next process.
-    resets: Option<JoinSet<()>>,
+    /// True if clients of another process may be left on the other bank, and nothing answers them yet.
+    owes_resets: bool,
+    /// Tasks that answer them.
+    resets: JoinSet<()>,
     opened: Instant,
     advertised: Option<Instant>,
 }
@@ -80,7 +82,8 @@ impl QuicListeners {
             listener: Arc::clone(listener),
             serving: None,
             predecessor,
-            resets: None,
+            owes_resets: predecessor.is_some(),
+            resets: JoinSet::new(),
             opened: Instant::now(),
             advertised: None,
         };
@@ -105,11 +108,19 @@ impl QuicListeners {
     /// Adds the sockets that serve to a handover.
     pub(super) fn hand_over(&mut self, handover: &mut Handover) -> io::Result<()> {
         for group in self.groups.values_mut() {
-            group.resets = Some(JoinSet::new());
+            (group.owes_resets, group.resets) = (false, JoinSet::new());
         }
         self.serving().try_for_each(|(address, group)| {
             handover.add_quic(*address, &group.sockets, group.counts.has_arrivals())
         })
+    }
+
+    /// Undoes a handover whose process has failed and ended. It may have drawn new connections to itself.
+    pub(super) fn take_back(&mut self) {
+        self.steer();
+        self.groups
+            .values_mut()
+            .for_each(|group| group.owes_resets = true);
     }
 
     /// The previous process, if it still reads a bank that the next one would need.
@@ -151,12 +162,12 @@ impl Group {
         self.predecessor.filter(|pid| Some(*pid) == getppid())
     }
 
-    /// Once the previous process has ended, tells those of its clients that have missed that.
+    /// Once the process of the other bank has ended, tells those of its clients that have missed that.
     fn reset_former_clients(&mut self) -> io::Result<()> {
-        if self.resets.is_none() && self.predecessor.is_some() && self.running_predecessor().is_none() {
-            let resets = self.resets.insert(JoinSet::new());
+        if self.owes_resets && self.running_predecessor().is_none() {
+            self.owes_resets = false;
             for socket in self.sockets.other_bank() {
-                resets.spawn(socket?.reset_clients()?);
+                self.resets.spawn(socket?.reset_clients()?);
             }
         }
         Ok(())

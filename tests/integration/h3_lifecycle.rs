@@ -312,6 +312,13 @@ async fn a_client_that_has_missed_a_replacement_is_reset_and_those_of_the_next_p
     let address = proxy.web();
     let (client, loses) = losing_client(&site, &proxy, 0).await;
     let (second, _) = proxy.replace().await;
+    second.write("listeners: { web: nonsense }\n");
+    second.signal(Signal::USR2);
+    eventually("a successor has failed", || {
+        second.stderr().contains("not replaced")
+    })
+    .await;
+    second.write(&site.config([""; 3], upstream.address()));
     // The last packets of the old process may still be on the path.
     let running = site.connect(address).await;
     assert_eq!(running.get("/").await.status, 200);
@@ -334,6 +341,23 @@ async fn a_client_that_has_missed_a_replacement_is_reset_and_those_of_the_next_p
         go.notify_one();
     });
     assert_eq!(answer.body.len(), 1 << 20);
+}
+
+#[tokio::test]
+async fn packets_of_many_unknown_connections_each_get_a_smaller_reset() {
+    let (upstream, site) = (Upstream::echo(), Site::new());
+    let proxy = proxy(&site.config([""; 3], upstream.address())).await;
+    let client = tokio::net::UdpSocket::bind(any_port()).await.expect("a socket");
+    let mut packet = [0; 100];
+    packet[..4].copy_from_slice(b"\x40\0bw");
+    for id in 0..20 {
+        packet[4] = id;
+        client.send_to(&packet, proxy.web()).await.expect("a packet");
+    }
+    for _ in 0..20 {
+        let size = soon("a reset", client.recv(&mut packet)).await.expect("a packet");
+        assert!(size < packet.len());
+    }
 }
 
 #[tokio::test]

@@ -48,6 +48,8 @@ impl QuicSocket {
         let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key.as_ref())));
         config
             .cid_generator(move || Box::new(SteeredIds(index)))
+            // After a replacement many clients need a reset at once. It is smaller than the packet that it answers.
+            .min_reset_interval(Duration::ZERO)
             .supported_versions(vec![1]);
         quinn::Endpoint::new(config, server, socket, Arc::new(quinn::TokioRuntime))
     }
