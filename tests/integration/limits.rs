@@ -440,7 +440,7 @@ async fn streams_that_are_opened_to_be_reset_end_the_connection() {
         let request = http::Request::get(crate::support::h2::uri("/"))
             .body(())
             .expect("a request");
-        let Some((answer, mut send)) = client.try_start(request).await else {
+        let Some((answer, mut send)) = client.try_start(request, true).await else {
             break;
         };
         send.send_reset(h2::Reason::CANCEL);

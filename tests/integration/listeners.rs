@@ -293,7 +293,7 @@ async fn an_old_connection_of_http_2_says_goodbye_and_finishes_its_streams() {
     soon("GOAWAY", async {
         loop {
             let request = http::Request::get(uri("/late")).body(()).expect("a request");
-            match client.try_start(request).await {
+            match client.try_start(request, true).await {
                 None => return,
                 Some(stream) => drop(stream),
             }

@@ -67,6 +67,32 @@ async fn a_map_that_cancels_its_tiles_keeps_its_connection() {
     .await;
 }
 
+over_both!(cancelled_uploads_count_like_other_requests);
+async fn cancelled_uploads_count_like_other_requests(version: Version) {
+    let upstream = Upstream::each(|mut peer| async move {
+        peer.head().await?;
+        peer.reader.rest().await.map(drop)
+    });
+    let listener = "web:\n    address: 127.0.0.1:0\n    limits: { max_cancelled_requests: 3 }";
+    let config = to(&[upstream.address()]).replace("web: 127.0.0.1:0", listener);
+    let proxy = proxy_over(version, &config).await;
+    let mut client = H2::connect(proxy.streams()).await;
+    let is_ended = || proxy.stderr().contains("max_cancelled_requests");
+    for sent in 0..40 {
+        let request = Request::post(uri("/")).body(()).expect("a request");
+        let Some((_response, mut send)) = client.try_start(request, false).await else {
+            break;
+        };
+        _ = send.send_data(Bytes::from_static(b"begun"), false);
+        eventually("the upload is forwarded", || {
+            upstream.connections() > sent || is_ended()
+        })
+        .await;
+        send.send_reset(h2::Reason::CANCEL);
+    }
+    eventually("the key in the log", is_ended).await;
+}
+
 over_both!(a_refused_upload_is_not_reset_while_its_client_sends);
 async fn a_refused_upload_is_not_reset_while_its_client_sends(version: Version) {
     let upstream = Upstream::each(|mut peer| async move {

@@ -460,7 +460,8 @@ impl<S: Service> ServedStream<S> {
             .shared
             .complete_head(&mut head, &body, tunnel.is_some(), head_only);
         let Ok(stream) = respond.borrow_mut().send_response(head.with_body(()), bodiless) else {
-            return;
+            // The reset of an upload fails its body, so a reply is ready before the reset is seen.
+            return self.shared.reset_unanswered(self.opened);
         };
         if bodiless {
             return;

@@ -372,6 +372,10 @@ impl<S: Service> StreamTask<S> {
                 let Some(reply) = reply else {
                     return streams.reset_unanswered(self.opened);
                 };
+                // The reset of an upload fails its body, and that makes a reply.
+                if matches!(stream.incoming.borrow().broken, Some(Broken::Gone)) {
+                    streams.reset_unanswered(self.opened);
+                }
                 self.answer(stream, reply, settled.as_mut()).await
             }
             Err(Broken::Gone) => return streams.reset_unanswered(self.opened),

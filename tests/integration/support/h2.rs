@@ -69,9 +69,10 @@ impl H2 {
     pub(crate) async fn try_start(
         &mut self,
         request: Request<()>,
+        end: bool,
     ) -> Option<(ResponseFuture, SendStream<Bytes>)> {
         let mut ready = soon("a free stream", self.send.clone().ready()).await.ok()?;
-        ready.send_request(request, true).ok()
+        ready.send_request(request, end).ok()
     }
 
     /// One exchange.

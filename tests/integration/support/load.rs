@@ -155,7 +155,7 @@ impl Shared {
                 }
             };
             let request = http::Request::get(uri("/load")).body(()).expect("a request");
-            let Some((answer, _)) = on.try_start(request).await else {
+            let Some((answer, _)) = on.try_start(request, true).await else {
                 continue;
             };
             match collect(answer).await {
