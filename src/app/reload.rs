@@ -651,7 +651,10 @@ fn unbindable(listener: &Listener, error: &std::io::Error, is_udp: bool, documen
                 format!("listener `{name}` cannot use {address}: the address is already in use"),
             )
             .at(span, label)
-            .help("stop it, or choose another port")
+            .help(match is_udp {
+                true => "stop it, or choose another port; if it is a replaced proxy that drains, reload when it has ended",
+                false => "stop it, or choose another port",
+            })
         }
         std::io::ErrorKind::PermissionDenied => Diagnostic::error(
             "E0605",

@@ -125,16 +125,14 @@ async fn a_body_keeps_its_length_and_a_get_whose_end_comes_late_has_none() {
     );
     assert_eq!(upstream.last().framing, Framing::Chunked);
 
-    let mut late = client.start(Request::get(uri("/late"))).await.expect("a stream");
-    client.get("/meanwhile").await;
-    late.finish().await.expect("a stream");
-    assert_eq!(
-        collect(late)
-            .await
-            .expect("an answer")
-            .echoed("transfer-encoding"),
-        None
-    );
+    for method in ["GET", "MKCOL"] {
+        let request = Request::builder().method(method).uri(uri("/late"));
+        let mut late = client.start(request).await.expect("a stream");
+        client.get("/meanwhile").await;
+        late.finish().await.expect("a stream");
+        let answer = collect(late).await.expect("an answer");
+        assert_eq!(answer.echoed("transfer-encoding"), None, "{method}");
+    }
 }
 
 #[tokio::test]
@@ -153,6 +151,21 @@ async fn trailers_go_both_ways_with_an_http_2_upstream() {
     let answer = collect(stream).await.expect("an answer");
     assert_eq!(answer.json()["body"], "body");
     assert_eq!(answer.trailers.get("x-sum"), Some("42"));
+}
+
+#[tokio::test]
+async fn trailers_of_which_no_field_is_left_are_not_sent() {
+    let upstream = H2Upstream::echo();
+    let lines = ["", "    response_headers: { remove: [x-sum] }\n", HTTP2[2]];
+    let (_proxy, client, _site) = serve(lines, upstream.address()).await;
+    let mut stream = client.start(Request::post(uri("/"))).await.expect("a stream");
+    let trailers = HeaderMap::from_iter([("x-sum".parse().expect("a name"), HeaderValue::from_static("42"))]);
+    stream.send_trailers(trailers).await.expect("a stream");
+    stream.finish().await.expect("a stream");
+    let head = soon("a head", stream.recv_response()).await;
+    assert_eq!(head.expect("a head").status(), 200);
+    while stream.recv_data().await.expect("content").is_some() {}
+    assert_eq!(stream.recv_trailers().await.expect("an end"), None);
 }
 
 #[tokio::test]

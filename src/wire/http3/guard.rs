@@ -251,9 +251,12 @@ impl Guard {
 
 /// True if content is likely to follow a head.
 fn expects_content(head: &ReceivedRequest<()>, length: Option<u64>) -> bool {
-    let is_usually_empty = head.method.is_safe() || head.method == Method::DELETE;
+    let is_usual = matches!(
+        head.method,
+        Method::POST | Method::PUT | Method::PATCH | Method::CONNECT
+    );
     length.map_or_else(
-        || !is_usually_empty || head.headers.contains_key(header::EXPECT),
+        || is_usual || head.headers.contains_key(header::EXPECT),
         |length| length > 0,
     )
 }

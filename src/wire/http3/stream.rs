@@ -213,7 +213,8 @@ impl Outgoing {
                     false => self.chunks[1] = data,
                 }
             }
-            Err(Ok(trailers)) if !self.drops_trailers => {
+            // aioquic closes its connection for a section without fields.
+            Err(Ok(trailers)) if !self.drops_trailers && !trailers.is_empty() => {
                 qpack::put_frame(&mut self.copied, None, &Headers::from(&trailers));
             }
             Err(_) => {}
