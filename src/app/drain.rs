@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::{Pid, kill_process};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -64,10 +65,15 @@ impl Supervisor {
         // The application may still need its outbound listener after all inbound requests have ended. After a handover,
         // the new process provides one.
         let out_last = runtime.wait_for_app && leaving != Leaving::Replaced;
-        let replacement = self.replacement.take();
-        if let Some(replacement) = replacement.filter(|_| leaving != Leaving::Replaced) {
+        if let Some(replacement) = self.replacement.take() {
             // The new process must not continue to serve if the service is to end.
             replacement.abort();
+            if let Ok(Ok(ready)) = self.inbox.replaced.try_recv()
+                && let Some(child) = Pid::from_raw(ready.cast_signed())
+            {
+                // Fails only if it has ended.
+                _ = kill_process(child, rustix::process::Signal::TERM);
+            }
             self.sockets.quic.steer();
         }
         self.pending_reload = None;
@@ -280,11 +286,7 @@ impl Supervisor {
     /// Starts a new process and hands over the sockets; [`Self::replaced`] receives the result. Until the new process is
     /// ready, this one continues to serve and to apply changes.
     pub(super) fn replace(&mut self) {
-        if self
-            .replacement
-            .as_ref()
-            .is_some_and(|running| !running.is_finished())
-        {
+        if self.replacement.is_some() {
             tracing::warn!("a successor is being started already");
             return;
         }
@@ -316,6 +318,7 @@ impl Supervisor {
 
     /// Handles the result of a handover: drains this process if the new one is ready, otherwise continues.
     pub(super) async fn replaced(&mut self, outcome: Result<u32, NotReplaced>) -> Option<ProcessEnd> {
+        self.replacement = None;
         match outcome {
             Ok(pid) => {
                 tracing::info!(pid, "replaced by a new process");

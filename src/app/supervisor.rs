@@ -84,7 +84,7 @@ pub struct Supervisor {
     pub(super) outbox: Outbox,
     /// Program and arguments with which this process was started, for starting the next one.
     pub(super) successor: Successor,
-    /// Running handover to a new process, if there is one.
+    /// Handover to a new process, until its result has been handled.
     pub(super) replacement: Option<AbortHandle>,
     /// Reload that waits for its new sources, if there is one.
     pub(super) pending_reload: Option<PendingReload>,

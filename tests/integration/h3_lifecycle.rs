@@ -247,7 +247,21 @@ async fn the_old_process_finishes_its_requests_while_the_new_one_takes_connectio
     running.finish().await.expect("a stream");
     eventually("the request has arrived", || upstream.requests() == 1).await;
     let ((next, ended), ()) = tokio::join!(proxy.replace(), async {
-        until_told_to_leave(&client).await;
+        // An impatient operator: reloads delay the result of the handover, and no further signal may overtake it.
+        let repeat = async {
+            loop {
+                for signal in [Signal::HUP, Signal::USR2] {
+                    let old = Pid::from_raw(old.cast_signed()).expect("a process");
+                    kill_process(old, signal).expect("a process");
+                }
+                tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+            }
+        };
+        tokio::select! {
+            () = until_told_to_leave(&client) => {}
+            () = repeat => {}
+        }
+        assert_eq!(children(old).len(), 1);
         // A third process would need the sockets of the first.
         let heir = Pid::from_raw(children(old)[0].cast_signed()).expect("a process");
         kill_process(heir, Signal::USR2).expect("a process");
@@ -303,6 +317,25 @@ async fn a_connection_that_is_closed_for_an_error_is_told_although_its_congestio
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     let _wrong = client.raw(&frame(0, b"content before a head")).await;
     assert_eq!(client.closed().await, FRAME_UNEXPECTED);
+}
+
+#[tokio::test]
+async fn in_critical_danger_a_broken_response_is_reset_before_its_beginning_has_arrived() {
+    let upstream = Upstream::each(|mut peer| async move {
+        let is_broken = peer.request().await?.is_some_and(|got| got.target == "/broken");
+        let length = if is_broken { 2000 } else { 1000 };
+        let head = format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n");
+        peer.send(&[head.as_bytes(), &[0; 1000]].concat()).await
+    });
+    let site = Site::new();
+    let important = site.config(["", "    priority: critical\n", ""], upstream.address());
+    let proxy = proxy(&crate::admission::may_use(&important, "4GiB")).await;
+    let (client, _loses) = losing_client(&site, &proxy, 500).await;
+    proxy.reload(&crate::admission::may_use(&important, "1MiB")).await;
+    crate::admission::level(&proxy, "critical").await;
+    let (_, mut response) = client.raw(&head("GET", "/broken", &[])).await;
+    let code = soon("a reset", response.received_reset()).await;
+    assert_eq!(code, Ok(Some(0x102_u32.into())));
 }
 
 #[tokio::test]

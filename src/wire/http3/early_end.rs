@@ -40,11 +40,21 @@ impl<S> Shared<S> {
             }
             wheel.sleep_until(wheel.now().plus(READ)).await;
         };
+        let given_up = async {
+            let until = wheel.now().plus(AT_MOST);
+            loop {
+                wheel.sleep_until(wheel.now().plus(LONGEST_PAUSE)).await;
+                // Only the reset frees what the client has not acknowledged.
+                if wheel.now() >= until || streams.tools.level().resets_streams() {
+                    return;
+                }
+            }
+        };
         tokio::select! {
             biased;
             () = settled => {}
             () = delivered => {}
-            () = wheel.sleep_until(wheel.now().plus(AT_MOST)) => {}
+            () = given_up => {}
         }
     }
 
