@@ -86,6 +86,31 @@ async fn a_map_that_cancels_its_tiles_keeps_its_connection() {
 }
 
 #[tokio::test]
+async fn uploads_that_end_in_too_many_trailers_count_as_cancelled() {
+    let upstream = Upstream::each(|mut peer| async move { peer.reader.rest().await.map(drop) });
+    let site = Site::new();
+    let listener = "    limits: { max_cancelled_requests: 3 }\n";
+    let proxy = proxy(&site.config([listener, "", ""], upstream.address())).await;
+    let client = site.connect(proxy.web()).await;
+    let begun = [head("POST", "/", &[]), frame(0, b"begun")].concat();
+    let trailers = frame(1, &[&[0, 0][..], &[0xc2; 120]].concat());
+    for sent in 0..40 {
+        let Ok((mut upload, mut response)) = client.quic.open_bi().await else {
+            break;
+        };
+        drop(upload.write_all(&begun).await);
+        eventually("the upload is forwarded", || {
+            upstream.connections() > sent || client.quic.close_reason().is_some()
+        })
+        .await;
+        drop(upload.write_all(&trailers).await);
+        // Stopping the response would count by itself.
+        drop(response.read_to_end(1 << 20).await);
+    }
+    assert_eq!(client.closed().await, 0x107);
+}
+
+#[tokio::test]
 async fn cancellations_do_not_use_up_a_connection() {
     let (upstream, site) = (Upstream::answers(200, "ok"), Site::new());
     let listener = "    limits: { max_cancelled_requests: off }\n";

@@ -372,8 +372,8 @@ impl<S: Service> StreamTask<S> {
                 let Some(reply) = reply else {
                     return streams.reset_unanswered(self.opened);
                 };
-                // The reset of an upload fails its body, and that makes a reply.
-                if matches!(stream.incoming.borrow().broken, Some(Broken::Gone)) {
+                // An upload that its client resets or spoils has failed, and that makes a reply.
+                if stream.incoming.borrow().broken.is_some() {
                     streams.reset_unanswered(self.opened);
                 }
                 self.answer(stream, reply, settled.as_mut()).await
