@@ -439,8 +439,9 @@ mod tests {
             }
         });
         // 30 s to 40 s and 15 s to 30 s. Threads that run ahead of the others make these drop, so only the bound is claimed.
+        // Each of the other threads may be about to record an old sample while one empties the half.
         let seen = rolling.counts(WINDOW, Moment::ZERO.plus(ms(39_999))).count();
-        assert!((25_000..=100_000).contains(&seen), "{seen}");
+        assert!((25_000..=100_003).contains(&seen), "{seen}");
     }
 
     proptest! {
