@@ -108,6 +108,13 @@ impl ConfigText {
         }
     }
 
+    /// True if the files have changed since they were read. **Blocks**.
+    pub fn is_outdated(&self) -> bool {
+        self.recording
+            .as_deref()
+            .is_some_and(ConfigRecording::is_outdated)
+    }
+
     /// One of the texts. **Blocks** while it is made.
     pub(crate) fn text(&self, with_origins: bool) -> Option<String> {
         let text = if with_origins {

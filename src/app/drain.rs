@@ -11,8 +11,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Pid, kill_process};
+use rustix::process;
 use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::supervisor::{ProcessEnd, Signal, Supervisor, due, told};
@@ -52,6 +53,20 @@ impl Leaving {
     }
 }
 
+/// A handover to a new process.
+pub(super) struct Replacement {
+    task: AbortHandle,
+    /// True if this process has reloaded meanwhile. The new one may have read the files before that.
+    pub(super) has_missed_reload: bool,
+}
+
+fn signal_successor(pid: u32, signal: process::Signal) {
+    if let Some(child) = process::Pid::from_raw(pid.cast_signed()) {
+        // Fails only if it has ended.
+        _ = process::kill_process(child, signal);
+    }
+}
+
 impl Supervisor {
     /// Drains the proxy and ends everything, as far as there is time.
     pub(super) async fn drain(&mut self, leaving: Leaving) -> ProcessEnd {
@@ -67,12 +82,9 @@ impl Supervisor {
         let out_last = runtime.wait_for_app && leaving != Leaving::Replaced;
         if let Some(replacement) = self.replacement.take() {
             // The new process must not continue to serve if the service is to end.
-            replacement.abort();
-            if let Ok(Ok(ready)) = self.inbox.replaced.try_recv()
-                && let Some(child) = Pid::from_raw(ready.cast_signed())
-            {
-                // Fails only if it has ended.
-                _ = kill_process(child, rustix::process::Signal::TERM);
+            replacement.task.abort();
+            if let Ok(Ok(ready)) = self.inbox.replaced.try_recv() {
+                signal_successor(ready, process::Signal::TERM);
             }
             self.sockets.quic.steer();
         }
@@ -313,14 +325,20 @@ impl Supervisor {
             // The supervisor exists until the process ends.
             drop(outcome.send(spawned).await);
         });
-        self.replacement = Some(started.abort_handle());
+        self.replacement = Some(Replacement {
+            task: started.abort_handle(),
+            has_missed_reload: false,
+        });
     }
 
     /// Handles the result of a handover: drains this process if the new one is ready, otherwise continues.
     pub(super) async fn replaced(&mut self, outcome: Result<u32, NotReplaced>) -> Option<ProcessEnd> {
-        self.replacement = None;
+        let replacement = self.replacement.take();
         match outcome {
             Ok(pid) => {
+                if replacement.is_some_and(|replacement| replacement.has_missed_reload) {
+                    signal_successor(pid, process::Signal::HUP);
+                }
                 tracing::info!(pid, "replaced by a new process");
                 self.report_replacement("replaced", format!("process {pid} serves"));
                 // The new process has the sockets of the admin listener too.

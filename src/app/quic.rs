@@ -71,7 +71,7 @@ impl QuicListeners {
                 if given.has_arrivals {
                     counts.record_arrival();
                 }
-                (given.sockets, getppid())
+                (given.sockets, given.giver)
             }
             None => (QuicSockets::bind(address, workers)?, None),
         };

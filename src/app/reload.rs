@@ -49,6 +49,9 @@ impl Supervisor {
         if answer.is_none() {
             told(systemd::reloading());
         }
+        if let Some(replacement) = &mut self.replacement {
+            replacement.has_missed_reload = true;
+        }
         let (mut requests, waiting) = match self.pending_reload.take() {
             Some(pending) => (pending.requests, Some(pending.sources)),
             None => (ReloadRequests::new(trigger), None),
@@ -527,7 +530,11 @@ impl Supervisor {
                 Watched::Config => (&plan.user_files[..], self.outbox.config_files.clone()),
                 Watched::Certificates => (&[][..], self.outbox.certificate_files.clone()),
             };
-            let watch = FileWatch::new(files, watch_options(plan)).reporting_empty(may_be_empty);
+            let mut watch = FileWatch::new(files, watch_options(plan)).reporting_empty(may_be_empty);
+            // The files were read before this watch began.
+            if watched == Watched::Config && self.admin.config.load().is_outdated() {
+                watch.report_all();
+            }
             let (mut changes, work) = watch.run(cancel);
             tokio::spawn(work);
             tokio::spawn(async move {

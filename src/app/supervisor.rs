@@ -14,7 +14,7 @@ use bellwether_core::Prng;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use bellwether_core::status::words::one_line;
 use tokio::sync::{Notify, mpsc};
-use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, Interval};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -23,6 +23,7 @@ use super::acme::AcmeTask;
 use super::checks;
 use super::control_cx::ControlContext;
 use super::drain::Leaving;
+use super::drain::Replacement;
 use super::epochs::Epochs;
 use super::namespaces::NamespaceTasks;
 use super::pending_reload::{self, PendingReload};
@@ -85,7 +86,7 @@ pub struct Supervisor {
     /// Program and arguments with which this process was started, for starting the next one.
     pub(super) successor: Successor,
     /// Handover to a new process, until its result has been handled.
-    pub(super) replacement: Option<AbortHandle>,
+    pub(super) replacement: Option<Replacement>,
     /// Reload that waits for its new sources, if there is one.
     pub(super) pending_reload: Option<PendingReload>,
     /// True after the first signal to stop. A second one ends the process at once.

@@ -45,7 +45,7 @@ use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, SocketType, recvmsg, sendmsg,
 };
-use rustix::process::getppid;
+use rustix::process::{Pid, getppid};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
@@ -108,6 +108,8 @@ pub(super) struct InheritedQuic {
     pub(super) sockets: QuicSockets,
     /// True if a client has ever tried to connect.
     pub(super) has_arrivals: bool,
+    /// The old process, also if it has ended meanwhile.
+    pub(super) giver: Option<Pid>,
 }
 
 fn quic_key(address: SocketAddr) -> String {
@@ -526,6 +528,7 @@ impl Inherited {
         Some(InheritedQuic {
             sockets: QuicSockets::inherit(all, previous),
             has_arrivals: about.has_arrivals,
+            giver: socket_peercred(&self.peer).ok().map(|peer| peer.pid),
         })
     }
 

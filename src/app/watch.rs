@@ -50,6 +50,8 @@ pub struct FileWatch {
     events: FileEvents,
     files: WatchedFiles,
     options: WatchOptions,
+    /// True if the first check needs no event.
+    is_due: bool,
 }
 
 impl FileWatch {
@@ -64,6 +66,7 @@ impl FileWatch {
             events,
             files,
             options,
+            is_due: false,
         }
     }
 
@@ -73,6 +76,12 @@ impl FileWatch {
         self.files.said.mark_empty(paths);
         self.files.may_be_empty = paths.to_vec();
         self
+    }
+
+    /// Reports all files as soon as they are complete, for a caller that has missed a change.
+    pub fn report_all(&mut self) {
+        self.files.said.0.values_mut().for_each(|print| *print = None);
+        self.is_due = true;
     }
 
     /// Reports changes until cancelled, or until the receiver is dropped. To be run on the control runtime.
@@ -92,12 +101,13 @@ impl FileWatch {
             mut events,
             mut files,
             options,
+            mut is_due,
         } = self;
         loop {
-            // If there is no event in time, the files are read anyway.
-            let _event_or_time = timeout_at(Instant::now() + options.rescan, events.next())
-                .await
-                .is_ok();
+            if !std::mem::take(&mut is_due) {
+                // If there is no event in time, the files are read anyway.
+                _ = timeout_at(Instant::now() + options.rescan, events.next()).await;
+            }
             let changed = loop {
                 let look = tokio::task::spawn_blocking(move || {
                     events.follow(&files.paths());

@@ -24,6 +24,12 @@ impl<T: Clone> FirstAnswers<T> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.entry(path.to_owned()).or_insert_with(|| ask(path)).clone()
     }
+
+    /// True if `test` holds for one of the answers.
+    pub(crate) fn any(&self, test: impl Fn(&Path, &T) -> bool) -> bool {
+        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.iter().any(|(path, answer)| test(path, answer))
+    }
 }
 
 impl<T: Hash> Hash for FirstAnswers<T> {

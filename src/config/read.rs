@@ -67,6 +67,18 @@ impl ConfigRecording {
         self.reader.inputs.contents.hash(state);
     }
 
+    /// True if one of the files has another content by now. **Blocks**.
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        // Reading a pipe again could block for ever.
+        let differs = |path: &Path, known: &[u8]| {
+            path.is_file() && file_bytes(path, known.len() + 1).is_ok_and(|bytes| bytes != known)
+        };
+        let others = &self.reader.inputs.contents;
+        self.path.as_ref().is_some_and(|path| differs(path, &self.bytes))
+            || others.any(|path, known| known.as_ref().is_ok_and(|known| differs(path, known)))
+    }
+
     /// Reads the same document again, even if its files have changed or are gone.
     #[must_use]
     pub fn replay(&self) -> Option<Document> {

@@ -734,6 +734,43 @@ async fn a_successor_that_cannot_serve_changes_nothing() {
 }
 
 #[tokio::test]
+async fn a_change_while_the_successor_starts_is_not_lost() {
+    let config = |body: &str, is_watched: bool| {
+        format!(
+            "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - direct_response: {{ body: \"{body}\" }}\nadmin:\n  address: 127.0.0.1:0\n\
+             runtime:\n  reload: {{ watch: {is_watched} }}\n  drain: {{ min: 0s }}\n"
+        )
+    };
+    for is_watched in [true, false] {
+        let proxy = proxy(&config("first", false)).await;
+        let (old, file, pipe) = (proxy.pid(), proxy.config(), proxy.folder().join("pipe"));
+        let web = proxy.web();
+        let made = std::process::Command::new("mkfifo").arg(&pipe).status();
+        assert!(made.expect("mkfifo").success());
+        proxy.write(&config(&format!("${{file:{}}}", pipe.display()), is_watched));
+        let ((next, _), ()) = tokio::join!(proxy.replace(), async {
+            // This opens when the successor has read the main file, and waits for the pipe.
+            let opening = tokio::task::spawn_blocking(|| std::fs::File::options().write(true).open(pipe));
+            let mut pipe = soon("a reader", opening).await.expect("a task").expect("a pipe");
+            std::fs::write(file, config("third", is_watched)).expect("a file");
+            if !is_watched {
+                let old = rustix::process::Pid::from_raw(old.cast_signed()).expect("a process");
+                rustix::process::kill_process(old, Signal::HUP).expect("a process");
+                eventually_async("the old process has reloaded", async || {
+                    get(web, "/").await.text() == "third"
+                })
+                .await;
+            }
+            std::io::Write::write_all(&mut pipe, b"second").expect("a pipe");
+        });
+        eventually_async("the change is in force", async || {
+            get(next.web(), "/").await.text() == "third"
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn an_upstream_that_nobody_verifies_is_warned_about_at_every_start_and_reload() {
     let upstream = Upstream::answers(200, "ok");
     let config = |route: &str| {
