@@ -531,8 +531,8 @@ impl Supervisor {
                 Watched::Certificates => (&[][..], self.outbox.certificate_files.clone()),
             };
             let mut watch = FileWatch::new(files, watch_options(plan)).reporting_empty(may_be_empty);
-            // The files were read before this watch began.
-            if watched == Watched::Config && self.admin.config.load().is_outdated() {
+            // The files were read before this watch began. Certificates that have not changed are kept without a word.
+            if watched == Watched::Certificates || self.admin.config.load().is_outdated() {
                 watch.report_all();
             }
             let (mut changes, work) = watch.run(cancel);

@@ -143,7 +143,10 @@ fn read(written: &Sp<FilePath>, if_large: &str, cx: &mut CompileContext<'_>) -> 
         Err(error) => error.to_string(),
         Ok(length) if length as u64 > MAX_FILE => format!("it is larger than 8MiB; {if_large}"),
         Ok(_) => match bellwether_core::text::decode(&bytes) {
-            Ok(text) => return Some(text.into_owned()),
+            Ok(text) => {
+                cx.document.recording.note(&written.path, &bytes);
+                return Some(text.into_owned());
+            }
             Err(_) => "save it as UTF-8".to_owned(),
         },
     };

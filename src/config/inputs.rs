@@ -10,6 +10,8 @@ use std::sync::{Mutex, PoisonError};
 #[derive(Debug, Default)]
 pub(crate) struct RecordedInputs {
     pub(crate) contents: FirstAnswers<Result<Vec<u8>, crate::Advice>>,
+    /// Length and hash of the files that others have read for this configuration.
+    pub(crate) noted: FirstAnswers<(usize, u64)>,
     pub(crate) exists: FirstAnswers<bool>,
     pub(crate) matches: FirstAnswers<Vec<PathBuf>>,
     pub(crate) canonical: FirstAnswers<PathBuf>,

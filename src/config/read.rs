@@ -67,16 +67,26 @@ impl ConfigRecording {
         self.reader.inputs.contents.hash(state);
     }
 
+    /// Notes the content of a file that the configuration names, for [`Self::is_outdated`].
+    pub fn note(&self, path: &Path, content: &[u8]) {
+        self.reader.inputs.noted.get(path, |_| fingerprint(content));
+    }
+
     /// True if one of the files has another content by now. **Blocks**.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
         // Reading a pipe again could block for ever.
-        let differs = |path: &Path, known: &[u8]| {
-            path.is_file() && file_bytes(path, known.len() + 1).is_ok_and(|bytes| bytes != known)
+        let differs = |path: &Path, known: (usize, u64)| {
+            path.is_file() && file_bytes(path, known.0 + 1).is_ok_and(|bytes| fingerprint(&bytes) != known)
         };
-        let others = &self.reader.inputs.contents;
-        self.path.as_ref().is_some_and(|path| differs(path, &self.bytes))
-            || others.any(|path, known| known.as_ref().is_ok_and(|known| differs(path, known)))
+        let RecordedInputs { contents, noted, .. } = &*self.reader.inputs;
+        (self.path.as_ref()).is_some_and(|path| differs(path, fingerprint(&self.bytes)))
+            || contents.any(|path, known| {
+                known
+                    .as_ref()
+                    .is_ok_and(|known| differs(path, fingerprint(known)))
+            })
+            || noted.any(|path, known| differs(path, *known))
     }
 
     /// Reads the same document again, even if its files have changed or are gone.
@@ -328,6 +338,12 @@ impl ConfigReader {
     fn canonical(&self, path: &Path) -> PathBuf {
         self.inputs.canonical.get(path, canonical)
     }
+}
+
+fn fingerprint(content: &[u8]) -> (usize, u64) {
+    let mut hasher = std::hash::DefaultHasher::new();
+    hasher.write(content);
+    (content.len(), hasher.finish())
 }
 
 fn file_bytes(path: &Path, limit: usize) -> Result<Vec<u8>, Advice> {
