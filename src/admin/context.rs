@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::command::OperatorCommand;
+use super::order_gate::OrderGate;
 use super::overrides::Overrides;
 use super::readiness::Readiness;
 use super::security::Security;
@@ -68,6 +69,8 @@ impl AdminContext {
 pub struct AdminState {
     /// Problems and recent traffic.
     pub status: StatusBoard,
+    /// Closed during a replacement.
+    pub orders: OrderGate,
     pub(super) overrides: Overrides,
     /// Limit of live event streams.
     pub(super) streams: Arc<Semaphore>,
@@ -77,6 +80,7 @@ impl Default for AdminState {
     fn default() -> Self {
         Self {
             status: StatusBoard::default(),
+            orders: OrderGate::default(),
             overrides: Overrides::default(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         }

@@ -28,6 +28,7 @@ mod leads;
 mod limits;
 mod masking;
 mod operate;
+mod order_gate;
 pub mod override_timers;
 mod overrides;
 mod page;
@@ -64,6 +65,7 @@ pub use fleet::{FleetRedisView, FleetView};
 pub use forecast::TransactionCase;
 pub use inspect::{ActionView, ClusterShare};
 pub use leaders::{GroupMemberView, GroupView, Leaders, epoch_number};
+pub use order_gate::{OrderGate, OrdersRefused};
 pub use placement::{MemberState, Placement};
 pub use readiness::{Awaited, Readiness};
 pub use security::{AdminToken, Security};
@@ -87,24 +89,11 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/clusters", get(inspect::clusters))
         .route("/clusters/{cluster}", get(inspect::cluster))
         .route("/clusters/{cluster}/endpoints", get(inspect::endpoints))
-        .route(
-            "/clusters/{cluster}/endpoints/{address}/override",
-            put(operate::set_override).delete(operate::end_override),
-        )
         .route("/breakers", get(breakers::list))
         // Names of breakers can contain slashes.
-        .route(
-            "/breakers/{*id}",
-            get(breakers::breaker)
-                .put(breakers::order)
-                .delete(breakers::end_order),
-        )
+        .route("/breakers/{*id}", get(breakers::breaker))
         .route("/leaders", get(leaders::list))
         .route("/leaders/{cluster}", get(leaders::leader))
-        .route("/leaders/{cluster}/pause", post(leaders::pause))
-        .route("/leaders/{cluster}/resume", post(leaders::resume))
-        .route("/leaders/{cluster}/move", post(leaders::hand_over))
-        .route("/leaders/{cluster}/accept-epoch", post(leaders::accept_epoch))
         .route("/fleet", get(fleet::show))
         .route("/fleet/replace", post(fleet::replace))
         .merge(replication_routes())
@@ -115,9 +104,8 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/events", get(events::events))
         .route("/explain", post(operate::explain))
         .route("/reload", post(operate::reload))
-        .route("/drain", post(operate::drain))
-        .route("/undrain", post(operate::undrain))
-        .route("/log", get(inspect::log).put(operate::log));
+        .route("/log", get(inspect::log).put(operate::log))
+        .merge(order_routes(context));
     let router = probes::routes(&context.metrics_path)
         .route("/", get(inspect::index))
         .route("/quitquitquit", post(operate::quit))
@@ -136,11 +124,34 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         ))
 }
 
+/// Orders whose effect is kept in the memory of the process, and handed over at a replacement.
+fn order_routes(context: &Arc<AdminContext>) -> Router<Arc<AdminContext>> {
+    Router::new()
+        .route(
+            "/clusters/{cluster}/endpoints/{address}/override",
+            put(operate::set_override).delete(operate::end_override),
+        )
+        .route(
+            "/breakers/{*id}",
+            put(breakers::order).delete(breakers::end_order),
+        )
+        .route("/leaders/{cluster}/pause", post(leaders::pause))
+        .route("/leaders/{cluster}/resume", post(leaders::resume))
+        .route("/leaders/{cluster}/move", post(leaders::hand_over))
+        .route("/leaders/{cluster}/accept-epoch", post(leaders::accept_epoch))
+        .route("/copies/{cluster}/{command}", post(copies::command))
+        .route("/drain", post(operate::drain))
+        .route("/undrain", post(operate::undrain))
+        .route_layer(middleware::from_fn_with_state(
+            Arc::clone(context),
+            order_gate::check,
+        ))
+}
+
 fn replication_routes() -> Router<Arc<AdminContext>> {
     Router::new()
         .route("/copies", get(copies::list))
         .route("/copies/{cluster}", get(copies::show))
-        .route("/copies/{cluster}/{command}", post(copies::command))
         .route("/stores", get(stores::list))
         .route("/stores/{cluster}", get(stores::show))
         .route("/stores/{cluster}/copied", post(stores::copied))

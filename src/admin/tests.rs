@@ -1073,6 +1073,27 @@ async fn a_reload_is_reported_as_it_went() {
 }
 
 #[tokio::test]
+async fn an_order_that_a_replacement_overtakes_is_not_confirmed() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let served = served().await;
+    let mut stream = TcpStream::connect(served.address).await.unwrap();
+    let head = "POST /api/v1/drain HTTP/1.1\r\nhost: localhost\r\nx-bellwether-admin: 1\r\n\
+                content-type: application/json\r\ncontent-length: 2\r\nexpect: 100-continue\r\n\r\n";
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut interim = [0; 25];
+    stream.read_exact(&mut interim).await.unwrap();
+    assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+    let _refused = served.context.kept.orders.close();
+    stream.write_all(b"{}").await.unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    for part in ["HTTP/1.1 503", "retry-after: 1", "may not have it"] {
+        assert!(answer.contains(part), "{answer}");
+    }
+}
+
+#[tokio::test]
 async fn draining_can_be_taken_back_and_quitting_is_for_this_machine() {
     let served = served().await;
     assert_eq!(served.change("POST", "/api/v1/undrain", "").await.status, 409);

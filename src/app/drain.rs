@@ -20,7 +20,7 @@ use super::supervisor::{ProcessEnd, Signal, Supervisor, due, told};
 use super::systemd;
 use super::upgrade::{Handover, NotReplaced};
 use super::worker::{Handle, WorkerOrder};
-use bellwether_admin::OperatorCommand;
+use bellwether_admin::{OperatorCommand, OrdersRefused};
 use bellwether_snapshot::Direction;
 use bellwether_telemetry::{DrainState, EventDetails, EventKind};
 
@@ -58,6 +58,7 @@ pub(super) struct Replacement {
     task: AbortHandle,
     /// True if this process has reloaded meanwhile. The new one may have read the files before that.
     pub(super) has_missed_reload: bool,
+    _orders: OrdersRefused,
 }
 
 fn signal_successor(pid: u32, signal: process::Signal) {
@@ -177,6 +178,13 @@ impl Supervisor {
     /// Makes every HTTP/1.1 response announce the end of its connection from now on.
     pub(super) async fn announce(&self, directions: &[Direction]) {
         self.order(directions, |key| WorkerOrder::Announce { key }).await;
+    }
+
+    /// Makes readiness fail and asks clients to leave, without ending the process.
+    pub(super) async fn drain_and_stay(&self) {
+        self.announce(&[Direction::Inbound]).await;
+        self.admin.readiness.set_draining(true);
+        self.admin_drain_state(DrainState::Announced);
     }
 
     /// Reverts [`Self::announce`].
@@ -308,7 +316,9 @@ impl Supervisor {
         if let Some(pid) = self.sockets.quic.draining_predecessor() {
             return self.not_replaced(&NotReplaced::StillDraining(pid.as_raw_nonzero().get()));
         }
+        let orders = self.admin.kept.orders.close();
         let mut handover = Handover::new(self.handover_state());
+        handover.is_draining = self.admin.readiness.is_draining();
         if let Err(error) = self.sockets.quic.hand_over(&mut handover) {
             return self.not_replaced(&NotReplaced::Broken(error));
         }
@@ -328,15 +338,17 @@ impl Supervisor {
         self.replacement = Some(Replacement {
             task: started.abort_handle(),
             has_missed_reload: false,
+            _orders: orders,
         });
     }
 
     /// Handles the result of a handover: drains this process if the new one is ready, otherwise continues.
     pub(super) async fn replaced(&mut self, outcome: Result<u32, NotReplaced>) -> Option<ProcessEnd> {
+        // Orders stay refused while this lives, which includes the drain.
         let replacement = self.replacement.take();
         match outcome {
             Ok(pid) => {
-                if replacement.is_some_and(|replacement| replacement.has_missed_reload) {
+                if replacement.as_ref().is_some_and(|it| it.has_missed_reload) {
                     signal_successor(pid, process::Signal::HUP);
                 }
                 tracing::info!(pid, "replaced by a new process");

@@ -236,6 +236,9 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
         handover_state.go_on(&supervisor.admin);
     }
     supervisor.begin(opened.fresh);
+    if (supervisor.sockets.inherited.as_ref()).is_some_and(|old| old.is_draining) {
+        supervisor.drain_and_stay().await;
+    }
     watch_pressure(&supervisor, &shared.recorder, opened.parts.overload);
     // The proxy is ready when every worker accepts connections.
     supervisor.obeyed().await;

@@ -22,8 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::acme::AcmeTask;
 use super::checks;
 use super::control_cx::ControlContext;
-use super::drain::Leaving;
-use super::drain::Replacement;
+use super::drain::{Leaving, Replacement};
 use super::epochs::Epochs;
 use super::namespaces::NamespaceTasks;
 use super::pending_reload::{self, PendingReload};
@@ -281,9 +280,7 @@ impl Supervisor {
                 false => self.reload(ReloadTrigger::Admin, Some(answer)),
             },
             OperatorCommand::Drain { answer } => {
-                self.announce(&[Direction::Inbound]).await;
-                self.admin.readiness.set_draining(true);
-                self.admin_drain_state(DrainState::Announced);
+                self.drain_and_stay().await;
                 answer.send(()).unwrap_or(());
             }
             OperatorCommand::Undrain { answer } => {

@@ -86,6 +86,9 @@ struct Manifest {
     /// Listeners with HTTP/3. Without any, earlier versions understand the exchange.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     quic: Vec<QuicManifest>,
+    /// Not part of the state, which is also saved for a restart. Earlier versions ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_draining: bool,
 }
 
 /// Description of the UDP sockets that have this key.
@@ -218,6 +221,8 @@ pub struct Handover {
     sockets: Vec<(String, OwnedFd)>,
     quic: Vec<QuicManifest>,
     state: Vec<u8>,
+    /// True if an operator has drained the proxy, so that the new process must not report readiness either.
+    pub(super) is_draining: bool,
     /// Time limit for the new process to become ready.
     pub wait_limit: Duration,
 }
@@ -229,6 +234,7 @@ impl Handover {
             sockets: Vec::new(),
             quic: Vec::new(),
             state,
+            is_draining: false,
             wait_limit: TIME_LIMIT,
         }
     }
@@ -332,6 +338,7 @@ impl Handover {
             sockets: self.sockets.iter().map(|(key, _)| key.clone()).collect(),
             state: self.state.len(),
             quic: self.quic.clone(),
+            is_draining: self.is_draining,
         };
         let manifest = serde_json::to_vec(&manifest)?;
         if manifest.len() > MAX_MANIFEST || self.state.len() > MAX_STATE {
@@ -442,6 +449,8 @@ pub struct Inherited {
     sockets: Vec<(String, BoundSocket)>,
     quic: Vec<(QuicManifest, Vec<UdpSocket>)>,
     state: Vec<u8>,
+    /// True if an operator had drained the old process.
+    pub(super) is_draining: bool,
 }
 
 impl Inherited {
@@ -514,6 +523,7 @@ impl Inherited {
             sockets,
             quic,
             state,
+            is_draining: manifest.is_draining,
         })
     }
 

@@ -733,6 +733,68 @@ async fn a_successor_that_cannot_serve_changes_nothing() {
     assert!(events.contains("refused") && events.contains("E0306"), "{events}");
 }
 
+/// Makes a named pipe. A process whose configuration reads it waits there.
+fn pipe_in(proxy: &Proxy) -> PathBuf {
+    let pipe = proxy.folder().join("pipe");
+    let made = std::process::Command::new("mkfifo").arg(&pipe).status();
+    assert!(made.expect("mkfifo").success());
+    pipe
+}
+
+/// Opens the pipe when a process has read the main file and waits for it.
+async fn once_read(pipe: PathBuf) -> std::fs::File {
+    let opening = tokio::task::spawn_blocking(|| std::fs::File::options().write(true).open(pipe));
+    soon("a reader", opening).await.expect("a task").expect("a pipe")
+}
+
+#[tokio::test]
+async fn orders_are_refused_while_a_successor_starts_and_taken_again_if_it_fails() {
+    let upstream = Upstream::answers(200, "ok");
+    let config =
+        with("    name: shop\n", "", &[upstream.address()]) + "runtime:\n  reload: { watch: false }\n";
+    let proxy = proxy(&config).await;
+    let pipe = pipe_in(&proxy);
+    proxy.write(&config.replace("shop", &format!("\"${{file:{}}}\"", pipe.display())));
+    proxy.signal(Signal::USR2);
+    let mut pipe = once_read(pipe).await;
+    let open = ("PUT", "/api/v1/breakers/shop", r#"{"state": "open"}"#);
+    let endpoint = format!("/api/v1/clusters/app/endpoints/{}/override", upstream.address());
+    for (method, path, body) in [
+        open,
+        ("PUT", &endpoint, r#"{"action": "drain", "force": true}"#),
+        ("POST", "/api/v1/leaders/app/pause", ""),
+        ("POST", "/api/v1/drain", ""),
+    ] {
+        let answer = proxy.admin_ask(method, path, body).await;
+        assert_eq!(answer.status, 503, "{path}: {answer:?}");
+        assert!(answer.text().contains("was not executed"), "{answer:?}");
+    }
+    assert_eq!(proxy.admin_get(open.1).await.status, 200);
+    assert_eq!(get(proxy.web(), "/").await.text(), "ok");
+    std::io::Write::write_all(&mut pipe, b"\xff is no text").expect("a pipe");
+    drop(pipe);
+    eventually("the replacement fails", || {
+        proxy.stderr().contains("not replaced")
+    })
+    .await;
+    eventually_async("orders are taken", async || {
+        proxy.admin_ask(open.0, open.1, open.2).await.status == 200
+    })
+    .await;
+    get(proxy.web(), "/").await.is_refusal(503, "breaker_open");
+}
+
+#[tokio::test]
+async fn a_drained_proxy_stays_drained_through_a_replacement() {
+    let upstream = Upstream::answers(200, "ok");
+    let old = proxy(&draining(&upstream, "0s", "5s")).await;
+    assert_eq!(old.admin_post("/api/v1/drain", "").await.status, 200);
+    let (new, _) = old.replace().await;
+    assert_eq!(new.admin_get("/readyz").await.status, 503);
+    assert_eq!(new.admin_post("/api/v1/undrain", "").await.status, 200);
+    assert_eq!(new.admin_get("/readyz").await.status, 200);
+}
+
 #[tokio::test]
 async fn a_change_while_the_successor_starts_is_not_lost() {
     let config = |body: &str, is_watched: bool| {
@@ -743,15 +805,11 @@ async fn a_change_while_the_successor_starts_is_not_lost() {
     };
     for is_watched in [true, false] {
         let proxy = proxy(&config("first", false)).await;
-        let (old, file, pipe) = (proxy.pid(), proxy.config(), proxy.folder().join("pipe"));
+        let (old, file, pipe) = (proxy.pid(), proxy.config(), pipe_in(&proxy));
         let web = proxy.web();
-        let made = std::process::Command::new("mkfifo").arg(&pipe).status();
-        assert!(made.expect("mkfifo").success());
         proxy.write(&config(&format!("${{file:{}}}", pipe.display()), is_watched));
         let ((next, _), ()) = tokio::join!(proxy.replace(), async {
-            // This opens when the successor has read the main file, and waits for the pipe.
-            let opening = tokio::task::spawn_blocking(|| std::fs::File::options().write(true).open(pipe));
-            let mut pipe = soon("a reader", opening).await.expect("a task").expect("a pipe");
+            let mut pipe = once_read(pipe).await;
             std::fs::write(file, config("third", is_watched)).expect("a file");
             if !is_watched {
                 let old = rustix::process::Pid::from_raw(old.cast_signed()).expect("a process");
