@@ -48,9 +48,9 @@ use bellwether_discovery::{self as discovery, DiscoveryEvent, DiscoverySource};
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::WorkloadIdentity;
+use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::cell::Cell;
 use bellwether_snapshot::registry::StateStore;
-use bellwether_snapshot::{Direction, Snapshot};
 use bellwether_telemetry::{
     AccessLog, ConfigInForce, DrainState, EndpointLabel, EventDetails, EventKind, Events, IsShown, Label,
     ReloadResult, ReloadTrigger, Vitals, WorkerId,
