@@ -124,7 +124,7 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         ))
 }
 
-/// Orders whose effect is kept in the memory of the process, and handed over at a replacement.
+/// Orders whose effect is kept in the memory of the process.
 fn order_routes(context: &Arc<AdminContext>) -> Router<Arc<AdminContext>> {
     Router::new()
         .route(

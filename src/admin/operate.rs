@@ -244,7 +244,7 @@ pub(super) async fn end_override(
     if context.kept.overrides.get(&name, &address).is_none() {
         return Err(Problem::new(404, "there is no override for this endpoint"));
     }
-    // The endpoint may have left the cluster in the meantime. Then there is nothing to restore.
+    // The endpoint may have left the cluster in the meantime. That is no error.
     set_endpoint(
         &context.control,
         &name,

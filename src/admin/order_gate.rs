@@ -2,7 +2,7 @@
 //!
 //! A replacement passes on the orders in force at its beginning, and this process serves operators until the new one is ready.
 //!
-//! Invariant: an order is confirmed only if it is in the state that the next process gets.
+//! Invariant: an order is confirmed only if it took effect before the replacement began.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -24,6 +24,13 @@ pub struct SavedOverride {
     left: Duration,
 }
 
+impl SavedOverride {
+    /// Counts the time that has passed since it was saved.
+    pub const fn age_by(&mut self, age: Duration) {
+        self.left = self.left.saturating_sub(age);
+    }
+}
+
 /// All current overrides, for the next process.
 pub fn save(context: &AdminContext) -> Vec<SavedOverride> {
     let (now, entries) = (Instant::now(), context.kept.overrides.entries.lock());

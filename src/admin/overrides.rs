@@ -2,7 +2,7 @@
 //!
 //! A forgotten override would sooner or later cause an outage, so each one ends by itself: after ten minutes by default,
 //! after a day at most. It contains the author and the reason. It survives a reload and a handover to a new process, but
-//! not a restart.
+//! a restart only with `runtime.state_file`.
 //!
 //! Invariant: every endpoint that was drained through the API has an entry here with a running timer
 //! (`override_timers`).

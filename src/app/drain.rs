@@ -317,6 +317,9 @@ impl Supervisor {
             return self.not_replaced(&NotReplaced::StillDraining(pid.as_raw_nonzero().get()));
         }
         let orders = self.admin.kept.orders.close();
+        if let Some(cluster) = self.paused_cluster() {
+            return self.not_replaced(&NotReplaced::Paused(cluster));
+        }
         let mut handover = Handover::new(self.handover_state());
         handover.is_draining = self.admin.readiness.is_draining();
         if let Err(error) = self.sockets.quic.hand_over(&mut handover) {
@@ -340,6 +343,14 @@ impl Supervisor {
             has_missed_reload: false,
             _orders: orders,
         });
+    }
+
+    fn paused_cluster(&self) -> Option<String> {
+        let (snapshot, now) = (self.cell.load(), self.clock.now());
+        snapshot.clusters.iter().find_map(|cluster| {
+            let queue = &cluster.leadership.as_ref()?.group.queue;
+            queue.standing(now).paused.then(|| cluster.name.to_string())
+        })
     }
 
     /// Handles the result of a handover: drains this process if the new one is ready, otherwise continues.

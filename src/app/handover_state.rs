@@ -146,6 +146,11 @@ impl HandoverState {
         restored_counts
     }
 
+    /// Shortens the orders of operators by the time since the state was saved.
+    pub(super) fn age_by(&mut self, age: Duration) {
+        self.overrides.iter_mut().for_each(|order| order.age_by(age));
+    }
+
     /// Restores the orders of operators, when the process is otherwise ready.
     pub(super) fn go_on(self, admin: &Arc<AdminContext>) {
         override_timers::restore(admin, self.overrides);

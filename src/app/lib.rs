@@ -47,8 +47,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
+use bellwether_core::Prng;
 use bellwether_core::shed::Overload;
-use bellwether_core::{Moment, Prng};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -382,13 +382,12 @@ fn watch_pressure(supervisor: &Supervisor, recorder: &Recorder, overload: Arc<Ov
 
 /// State of the previous process: handed over by one that still runs, or read from the state file.
 fn restore_state(options: &StartOptions, shared: &SharedState) -> Option<HandoverState> {
-    let now = shared.clock.now();
     if let Some(inherited) = &options.sockets.inherited {
-        let then = now.minus(options.began.elapsed());
-        return restore(inherited.state(), &shared.registry, &shared.events, then);
+        let age = options.began.elapsed();
+        return restore(inherited.state(), &shared.registry, &shared.events, age);
     }
     let (state, age) = compile::state_file(&options.document).and_then(handover_state::kept)?;
-    restore(&state, &shared.registry, &shared.events, now.minus(age))
+    restore(&state, &shared.registry, &shared.events, age)
 }
 
 type OutputFiles = (Arc<AccessLog>, Option<Arc<Epochs>>);
@@ -451,17 +450,18 @@ fn banner(
 }
 
 /// Restores the state of a previous process, and logs how much was restored or why it was refused.
-fn restore(state: &[u8], registry: &StateStore, events: &Events, then: Moment) -> Option<HandoverState> {
+fn restore(state: &[u8], registry: &StateStore, events: &Events, age: Duration) -> Option<HandoverState> {
     if state.is_empty() {
         return None;
     }
     let (handover_state, to, evidence) = match HandoverState::read(state) {
-        Ok(handover_state) => {
+        Ok(mut handover_state) => {
+            handover_state.age_by(age);
             let RestoredCounts {
                 breakers,
                 ejected,
                 endpoints,
-            } = handover_state.restore(registry, then);
+            } = handover_state.restore(registry, registry.now().minus(age));
             let evidence = format!(
                 "{endpoints} endpoints, {ejected} of them ejected, and {breakers} breakers that are not closed"
             );

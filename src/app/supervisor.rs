@@ -50,6 +50,7 @@ use bellwether_net::clock::Clock;
 use bellwether_net::tls::WorkloadIdentity;
 use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::cell::Cell;
+use bellwether_snapshot::memory::address_of;
 use bellwether_snapshot::registry::StateStore;
 use bellwether_telemetry::{
     AccessLog, ConfigInForce, DrainState, EndpointLabel, EventDetails, EventKind, Events, IsShown, Label,
@@ -311,12 +312,20 @@ impl Supervisor {
             let index = known.endpoints.iter().position(|e| &*e.label == address)?;
             Some((known, index))
         });
-        let Some((known, index)) = found else {
-            return false;
-        };
         let (opinion, why) = match drained {
             true => (Opinion::Draining, health::reason::DRAINED),
             false => (Opinion::Up, health::reason::RESTORED),
+        };
+        let Some((known, index)) = found else {
+            // Its record keeps the order while it is out of the cluster.
+            if !drained && let Some(address) = address_of(address) {
+                let now = self.clock.now();
+                let record = self.registry.endpoint(&cluster.into(), &address, now);
+                record
+                    .arbiter
+                    .set(OpinionSource::Admin, opinion, why, reason, now);
+            }
+            return false;
         };
         let said = SourceOpinion {
             source: OpinionSource::Admin,

@@ -202,6 +202,9 @@ pub enum NotReplaced {
         "the election of `{0}` is moving to another registry, and a new process could elect a second leader: reload all proxies, wait until `bellwether leader {0}` shows a leader, and try again"
     )]
     RegistryMoves(String),
+    /// An operator has paused the writes of this cluster. No order could release those that wait in a replaced process.
+    #[error("the writes of `{0}` are paused: try again after `bellwether leader {0} resume`")]
+    Paused(String),
     /// The process before this one has not ended, and reads the UDP sockets that the next one would need.
     #[error(
         "the previous process ({0}) still drains, and HTTP/3 has sockets for two processes only: try again when it has ended"

@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bellwether_core::Moment;
+use bellwether_core::arbiter::OpinionSource;
 use parking_lot::Mutex;
 
 use super::RouteState;
@@ -322,7 +323,9 @@ impl StateStore {
         let after = self.forget_after;
         let mut known = self.known.lock();
         let known = &mut *known;
-        known.endpoints.retain(|_, kept| kept.keep(now, after));
+        // An operator's order can last longer, and its end is certain.
+        let is_ordered = |state: &EndpointState| state.availability().is_drained_by(OpinionSource::Admin);
+        (known.endpoints).retain(|_, kept| kept.keep(now, after) || is_ordered(&kept.value));
         known.clusters.retain(|_, kept| kept.keep(now, after));
         known.issuer_keys.retain(|_, kept| kept.keep(now, after));
         known.routes.retain(|_, kept| kept.keep(now, after));
@@ -377,6 +380,22 @@ mod tests {
         registry.sweep(start.plus(Duration::from_secs(2000)));
         assert!(registry.known.lock().clusters.is_empty());
         assert!(registry.members("app").is_none());
+    }
+
+    #[test]
+    fn an_endpoint_is_not_forgotten_while_an_operator_has_it_drained() {
+        use bellwether_core::arbiter::Opinion;
+
+        let registry = registry();
+        let address = SocketAddress::Ip(([127, 0, 0, 1], 80).into());
+        for (opinion, kept) in [(Opinion::Draining, 1), (Opinion::Up, 0)] {
+            let now = registry.now();
+            let record = registry.endpoint(&"app".into(), &address, now);
+            (record.arbiter).set(OpinionSource::Admin, opinion, "", String::new(), now);
+            drop(record);
+            registry.sweep(now.plus(FORGET_AFTER * 2));
+            assert_eq!(registry.known.lock().endpoints.len(), kept);
+        }
     }
 
     #[test]

@@ -713,6 +713,35 @@ async fn leadership_35_a_planned_switchover_under_load_fails_nothing() {
 }
 
 #[tokio::test]
+async fn a_replacement_is_refused_until_a_pause_has_ended() {
+    let members = three();
+    members[0].leads(1);
+    let proxy = proxy(&config(&members, "", "")).await;
+    leader_is(&proxy, &members[0]).await;
+    let paused = proxy
+        .admin_post("/api/v1/leaders/app/pause", r#"{"max":"50s"}"#)
+        .await;
+    assert_eq!(paused.status, 200, "{paused:?}");
+    let write = write_later(&proxy, "held");
+    eventually_async("the write waits", || async {
+        group(&proxy).await["hold"]["waiting"] == 1
+    })
+    .await;
+    proxy.signal(rustix::process::Signal::USR2);
+    eventually_async("the replacement is refused", || async {
+        proxy.stderr().contains("the writes of `app` are paused")
+    })
+    .await;
+    assert!(members[0].written().is_empty());
+    eventually_async("the pause ends", || async {
+        proxy.admin_post("/api/v1/leaders/app/resume", "").await.status == 200
+    })
+    .await;
+    assert_eq!(write.await.expect("a task").status, 200);
+    assert!(proxy.replace().await.1.success());
+}
+
+#[tokio::test]
 async fn a_write_that_waits_for_a_connection_follows_a_new_leader() {
     let members = three();
     let [a, b, _] = &members;

@@ -473,6 +473,62 @@ async fn a_restarted_proxy_goes_on_with_what_it_had_kept() {
     assert_eq!(get(innocent.web(), "/").await.status, 500);
 }
 
+#[tokio::test]
+async fn the_drain_of_an_endpoint_ends_while_it_is_out_of_its_cluster() {
+    let (steady, spare) = (Upstream::answers(200, "ok"), Upstream::answers(200, "ok"));
+    let both = to(&[steady.address(), spare.address()]);
+    let proxy = proxy(&both).await;
+    let path = format!("/api/v1/clusters/app/endpoints/{}/override", spare.address());
+    assert_eq!(
+        proxy
+            .admin_ask("PUT", &path, r#"{"action": "drain"}"#)
+            .await
+            .status,
+        200
+    );
+    for is_ended in [false, true] {
+        proxy.reload(&to(&[steady.address()])).await;
+        if is_ended {
+            assert_eq!(proxy.admin_ask("DELETE", &path, "").await.status, 200);
+        }
+        proxy.reload(&both).await;
+        assert_eq!(endpoint(&proxy, "app", &spare).await["drained"], !is_ended);
+    }
+}
+
+#[tokio::test]
+async fn the_time_of_an_endpoints_drain_runs_on_during_a_restart() {
+    let (steady, spare) = (Upstream::answers(200, "ok"), Upstream::answers(200, "ok"));
+    let config = to(&[steady.address(), spare.address()])
+        + "runtime: { state_file: state.json, drain: { min: 0s } }\n";
+    let start = Start::new(&config);
+    let file = start.folder().join("state.json");
+    let first = start.start().await;
+    let path = format!("/api/v1/clusters/app/endpoints/{}/override", spare.address());
+    assert_eq!(
+        first
+            .admin_ask("PUT", &path, r#"{"action": "drain"}"#)
+            .await
+            .status,
+        200
+    );
+    first.signal(Signal::TERM);
+    eventually("the state is saved", || file.exists()).await;
+    let kept = std::fs::read(file).expect("a file");
+    for (minutes, is_drained) in [(1, true), (11, false)] {
+        let again = Start::new(&config);
+        let mut file = std::fs::File::create(again.folder().join("state.json")).expect("a file");
+        std::io::Write::write_all(&mut file, &kept).expect("a file");
+        let saved = std::time::SystemTime::now() - Duration::from_secs(minutes * 60);
+        file.set_modified(saved).expect("a file");
+        let again = again.start().await;
+        eventually_async("the order has its remaining time", async || {
+            endpoint(&again, "app", &spare).await["drained"] == is_drained
+        })
+        .await;
+    }
+}
+
 /// An open breaker stays open for as long as it had left, who was out stays out, and what operators ordered holds.
 #[tokio::test]
 async fn scenario_40_a_successor_knows_what_was_learned() {
