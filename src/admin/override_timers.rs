@@ -25,9 +25,10 @@ pub struct SavedOverride {
 }
 
 impl SavedOverride {
-    /// Counts the time that has passed since it was saved.
-    pub const fn age_by(&mut self, age: Duration) {
+    /// Counts the time that has passed since it was saved. Returns false if it has expired.
+    pub const fn age_by(&mut self, age: Duration) -> bool {
         self.left = self.left.saturating_sub(age);
+        !self.left.is_zero()
     }
 }
 

@@ -146,9 +146,9 @@ impl HandoverState {
         restored_counts
     }
 
-    /// Shortens the orders of operators by the time since the state was saved.
+    /// Shortens the orders of operators by the time since the state was saved, and drops those that have expired.
     pub(super) fn age_by(&mut self, age: Duration) {
-        self.overrides.iter_mut().for_each(|order| order.age_by(age));
+        self.overrides.retain_mut(|order| order.age_by(age));
     }
 
     /// Restores the orders of operators, when the process is otherwise ready.

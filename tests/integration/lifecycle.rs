@@ -522,10 +522,10 @@ async fn the_time_of_an_endpoints_drain_runs_on_during_a_restart() {
         let saved = std::time::SystemTime::now() - Duration::from_secs(minutes * 60);
         file.set_modified(saved).expect("a file");
         let again = again.start().await;
-        eventually_async("the order has its remaining time", async || {
-            endpoint(&again, "app", &spare).await["drained"] == is_drained
-        })
-        .await;
+        assert_eq!(endpoint(&again, "app", &spare).await["drained"], is_drained);
+        // An expired order must not hold even for a moment, which would refuse the requests that waited for the start.
+        let events = again.admin_get("/api/v1/events").await.text();
+        assert!(!events.contains("time is over"), "{events}");
     }
 }
 
