@@ -21,6 +21,26 @@ async fn serve(lines: [&str; 3], endpoint: SocketAddr) -> (Proxy, H3, Site) {
     (proxy, client, site)
 }
 
+/// Clients go on with TCP if the handshake fails, but not if a connection is closed after it.
+#[tokio::test]
+async fn a_name_that_is_passed_through_is_refused_in_the_handshake() {
+    let (upstream, site) = (Upstream::echo(), Site::new());
+    let config = |name: &str| {
+        let sni = format!("    sni: [{{ names: {name}, tcp: {{ cluster: app }} }}]\n");
+        site.config([&sni, "", ""], upstream.address())
+    };
+    let proxy = proxy(&config("other.example")).await;
+    // With the same configuration, the second handshake offers to resume the session of the first.
+    let client = site.client(None);
+    let first = H3::connect(proxy.web(), client.clone())
+        .await
+        .expect("a connection");
+    assert_eq!(first.get("/").await.status, 200);
+    proxy.reload(&config(NAME)).await;
+    let refusal = H3::connect(proxy.web(), client).await.err().expect("a refusal");
+    assert!(refusal.contains("cryptographic handshake failed"), "{refusal}");
+}
+
 #[tokio::test]
 async fn a_request_takes_the_ordinary_path() {
     let upstream = Upstream::echo();

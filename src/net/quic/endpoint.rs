@@ -146,21 +146,25 @@ impl QuicAttempt {
         drop(self.incoming.retry());
     }
 
-    /// Makes the handshake, and adds its result to `peer`. The caller limits the time.
+    /// Makes the handshake, and adds its result to `peer`. The caller limits the time. None if the client asks for a name that
+    /// `is_served` refuses.
     ///
     /// # Errors
     /// The reason of the failure.
     pub async fn shake_hands(
         self,
         tls: &ServerTls,
+        is_served: impl Fn(Option<&str>) -> bool + Send + Sync + 'static,
         limits: QuicLimits,
         peer: &mut PeerInfo,
-    ) -> Result<QuicConnection, HandshakeError> {
+    ) -> Result<Option<QuicConnection>, HandshakeError> {
         let mut config = ServerConfig::clone(&self.config);
         config.transport_config(Arc::new(transport(limits)));
-        let (connection, info) = quic::accept(tls, self.incoming, config).await?;
-        peer.tls = Some(info);
-        Ok(connection)
+        let accepted = quic::accept(tls, is_served, self.incoming, config).await?;
+        Ok(accepted.map(|(connection, info)| {
+            peer.tls = Some(info);
+            connection
+        }))
     }
 }
 

@@ -1,11 +1,13 @@
 //! TLS inside QUIC (RFC 9001), with the certificates and the rules for clients that the listener has for TCP.
 
-use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, io};
 
 use quinn::ConnectionError;
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
-use rustls::server::ResolvesServerCertUsingSni;
+use rustls::server::{ClientHello, ResolvesServerCert, ResolvesServerCertUsingSni};
+use rustls::sign::CertifiedKey;
 use rustls::{AlertDescription, ServerConfig};
 use rustls_pki_types::CertificateDer;
 
@@ -22,19 +24,56 @@ pub(crate) fn without_certificates() -> io::Result<Arc<QuicServerConfig>> {
     Ok(Arc::new(config.try_into().map_err(io::Error::other)?))
 }
 
-/// Makes the handshake with a client.
+/// Has no certificate for a name that is not served. Clients go on with TCP only if the handshake itself fails.
+struct ServedNames<F> {
+    certificates: Arc<dyn ResolvesServerCert>,
+    is_served: F,
+    // Ordering: Relaxed; a lone flag.
+    has_refused: AtomicBool,
+}
+
+impl<F: Fn(Option<&str>) -> bool + Send + Sync> ResolvesServerCert for ServedNames<F> {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if (self.is_served)(hello.server_name()) {
+            return self.certificates.resolve(hello);
+        }
+        self.has_refused.store(true, Ordering::Relaxed);
+        None
+    }
+}
+
+impl<F> fmt::Debug for ServedNames<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.certificates.fmt(f)
+    }
+}
+
+/// Makes the handshake with a client. None if it asks for a name that is not served.
 pub(crate) async fn accept(
     tls: &ServerTls,
+    is_served: impl Fn(Option<&str>) -> bool + Send + Sync + 'static,
     incoming: quinn::Incoming,
     mut config: quinn::ServerConfig,
-) -> Result<(quinn::Connection, TlsInfo), HandshakeError> {
+) -> Result<Option<(quinn::Connection, TlsInfo)>, HandshakeError> {
     let rules = tls.rules().await?;
     let mut crypto = ServerConfig::clone(rules.config());
     crypto.alpn_protocols = alpn_on_the_wire(&[Alpn::Http3]);
+    let names = Arc::new(ServedNames {
+        certificates: crypto.cert_resolver,
+        is_served,
+        has_refused: AtomicBool::new(false),
+    });
+    crypto.cert_resolver = Arc::clone(&names) as _;
     let crypto = QuicServerConfig::try_from(crypto).map_err(io::Error::other)?;
     config.crypto = Arc::new(Padding(Arc::new(crypto)));
-    let connecting = incoming.accept_with(Arc::new(config)).map_err(failed)?;
-    let connection = connecting.await.map_err(failed)?;
+    let connected = match incoming.accept_with(Arc::new(config)) {
+        Ok(connecting) => connecting.await,
+        Err(error) => Err(error),
+    };
+    if names.has_refused.load(Ordering::Relaxed) {
+        return Ok(None);
+    }
+    let connection = connected.map_err(failed)?;
     let hello = (connection.handshake_data()).and_then(|data| data.downcast::<HandshakeData>().ok());
     let chain =
         (connection.peer_identity()).and_then(|chain| chain.downcast::<Vec<CertificateDer<'_>>>().ok());
@@ -46,7 +85,7 @@ pub(crate) async fn accept(
         ..TlsInfo::of_peer(chain.as_deref().map(Vec::as_slice), rules.trust_version)
     };
     tls.admit(&rules, &mut info)?;
-    Ok((connection, info))
+    Ok(Some((connection, info)))
 }
 
 /// quinn keeps only the alert and the text of an error of TLS.

@@ -239,8 +239,10 @@ impl QuicTask {
         let limits = QuicLimits {
             streams: self.http3.settings.max_streams,
         };
-        let connection = match within(&timer, attempt.shake_hands(tls, limits, peer)).await {
-            Some(Ok(connection)) => connection,
+        let names = Arc::clone(&self.target.listener);
+        let is_served = move |name: Option<&str>| names.tcp_for(name).is_none();
+        let connection = match within(&timer, attempt.shake_hands(tls, is_served, limits, peer)).await {
+            Some(Ok(Some(connection))) => connection,
             Some(Err(error)) => return Err(ConnectionRefusal::new(RefusalCause::Tls(error), peer)),
             None if self.is_proven => {
                 return Err(ConnectionRefusal::new(
@@ -248,13 +250,8 @@ impl QuicTask {
                     peer,
                 ));
             }
-            None => return Ok(None),
+            Some(Ok(None)) | None => return Ok(None),
         };
-        let name = peer.tls.as_ref().and_then(|tls| tls.server_name.as_deref());
-        if listener.tcp_for(name).is_some() {
-            connection.close(http3::VERSION_FALLBACK, b"");
-            return Ok(None);
-        }
         match place.map_or_else(|| self.take_place(peer), Ok) {
             Ok(place) => Ok(Some((connection, place))),
             Err(refusal) => {

@@ -30,8 +30,6 @@ pub use stream::{Http3Interim, Http3RequestBody};
 pub const NO_ERROR: VarInt = on_the_wire(Code::H3_NO_ERROR);
 /// Code with which a connection ends that a limit refuses.
 pub const EXCESSIVE_LOAD: VarInt = on_the_wire(Code::H3_EXCESSIVE_LOAD);
-/// Code with which a connection ends whose name is served over TCP only.
-pub const VERSION_FALLBACK: VarInt = on_the_wire(Code::H3_VERSION_FALLBACK);
 
 const fn on_the_wire(code: Code) -> VarInt {
     VarInt::from_u32(code.value() as u32)
