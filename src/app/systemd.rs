@@ -176,7 +176,7 @@ fn take(given: &mut ListenFd, index: usize) -> io::Result<BoundSocket> {
             BoundSocket::Tcp(listener)
         }
         // A descriptor of another kind stays in `given`.
-        Err(_) => match given.take_unix_listener(index)? {
+        Err(_) => match given.take_unix_listener(index).unwrap_or(None) {
             Some(listener) => {
                 listener.set_nonblocking(true)?;
                 BoundSocket::Unix(listener)
