@@ -479,6 +479,9 @@ impl Supervisor {
     }
 
     pub(super) fn publish_certificates(&self) {
+        for listener in &self.cell.load().listeners {
+            listener.note_certificates();
+        }
         let mut facts = Vec::new();
         for certificates in &self.plan.certificates {
             match certificates {

@@ -30,6 +30,7 @@ pub(super) fn all(
     let listeners = document.config.listeners.iter();
     listeners
         .filter_map(|(name, listener)| one(name, listener, acme.remove(&name.value), routes, cx))
+        .inspect(Listener::note_certificates)
         .map(Arc::new)
         .collect()
 }

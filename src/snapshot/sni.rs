@@ -3,7 +3,9 @@
 //! Invariant: a request for a host of one entry is never served over a connection of another. Browsers reuse a connection for
 //! every name in its certificate, and would otherwise bring the requests of a passed name to the listener's routes.
 
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Listener, Tcp};
 use bellwether_route::{HostMap, HostPattern};
@@ -16,6 +18,9 @@ pub struct SniTable {
     /// Index of the entry for all other names.
     for_others: Option<usize>,
     passes_bytes: bool,
+    /// For each entry, whether a certificate for its names is also valid for other names that the listener serves.
+    // Ordering: Relaxed; lone flags.
+    shares_certificate: Box<[AtomicBool]>,
 }
 
 /// Treatment of the connections that ask for certain names.
@@ -44,6 +49,7 @@ impl SniTable {
             by_name,
             for_others: entries.iter().position(|entry| entry.names.is_none()),
             passes_bytes: entries.iter().any(|entry| entry.tcp.is_some()),
+            shares_certificate: entries.iter().map(|_| AtomicBool::new(false)).collect(),
             entries,
         }
     }
@@ -60,8 +66,51 @@ impl SniTable {
 
     /// Entry of a connection that asks for this name, or for none.
     pub fn find(&self, name: Option<&str>) -> Option<&SniEntry> {
-        let index = name.and_then(|name| self.by_name.get(name)).or(self.for_others);
-        self.entries.get(index?)
+        self.entries.get(self.index(name)?)
+    }
+
+    fn index(&self, name: Option<&str>) -> Option<usize> {
+        name.and_then(|name| self.by_name.get(name)).or(self.for_others)
+    }
+
+    /// True if browsers may be sent to HTTP/3 for this host. Over TCP one 421 teaches Chromium to use another connection, but
+    /// over QUIC it sends every request on the wrong one first, and cannot repeat a streamed upload.
+    pub fn suits_http3(&self, host: &str) -> bool {
+        self.index(Some(host)).is_none_or(|index| {
+            self.entries[index].tcp.is_none() && !self.shares_certificate[index].load(Ordering::Relaxed)
+        })
+    }
+
+    /// Takes the names in each certificate of the listener, for [`Self::suits_http3`].
+    fn note_certificates(&self, certificates: impl Iterator<Item = impl AsRef<[String]>>) {
+        let mut below: HashMap<&str, BTreeSet<Option<usize>>> = HashMap::new();
+        for (index, entry) in self.entries.iter().enumerate() {
+            for name in entry.names.iter().flatten() {
+                if let HostPattern::Exact(name) = name
+                    && let Some((_, parent)) = name.split_once('.')
+                {
+                    below.entry(parent).or_default().insert(Some(index));
+                }
+            }
+        }
+        let mut shared = BTreeSet::new();
+        for names in certificates {
+            // `None` stands for names without an entry.
+            let mut reached = BTreeSet::new();
+            for name in names.as_ref() {
+                // The `*` of a certificate is one label, and no host has the label `-`.
+                reached.insert(self.index(Some(&name.replacen('*', "-", 1))));
+                let named = name.strip_prefix("*.").and_then(|parent| below.get(parent));
+                reached.extend(named.into_iter().flatten());
+            }
+            reached.retain(|index| index.is_none_or(|index| self.entries[index].tcp.is_none()));
+            if reached.len() > 1 {
+                shared.append(&mut reached);
+            }
+        }
+        for (index, flag) in self.shares_certificate.iter().enumerate() {
+            flag.store(shared.contains(&Some(index)), Ordering::Relaxed);
+        }
     }
 
     /// True if a request for `host` needs another connection than one that has asked for `server_name`.
@@ -73,6 +122,13 @@ impl SniTable {
 }
 
 impl Listener {
+    /// To be called when the listener is new, and when its certificates have changed.
+    pub fn note_certificates(&self) {
+        if let (Some(table), Some(tls), Some(_)) = (&self.sni, &self.tls, &self.http3) {
+            table.note_certificates(tls.certificates().iter().map(|facts| &facts.valid_for));
+        }
+    }
+
     /// Entry of `sni` for a connection that asks for this name.
     pub fn sni_entry(&self, name: Option<&str>) -> Option<&SniEntry> {
         self.sni.as_ref()?.find(name)
@@ -89,5 +145,47 @@ impl Listener {
         let entries = self.sni.iter().flat_map(|table| table.entries());
         let by_name = entries.filter_map(|entry| Some((Some(entry), entry.tcp.as_ref()?)));
         self.tcp.iter().map(|tcp| (None, tcp)).chain(by_name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Those of three hosts that suit HTTP/3. Entries and certificates are separated by `;`, their names by `,`.
+    fn suiting(entries: &str, certificates: &str) -> Vec<&'static str> {
+        let entry = |names: &str| SniEntry {
+            names: Some(
+                names
+                    .split(',')
+                    .map(|name| HostPattern::parse(name).unwrap())
+                    .collect(),
+            ),
+            label: names.into(),
+            tcp: None,
+            terminate: None,
+        };
+        let table = SniTable::new(entries.split(';').map(entry).collect());
+        let names = |names: &str| names.split(',').map(str::to_owned).collect();
+        let certificates: Vec<Vec<String>> = certificates.split(';').map(names).collect();
+        table.note_certificates(certificates.iter());
+        ["shop.a", "www.a", "b"]
+            .into_iter()
+            .filter(|host| table.suits_http3(host))
+            .collect()
+    }
+
+    #[test]
+    fn a_host_suits_http3_unless_the_connection_of_another_entry_can_carry_it() {
+        assert_eq!(suiting("shop.a;*.a;b", "*.a;b"), ["b"]);
+        assert_eq!(suiting("shop.a;www.a;b", "shop.a,b;www.a"), ["www.a"]);
+        assert_eq!(
+            suiting("shop.a", "*.a"),
+            ["www.a", "b"],
+            "hosts without an entry get no 421"
+        );
+        assert_eq!(suiting("shop.a;www.a;b", "shop.a;www.a;b").len(), 3);
+        assert_eq!(suiting("*.a,b", "*.a,b").len(), 3);
+        assert_eq!(suiting("x.shop.a;*.a", "*.a").len(), 3, "`*` is one label");
     }
 }

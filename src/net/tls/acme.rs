@@ -239,6 +239,7 @@ impl AcmeName {
                 file: self.file.clone(),
                 names: vec![self.name.clone()],
                 uncovered: Vec::new(),
+                valid_for: certified.names,
                 id: None,
                 not_before: certified.not_before,
                 not_after: certified.not_after,

@@ -34,6 +34,8 @@ pub struct CertificateFacts {
     pub names: Vec<String>,
     /// Those of `names` for which it is not valid.
     pub uncovered: Vec<String>,
+    /// Names in the certificate itself.
+    pub valid_for: Vec<String>,
     /// SPIFFE ID, if it is an SVID.
     pub id: Option<String>,
     /// Begin of its validity, in seconds since 1970.

@@ -319,6 +319,7 @@ impl ClientMaterial {
             .zip(settings.identity.as_ref())
             .map(|(certified, source)| CertificateFacts {
                 file: source.cert.clone(),
+                valid_for: certified.names.clone(),
                 names: certified.names,
                 uncovered: Vec::new(),
                 id: certified.id,

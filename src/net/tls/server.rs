@@ -422,6 +422,7 @@ impl LoadedCertificates {
                         file: source.cert.clone(),
                         uncovered: uncovered(&names, &certified, in_use)?,
                         names,
+                        valid_for: certified.names,
                         id: certified.id,
                         not_before: certified.not_before,
                         not_after: certified.not_after,

@@ -100,6 +100,13 @@ fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
     if (listener.tls.as_ref()).is_some_and(|tls| tls.settings().client_auth.is_some()) {
         return headers.remove(header::ALT_SVC);
     }
+    if (listener.sni.as_ref()).is_some_and(|table| !table.suits_http3(host)) {
+        // Clients may remember an advertisement from before a reload.
+        if let Some(value) = ValueRef::new(b"clear") {
+            headers.insert(header::ALT_SVC, value);
+        }
+        return;
+    }
     let port = host.rsplit_once(':').map(|(_, port)| port);
     let port = port.filter(|port| port.parse::<u16>().is_ok()).unwrap_or("443");
     if let Some(value) = ValueRef::new(["h3=\":", port, "\"; ma=3600"].concat().as_bytes()) {
