@@ -73,8 +73,8 @@ impl SniTable {
         name.and_then(|name| self.by_name.get(name)).or(self.for_others)
     }
 
-    /// True if browsers may be sent to HTTP/3 for this host. Over TCP one 421 teaches Chromium to use another connection, but
-    /// over QUIC it sends every request on the wrong one first, and cannot repeat a streamed upload.
+    /// True if browsers may be sent to HTTP/3 for this host. Over TCP a repeated request gives Chromium the right connection,
+    /// but over QUIC it sends every request on the wrong one first, and cannot repeat a streamed upload.
     pub fn suits_http3(&self, host: &str) -> bool {
         self.index(Some(host)).is_none_or(|index| {
             self.entries[index].tcp.is_none() && !self.shares_certificate[index].load(Ordering::Relaxed)
@@ -125,7 +125,7 @@ impl Listener {
     /// To be called when the listener is new, and when its certificates have changed.
     pub fn note_certificates(&self) {
         if let (Some(table), Some(tls), Some(_)) = (&self.sni, &self.tls, &self.http3) {
-            table.note_certificates(tls.certificates().iter().map(|facts| &facts.valid_for));
+            table.note_certificates(tls.joint_names().iter());
         }
     }
 

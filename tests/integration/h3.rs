@@ -669,24 +669,27 @@ async fn alt_svc_names_the_port_that_the_client_has_used() {
 }
 
 #[tokio::test]
-async fn sites_that_are_kept_apart_advertise_it_only_with_certificates_of_their_own() {
+async fn sites_that_are_kept_apart_do_not_advertise_it_once_they_have_shared_a_certificate() {
     let (upstream, mut site) = (Upstream::echo(), Site::new());
-    let own = [&site.issued.cert, &site.issued.key]
-        .map(|file| (file.clone(), std::fs::read(file).expect("a file")));
     let both = site.ca.issue("both", &[NAME, "other.example"]);
-    std::fs::copy(&both.cert, &site.issued.cert).expect("a file");
-    std::fs::copy(&both.key, &site.issued.key).expect("a file");
     let sni = format!("    sni: [{NAME}, other.example]\n");
     let proxy = proxy(&site.config([&sni, "", ""], upstream.address())).await;
     let client = site.connect(proxy.web()).await;
-    assert_eq!(client.get("/").await.fields.get("alt-svc"), Some("clear"));
-    for (file, content) in own {
-        std::fs::write(file, content).expect("a file");
-    }
+    assert_eq!(
+        client.get("/").await.fields.get("alt-svc"),
+        Some("h3=\":443\"; ma=3600")
+    );
+    std::fs::copy(&both.cert, &site.issued.cert).expect("a file");
+    std::fs::copy(&both.key, &site.issued.key).expect("a file");
     crate::support::eventually_async("the new certificate counts", async || {
-        client.get("/").await.fields.get("alt-svc") == Some("h3=\":443\"; ma=3600")
+        client.get("/").await.fields.get("alt-svc") == Some("clear")
     })
     .await;
+    site.issued = site.ca.issue("own", &[NAME]);
+    proxy
+        .reload(&site.config([&sni, "", ""], upstream.address()))
+        .await;
+    assert_eq!(client.get("/").await.fields.get("alt-svc"), Some("clear"));
 }
 
 #[tokio::test]

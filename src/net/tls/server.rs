@@ -6,7 +6,7 @@
 //! authentication has changed. Otherwise a revoked client could return with its old ticket for hours. Invariant: a file that
 //! cannot be used affects only itself: its previous content stays in use, and all other files are renewed.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -93,6 +93,8 @@ pub struct ServerTls {
 struct ServerMaterial {
     config: Arc<ServerConfig>,
     certificates: Arc<[CertificateFacts]>,
+    /// Result of [`Self::joint_names`] for the previous load.
+    former_names: BTreeSet<Vec<String>>,
     /// Keys, one for each of `certificates`.
     keys: Vec<Arc<CertifiedKey>>,
     acme: Option<Arc<AcmeCertificates>>,
@@ -173,10 +175,13 @@ impl ServerTls {
 
     /// Certificates in use, in the order of the settings, then those from ACME.
     pub fn certificates(&self) -> Arc<[CertificateFacts]> {
-        let live = self.live.load();
-        let names = live.acme.iter().flat_map(|acme| acme.names());
-        let issued = names.filter_map(|name| Some(name.certificate()?.facts.clone()));
-        live.certificates.iter().cloned().chain(issued).collect()
+        self.live.load().all_certificates().collect()
+    }
+
+    /// Names of each certificate that is valid for several hosts. Includes those that have been replaced, because clients keep
+    /// connections that were made with them, and resume their sessions without end.
+    pub fn joint_names(&self) -> BTreeSet<Vec<String>> {
+        self.live.load().joint_names()
     }
 
     /// Certificates from an ACME authority, if the listener has one.
@@ -296,6 +301,18 @@ impl fmt::Debug for ServerTls {
 }
 
 impl ServerMaterial {
+    fn all_certificates(&self) -> impl Iterator<Item = CertificateFacts> {
+        let names = self.acme.iter().flat_map(|acme| acme.names());
+        let issued = names.filter_map(|name| Some(name.certificate()?.facts.clone()));
+        self.certificates.iter().cloned().chain(issued)
+    }
+
+    fn joint_names(&self) -> BTreeSet<Vec<String>> {
+        let present = self.all_certificates().map(|facts| facts.valid_for);
+        let joint = present.filter(|names| names.len() > 1 || names.iter().any(|name| name.starts_with('*')));
+        joint.chain(self.former_names.iter().cloned()).collect()
+    }
+
     fn load(settings: &ServerSettings, before: Option<&Self>) -> Result<Self, Vec<TlsProblem>> {
         match Self::read(settings, before, None)? {
             (live, problems) if problems.is_empty() => Ok(live),
@@ -349,6 +366,7 @@ impl ServerMaterial {
         let live = Self {
             config: Arc::new(config),
             certificates: loaded.facts.into(),
+            former_names: before.map(Self::joint_names).unwrap_or_default(),
             keys: loaded.keys,
             acme,
             verifier,
