@@ -1,6 +1,8 @@
 //! What browsers and tools do must work with the defaults, although limits against abuse look for similar things.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use http::Request;
@@ -69,9 +71,15 @@ async fn a_map_that_cancels_its_tiles_keeps_its_connection() {
 
 over_both!(cancelled_uploads_count_like_other_requests);
 async fn cancelled_uploads_count_like_other_requests(version: Version) {
-    let upstream = Upstream::each(|mut peer| async move {
-        peer.head().await?;
-        peer.reader.rest().await.map(drop)
+    let heads = Arc::<AtomicUsize>::default();
+    let counted = Arc::clone(&heads);
+    let upstream = Upstream::each(move |mut peer| {
+        let counted = Arc::clone(&counted);
+        async move {
+            peer.head().await?;
+            counted.fetch_add(1, Ordering::SeqCst);
+            peer.reader.rest().await.map(drop)
+        }
     });
     let listener = "web:\n    address: 127.0.0.1:0\n    limits: { max_cancelled_requests: 3 }";
     let config = to(&[upstream.address()]).replace("web: 127.0.0.1:0", listener);
@@ -85,7 +93,7 @@ async fn cancelled_uploads_count_like_other_requests(version: Version) {
         };
         _ = send.send_data(Bytes::from_static(b"begun"), false);
         eventually("the upload is forwarded", || {
-            upstream.connections() > sent || is_ended()
+            heads.load(Ordering::SeqCst) > sent || is_ended()
         })
         .await;
         send.send_reset(h2::Reason::CANCEL);
