@@ -6,28 +6,26 @@
 //! authentication has changed. Otherwise a revoked client could return with its old ticket for hours. Invariant: a file that
 //! cannot be used affects only itself: its previous content stays in use, and all other files are renewed.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::ServerConfig;
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
-use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::TlsAcceptor;
 
 use super::acme::{AcmeCertificates, AcmeSettings};
-use super::certificate::{self, CertificateFacts, CertificateFiles, Certified, Fingerprint};
+use super::certificate::{CertificateFacts, CertificateFiles, Fingerprint};
 use super::chain::next_trust_version;
-use super::pinned::{PinnedClients, Pins};
+use super::client_verifier::{lenient, load_verifier};
 use super::problem::{Material, TlsProblem, TlsProblemKind};
+use super::served::{LoadedCertificates, Served};
 use super::sessions::ServerSessions;
-use super::signature;
 use super::spiffe::SpiffePeers;
 use super::{Alpn, Changed, HandshakeError, MinVersion, NamePattern, TlsInfo, alpn_on_the_wire, provider};
 use crate::Io;
@@ -329,7 +327,8 @@ impl ServerMaterial {
     ) -> Result<(Self, Vec<TlsProblem>), Vec<TlsProblem>> {
         let mut problems = Vec::new();
         let known = before.map_or(&[][..], |before| &before.certificates);
-        let loaded = LoadedCertificates::read(settings, known, instead, &mut problems);
+        let in_use = instead.map(|old| (&*old.certificates, &*old.keys));
+        let loaded = LoadedCertificates::read(&settings.certificates, known, in_use, &mut problems);
         let (verifier, trust) = match trusted_issuers(settings) {
             Ok(trusted) => trusted,
             Err(more) => {
@@ -392,10 +391,7 @@ fn handshake_config(
         return spiffe.server(settings.min_version, &settings.alpn);
     }
     let verifier = match settings.is_lenient() {
-        true => Arc::new(AnyClients {
-            chain: verifier,
-            algorithms: provider().signature_verification_algorithms,
-        }),
+        true => lenient(verifier),
         false => verifier,
     };
     let mut config = ServerConfig::builder_with_provider(provider())
@@ -408,79 +404,6 @@ fn handshake_config(
     config.send_tls13_tickets = 1;
     config.session_storage = sessions;
     Ok(config)
-}
-
-/// Certificates of a listener with their keys, and the files that they come from.
-struct LoadedCertificates {
-    facts: Vec<CertificateFacts>,
-    /// Keys, one for each of `facts`.
-    keys: Vec<Arc<CertifiedKey>>,
-    files: Fingerprint,
-}
-
-impl LoadedCertificates {
-    /// Loads all certificates. One that cannot be used is replaced by that of `instead`, and its problem is added to
-    /// `problems`.
-    fn read(
-        settings: &ServerSettings,
-        known: &[CertificateFacts],
-        instead: Option<&ServerMaterial>,
-        problems: &mut Vec<TlsProblem>,
-    ) -> Self {
-        let provider = provider();
-        let mut files = CertificateFiles::default();
-        let (mut facts, mut keys, mut unused) = (Vec::new(), Vec::new(), Vec::new());
-        for (index, source) in settings.certificates.iter().enumerate() {
-            let loaded = files
-                .certified_key(&source.cert, &source.key, &provider, known)
-                .and_then(|certified| {
-                    let names = sni_names(source, &certified, index == 0)?;
-                    let in_use = instead.map(|old| &old.certificates[index]);
-                    let facts = CertificateFacts {
-                        file: source.cert.clone(),
-                        uncovered: uncovered(&names, &certified, in_use)?,
-                        names,
-                        valid_for: certified.names,
-                        id: certified.id,
-                        not_before: certified.not_before,
-                        not_after: certified.not_after,
-                    };
-                    Ok((facts, certified.key))
-                });
-            let loaded = loaded.map_err(|problem| {
-                problems.push(problem);
-                unused.extend([&source.cert, &source.key]);
-            });
-            let old = || instead.map(|old| (old.certificates[index].clone(), Arc::clone(&old.keys[index])));
-            if let Some((about, key)) = loaded.ok().or_else(old) {
-                facts.push(about);
-                keys.push(key);
-            }
-        }
-        Self {
-            facts,
-            keys,
-            files: files.fingerprint().without(&unused),
-        }
-    }
-
-    /// Certificates by name. Expired ones come after valid ones for the same names.
-    fn served(&self, acme: Option<Arc<AcmeCertificates>>) -> Served {
-        let now = certificate::unix_now();
-        let mut served = Served {
-            default: self.keys.first().cloned().into_iter().collect(),
-            acme,
-            ..Served::default()
-        };
-        for is_expired in [false, true] {
-            for (about, key) in self.facts.iter().zip(&self.keys) {
-                if (about.not_after < now) == is_expired {
-                    served.add(&about.names, key);
-                }
-            }
-        }
-        served
-    }
 }
 
 /// Verifier of client certificates, with the settings and files that it comes from.
@@ -507,257 +430,4 @@ fn refused(error: &rustls::Error) -> Vec<TlsProblem> {
         material: Material::Certificate,
         kind: TlsProblemKind::Refused(error.to_string()),
     }]
-}
-
-/// SNI names of a certificate: the configured ones, or its own.
-fn sni_names(
-    source: &CertificateSource,
-    certified: &Certified,
-    is_default: bool,
-) -> Result<Vec<String>, TlsProblem> {
-    let problem = |kind| TlsProblem {
-        file: source.cert.clone(),
-        material: Material::Certificate,
-        kind,
-    };
-    if source.names.is_empty() {
-        // The first certificate is used without a name too; another one without names would never be used.
-        return if certified.names.is_empty() && !is_default {
-            Err(problem(TlsProblemKind::NoNames))
-        } else {
-            Ok(certified.names.clone())
-        };
-    }
-    Ok(source
-        .names
-        .iter()
-        .map(|name| name.to_ascii_lowercase())
-        .collect())
-}
-
-/// Those of `names` for which a certificate is not valid. It cannot replace one that is `in_use` and valid for such a name.
-fn uncovered(
-    names: &[String],
-    certified: &Certified,
-    in_use: Option<&CertificateFacts>,
-) -> Result<Vec<String>, TlsProblem> {
-    let is_covered = |name: &str| certified.names.iter().any(|own| covers(own, name));
-    let uncovered: Vec<String> = names.iter().filter(|name| !is_covered(name)).cloned().collect();
-    if let Some(in_use) = in_use
-        && let Some(lost) = uncovered.iter().find(|name| !in_use.uncovered.contains(name))
-    {
-        return Err(TlsProblem {
-            file: in_use.file.clone(),
-            material: Material::Certificate,
-            kind: TlsProblemKind::NameNotCovered {
-                name: lost.clone(),
-                certificate: certified.names.clone(),
-            },
-        });
-    }
-    Ok(uncovered)
-}
-
-/// True if the certificate's name covers `name`. RFC 6125 §6.4.3: `*` is exactly one label, the leftmost.
-pub fn covers(certificate: &str, name: &str) -> bool {
-    certificate == name
-        || certificate.strip_prefix("*.").is_some_and(|parent| {
-            name.split_once('.')
-                .is_some_and(|(label, rest)| rest == parent && label != "*" && !label.is_empty())
-        })
-}
-
-/// Selects the certificate: by exact name, then by wildcard, then the first.
-#[derive(Debug, Default)]
-struct Served {
-    acme: Option<Arc<AcmeCertificates>>,
-    default: Vec<Arc<CertifiedKey>>,
-    exact: HashMap<String, Vec<Arc<CertifiedKey>>>,
-    /// Certificates for wildcards, by the part after `*.`.
-    wildcard: HashMap<String, Vec<Arc<CertifiedKey>>>,
-}
-
-impl Served {
-    /// Adds a certificate. A name may have several, with keys of different types.
-    fn add(&mut self, names: &[String], key: &Arc<CertifiedKey>) {
-        for name in names {
-            let keys = match name.strip_prefix("*.") {
-                Some(parent) => self.wildcard.entry(parent.to_owned()),
-                None => self.exact.entry(name.clone()),
-            };
-            keys.or_default().push(Arc::clone(key));
-        }
-    }
-
-    /// Certificates that cover a name, which rustls returns in lower case.
-    fn named(&self, name: &str) -> Option<&Vec<Arc<CertifiedKey>>> {
-        (self.exact.get(name)).or_else(|| self.wildcard.get(name.split_once('.')?.1))
-    }
-
-    fn candidates(&self, server_name: Option<&str>) -> &[Arc<CertifiedKey>] {
-        server_name
-            .and_then(|name| self.named(name))
-            .unwrap_or(&self.default)
-    }
-}
-
-impl ResolvesServerCert for Served {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if let Some(acme) = &self.acme {
-            let key = |name| match acme.key(name) {
-                None if !self.exact.contains_key(name) => acme.wildcard_key(name),
-                key => key,
-            };
-            match hello.server_name().and_then(key) {
-                // Until its certificate is issued, a name keeps that of a file.
-                Some(key)
-                    if acme.is_placeholder(&key)
-                        && hello.server_name().and_then(|name| self.named(name)).is_some() => {}
-                Some(key) => return Some(key),
-                None if self.default.is_empty() => return acme.default_key(),
-                None => {}
-            }
-        }
-        let candidates = self.candidates(hello.server_name());
-        let usable = |key: &&Arc<CertifiedKey>| key.key.choose_scheme(hello.signature_schemes()).is_some();
-        candidates
-            .iter()
-            .find(usable)
-            .or_else(|| candidates.first())
-            .cloned()
-    }
-}
-
-fn load_verifier(
-    auth: &ClientAuth,
-    files: &mut CertificateFiles,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, Vec<TlsProblem>> {
-    let mut problems = Vec::new();
-    let (roots, pins) = files.authorities(&auth.ca).unwrap_or_else(|problem| {
-        problems.push(problem);
-        (RootCertStore::empty(), Pins::default())
-    });
-    let mut lists = Vec::new();
-    for path in &auth.crl {
-        match files.revocation_lists(path) {
-            Ok(found) => lists.extend(found),
-            Err(problem) => problems.push(problem),
-        }
-    }
-    if !problems.is_empty() {
-        return Err(problems);
-    }
-    let builder =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).with_crls(lists);
-    let builder = if auth.required {
-        builder
-    } else {
-        builder.allow_unauthenticated()
-    };
-    let verifier = builder.build().map_err(|error| {
-        let (file, material) = match (&error, auth.crl.first()) {
-            (rustls::server::VerifierBuilderError::InvalidCrl(_), Some(crl)) => {
-                (crl, Material::RevocationList)
-            }
-            _ => (&auth.ca, Material::Authorities),
-        };
-        vec![TlsProblem {
-            file: file.clone(),
-            material,
-            kind: TlsProblemKind::Malformed(error.to_string()),
-        }]
-    })?;
-    // Revocation lists apply to chains only, so there are no pins with them.
-    let verifier: Arc<dyn ClientCertVerifier> = if auth.crl.is_empty() {
-        Arc::new(PinnedClients {
-            pins,
-            chain: verifier,
-            algorithms: provider.signature_verification_algorithms,
-        })
-    } else {
-        verifier
-    };
-    let Some(allowed) = auth.allowed_names.clone() else {
-        return Ok(verifier);
-    };
-    Ok(Arc::new(NamedClients {
-        chain: verifier,
-        allowed,
-    }))
-}
-
-/// Verifies the chain first and the names second, both within the handshake, so that a refused client learns nothing else.
-#[derive(Debug)]
-struct NamedClients {
-    chain: Arc<dyn ClientCertVerifier>,
-    allowed: Vec<NamePattern>,
-}
-
-impl ClientCertVerifier for NamedClients {
-    fn offer_client_auth(&self) -> bool {
-        self.chain.offer_client_auth()
-    }
-
-    fn client_auth_mandatory(&self) -> bool {
-        self.chain.client_auth_mandatory()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self.chain.verify_client_cert(end_entity, intermediates, now)?;
-        let names = certificate::names(end_entity).map_err(|_unparsable| CertificateError::BadEncoding)?;
-        if self.allowed.iter().any(|pattern| pattern.allows(&names)) {
-            Ok(verified)
-        } else {
-            Err(CertificateError::ApplicationVerificationFailure.into())
-        }
-    }
-
-    signature::methods!(of chain);
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
-    }
-}
-
-/// Accepts every certificate whose key the client has. [`ServerTls::accept_with`] verifies it after the handshake, also that of
-/// a resumed session, and forgets an invalid one.
-#[derive(Debug)]
-struct AnyClients {
-    chain: Arc<dyn ClientCertVerifier>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ClientCertVerifier for AnyClients {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    signature::methods!(with algorithms);
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
-    }
 }

@@ -1,0 +1,156 @@
+//! Verifiers of the certificates of a listener's clients.
+
+use std::sync::Arc;
+
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DistinguishedName, RootCertStore, SignatureScheme};
+use rustls_pki_types::{CertificateDer, UnixTime};
+
+use super::certificate::{self, CertificateFiles};
+use super::pinned::{PinnedClients, Pins};
+use super::problem::{Material, TlsProblem, TlsProblemKind};
+use super::{ClientAuth, NamePattern, provider, signature};
+
+pub(super) fn load_verifier(
+    auth: &ClientAuth,
+    files: &mut CertificateFiles,
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<dyn ClientCertVerifier>, Vec<TlsProblem>> {
+    let mut problems = Vec::new();
+    let (roots, pins) = files.authorities(&auth.ca).unwrap_or_else(|problem| {
+        problems.push(problem);
+        (RootCertStore::empty(), Pins::default())
+    });
+    let mut lists = Vec::new();
+    for path in &auth.crl {
+        match files.revocation_lists(path) {
+            Ok(found) => lists.extend(found),
+            Err(problem) => problems.push(problem),
+        }
+    }
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).with_crls(lists);
+    let builder = if auth.required {
+        builder
+    } else {
+        builder.allow_unauthenticated()
+    };
+    let verifier = builder.build().map_err(|error| {
+        let (file, material) = match (&error, auth.crl.first()) {
+            (rustls::server::VerifierBuilderError::InvalidCrl(_), Some(crl)) => {
+                (crl, Material::RevocationList)
+            }
+            _ => (&auth.ca, Material::Authorities),
+        };
+        vec![TlsProblem {
+            file: file.clone(),
+            material,
+            kind: TlsProblemKind::Malformed(error.to_string()),
+        }]
+    })?;
+    // Revocation lists apply to chains only, so there are no pins with them.
+    let verifier: Arc<dyn ClientCertVerifier> = if auth.crl.is_empty() {
+        Arc::new(PinnedClients {
+            pins,
+            chain: verifier,
+            algorithms: provider.signature_verification_algorithms,
+        })
+    } else {
+        verifier
+    };
+    let Some(allowed) = auth.allowed_names.clone() else {
+        return Ok(verifier);
+    };
+    Ok(Arc::new(NamedClients {
+        chain: verifier,
+        allowed,
+    }))
+}
+
+/// Verifier that offers what `chain` does, and lets no handshake fail for a certificate.
+pub(super) fn lenient(chain: Arc<dyn ClientCertVerifier>) -> Arc<dyn ClientCertVerifier> {
+    Arc::new(AnyClients {
+        chain,
+        algorithms: provider().signature_verification_algorithms,
+    })
+}
+
+/// Verifies the chain first and the names second, both within the handshake, so that a refused client learns nothing else.
+#[derive(Debug)]
+struct NamedClients {
+    chain: Arc<dyn ClientCertVerifier>,
+    allowed: Vec<NamePattern>,
+}
+
+impl ClientCertVerifier for NamedClients {
+    fn offer_client_auth(&self) -> bool {
+        self.chain.offer_client_auth()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.chain.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.chain.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let verified = self.chain.verify_client_cert(end_entity, intermediates, now)?;
+        let names = certificate::names(end_entity).map_err(|_unparsable| CertificateError::BadEncoding)?;
+        if self.allowed.iter().any(|pattern| pattern.allows(&names)) {
+            Ok(verified)
+        } else {
+            Err(CertificateError::ApplicationVerificationFailure.into())
+        }
+    }
+
+    signature::methods!(of chain);
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chain.supported_verify_schemes()
+    }
+}
+
+/// Accepts every certificate whose key the client has. [`super::ServerTls::accept_with`] verifies it after the handshake, also that of
+/// a resumed session, and forgets an invalid one.
+#[derive(Debug)]
+struct AnyClients {
+    chain: Arc<dyn ClientCertVerifier>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ClientCertVerifier for AnyClients {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.chain.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    signature::methods!(with algorithms);
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chain.supported_verify_schemes()
+    }
+}
