@@ -235,10 +235,11 @@ impl Guard {
                 _ => headers.append_field(name, value).map_err(HeadError::from)?,
             }
         }
+        // Only in lower case, as over HTTP/2.
         if headers.has(HeaderFlags::OF_CONNECTION)
             || headers
                 .of_kind(HeaderFlags::TE)
-                .any(|te| !te.as_bytes().eq_ignore_ascii_case(b"trailers"))
+                .any(|te| te.as_bytes() != b"trailers")
         {
             return Err(malformed(Malformed::ConnectionHeader));
         }
