@@ -1034,6 +1034,21 @@ async fn a_socket_of_the_service_manager_is_used() {
 }
 
 #[tokio::test]
+async fn a_datagram_socket_of_the_service_manager_stops_the_start_and_names_the_fix() {
+    let upstream = Upstream::answers(200, "ok");
+    let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let finished = Start::new(&to(&[upstream.address()]))
+        .with_socket(socket)
+        .fail()
+        .await;
+    assert!(
+        finished.stderr.contains("use ListenStream="),
+        "{}",
+        finished.stderr
+    );
+}
+
+#[tokio::test]
 async fn the_environment_fills_in_values() {
     let upstream = Upstream::echo();
     let route = "    request_headers:\n      set: { x-region: \"${REGION:-nowhere}\", x-secret: \"${file:secret.txt}\" }\n";

@@ -47,7 +47,7 @@ pub(crate) struct Start {
     mounts: String,
     /// Commands of a shell that set limits for this process.
     limits: Option<String>,
-    socket: Option<std::net::TcpListener>,
+    socket: Option<OwnedFd>,
 }
 
 /// What a process has written so far.
@@ -153,8 +153,8 @@ impl Start {
     }
 
     /// Hands over a listening socket, as a service manager does.
-    pub(crate) fn with_socket(mut self, socket: std::net::TcpListener) -> Self {
-        self.socket = Some(socket);
+    pub(crate) fn with_socket(mut self, socket: impl Into<OwnedFd>) -> Self {
+        self.socket = Some(socket.into());
         self
     }
 
@@ -169,7 +169,7 @@ impl Start {
                     "sh",
                     binary,
                 ])
-                .stdin(Stdio::from(OwnedFd::from(socket.try_clone().expect("a socket"))));
+                .stdin(Stdio::from(socket.try_clone().expect("a socket")));
             return command;
         }
         if let Some(limits) = &self.limits {
