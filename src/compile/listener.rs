@@ -7,6 +7,7 @@ use bellwether_core::turn::BodyRate;
 
 use super::route::{CompiledRoute, RouteSource, is_attached};
 use super::{CompileContext, acme, address, capture, tcp, tls};
+use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::listener as written;
 use bellwether_config::units::WordOr;
 use bellwether_config::{Profile, Sp};
@@ -29,10 +30,30 @@ pub(super) fn all(
     let mut acme = acme::all(routes, cx);
     let listeners = document.config.listeners.iter();
     listeners
-        .filter_map(|(name, listener)| one(name, listener, acme.remove(&name.value), routes, cx))
-        .inspect(Listener::note_certificates)
-        .map(Arc::new)
+        .filter_map(|(name, written)| {
+            let listener = one(name, written, acme.remove(&name.value), routes, cx)?;
+            listener.note_certificates();
+            if let Some(warning) = shared_certificate(&listener, name.span) {
+                cx.out.push(warning);
+            }
+            Some(Arc::new(listener))
+        })
         .collect()
+}
+
+/// W0634: `http3` would otherwise seem to do nothing.
+fn shared_certificate(listener: &Listener, at: Span) -> Option<Diagnostic> {
+    let mut entries = listener.sni.as_ref()?.sharing_certificates();
+    let first = &entries.next()?.label;
+    let sites = match entries.count() {
+        0 => format!("`{first}`"),
+        more => format!("`{first}` and {more} more of `sni`"),
+    };
+    let warning = Diagnostic::warning("W0634", format!("HTTP/3 is not advertised for {sites}"))
+        .at(at, "a certificate of this listener is valid for several sites that `sni` keeps apart")
+        .note("browsers would send requests on the other site's connection; a former certificate counts until a restart or a replacement")
+        .help("merge those entries of `sni`, or give each a certificate that is valid for it alone");
+    Some(warning)
 }
 
 fn one(

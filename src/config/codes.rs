@@ -189,6 +189,10 @@ pub const CODES: &[(&str, &str)] = &[
         "W0633",
         "a condition on peers where no client shows a certificate",
     ),
+    (
+        "W0634",
+        "sites that share a certificate, and so do not advertise HTTP/3",
+    ),
     ("H0701", "several endpoints and no health check"),
     ("H0702", "a route without a name"),
     ("H0703", "an election whose result can be lost"),

@@ -81,6 +81,12 @@ impl SniTable {
         })
     }
 
+    /// Entries that advertise no HTTP/3 because of a certificate.
+    pub fn sharing_certificates(&self) -> impl Iterator<Item = &SniEntry> {
+        let flagged = self.entries.iter().zip(&self.shares_certificate);
+        flagged.filter_map(|(entry, flag)| flag.load(Ordering::Relaxed).then_some(entry))
+    }
+
     /// Takes the names in each certificate of the listener, for [`Self::suits_http3`].
     fn note_certificates(&self, certificates: impl Iterator<Item = impl AsRef<[String]>>) {
         let mut below: HashMap<&str, BTreeSet<Option<usize>>> = HashMap::new();

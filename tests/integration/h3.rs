@@ -394,6 +394,7 @@ async fn malformed_heads_are_refused_and_reach_no_endpoint() {
         with("connection", "close"),
         with("transfer-encoding", "chunked"),
         with("te", "gzip"),
+        with("te", "Trailers"),
         with("x-a", " b"),
         with("x-a", "b\r\nx-c: d"),
         with("X-A", "b"),
@@ -679,6 +680,7 @@ async fn sites_that_are_kept_apart_do_not_advertise_it_once_they_have_shared_a_c
         client.get("/").await.fields.get("alt-svc"),
         Some("h3=\":443\"; ma=3600")
     );
+    assert!(!proxy.stderr().contains("W0634"));
     std::fs::copy(&both.cert, &site.issued.cert).expect("a file");
     std::fs::copy(&both.key, &site.issued.key).expect("a file");
     crate::support::eventually_async("the new certificate counts", async || {
@@ -690,6 +692,7 @@ async fn sites_that_are_kept_apart_do_not_advertise_it_once_they_have_shared_a_c
         .reload(&site.config([&sni, "", ""], upstream.address()))
         .await;
     assert_eq!(client.get("/").await.fields.get("alt-svc"), Some("clear"));
+    crate::support::eventually("a warning", || proxy.stderr().contains("W0634")).await;
 }
 
 #[tokio::test]
