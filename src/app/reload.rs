@@ -513,6 +513,7 @@ impl Supervisor {
 
     fn reconcile_watches(&mut self) {
         let plan = &self.plan;
+        self.registry.note_tls_in_force(&plan.certificates);
         let config = plan
             .files
             .iter()

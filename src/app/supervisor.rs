@@ -480,7 +480,12 @@ impl Supervisor {
 
     pub(super) fn publish_certificates(&self) {
         for listener in &self.cell.load().listeners {
-            listener.note_certificates();
+            if self.registry.note_served_certificates(listener) {
+                tracing::warn!(
+                    listener = &*listener.name,
+                    "a new certificate is valid for sites that `sni` keeps apart, so HTTP/3 is no longer advertised for them (W0634)"
+                );
+            }
         }
         let mut facts = Vec::new();
         for certificates in &self.plan.certificates {

@@ -57,10 +57,10 @@ use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use bellwether_snapshot::Certificates;
 pub use mesh::{MeshPlan, follow_services};
 pub use plan::{
-    AdminSettings, Certificates, DiscoveryTask, LogSettings, MetricsSettings, Plan, ProbePlan,
-    RuntimeSettings,
+    AdminSettings, DiscoveryTask, LogSettings, MetricsSettings, Plan, ProbePlan, RuntimeSettings,
 };
 pub use samples::sample_requests;
 pub use transaction::check_same_store;
@@ -73,7 +73,7 @@ use bellwether_config::units::{self, WordOr};
 use bellwether_config::{Advice, Document, Sp};
 use bellwether_net::Address;
 use bellwether_net::clock::Clock;
-use bellwether_net::tls::WorkloadIdentity;
+use bellwether_net::tls::{ClientTls, WorkloadIdentity};
 use bellwether_raft::RaftClient;
 use bellwether_remote::fleet::FleetStore;
 use bellwether_snapshot::{ClusterId, OverloadSettings, Snapshot, StateStore};
@@ -106,6 +106,8 @@ struct CompileContext<'a> {
     cluster_ids: Vec<u32>,
     /// TLS contexts whose files are to be watched, collected on the way.
     certificates: Vec<Certificates>,
+    /// Last context of each owner that connects. Many routes name one issuer, whose files are to be read once.
+    tls_clients: HashMap<Arc<str>, Arc<ClientTls>>,
     /// Circuit breakers that routes require for endpoints.
     guards: breaker::BreakerPlans,
     /// Store that proxies share.
@@ -163,6 +165,7 @@ impl<'a> CompileContext<'a> {
                 .collect(),
             cluster_ids,
             certificates: Vec::new(),
+            tls_clients: HashMap::new(),
             guards: breaker::BreakerPlans::new(),
             fleet: None,
             identity: None,

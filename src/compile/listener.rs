@@ -32,7 +32,7 @@ pub(super) fn all(
     listeners
         .filter_map(|(name, written)| {
             let listener = one(name, written, acme.remove(&name.value), routes, cx)?;
-            listener.note_certificates();
+            cx.registry.choose_http3_hosts(&listener);
             if let Some(warning) = shared_certificate(&listener, name.span) {
                 cx.out.push(warning);
             }
@@ -50,9 +50,9 @@ fn shared_certificate(listener: &Listener, at: Span) -> Option<Diagnostic> {
         more => format!("`{first}` and {more} more of `sni`"),
     };
     let warning = Diagnostic::warning("W0634", format!("HTTP/3 is not advertised for {sites}"))
-        .at(at, "a certificate of this listener is valid for several sites that `sni` keeps apart")
+        .at(at, "a certificate of this listener is valid both for that entry of `sni` and for a name outside it")
         .note("browsers would send requests on the other site's connection; a former certificate counts until a restart or a replacement")
-        .help("merge those entries of `sni`, or give each a certificate that is valid for it alone");
+        .help("put all names of a certificate into one entry (one listener of a Gateway), or use certificates that are each valid for one entry only");
     Some(warning)
 }
 

@@ -12,7 +12,8 @@ use bellwether_cluster::probe;
 use bellwether_config as config;
 use bellwether_discovery::DiscoverySource;
 use bellwether_net::Address;
-use bellwether_net::tls::{Changed, ClientTls, ServerTls, TlsProblem, WorkloadIdentity};
+use bellwether_net::tls::{ServerTls, WorkloadIdentity};
+use bellwether_snapshot::Certificates;
 use bellwether_telemetry::{AccessOutput, LogFormat, LogLevel};
 
 /// Settings for the supervisor.
@@ -72,60 +73,6 @@ pub struct ProbePlan {
     pub cluster: Arc<str>,
     /// Settings of the checks.
     pub settings: Arc<probe::CheckSettings>,
-}
-
-/// A TLS context with files to watch.
-#[derive(Debug, Clone)]
-pub enum Certificates {
-    /// Context of a listener.
-    Server {
-        /// Owner in messages, as `listener web` or `admin`.
-        owner: Arc<str>,
-        /// Context that handshakes use.
-        tls: Arc<ServerTls>,
-    },
-    /// Context of a cluster.
-    Client {
-        /// Owner in messages, as `cluster app`.
-        owner: Arc<str>,
-        /// Context that handshakes use.
-        tls: Arc<ClientTls>,
-    },
-}
-
-impl Certificates {
-    /// Owner in messages.
-    pub const fn owner(&self) -> &Arc<str> {
-        match self {
-            Self::Server { owner, .. } | Self::Client { owner, .. } => owner,
-        }
-    }
-
-    /// Files to watch.
-    pub fn files(&self) -> Vec<PathBuf> {
-        match self {
-            Self::Server { tls, .. } => tls.files(),
-            Self::Client { tls, .. } => tls.files(),
-        }
-    }
-
-    /// True if both are the same object.
-    pub fn is_same(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Server { tls, .. }, Self::Server { tls: other, .. }) => Arc::ptr_eq(tls, other),
-            (Self::Client { tls, .. }, Self::Client { tls: other, .. }) => Arc::ptr_eq(tls, other),
-            _ => false,
-        }
-    }
-
-    /// Reads the files again and returns the problems. If a file is invalid, its previous content stays in use.
-    /// **Blocks** on the file system.
-    pub fn reload(&self) -> (Changed, Vec<TlsProblem>) {
-        match self {
-            Self::Server { tls, .. } => tls.reload(),
-            Self::Client { tls, .. } => tls.reload(),
-        }
-    }
 }
 
 /// Settings of the admin listener.

@@ -155,8 +155,16 @@ pub(super) fn wanted(
         alpn: alpn.to_vec(),
     };
     let owner: Arc<str> = owner.into();
-    match cx.registry.client_tls(&owner, &settings) {
+    let known = cx
+        .tls_clients
+        .get(&owner)
+        .filter(|known| *known.settings() == settings);
+    match known
+        .cloned()
+        .map_or_else(|| cx.registry.client_tls(&owner, &settings), Ok)
+    {
         Ok(made) => {
+            cx.tls_clients.insert(Arc::clone(&owner), Arc::clone(&made));
             if let (Some(facts), Some(cert)) = (made.identity(), &tls.cert) {
                 warn_of_end(&facts, cert.span, cx);
             }

@@ -23,6 +23,7 @@ pub mod shares;
 pub mod sni;
 pub mod step_route;
 pub mod tcp;
+mod tls_contexts;
 mod traces;
 pub mod transaction;
 pub mod unchanged;
@@ -46,6 +47,7 @@ pub use rate::RateLimit;
 pub use registry::StateStore;
 pub use shared_rate::SharedLimits;
 pub use tcp::{LeaderTerms, Tcp, TcpTarget};
+pub use tls_contexts::Certificates;
 pub use traces::TraceSettings;
 
 use bellwether_core::Mode;

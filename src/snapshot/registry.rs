@@ -24,14 +24,14 @@ use parking_lot::Mutex;
 use super::RouteState;
 use super::mesh::MeshState;
 use super::replication::CopyQueue;
+use super::sni::ServedNames;
+use super::tls_contexts::TlsContexts;
 use bellwether_cluster::{ClusterState, EndpointState};
 use bellwether_discovery::DiscoveredEndpoint;
 use bellwether_message::session::Keyring;
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
-use bellwether_net::tls::{
-    ClientSettings, ClientTls, IdentitySource, ServerSettings, ServerTls, TlsProblem, WorkloadIdentity,
-};
+use bellwether_net::tls::{IdentitySource, WorkloadIdentity};
 use bellwether_remote::fleet::{FleetSettings, FleetStore};
 use bellwether_remote::jwks::JwksCache;
 use bellwether_store::TransactionStore;
@@ -66,9 +66,8 @@ pub(super) struct KnownState {
     issuer_keys: HashMap<Arc<str>, KeptRecord<JwksCache>>,
     /// Last known members of the clusters that have or had discovery, for as long as the cluster is known.
     pub(super) members: HashMap<Arc<str>, Arc<[DiscoveredEndpoint]>>,
-    /// TLS contexts, the newest last. There are several only while connections from before a reload still use an old one.
-    servers: HashMap<Arc<str>, Vec<KeptRecord<ServerTls>>>,
-    clients: HashMap<Arc<str>, Vec<KeptRecord<ClientTls>>>,
+    pub(super) tls: TlsContexts,
+    pub(super) served_names: ServedNames,
     identities: Vec<KeptRecord<WorkloadIdentity>>,
     /// Stores that proxies share, the newest last.
     fleets: Vec<KeptRecord<FleetStore>>,
@@ -90,7 +89,7 @@ impl<T> KeptRecord<T> {
         Self { value, seen: now }
     }
 
-    fn take(&mut self, now: Moment) -> Arc<T> {
+    pub(super) fn take(&mut self, now: Moment) -> Arc<T> {
         self.seen = now;
         Arc::clone(&self.value)
     }
@@ -100,7 +99,7 @@ impl<T> KeptRecord<T> {
     }
 
     /// True if the record is in use, or was until recently.
-    fn keep(&mut self, now: Moment, forget_after: Duration) -> bool {
+    pub(super) fn keep(&mut self, now: Moment, forget_after: Duration) -> bool {
         if self.is_held() {
             self.seen = now;
         }
@@ -239,61 +238,6 @@ impl StateStore {
         known.members.insert(Arc::clone(cluster), members.into());
     }
 
-    /// TLS context of a listener: the existing one if the settings are equal, otherwise a new one in which clients can
-    /// resume their old sessions. **Blocks** on the file system.
-    ///
-    /// # Errors
-    /// All problems with the files.
-    pub fn server_tls(
-        &self,
-        owner: &Arc<str>,
-        settings: &ServerSettings,
-    ) -> Result<Arc<ServerTls>, Vec<TlsProblem>> {
-        let now = self.now();
-        let before = {
-            let mut known = self.known.lock();
-            let kept = known.servers.entry(Arc::clone(owner)).or_default();
-            if let Some(same) = kept.iter_mut().find(|kept| kept.value.settings() == settings) {
-                return Ok(same.take(now));
-            }
-            let newest = kept.iter().rev().find(|kept| kept.is_held()).or(kept.last());
-            newest.map(|kept| Arc::clone(&kept.value))
-        };
-        let made = Arc::new(match before {
-            Some(before) => before.load_next(settings)?,
-            None => ServerTls::load(settings)?,
-        });
-        let mut known = self.known.lock();
-        let kept = known.servers.entry(Arc::clone(owner)).or_default();
-        kept.push(KeptRecord::new(Arc::clone(&made), now));
-        Ok(made)
-    }
-
-    /// TLS context of a cluster: the existing one with its sessions if the settings are equal, otherwise a new one.
-    /// **Blocks** on the file system.
-    ///
-    /// # Errors
-    /// All problems with the files.
-    pub fn client_tls(
-        &self,
-        owner: &Arc<str>,
-        settings: &ClientSettings,
-    ) -> Result<Arc<ClientTls>, Vec<TlsProblem>> {
-        let now = self.now();
-        {
-            let mut known = self.known.lock();
-            let kept = known.clients.entry(Arc::clone(owner)).or_default();
-            if let Some(same) = kept.iter_mut().find(|kept| kept.value.settings() == settings) {
-                return Ok(same.take(now));
-            }
-        }
-        let made = Arc::new(ClientTls::load(settings)?);
-        let mut known = self.known.lock();
-        let kept = known.clients.entry(Arc::clone(owner)).or_default();
-        kept.push(KeptRecord::new(Arc::clone(&made), now));
-        Ok(made)
-    }
-
     /// Identity from a source: the existing one with its SVID, if there is one.
     pub fn identity(&self, source: IdentitySource) -> Arc<WorkloadIdentity> {
         let now = self.now();
@@ -332,14 +276,7 @@ impl StateStore {
         known.members.retain(|name, _| known.clusters.contains_key(name));
         known.identities.retain_mut(|kept| kept.keep(now, after));
         known.fleets.retain_mut(|kept| kept.keep(now, after));
-        known.servers.retain(|_, kept| {
-            kept.retain_mut(|kept| kept.keep(now, after));
-            !kept.is_empty()
-        });
-        known.clients.retain(|_, kept| {
-            kept.retain_mut(|kept| kept.keep(now, after));
-            !kept.is_empty()
-        });
+        known.tls.sweep(now, after);
     }
 }
 

@@ -7,7 +7,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Listener, Tcp};
+use super::{Listener, StateStore, Tcp};
+use bellwether_net::Address;
 use bellwether_route::{HostMap, HostPattern};
 
 /// The `sni` of a listener.
@@ -87,8 +88,8 @@ impl SniTable {
         flagged.filter_map(|(entry, flag)| flag.load(Ordering::Relaxed).then_some(entry))
     }
 
-    /// Takes the names in each certificate of the listener, for [`Self::suits_http3`].
-    fn note_certificates(&self, certificates: impl Iterator<Item = impl AsRef<[String]>>) {
+    /// Takes the names in each certificate of the listener, for [`Self::suits_http3`]. True if that excludes an entry anew.
+    fn note_certificates(&self, certificates: impl Iterator<Item = impl AsRef<[String]>>) -> bool {
         let mut below: HashMap<&str, BTreeSet<Option<usize>>> = HashMap::new();
         for (index, entry) in self.entries.iter().enumerate() {
             for name in entry.names.iter().flatten() {
@@ -114,9 +115,11 @@ impl SniTable {
                 shared.append(&mut reached);
             }
         }
-        for (index, flag) in self.shares_certificate.iter().enumerate() {
-            flag.store(shared.contains(&Some(index)), Ordering::Relaxed);
+        let mut is_new = false;
+        for index in shared.into_iter().flatten() {
+            is_new |= !self.shares_certificate[index].swap(true, Ordering::Relaxed);
         }
+        is_new
     }
 
     /// True if a request for `host` needs another connection than one that has asked for `server_name`.
@@ -127,14 +130,51 @@ impl SniTable {
     }
 }
 
-impl Listener {
-    /// To be called when the listener is new, and when its certificates have changed.
-    pub fn note_certificates(&self) {
-        if let (Some(table), Some(tls), Some(_)) = (&self.sni, &self.tls, &self.http3) {
-            table.note_certificates(tls.joint_names().iter());
-        }
+/// Names of the certificates for several hosts that listeners have served. They are never forgotten, because browsers keep
+/// the connections that were made with them, and resume their sessions without end.
+#[derive(Debug, Default)]
+pub(super) struct ServedNames(HashMap<Place, BTreeSet<Vec<String>>>);
+
+/// Sessions stay with the name of a listener, and connections with its address.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Place {
+    Name(Arc<str>),
+    Address(Address),
+}
+
+impl Place {
+    fn of(listener: &Listener) -> impl Iterator<Item = Self> {
+        let address = Some(&listener.address).filter(|address| address.port() != Some(0));
+        std::iter::once(Self::Name(Arc::clone(&listener.name))).chain(address.cloned().map(Self::Address))
+    }
+}
+
+impl StateStore {
+    /// Lets a new listener decide for which hosts it advertises HTTP/3. True if that excludes an entry of `sni` anew.
+    pub fn choose_http3_hosts(&self, listener: &Listener) -> bool {
+        let (Some(table), Some(tls), Some(_)) = (&listener.sni, &listener.tls, &listener.http3) else {
+            return false;
+        };
+        let present = tls.joint_names();
+        let served = &self.known.lock().served_names.0;
+        let former = Place::of(listener).filter_map(|place| served.get(&place));
+        table.note_certificates(former.flatten().chain(&present))
     }
 
+    /// As [`Self::choose_http3_hosts`], for a listener that has come into force or whose certificates have changed.
+    pub fn note_served_certificates(&self, listener: &Listener) -> bool {
+        let present = listener.tls.as_ref().map(|tls| tls.joint_names());
+        if let Some(present) = present.filter(|names| !names.is_empty()) {
+            let served = &mut self.known.lock().served_names.0;
+            for place in Place::of(listener) {
+                served.entry(place).or_default().extend(present.iter().cloned());
+            }
+        }
+        self.choose_http3_hosts(listener)
+    }
+}
+
+impl Listener {
     /// Entry of `sni` for a connection that asks for this name.
     pub fn sni_entry(&self, name: Option<&str>) -> Option<&SniEntry> {
         self.sni.as_ref()?.find(name)

@@ -687,12 +687,34 @@ async fn sites_that_are_kept_apart_do_not_advertise_it_once_they_have_shared_a_c
         client.get("/").await.fields.get("alt-svc") == Some("clear")
     })
     .await;
+    crate::support::eventually("a warning", || proxy.stderr().contains("(W0634)")).await;
     site.issued = site.ca.issue("own", &[NAME]);
     proxy
         .reload(&site.config([&sni, "", ""], upstream.address()))
         .await;
     assert_eq!(client.get("/").await.fields.get("alt-svc"), Some("clear"));
-    crate::support::eventually("a warning", || proxy.stderr().contains("W0634")).await;
+    crate::support::eventually("a warning", || proxy.stderr().contains("[W0634]")).await;
+}
+
+#[tokio::test]
+async fn a_shared_certificate_counts_after_a_rollback_and_under_a_new_name_of_the_listener() {
+    let (upstream, mut site) = (Upstream::echo(), Site::new());
+    let sni = format!("    sni: [{NAME}, other.example]\n");
+    // Only a listener with a written port keeps its socket under a new name.
+    let port = std::iter::repeat_with(crate::support::upstream::Refusing::reserve)
+        .find(|port| std::net::UdpSocket::bind(port.address()).is_ok())
+        .expect("a free port");
+    let fixed = |config: &str| config.replacen("127.0.0.1:0", &port.address().to_string(), 1);
+    let own = fixed(&site.config([&sni, "", ""], upstream.address()));
+    let proxy = proxy(&own).await;
+    let client = site.connect(proxy.web()).await;
+    site.issued = site.ca.issue("both", &[NAME, "other.example"]);
+    let shared = fixed(&site.config([&sni, "", ""], upstream.address()));
+    let renamed = own.replace("  web:", "  site:");
+    for config in [&shared, &own, &renamed] {
+        proxy.reload(config).await;
+        assert_eq!(client.get("/").await.fields.get("alt-svc"), Some("clear"));
+    }
 }
 
 #[tokio::test]

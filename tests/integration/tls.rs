@@ -576,6 +576,44 @@ async fn renewed_authorities_are_believed_without_a_reload_on_both_sides() {
 }
 
 #[tokio::test]
+async fn a_rollback_does_not_bring_back_authorities_that_were_removed_meanwhile() {
+    let (mut ca, stranger) = (Authority::new("ca"), Authority::new("stranger"));
+    let server = ca.issue("server", &["app.internal", "app.example"]);
+    let shop = ca.issue("shop", &["shop.example"]);
+    let client = ca.issue("client", &["client.example"]);
+    let client = tls::client(ca.ca(), Some(&client), &["http/1.1"]);
+    let address = secure(tls::server(&server, None, &["http/1.1"]));
+    for side in ["front", "back"] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = |side| folder.path().join(side);
+        for side in ["front", "back"] {
+            std::fs::copy(ca.ca(), file(side)).expect("a writable folder");
+        }
+        let config = |mode, name| {
+            let (front, back) = (file("front"), file("back"));
+            let auth = format!("      client_auth: {{ ca: {}{mode} }}\n", front.display());
+            listening(&(certificates(&[&shop]) + &auth), address)
+                + &format!(
+                    "{PATIENT}    tls: {{ server_name: {name}, ca: {} }}\n",
+                    back.display()
+                )
+        };
+        let proxy = proxy(&config("", "app.internal")).await;
+        let is_served =
+            async || matches!(get(&proxy, "shop.example", &client).await, Ok(answer) if answer.status == 200);
+        proxy
+            .reload(&config(", allowed_names: [client.example]", "app.example"))
+            .await;
+        assert!(is_served().await);
+        std::fs::copy(stranger.ca(), file("new")).expect("a writable folder");
+        std::fs::rename(file("new"), file(side)).expect("a writable folder");
+        eventually_async("the authority is gone", async || !is_served().await).await;
+        proxy.reload(&config("", "app.internal")).await;
+        assert!(!is_served().await, "{side}");
+    }
+}
+
+#[tokio::test]
 async fn a_renegotiation_is_refused_with_an_alert() {
     use std::io::{BufRead as _, BufReader, Write as _};
     use std::process::{Command, Stdio};

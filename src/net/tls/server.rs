@@ -91,8 +91,6 @@ pub struct ServerTls {
 struct ServerMaterial {
     config: Arc<ServerConfig>,
     certificates: Arc<[CertificateFacts]>,
-    /// Result of [`Self::joint_names`] for the previous load.
-    former_names: BTreeSet<Vec<String>>,
     /// Keys, one for each of `certificates`.
     keys: Vec<Arc<CertifiedKey>>,
     acme: Option<Arc<AcmeCertificates>>,
@@ -151,6 +149,16 @@ impl ServerTls {
         })
     }
 
+    /// As [`Self::load_next`] of `before`, for settings that return after it. **Blocks** on the file system.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn load_after(&self, before: &Self) -> Result<(), Vec<TlsProblem>> {
+        let live = ServerMaterial::load(&self.settings, Some(&before.live.load()))?;
+        self.live.store(Arc::new(live));
+        Ok(())
+    }
+
     /// Reads the files again and uses their content for new handshakes. **Blocks** on the file system.
     ///
     /// Problems are returned; for a file with a problem, handshakes use its previous content.
@@ -173,13 +181,28 @@ impl ServerTls {
 
     /// Certificates in use, in the order of the settings, then those from ACME.
     pub fn certificates(&self) -> Arc<[CertificateFacts]> {
-        self.live.load().all_certificates().collect()
+        let live = self.live.load();
+        let names = live.acme.iter().flat_map(|acme| acme.names());
+        let issued = names.filter_map(|name| Some(name.certificate()?.facts.clone()));
+        live.certificates.iter().cloned().chain(issued).collect()
     }
 
-    /// Names of each certificate that is valid for several hosts. Includes those that have been replaced, because clients keep
-    /// connections that were made with them, and resume their sessions without end.
+    /// Names of each certificate that is valid for several hosts, also of those that ACME has yet to issue.
     pub fn joint_names(&self) -> BTreeSet<Vec<String>> {
-        self.live.load().joint_names()
+        let certificates = self.certificates();
+        let present = certificates.iter().map(|facts| &facts.valid_for[..]);
+        let ordered = self
+            .settings
+            .acme
+            .iter()
+            .flat_map(|acme| acme.names.iter())
+            .map(std::slice::from_ref);
+        let is_joint = |names: &&[String]| names.len() > 1 || names.iter().any(|name| name.starts_with('*'));
+        present
+            .chain(ordered)
+            .filter(is_joint)
+            .map(<[_]>::to_vec)
+            .collect()
     }
 
     /// Certificates from an ACME authority, if the listener has one.
@@ -299,18 +322,6 @@ impl fmt::Debug for ServerTls {
 }
 
 impl ServerMaterial {
-    fn all_certificates(&self) -> impl Iterator<Item = CertificateFacts> {
-        let names = self.acme.iter().flat_map(|acme| acme.names());
-        let issued = names.filter_map(|name| Some(name.certificate()?.facts.clone()));
-        self.certificates.iter().cloned().chain(issued)
-    }
-
-    fn joint_names(&self) -> BTreeSet<Vec<String>> {
-        let present = self.all_certificates().map(|facts| facts.valid_for);
-        let joint = present.filter(|names| names.len() > 1 || names.iter().any(|name| name.starts_with('*')));
-        joint.chain(self.former_names.iter().cloned()).collect()
-    }
-
     fn load(settings: &ServerSettings, before: Option<&Self>) -> Result<Self, Vec<TlsProblem>> {
         match Self::read(settings, before, None)? {
             (live, problems) if problems.is_empty() => Ok(live),
@@ -365,7 +376,6 @@ impl ServerMaterial {
         let live = Self {
             config: Arc::new(config),
             certificates: loaded.facts.into(),
-            former_names: before.map(Self::joint_names).unwrap_or_default(),
             keys: loaded.keys,
             acme,
             verifier,
