@@ -155,7 +155,14 @@ impl StateStore {
         let (Some(table), Some(tls), Some(_)) = (&listener.sni, &listener.tls, &listener.http3) else {
             return false;
         };
-        let present = tls.joint_names();
+        let mut present = tls.joint_names();
+        // So that the reload that orders a wildcard has the warning.
+        let ordered = tls.settings().acme.iter().flat_map(|acme| acme.names.iter());
+        present.extend(
+            ordered
+                .filter(|name| name.starts_with('*'))
+                .map(|name| vec![name.clone()]),
+        );
         let served = &self.known.lock().served_names.0;
         let former = Place::of(listener).filter_map(|place| served.get(&place));
         table.note_certificates(former.flatten().chain(&present))

@@ -187,21 +187,16 @@ impl ServerTls {
         live.certificates.iter().cloned().chain(issued).collect()
     }
 
-    /// Names of each certificate that is valid for several hosts, also of those that ACME has yet to issue.
+    /// Names of each certificate in use that is valid for several hosts.
     pub fn joint_names(&self) -> BTreeSet<Vec<String>> {
+        let is_joint =
+            |names: &&Vec<String>| names.len() > 1 || names.iter().any(|name| name.starts_with('*'));
         let certificates = self.certificates();
-        let present = certificates.iter().map(|facts| &facts.valid_for[..]);
-        let ordered = self
-            .settings
-            .acme
+        certificates
             .iter()
-            .flat_map(|acme| acme.names.iter())
-            .map(std::slice::from_ref);
-        let is_joint = |names: &&[String]| names.len() > 1 || names.iter().any(|name| name.starts_with('*'));
-        present
-            .chain(ordered)
+            .map(|facts| &facts.valid_for)
             .filter(is_joint)
-            .map(<[_]>::to_vec)
+            .cloned()
             .collect()
     }
 
