@@ -135,6 +135,8 @@ impl Supervisor {
             .as_ref()
             .filter(|_| plan.identity != self.plan.identity)
         {
+            // After a rollback it has authorities from before, which nobody has kept up to date.
+            next.forget();
             first_svid.spawn(identity::fetch_first(Arc::clone(next)));
         }
         if new.is_empty() && first_svid.is_empty() {

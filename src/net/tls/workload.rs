@@ -131,12 +131,22 @@ impl WorkloadIdentity {
 
     /// Sets the SVID for new handshakes, and releases those that wait for the first result of the source.
     pub fn set(&self, svid: Option<Arc<Svid>>) {
+        self.replace(svid);
+        self.has_asked.send_replace(true);
+    }
+
+    /// Drops the SVID and its authorities. Handshakes then wait for the next result of the source, as for its first.
+    pub fn forget(&self) {
+        self.has_asked.send_replace(false);
+        self.replace(None);
+    }
+
+    fn replace(&self, svid: Option<Arc<Svid>>) {
         let new = svid.as_ref().map(Arc::as_ptr);
         if self.current.swap(svid).as_ref().map(Arc::as_ptr) != new {
             // Ordering: Release pairs with the Acquire in `version`, so a reader of the new number finds the new bundles.
             self.version.store(next_trust_version(), Ordering::Release);
         }
-        self.has_asked.send_replace(true);
     }
 
     /// Number that changes with the SVID and the bundles.

@@ -46,9 +46,13 @@ impl Volume {
     }
 
     async fn serve(&self, app: &Upstream) -> Proxy {
+        proxy(&self.config(app)).await
+    }
+
+    fn config(&self, app: &Upstream) -> String {
         let at = self.folder.path().display();
         let identity = format!("identity: {{ cert: {at}/tls.crt, key: {at}/tls.key, ca: {at}/ca.crt }}\n");
-        proxy(&(listening("{ spiffe: 'spiffe://prod/ns/shop/sa/*' }", app) + &identity)).await
+        listening("{ spiffe: 'spiffe://prod/ns/shop/sa/*' }", app) + &identity
     }
 }
 
@@ -140,6 +144,30 @@ async fn files_may_come_late_and_only_complete_ones_replace_them() {
     let renewed = new.issue("web", &[WEB]);
     assert!(is_served(&proxy, &new, &renewed).await);
     assert_eq!(proxy.stderr().matches("SVID received").count(), 2);
+}
+
+#[tokio::test]
+async fn a_reload_to_other_files_keeps_connections_and_a_rollback_brings_no_old_authority_back() {
+    let (mut authority, app) = (Authority::new("ca"), Upstream::named("app"));
+    let (own, caller) = (
+        authority.issue("own", &[ORDERS, HOST]),
+        authority.issue("web", &[WEB]),
+    );
+    let (mut first, mut second) = (Volume::new(), Volume::new());
+    first.issue(&own, &authority);
+    second.issue(&own, &authority);
+    let proxy = first.serve(&app).await;
+    let mut open = call(&proxy, &authority, Some(&caller)).await.unwrap();
+    for volume in [&second, &first, &second] {
+        assert_eq!(open.get("/").await.status, 200);
+        proxy.reload(&volume.config(&app)).await;
+    }
+    assert_eq!(open.get("/").await.status, 200);
+
+    first.issue(&own, &Authority::new("other"));
+    proxy.reload(&first.config(&app)).await;
+    assert!(!is_served(&proxy, &authority, &caller).await);
+    probe_becomes(&proxy, "/readyz", 503).await;
 }
 
 #[tokio::test]
