@@ -322,6 +322,11 @@ impl Supervisor {
         }
         let mut handover = Handover::new(self.handover_state());
         handover.is_draining = self.admin.readiness.is_draining();
+        handover.has_svid = self
+            .plan
+            .identity
+            .as_ref()
+            .is_some_and(|identity| identity.is_valid());
         if let Err(error) = self.sockets.quic.hand_over(&mut handover) {
             return self.not_replaced(&NotReplaced::Broken(error));
         }

@@ -234,21 +234,24 @@ fn time_left(svid: &Svid) -> Duration {
     expires.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
-/// Fetches one SVID ahead of the task. A failure is left to the task, which repeats and logs it.
-pub(super) async fn fetch_first(identity: Arc<WorkloadIdentity>) {
-    let first = match identity.source().clone() {
-        IdentitySource::Agent(agent) => match Box::pin(SvidStream::open(&agent)).await {
-            Ok(mut stream) => stream.next().await.ok(),
-            Err(_) => None,
-        },
-        IdentitySource::Files(files) => spawn_blocking(move || Svid::read(&files).ok())
-            .await
-            .ok()
-            .flatten(),
+/// Fetches one SVID ahead of the task.
+pub(super) async fn fetch_first(identity: &WorkloadIdentity) -> Result<(), String> {
+    let svid = match identity.source().clone() {
+        IdentitySource::Agent(agent) => {
+            let first = async { Box::pin(SvidStream::open(&agent)).await?.next().await };
+            within(AHEAD, first).await.map_err(|error| error.to_string())?
+        }
+        IdentitySource::Files(files) => {
+            let read = spawn_blocking(move || Svid::read(&files)).await;
+            read.map_err(|error| error.to_string())?
+                .map_err(|problem| problem.to_string())?
+        }
     };
-    if let Some(svid) = first {
-        identity.set(Some(Arc::new(svid)));
-    }
+    identity.set(Some(Arc::new(svid)));
+    identity
+        .is_valid()
+        .then_some(())
+        .ok_or_else(|| "it has expired".to_owned())
 }
 
 async fn within<T>(
@@ -261,6 +264,8 @@ async fn within<T>(
 
 /// Key under which the state of the files is reported to the status.
 const NOTICE: &str = "certificate/identity";
+/// Time for an SVID ahead of the task. A replacement has to end within 30 s.
+const AHEAD: Duration = Duration::from_secs(20);
 /// Time for the first response, in which the agent attests the workload.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Pause after the first failure; it doubles with each further one.

@@ -23,7 +23,7 @@ use bellwether_compile::{DiscoveryTask, Plan};
 use bellwether_config::Document;
 use bellwether_discovery::fixed::EndpointLocation;
 use bellwether_discovery::{DiscoveredEndpoint, DiscoveryEvent, DiscoverySource};
-use bellwether_net::tls::WorkloadIdentity;
+use bellwether_net::tls::{Svid, WorkloadIdentity};
 use bellwether_snapshot::Snapshot;
 use bellwether_telemetry::ReloadTrigger;
 
@@ -68,6 +68,8 @@ pub(super) struct NewSources {
     tasks: TaskSet<Arc<str>, DiscoverySource>,
     namespaces: NamespaceTasks,
     first_svid: JoinSet<()>,
+    /// What the new identity still has from an earlier time in force. Nobody has kept its authorities up to date.
+    former_svid: Option<Arc<Svid>>,
     events: mpsc::Receiver<DiscoveryEvent>,
     /// Clusters without a complete result, with the host names that it must contain.
     awaited: HashMap<Arc<str>, Vec<Arc<str>>>,
@@ -129,15 +131,16 @@ impl Supervisor {
         };
         let is_running = |task: &DiscoveryTask| self.tasks.discovery.get(&task.cluster) == Some(&task.source);
         let new: Vec<_> = plan.discovery.iter().filter(|task| !is_running(task)).collect();
-        let mut first_svid = JoinSet::new();
+        let (mut first_svid, mut former_svid) = (JoinSet::new(), None);
         if let Some(next) = plan
             .identity
             .as_ref()
             .filter(|_| plan.identity != self.plan.identity)
         {
-            // After a rollback it has authorities from before, which nobody has kept up to date.
-            next.forget();
-            first_svid.spawn(identity::fetch_first(Arc::clone(next)));
+            former_svid = next.svid();
+            let next = Arc::clone(next);
+            // A failure is left to the task, which repeats and logs it.
+            first_svid.spawn(async move { identity::fetch_first(&next).await.unwrap_or(()) });
         }
         if new.is_empty() && first_svid.is_empty() {
             return None;
@@ -155,6 +158,7 @@ impl Supervisor {
             tasks,
             namespaces: running.start_missing(&plan.discovery, &self.registry, &sender, &mut self.rng),
             first_svid,
+            former_svid,
             events,
             awaited: new
                 .iter()
@@ -168,6 +172,11 @@ impl Supervisor {
 
     /// Puts the results so far into the snapshot that is about to be published, and makes the sources the running ones.
     pub(super) fn adopt_sources(&mut self, sources: NewSources, snapshot: &mut Snapshot) {
+        if let (Some(identity), Some(former)) = (&sources.planned.1, &sources.former_svid)
+            && identity.svid().is_some_and(|svid| Arc::ptr_eq(&svid, former))
+        {
+            identity.forget();
+        }
         let now = self.clock.now();
         for (cluster, result) in &sources.results {
             if let Some(members) = &result.members {

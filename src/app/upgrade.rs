@@ -89,6 +89,9 @@ struct Manifest {
     /// Not part of the state, which is also saved for a restart. Earlier versions ignore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_draining: bool,
+    /// Earlier versions ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_svid: bool,
 }
 
 /// Description of the UDP sockets that have this key.
@@ -226,6 +229,8 @@ pub struct Handover {
     state: Vec<u8>,
     /// True if an operator has drained the proxy, so that the new process must not report readiness either.
     pub(super) is_draining: bool,
+    /// True if this process has a valid SVID, so that one without must not take over.
+    pub(super) has_svid: bool,
     /// Time limit for the new process to become ready.
     pub wait_limit: Duration,
 }
@@ -238,6 +243,7 @@ impl Handover {
             quic: Vec::new(),
             state,
             is_draining: false,
+            has_svid: false,
             wait_limit: TIME_LIMIT,
         }
     }
@@ -342,6 +348,7 @@ impl Handover {
             state: self.state.len(),
             quic: self.quic.clone(),
             is_draining: self.is_draining,
+            has_svid: self.has_svid,
         };
         let manifest = serde_json::to_vec(&manifest)?;
         if manifest.len() > MAX_MANIFEST || self.state.len() > MAX_STATE {
@@ -454,6 +461,8 @@ pub struct Inherited {
     state: Vec<u8>,
     /// True if an operator had drained the old process.
     pub(super) is_draining: bool,
+    /// True if the old process has a valid SVID.
+    pub(super) has_svid: bool,
 }
 
 impl Inherited {
@@ -527,6 +536,7 @@ impl Inherited {
             quic,
             state,
             is_draining: manifest.is_draining,
+            has_svid: manifest.has_svid,
         })
     }
 

@@ -206,6 +206,18 @@ async fn renewals_an_absent_agent_and_a_new_executable_fail_no_request() {
         load.more(5).await;
         side.renew(svid(&mut authority, ID)).await;
     }
+    server
+        .tell(Err(Status::unavailable("stopped")), "the last SVID stays in use")
+        .await;
+    server.proxy.signal(rustix::process::Signal::USR2);
+    eventually("a successor without an SVID refuses", || {
+        let log = server.proxy.stderr();
+        log.lines()
+            .any(|line| line.contains("not replaced") && line.contains("no SVID from"))
+    })
+    .await;
+    load.more(5).await;
+    server.renew(svid(&mut authority, ID)).await;
     let (_successor, _) = server.proxy.replace().await;
     load.more(5).await;
     load.stop_without_failure().await;
