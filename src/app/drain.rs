@@ -316,17 +316,15 @@ impl Supervisor {
         if let Some(pid) = self.sockets.quic.draining_predecessor() {
             return self.not_replaced(&NotReplaced::StillDraining(pid.as_raw_nonzero().get()));
         }
+        if let Some(why) = self.svid_at_stake() {
+            return self.not_replaced(&NotReplaced::NoSvid(why));
+        }
         let orders = self.admin.kept.orders.close();
         if let Some(cluster) = self.paused_cluster() {
             return self.not_replaced(&NotReplaced::Paused(cluster));
         }
         let mut handover = Handover::new(self.handover_state());
         handover.is_draining = self.admin.readiness.is_draining();
-        handover.has_svid = self
-            .plan
-            .identity
-            .as_ref()
-            .is_some_and(|identity| identity.is_valid());
         if let Err(error) = self.sockets.quic.hand_over(&mut handover) {
             return self.not_replaced(&NotReplaced::Broken(error));
         }

@@ -51,6 +51,24 @@ impl Supervisor {
         });
     }
 
+    /// Reason why a new process would lack the valid SVID that this one has. It is not left to the new process to wait for one,
+    /// because what it has taken over would grow stale meanwhile.
+    pub(super) fn svid_at_stake(&self) -> Option<String> {
+        let identity = self
+            .plan
+            .identity
+            .as_ref()
+            .filter(|identity| identity.is_valid())?;
+        match identity.source() {
+            IdentitySource::Files(files) => tokio::task::block_in_place(|| Svid::read(files))
+                .err()
+                .map(|problem| problem.to_string()),
+            agent @ IdentitySource::Agent(_) => identity
+                .has_lost_agent()
+                .then(|| format!("the agent at {agent} sends none")),
+        }
+    }
+
     /// Makes a sidecar unready while the certificate files of its mutual TLS have expired. At an edge, an expired certificate
     /// is no reason to withhold the other sites.
     pub(super) fn await_renewals(&mut self) {
@@ -109,6 +127,7 @@ impl IdentityKeeper {
         match self.identity.source().clone() {
             IdentitySource::Agent(agent) => loop {
                 let Err(error) = self.follow_agent(&agent).await;
+                self.identity.note_lost_agent(true);
                 let is_denied = matches!(error, AgentError::Denied(_));
                 self.set(self.identity.svid().filter(|_| !is_denied));
                 self.update_readiness(None);
@@ -126,6 +145,7 @@ impl IdentityKeeper {
             let left = time_left(&svid);
             // Agents renew long before the end. A stream that has not done so is replaced while the SVID is still valid.
             patience = (left - left / 10).max(Duration::from_secs(1));
+            self.identity.note_lost_agent(false);
             self.received(svid);
         }
     }
@@ -234,24 +254,21 @@ fn time_left(svid: &Svid) -> Duration {
     expires.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
-/// Fetches one SVID ahead of the task.
-pub(super) async fn fetch_first(identity: &WorkloadIdentity) -> Result<(), String> {
-    let svid = match identity.source().clone() {
-        IdentitySource::Agent(agent) => {
-            let first = async { Box::pin(SvidStream::open(&agent)).await?.next().await };
-            within(AHEAD, first).await.map_err(|error| error.to_string())?
-        }
-        IdentitySource::Files(files) => {
-            let read = spawn_blocking(move || Svid::read(&files)).await;
-            read.map_err(|error| error.to_string())?
-                .map_err(|problem| problem.to_string())?
-        }
+/// Fetches one SVID ahead of the task. A failure is left to the task, which repeats and logs it.
+pub(super) async fn fetch_first(identity: Arc<WorkloadIdentity>) {
+    let first = match identity.source().clone() {
+        IdentitySource::Agent(agent) => match Box::pin(SvidStream::open(&agent)).await {
+            Ok(mut stream) => stream.next().await.ok(),
+            Err(_) => None,
+        },
+        IdentitySource::Files(files) => spawn_blocking(move || Svid::read(&files).ok())
+            .await
+            .ok()
+            .flatten(),
     };
-    identity.set(Some(Arc::new(svid)));
-    identity
-        .is_valid()
-        .then_some(())
-        .ok_or_else(|| "it has expired".to_owned())
+    if let Some(svid) = first {
+        identity.set(Some(Arc::new(svid)));
+    }
 }
 
 async fn within<T>(
@@ -264,8 +281,6 @@ async fn within<T>(
 
 /// Key under which the state of the files is reported to the status.
 const NOTICE: &str = "certificate/identity";
-/// Time for an SVID ahead of the task. A replacement has to end within 30 s.
-const AHEAD: Duration = Duration::from_secs(20);
 /// Time for the first response, in which the agent attests the workload.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Pause after the first failure; it doubles with each further one.

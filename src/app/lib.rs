@@ -190,7 +190,7 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
     let mut diagnostics = options.document.diagnostics.clone();
     let shared = SharedState::new(&options.document);
     let handover_state = restore_state(&options, &shared);
-    let mut opened = match open(&mut options, &shared, &mut diagnostics).await {
+    let mut opened = match open(&mut options, &shared, &mut diagnostics) {
         Ok(opened) => opened,
         Err(code) => {
             return Err(NotStarted {
@@ -268,7 +268,7 @@ impl SharedState {
 
 /// Compiles the configuration, and opens sockets, files, workers and the admin listeners. An error is the exit code; its
 /// reason is in the diagnostics.
-async fn open(
+fn open(
     options: &mut StartOptions,
     shared: &SharedState,
     diagnostics: &mut Diagnostics,
@@ -281,16 +281,6 @@ async fn open(
         });
     };
     let compile::Compiled { snapshot, plan } = compiled;
-    // Before any connection is accepted: the old process may serve with the last SVID of a source that has failed since.
-    if let Some(identity) = &plan.identity
-        && sockets.inherited.as_ref().is_some_and(|old| old.has_svid)
-        && let Err(why) = identity::fetch_first(identity).await
-    {
-        let message = format!("no SVID from {}: {why}", identity.source());
-        let help = "repair the source of `identity`, and replace the process again";
-        diagnostics.push(Diagnostic::error("E0609", message).help(help));
-        return Err(MACHINE_REFUSES);
-    }
     reload::configure(&shared.recorder, &plan);
     let count = plan.runtime.worker_threads;
     // A busy proxy runs out of descriptors first, so the soft limit is raised to the hard limit.

@@ -138,9 +138,7 @@ impl Supervisor {
             .filter(|_| plan.identity != self.plan.identity)
         {
             former_svid = next.svid();
-            let next = Arc::clone(next);
-            // A failure is left to the task, which repeats and logs it.
-            first_svid.spawn(async move { identity::fetch_first(&next).await.unwrap_or(()) });
+            first_svid.spawn(identity::fetch_first(Arc::clone(next)));
         }
         if new.is_empty() && first_svid.is_empty() {
             return None;

@@ -246,6 +246,25 @@ impl Supervisor {
         document: &Document,
         diagnostics: &mut Diagnostics,
     ) -> Option<Vec<Fresh>> {
+        // The new process could not bind a UDP port that this one opens now, and would refuse the reload that is passed on.
+        let running = self.cell.load();
+        let opens_udp = |listener: &&Arc<Listener>| {
+            listener.http3.is_some()
+                && running
+                    .successor(listener)
+                    .is_none_or(|before| before.http3.is_none())
+        };
+        if self.replacement.is_some()
+            && let Some(listener) = listeners.iter().find(opens_udp)
+        {
+            let message = format!(
+                "listener `{}` cannot open its port for `http3` during a replacement",
+                listener.name
+            );
+            let help = "the new process gets this reload; if the replacement fails, reload again";
+            diagnostics.push(Diagnostic::error("E0603", message).help(help));
+            return None;
+        }
         bind(
             &mut self.sockets,
             listeners,

@@ -89,9 +89,6 @@ struct Manifest {
     /// Not part of the state, which is also saved for a restart. Earlier versions ignore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_draining: bool,
-    /// Earlier versions ignore it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_svid: bool,
 }
 
 /// Description of the UDP sockets that have this key.
@@ -208,6 +205,9 @@ pub enum NotReplaced {
     /// An operator has paused the writes of this cluster. No order could release those that wait in a replaced process.
     #[error("the writes of `{0}` are paused: try again after `bellwether leader {0} resume`")]
     Paused(String),
+    /// This process serves with the last SVID of a source that fails now.
+    #[error("a new process would have no SVID: {0}. Repair the source of `identity`, and try again")]
+    NoSvid(String),
     /// The process before this one has not ended, and reads the UDP sockets that the next one would need.
     #[error(
         "the previous process ({0}) still drains, and HTTP/3 has sockets for two processes only: try again when it has ended"
@@ -229,8 +229,6 @@ pub struct Handover {
     state: Vec<u8>,
     /// True if an operator has drained the proxy, so that the new process must not report readiness either.
     pub(super) is_draining: bool,
-    /// True if this process has a valid SVID, so that one without must not take over.
-    pub(super) has_svid: bool,
     /// Time limit for the new process to become ready.
     pub wait_limit: Duration,
 }
@@ -243,7 +241,6 @@ impl Handover {
             quic: Vec::new(),
             state,
             is_draining: false,
-            has_svid: false,
             wait_limit: TIME_LIMIT,
         }
     }
@@ -348,7 +345,6 @@ impl Handover {
             state: self.state.len(),
             quic: self.quic.clone(),
             is_draining: self.is_draining,
-            has_svid: self.has_svid,
         };
         let manifest = serde_json::to_vec(&manifest)?;
         if manifest.len() > MAX_MANIFEST || self.state.len() > MAX_STATE {
@@ -461,8 +457,6 @@ pub struct Inherited {
     state: Vec<u8>,
     /// True if an operator had drained the old process.
     pub(super) is_draining: bool,
-    /// True if the old process has a valid SVID.
-    pub(super) has_svid: bool,
 }
 
 impl Inherited {
@@ -536,7 +530,6 @@ impl Inherited {
             quic,
             state,
             is_draining: manifest.is_draining,
-            has_svid: manifest.has_svid,
         })
     }
 

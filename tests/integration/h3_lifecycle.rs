@@ -468,3 +468,36 @@ async fn the_status_says_when_http3_is_advertised_and_no_packet_arrives() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_reload_that_adds_http3_while_a_successor_starts_is_applied_by_that_one() {
+    let (upstream, site) = (Upstream::echo(), Site::new());
+    let on = site.config(["", "    name: shop\n", ""], upstream.address())
+        + "runtime: { reload: { watch: false } }\n";
+    let off = on.replace(", http3", "");
+    // Started with the key, so that the port is free for UDP too.
+    let proxy = proxy(&on).await;
+    let address = proxy.web();
+    proxy.write(&off);
+    proxy.admin_post("/api/v1/reload", "").await;
+    eventually("the port is free", || UdpSocket::bind(address).is_ok()).await;
+    let pipe = crate::lifecycle::pipe_in(&proxy);
+    let (file, admin) = (proxy.config(), proxy.admin());
+    let on = std::fs::read_to_string(&file)
+        .expect("a file")
+        .replace("http2]", "http2, http3]");
+    proxy.write(&off.replace("shop", &format!("\"${{file:{}}}\"", pipe.display())));
+    let reload = async {
+        let mut pipe = crate::lifecycle::once_read(pipe).await;
+        std::fs::write(&file, on).expect("a file");
+        let answer = crate::support::client::ask(admin, "POST", "/api/v1/reload", "", b"").await;
+        std::io::Write::write_all(&mut pipe, b"shop").expect("a pipe");
+        answer
+    };
+    let ((_successor, _), answer) = tokio::join!(proxy.replace(), reload);
+    assert!(answer.text().contains("during a replacement"), "{answer:?}");
+    eventually_async("HTTP/3 is served", async || {
+        H3::connect(address, site.client(None)).await.is_ok()
+    })
+    .await;
+}

@@ -790,7 +790,7 @@ async fn a_successor_that_cannot_serve_changes_nothing() {
 }
 
 /// Makes a named pipe. A process whose configuration reads it waits there.
-fn pipe_in(proxy: &Proxy) -> PathBuf {
+pub(crate) fn pipe_in(proxy: &Proxy) -> PathBuf {
     let pipe = proxy.folder().join("pipe");
     let made = std::process::Command::new("mkfifo").arg(&pipe).status();
     assert!(made.expect("mkfifo").success());
@@ -798,7 +798,7 @@ fn pipe_in(proxy: &Proxy) -> PathBuf {
 }
 
 /// Opens the pipe when a process has read the main file and waits for it.
-async fn once_read(pipe: PathBuf) -> std::fs::File {
+pub(crate) async fn once_read(pipe: PathBuf) -> std::fs::File {
     let opening = tokio::task::spawn_blocking(|| std::fs::File::options().write(true).open(pipe));
     soon("a reader", opening).await.expect("a task").expect("a pipe")
 }

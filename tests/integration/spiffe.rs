@@ -210,10 +210,10 @@ async fn renewals_an_absent_agent_and_a_new_executable_fail_no_request() {
         .tell(Err(Status::unavailable("stopped")), "the last SVID stays in use")
         .await;
     server.proxy.signal(rustix::process::Signal::USR2);
-    eventually("a successor without an SVID refuses", || {
+    eventually("the replacement is refused", || {
         let log = server.proxy.stderr();
         log.lines()
-            .any(|line| line.contains("not replaced") && line.contains("no SVID from"))
+            .any(|line| line.contains("not replaced") && line.contains("would have no SVID"))
     })
     .await;
     load.more(5).await;

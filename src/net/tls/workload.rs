@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{fmt, io};
 
 use arc_swap::ArcSwapOption;
@@ -64,6 +64,8 @@ pub struct WorkloadIdentity {
     version: AtomicU64,
     /// True once the source has been asked, with or without success.
     has_asked: watch::Sender<bool>,
+    // Ordering: Relaxed; a lone flag.
+    has_lost_agent: AtomicBool,
 }
 
 /// Content of a message of the agent, in DER. Several certificates are concatenated.
@@ -111,6 +113,7 @@ impl WorkloadIdentity {
             current: ArcSwapOption::empty(),
             version: AtomicU64::new(0),
             has_asked: watch::Sender::new(false),
+            has_lost_agent: AtomicBool::new(false),
         }
     }
 
@@ -133,6 +136,16 @@ impl WorkloadIdentity {
     pub fn set(&self, svid: Option<Arc<Svid>>) {
         self.replace(svid);
         self.has_asked.send_replace(true);
+    }
+
+    /// True from a failure of the agent until its next SVID.
+    pub fn has_lost_agent(&self) -> bool {
+        self.has_lost_agent.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::has_lost_agent`].
+    pub fn note_lost_agent(&self, is_lost: bool) {
+        self.has_lost_agent.store(is_lost, Ordering::Relaxed);
     }
 
     /// Drops the SVID and its authorities. Handshakes then wait for the next result of the source, as for its first.
