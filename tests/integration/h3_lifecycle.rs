@@ -490,7 +490,8 @@ async fn a_reload_that_adds_http3_while_a_successor_starts_is_applied_by_that_on
     let reload = async {
         let mut pipe = crate::lifecycle::once_read(pipe).await;
         std::fs::write(&file, on).expect("a file");
-        let answer = crate::support::client::ask(admin, "POST", "/api/v1/reload", "", b"").await;
+        let fields = format!("host: {admin}\r\ncontent-type: application/json\r\nx-bellwether-admin: 1\r\n");
+        let answer = crate::support::client::ask(admin, "POST", "/api/v1/reload", &fields, b"").await;
         std::io::Write::write_all(&mut pipe, b"shop").expect("a pipe");
         answer
     };
