@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use super::handover_svid::HandoverSvid;
 use super::supervisor::{ProcessEnd, Signal, Supervisor, due, told};
 use super::systemd;
 use super::upgrade::{Handover, NotReplaced};
@@ -316,15 +317,13 @@ impl Supervisor {
         if let Some(pid) = self.sockets.quic.draining_predecessor() {
             return self.not_replaced(&NotReplaced::StillDraining(pid.as_raw_nonzero().get()));
         }
-        if let Some(why) = self.svid_at_stake() {
-            return self.not_replaced(&NotReplaced::NoSvid(why));
-        }
         let orders = self.admin.kept.orders.close();
         if let Some(cluster) = self.paused_cluster() {
             return self.not_replaced(&NotReplaced::Paused(cluster));
         }
         let mut handover = Handover::new(self.handover_state());
         handover.is_draining = self.admin.readiness.is_draining();
+        handover.svid = self.plan.identity.as_deref().and_then(HandoverSvid::of);
         if let Err(error) = self.sockets.quic.hand_over(&mut handover) {
             return self.not_replaced(&NotReplaced::Broken(error));
         }

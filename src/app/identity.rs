@@ -51,24 +51,6 @@ impl Supervisor {
         });
     }
 
-    /// Reason why a new process would lack the valid SVID that this one has. It is not left to the new process to wait for one,
-    /// because what it has taken over would grow stale meanwhile.
-    pub(super) fn svid_at_stake(&self) -> Option<String> {
-        let identity = self
-            .plan
-            .identity
-            .as_ref()
-            .filter(|identity| identity.is_valid())?;
-        match identity.source() {
-            IdentitySource::Files(files) => tokio::task::block_in_place(|| Svid::read(files))
-                .err()
-                .map(|problem| problem.to_string()),
-            agent @ IdentitySource::Agent(_) => identity
-                .has_lost_agent()
-                .then(|| format!("the agent at {agent} sends none")),
-        }
-    }
-
     /// Makes a sidecar unready while the certificate files of its mutual TLS have expired. At an edge, an expired certificate
     /// is no reason to withhold the other sites.
     pub(super) fn await_renewals(&mut self) {
@@ -127,7 +109,6 @@ impl IdentityKeeper {
         match self.identity.source().clone() {
             IdentitySource::Agent(agent) => loop {
                 let Err(error) = self.follow_agent(&agent).await;
-                self.identity.note_lost_agent(true);
                 let is_denied = matches!(error, AgentError::Denied(_));
                 self.set(self.identity.svid().filter(|_| !is_denied));
                 self.update_readiness(None);
@@ -145,7 +126,6 @@ impl IdentityKeeper {
             let left = time_left(&svid);
             // Agents renew long before the end. A stream that has not done so is replaced while the SVID is still valid.
             patience = (left - left / 10).max(Duration::from_secs(1));
-            self.identity.note_lost_agent(false);
             self.received(svid);
         }
     }

@@ -12,6 +12,7 @@ mod elections;
 mod epochs;
 mod file_events;
 mod handover_state;
+mod handover_svid;
 mod heartbeats;
 mod identity;
 mod leaders;
@@ -281,6 +282,10 @@ fn open(
         });
     };
     let compile::Compiled { snapshot, plan } = compiled;
+    let svid = sockets.inherited.as_mut().and_then(|old| old.svid.take());
+    if let (Some(svid), Some(identity)) = (svid, &plan.identity) {
+        svid.restore(identity);
+    }
     reload::configure(&shared.recorder, &plan);
     let count = plan.runtime.worker_threads;
     // A busy proxy runs out of descriptors first, so the soft limit is raised to the hard limit.

@@ -51,6 +51,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
+use super::handover_svid::HandoverSvid;
 use super::systemd;
 use bellwether_net::quic::{QuicHandover, QuicSockets};
 use bellwether_net::tcp::BoundSocket;
@@ -66,7 +67,8 @@ const VERSION: u32 = 1;
 const MAGIC: [u8; 4] = *b"BWHO";
 /// Number of descriptors per message. The kernel allows 253 (`SCM_MAX_FD`).
 const BATCH: usize = 200;
-const MAX_MANIFEST: usize = 1 << 20;
+/// Has room for the authorities of an SVID. Earlier versions read 1 MiB.
+const MAX_MANIFEST: usize = 64 << 20;
 const MAX_STATE: usize = 64 << 20;
 /// Maximum length of the reason for a failure, which can contain all problems of a configuration.
 const MAX_REASON: usize = 64 * 1024;
@@ -89,6 +91,9 @@ struct Manifest {
     /// Not part of the state, which is also saved for a restart. Earlier versions ignore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_draining: bool,
+    /// Not part of the state either, because it has a private key. Earlier versions ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    svid: Option<HandoverSvid>,
 }
 
 /// Description of the UDP sockets that have this key.
@@ -205,9 +210,6 @@ pub enum NotReplaced {
     /// An operator has paused the writes of this cluster. No order could release those that wait in a replaced process.
     #[error("the writes of `{0}` are paused: try again after `bellwether leader {0} resume`")]
     Paused(String),
-    /// This process serves with the last SVID of a source that fails now.
-    #[error("a new process would have no SVID: {0}. Repair the source of `identity`, and try again")]
-    NoSvid(String),
     /// The process before this one has not ended, and reads the UDP sockets that the next one would need.
     #[error(
         "the previous process ({0}) still drains, and HTTP/3 has sockets for two processes only: try again when it has ended"
@@ -229,6 +231,7 @@ pub struct Handover {
     state: Vec<u8>,
     /// True if an operator has drained the proxy, so that the new process must not report readiness either.
     pub(super) is_draining: bool,
+    pub(super) svid: Option<HandoverSvid>,
     /// Time limit for the new process to become ready.
     pub wait_limit: Duration,
 }
@@ -241,6 +244,7 @@ impl Handover {
             quic: Vec::new(),
             state,
             is_draining: false,
+            svid: None,
             wait_limit: TIME_LIMIT,
         }
     }
@@ -345,6 +349,7 @@ impl Handover {
             state: self.state.len(),
             quic: self.quic.clone(),
             is_draining: self.is_draining,
+            svid: self.svid.clone(),
         };
         let manifest = serde_json::to_vec(&manifest)?;
         if manifest.len() > MAX_MANIFEST || self.state.len() > MAX_STATE {
@@ -457,6 +462,7 @@ pub struct Inherited {
     state: Vec<u8>,
     /// True if an operator had drained the old process.
     pub(super) is_draining: bool,
+    pub(super) svid: Option<HandoverSvid>,
 }
 
 impl Inherited {
@@ -530,6 +536,7 @@ impl Inherited {
             quic,
             state,
             is_draining: manifest.is_draining,
+            svid: manifest.svid,
         })
     }
 

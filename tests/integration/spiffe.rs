@@ -145,6 +145,13 @@ impl Workload {
         self.tell(Ok(response), "SVID received").await;
     }
 
+    async fn replace_without_agent(mut self) -> Self {
+        self.tell(Err(Status::unavailable("stopped")), "the last SVID stays in use")
+            .await;
+        (self.proxy, _) = self.proxy.replace().await;
+        self
+    }
+
     async fn succeeds(&self) -> bool {
         get(self.proxy.web(), "/").await.status == 200
     }
@@ -206,21 +213,41 @@ async fn renewals_an_absent_agent_and_a_new_executable_fail_no_request() {
         load.more(5).await;
         side.renew(svid(&mut authority, ID)).await;
     }
-    server
-        .tell(Err(Status::unavailable("stopped")), "the last SVID stays in use")
-        .await;
-    server.proxy.signal(rustix::process::Signal::USR2);
-    eventually("the replacement is refused", || {
-        let log = server.proxy.stderr();
-        log.lines()
-            .any(|line| line.contains("not replaced") && line.contains("would have no SVID"))
-    })
-    .await;
+    let (server, caller) = (
+        server.replace_without_agent().await,
+        caller.replace_without_agent().await,
+    );
     load.more(5).await;
-    server.renew(svid(&mut authority, ID)).await;
-    let (_successor, _) = server.proxy.replace().await;
-    load.more(5).await;
+    for side in [&server, &caller] {
+        assert_eq!(side.proxy.admin_get("/readyz").await.status, 200);
+        side.renew(svid(&mut authority, ID)).await;
+        load.more(5).await;
+    }
     load.stop_without_failure().await;
+}
+
+#[tokio::test]
+async fn a_new_executable_trusts_what_the_old_one_did_until_the_agent_withdraws_it() {
+    let (mut authority, mut partner) = (Authority::new("prod"), Authority::new("partner"));
+    let (_app, server, caller) = pair(&mut authority).await;
+    let revoked = authority.issue("revoked", &[ID]);
+    let last = SvidResponse {
+        crl: vec![der(&authority.revoke("crl", &[revoked.serial]))],
+        // More than a mebibyte.
+        federated: [("partner".to_owned(), der(partner.ca()).repeat(4_000))].into(),
+        ..svid(&mut authority, ID)
+    };
+    server.renew(last).await;
+    let server = server.replace_without_agent().await;
+    caller.renew(response(&revoked, &authority)).await;
+    assert!(!caller.succeeds().await);
+    let mut federated = response(&partner.issue("svid", &["spiffe://partner/mesh/one"]), &authority);
+    federated.federated.insert("prod".to_owned(), der(authority.ca()));
+    caller.renew(federated).await;
+    assert!(caller.succeeds().await);
+    let denied = Err(Status::permission_denied("no identity issued"));
+    server.tell(denied, "register the workload").await;
+    assert!(!caller.succeeds().await);
 }
 
 #[tokio::test]

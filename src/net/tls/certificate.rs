@@ -305,7 +305,7 @@ impl CertificateFiles {
         }
     }
 
-    fn key(&mut self, path: &Path) -> Result<PrivateKeyDer<'static>, Kind> {
+    pub(super) fn key(&mut self, path: &Path) -> Result<PrivateKeyDer<'static>, Kind> {
         let bytes = self.read(path)?;
         // PKCS#8 has a label of its own for encrypted keys; older formats have a header inside the block.
         if holds(bytes, "BEGIN ENCRYPTED PRIVATE KEY-----") || holds(bytes, "Proc-Type: 4,ENCRYPTED") {

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fmt, io};
 
 use arc_swap::ArcSwapOption;
@@ -64,8 +64,6 @@ pub struct WorkloadIdentity {
     version: AtomicU64,
     /// True once the source has been asked, with or without success.
     has_asked: watch::Sender<bool>,
-    // Ordering: Relaxed; a lone flag.
-    has_lost_agent: AtomicBool,
 }
 
 /// Content of a message of the agent, in DER. Several certificates are concatenated.
@@ -73,7 +71,7 @@ pub struct WorkloadIdentity {
 pub struct SvidUpdate<'a> {
     /// Certificate of the workload, followed by intermediates.
     pub chain: &'a [u8],
-    /// Private key, PKCS#8.
+    /// Private key: PKCS#8, PKCS#1 or SEC1.
     pub key: &'a [u8],
     /// Authorities of the workload's own trust domain.
     pub bundle: &'a [u8],
@@ -94,8 +92,25 @@ pub struct Svid {
     pub not_after: u64,
     pub(super) key: Arc<CertifiedKey>,
     domains: HashMap<String, TrustDomain>,
-    /// Empty for an SVID from an agent.
+    /// Empty for an SVID that was not read from files.
     files: Fingerprint,
+    parts: SvidParts,
+}
+
+/// Owned [`SvidUpdate`]. Keys and verifiers cannot be exported, so an SVID keeps what it was made from.
+#[derive(Default)]
+struct SvidParts {
+    chain: Vec<u8>,
+    key: Vec<u8>,
+    bundle: Vec<u8>,
+    federated: Vec<(String, Vec<u8>)>,
+    revocations: Vec<Vec<u8>>,
+}
+
+impl fmt::Debug for SvidParts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SvidParts").finish_non_exhaustive()
+    }
 }
 
 /// Verifiers for the chains of one trust domain.
@@ -113,7 +128,6 @@ impl WorkloadIdentity {
             current: ArcSwapOption::empty(),
             version: AtomicU64::new(0),
             has_asked: watch::Sender::new(false),
-            has_lost_agent: AtomicBool::new(false),
         }
     }
 
@@ -138,16 +152,6 @@ impl WorkloadIdentity {
         self.has_asked.send_replace(true);
     }
 
-    /// True from a failure of the agent until its next SVID.
-    pub fn has_lost_agent(&self) -> bool {
-        self.has_lost_agent.load(Ordering::Relaxed)
-    }
-
-    /// Sets [`Self::has_lost_agent`].
-    pub fn note_lost_agent(&self, is_lost: bool) {
-        self.has_lost_agent.store(is_lost, Ordering::Relaxed);
-    }
-
     /// Drops the SVID and its authorities. Handshakes then wait for the next result of the source, as for its first.
     pub fn forget(&self) {
         self.has_asked.send_replace(false);
@@ -167,8 +171,8 @@ impl WorkloadIdentity {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Checks that a handshake is possible. Waits for the first result of the source, because a process that replaces another one
-    /// gets connections at once.
+    /// Checks that a handshake is possible. Waits for the first result of the source, because connections can arrive
+    /// before it.
     pub(super) async fn require(&self) -> Result<(), HandshakeError> {
         if self.svid().is_none() {
             drop(self.has_asked.subscribe().wait_for(|has_asked| *has_asked).await);
@@ -218,11 +222,8 @@ impl Svid {
     pub fn new(update: &SvidUpdate<'_>) -> Result<Self, String> {
         let chain = certificates(update.chain)?;
         chain.first().ok_or("there is no certificate")?;
-        let key = CertifiedKey::from_der(
-            chain,
-            PrivateKeyDer::Pkcs8(update.key.to_vec().into()),
-            &provider(),
-        );
+        let key = PrivateKeyDer::try_from(update.key).map_err(|error| format!("private key: {error}"))?;
+        let key = CertifiedKey::from_der(chain, key.clone_key(), &provider());
         let mut svid =
             Self::without_authorities(Arc::new(key.map_err(|error| format!("private key: {error}"))?))?;
         // A federated domain may have no X.509 authorities. The own bundle is last, so that no other replaces it.
@@ -240,7 +241,30 @@ impl Svid {
                 domain.map_err(|error| format!("bundle of {name:?}: {error}"))?,
             );
         }
+        svid.parts = SvidParts {
+            chain: update.chain.to_vec(),
+            key: update.key.to_vec(),
+            bundle: update.bundle.to_vec(),
+            federated: (update.federated.iter())
+                .map(|(name, bundle)| ((*name).to_owned(), bundle.to_vec()))
+                .collect(),
+            revocations: update.revocations.iter().map(|list| list.to_vec()).collect(),
+        };
         Ok(svid)
+    }
+
+    /// Input from which [`Self::new`] makes this SVID again. It has the private key.
+    pub fn as_update(&self) -> SvidUpdate<'_> {
+        let parts = &self.parts;
+        SvidUpdate {
+            chain: &parts.chain,
+            key: &parts.key,
+            bundle: &parts.bundle,
+            federated: (parts.federated.iter())
+                .map(|(name, bundle)| (name.as_str(), bundle.as_slice()))
+                .collect(),
+            revocations: parts.revocations.iter().map(Vec::as_slice).collect(),
+        }
     }
 
     /// Reads an SVID and its authorities. **Blocks** on the file system.
@@ -259,6 +283,17 @@ impl Svid {
         let mut svid = Self::without_authorities(own.key).map_err(of_own)?;
         // Read like a chain, in which a broken block is an error: half of a bundle would shut peers out.
         let bundle = files.certificates(&paths.ca, Material::Certificate)?;
+        let key = files.key(&paths.key).map_err(|kind| TlsProblem {
+            file: paths.key.clone(),
+            material: Material::Key,
+            kind,
+        })?;
+        svid.parts = SvidParts {
+            chain: concatenated(&svid.key.cert),
+            key: key.secret_der().to_vec(),
+            bundle: concatenated(&bundle),
+            ..SvidParts::default()
+        };
         let domain =
             TrustDomain::new(bundle, &[]).map_err(|why| refused(&paths.ca, Material::Authorities, why))?;
         if let [own, issuers @ ..] = svid.key.cert.as_slice() {
@@ -289,6 +324,7 @@ impl Svid {
             key,
             domains: HashMap::new(),
             files: Fingerprint::default(),
+            parts: SvidParts::default(),
         };
         match svid.has_expired() {
             true => Err("the certificate has expired".to_owned()),
@@ -334,6 +370,14 @@ fn certificates(mut bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String
         bytes = &bytes[first.len()..];
     }
     Ok(found)
+}
+
+/// Reverse of [`certificates`]. Leaves out PEM blocks that hold no whole DER value, which no verifier uses.
+fn concatenated(all: &[CertificateDer<'_>]) -> Vec<u8> {
+    let whole = all
+        .iter()
+        .filter(|one| certificates(one).is_ok_and(|found| found.len() == 1));
+    whole.flat_map(|one| one.iter().copied()).collect()
 }
 
 /// Trust domain of an ID. Agents write the name of a federated domain with or without the scheme.

@@ -147,6 +147,26 @@ async fn files_may_come_late_and_only_complete_ones_replace_them() {
 }
 
 #[tokio::test]
+async fn a_new_executable_takes_over_the_last_svid_only_for_the_same_files() {
+    let (mut authority, app) = (Authority::new("prod"), Upstream::named("app"));
+    let (own, caller) = (
+        authority.issue("own", &[ORDERS, HOST]),
+        authority.issue("web", &[WEB]),
+    );
+    for (ca, is_taken_over) in [("ca.crt", true), ("other.crt", false)] {
+        let mut volume = Volume::new();
+        volume.issue(&own, &authority);
+        let config = volume.config(&app) + "runtime: { reload: { watch: false } }\n";
+        let proxy = proxy(&config).await;
+        probe_becomes(&proxy, "/readyz", 200).await;
+        volume.swap(["half", "written", "files"].map(str::to_owned));
+        proxy.write(&config.replace("ca.crt", ca));
+        let (next, _) = proxy.replace().await;
+        assert_eq!(is_served(&next, &authority, &caller).await, is_taken_over, "{ca}");
+    }
+}
+
+#[tokio::test]
 async fn a_reload_to_other_files_keeps_connections_and_a_rollback_brings_no_old_authority_back() {
     let (mut authority, app) = (Authority::new("ca"), Upstream::named("app"));
     let (own, caller) = (
