@@ -23,7 +23,7 @@ use super::upgrade::{Handover, NotReplaced};
 use super::worker::{Handle, WorkerOrder};
 use bellwether_admin::{OperatorCommand, OrdersRefused};
 use bellwether_snapshot::Direction;
-use bellwether_telemetry::{DrainState, EventDetails, EventKind};
+use bellwether_telemetry::{DrainState, EventDetails, EventKind, ReloadTrigger};
 
 /// Interval at which a drain checks whether it is finished.
 const DRAIN_STEP: Duration = Duration::from_millis(20);
@@ -57,7 +57,8 @@ impl Leaving {
 /// A handover to a new process.
 pub(super) struct Replacement {
     task: AbortHandle,
-    /// True if this process has reloaded meanwhile. The new one may have read the files before that.
+    /// True if a reload was ordered meanwhile. The process that goes on repeats it: the new one may have read the files
+    /// before that, and this one may have left it to the new one.
     pub(super) has_missed_reload: bool,
     _orders: OrdersRefused,
 }
@@ -359,9 +360,10 @@ impl Supervisor {
     pub(super) async fn replaced(&mut self, outcome: Result<u32, NotReplaced>) -> Option<ProcessEnd> {
         // Orders stay refused while this lives, which includes the drain.
         let replacement = self.replacement.take();
+        let repeats_reload = replacement.as_ref().is_some_and(|it| it.has_missed_reload);
         match outcome {
             Ok(pid) => {
-                if replacement.as_ref().is_some_and(|it| it.has_missed_reload) {
+                if repeats_reload {
                     signal_successor(pid, process::Signal::HUP);
                 }
                 tracing::info!(pid, "replaced by a new process");
@@ -380,6 +382,9 @@ impl Supervisor {
             Err(error) => {
                 self.sockets.quic.take_back();
                 self.not_replaced(&error);
+                if repeats_reload {
+                    self.reload(ReloadTrigger::Signal, None);
+                }
                 None
             }
         }

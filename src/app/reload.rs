@@ -261,7 +261,7 @@ impl Supervisor {
                 "listener `{}` cannot open its port for `http3` during a replacement",
                 listener.name
             );
-            let help = "the new process gets this reload; if the replacement fails, reload again";
+            let help = "this reload is repeated when the replacement has succeeded or failed";
             diagnostics.push(Diagnostic::error("E0603", message).help(help));
             return None;
         }

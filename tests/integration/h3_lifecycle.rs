@@ -471,6 +471,15 @@ async fn the_status_says_when_http3_is_advertised_and_no_packet_arrives() {
 
 #[tokio::test]
 async fn a_reload_that_adds_http3_while_a_successor_starts_is_applied_by_that_one() {
+    add_http3_during_a_replacement(true).await;
+}
+
+#[tokio::test]
+async fn a_reload_that_adds_http3_is_applied_when_the_replacement_has_failed() {
+    add_http3_during_a_replacement(false).await;
+}
+
+async fn add_http3_during_a_replacement(succeeds: bool) {
     let (upstream, site) = (Upstream::echo(), Site::new());
     let on = site.config(["", "    name: shop\n", ""], upstream.address())
         + "runtime: { reload: { watch: false } }\n";
@@ -492,10 +501,18 @@ async fn a_reload_that_adds_http3_while_a_successor_starts_is_applied_by_that_on
         std::fs::write(&file, on).expect("a file");
         let fields = format!("host: {admin}\r\ncontent-type: application/json\r\nx-bellwether-admin: 1\r\n");
         let answer = crate::support::client::ask(admin, "POST", "/api/v1/reload", &fields, b"").await;
-        std::io::Write::write_all(&mut pipe, b"shop").expect("a pipe");
+        let name: &[u8] = if succeeds { b"shop" } else { b"\xff is no text" };
+        std::io::Write::write_all(&mut pipe, name).expect("a pipe");
         answer
     };
-    let ((_successor, _), answer) = tokio::join!(proxy.replace(), reload);
+    let replace = async {
+        if succeeds {
+            return proxy.replace().await.0;
+        }
+        proxy.signal(Signal::USR2);
+        proxy
+    };
+    let (_serving, answer) = tokio::join!(replace, reload);
     assert!(answer.text().contains("during a replacement"), "{answer:?}");
     eventually_async("HTTP/3 is served", async || {
         H3::connect(address, site.client(None)).await.is_ok()
