@@ -16,11 +16,10 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::handover_svid::HandoverSvid;
 use super::supervisor::{ProcessEnd, Signal, Supervisor, due, told};
-use super::systemd;
 use super::upgrade::{Handover, NotReplaced};
 use super::worker::{Handle, WorkerOrder};
+use super::{svid_relay, systemd};
 use bellwether_admin::{OperatorCommand, OrdersRefused};
 use bellwether_snapshot::Direction;
 use bellwether_telemetry::{DrainState, EventDetails, EventKind, ReloadTrigger};
@@ -324,7 +323,10 @@ impl Supervisor {
         }
         let mut handover = Handover::new(self.handover_state());
         handover.is_draining = self.admin.readiness.is_draining();
-        handover.svid = self.plan.identity.as_deref().and_then(HandoverSvid::of);
+        handover.svid_relay = match self.plan.identity.clone().map(svid_relay::offer).transpose() {
+            Ok(socket) => socket,
+            Err(error) => return self.not_replaced(&NotReplaced::Broken(error)),
+        };
         if let Err(error) = self.sockets.quic.hand_over(&mut handover) {
             return self.not_replaced(&NotReplaced::Broken(error));
         }

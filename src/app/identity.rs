@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::future::pending;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -18,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::reload::watch_options;
 use super::supervisor::{Supervisor, seconds_since_epoch};
+use super::svid_relay::SvidRelay;
 use super::watch::{FileWatch, WatchOptions};
 use bellwether_admin::{AdminContext, Awaited, Readiness};
 use bellwether_config::Profile;
@@ -27,6 +30,14 @@ use bellwether_remote::workload_api::{AgentError, SvidStream};
 use bellwether_snapshot::{Direction, Snapshot};
 
 impl Supervisor {
+    /// Gets the SVID of a previous process. To be called just before the listeners accept.
+    pub(super) async fn take_over_svid(&mut self) {
+        let socket = (self.sockets.inherited.as_mut()).and_then(|old| old.svid_relay.take());
+        if let (Some(socket), Some(identity)) = (socket, &self.plan.identity) {
+            self.tasks.svid_relay = SvidRelay::open(socket, identity).await;
+        }
+    }
+
     /// Starts, replaces or stops the task until it matches the plan.
     pub(super) fn reconcile_identity(&mut self) {
         self.await_renewals();
@@ -40,6 +51,7 @@ impl Supervisor {
                 identity: Arc::clone(&identity),
                 admin: Arc::clone(&self.admin),
                 certificates: self.outbox.certificate_files.clone(),
+                relay: self.tasks.svid_relay.take(),
                 awaited: None,
                 failures: 0,
                 logged: String::new(),
@@ -97,6 +109,8 @@ struct IdentityKeeper {
     admin: Arc<AdminContext>,
     /// Channel of changed certificate files; an empty set has open connections checked, and updates the metric of expiry dates.
     certificates: mpsc::Sender<BTreeSet<PathBuf>>,
+    /// SVIDs of the previous process, until the source has sent one or the SVID is withdrawn.
+    relay: Option<SvidRelay>,
     awaited: Option<Awaited>,
     /// Number of failures since the last SVID.
     failures: u32,
@@ -112,17 +126,20 @@ impl IdentityKeeper {
                 let is_denied = matches!(error, AgentError::Denied(_));
                 self.set(self.identity.svid().filter(|_| !is_denied));
                 self.update_readiness(None);
-                sleep(self.failed(&error)).await;
+                let pause = self.failed(&error);
+                self.wait_for(sleep(pause)).await;
             },
             IdentitySource::Files(files) => self.follow_files(&files, options).await,
         }
     }
 
     async fn follow_agent(&mut self, agent: &Address) -> Result<Infallible, AgentError> {
-        let mut stream = within(PATIENCE, Box::pin(SvidStream::open(agent))).await?;
+        let mut stream = self
+            .wait_for(within(PATIENCE, Box::pin(SvidStream::open(agent))))
+            .await?;
         let mut patience = PATIENCE;
         loop {
-            let svid = within(patience, stream.next()).await?;
+            let svid = self.wait_for(within(patience, stream.next())).await?;
             let left = time_left(&svid);
             // Agents renew long before the end. A stream that has not done so is replaced while the SVID is still valid.
             patience = (left - left / 10).max(Duration::from_secs(1));
@@ -151,9 +168,34 @@ impl IdentityKeeper {
             // The watch reports neither a file that is gone nor the passing of time.
             let valid = self.identity.svid().filter(|_| self.identity.is_valid());
             let until_expiry = valid.map_or(pause, |svid| time_left(&svid) + Duration::from_secs(1));
-            if let Ok(None) = timeout(pause.min(until_expiry), changes.recv()).await {
+            if let Ok(None) = self
+                .wait_for(timeout(pause.min(until_expiry), changes.recv()))
+                .await
+            {
                 return;
             }
+        }
+    }
+
+    /// Waits for the source. Meanwhile the SVID can expire, and the previous process can replace or withdraw it.
+    async fn wait_for<T>(&mut self, source: impl Future<Output = T>) -> T {
+        let mut source = pin!(source);
+        loop {
+            let left = self.identity.svid().map(|svid| time_left(&svid));
+            let expiry = sleep(left.unwrap_or_default() + Duration::from_secs(1));
+            let relayed = async {
+                match &mut self.relay {
+                    Some(relay) => relay.next().await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                result = &mut source => return result,
+                svid = relayed => self.set(svid.map(Arc::new)),
+                () = expiry, if self.awaited.is_none() => {}
+            }
+            self.update_readiness(None);
         }
     }
 
@@ -192,6 +234,7 @@ impl IdentityKeeper {
     fn received(&mut self, svid: Svid) {
         let id = svid.id.clone();
         let valid_seconds = time_left(&svid).as_secs();
+        self.relay = None;
         self.set(Some(Arc::new(svid)));
         self.update_readiness(None);
         self.failures = 0;
@@ -216,7 +259,8 @@ impl IdentityKeeper {
         pause
     }
 
-    fn set(&self, svid: Option<Arc<Svid>>) {
+    fn set(&mut self, svid: Option<Arc<Svid>>) {
+        self.relay.take_if(|_| svid.is_none());
         self.identity.set(svid);
         // Renewals go on during a drain, when the channel is not read. A full one causes the update anyway.
         drop(self.certificates.try_send(BTreeSet::new()));

@@ -12,7 +12,6 @@ mod elections;
 mod epochs;
 mod file_events;
 mod handover_state;
-mod handover_svid;
 mod heartbeats;
 mod identity;
 mod leaders;
@@ -31,6 +30,7 @@ pub mod scratch;
 pub mod sockets;
 mod status;
 pub mod supervisor;
+mod svid_relay;
 pub mod systemd;
 mod task_set;
 mod test_connects;
@@ -236,6 +236,7 @@ pub async fn start(mut options: StartOptions) -> Result<RunningProxy, NotStarted
     if let Some(handover_state) = handover_state {
         handover_state.go_on(&supervisor.admin);
     }
+    supervisor.take_over_svid().await;
     supervisor.begin(opened.fresh);
     if (supervisor.sockets.inherited.as_ref()).is_some_and(|old| old.is_draining) {
         supervisor.drain_and_stay().await;
@@ -282,10 +283,6 @@ fn open(
         });
     };
     let compile::Compiled { snapshot, plan } = compiled;
-    let svid = sockets.inherited.as_mut().and_then(|old| old.svid.take());
-    if let (Some(svid), Some(identity)) = (svid, &plan.identity) {
-        svid.restore(identity);
-    }
     reload::configure(&shared.recorder, &plan);
     let count = plan.runtime.worker_threads;
     // A busy proxy runs out of descriptors first, so the soft limit is raised to the hard limit.

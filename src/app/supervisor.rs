@@ -110,6 +110,8 @@ pub(super) struct Tasks {
     /// End of the pause after a change of members.
     pub(super) members_paused_until: Option<tokio::time::Instant>,
     pub(super) identity: Option<(Arc<WorkloadIdentity>, JoinSet<()>)>,
+    /// SVIDs of the previous process, until the task of the identity is started with them.
+    pub(super) svid_relay: Option<super::svid_relay::SvidRelay>,
     /// Conditions of readiness for certificate files that have expired.
     pub(super) renewals: Vec<Awaited>,
     pub(super) probes: TaskSet<(Arc<str>, SocketAddress), (Arc<probe::CheckSettings>, probe::CheckTarget)>,

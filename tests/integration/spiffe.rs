@@ -251,6 +251,84 @@ async fn a_new_executable_trusts_what_the_old_one_did_until_the_agent_withdraws_
 }
 
 #[tokio::test]
+async fn what_only_the_old_process_hears_from_the_agent_holds_in_the_new_one() {
+    use crate::permissions::withdrawal::{lasting, tunnel};
+    use crate::support::tls::{client, connect};
+    let (mut authority, app) = (Authority::new("prod"), lasting());
+    let mut issue = response(&authority.issue("svid", &[ID, "shop.example"]), &authority);
+    let [early, late] = ["early", "late"].map(|domain| {
+        let mut partner = Authority::new(domain);
+        issue.federated.insert(domain.to_owned(), der(partner.ca()));
+        let issued = partner.issue("svid", &[&format!("spiffe://{domain}/mesh/one")]);
+        client(authority.ca(), Some(&issued), &[])
+    });
+    let own = authority.issue("own", &[ID]);
+    let own = client(authority.ca(), Some(&own), &[]);
+    let config = with("    name: shop\n", "", &[app.address()])
+        .replace("127.0.0.1:0", &format!("{{ address: 127.0.0.1:0, {TLS} }}"))
+        + "runtime: { drain: { min: 0s }, reload: { watch: false } }\n";
+    let server = Workload::start(&config, Ok(issue.clone())).await;
+    let (proxy, issues) = (server.proxy, server.issues);
+    let (web, admin) = (proxy.web(), proxy.admin());
+    let is_served = async |config| match connect(web, "shop.example", config).await {
+        Ok(mut client) => client.try_ask("GET", "/", "", b"").await.is_ok(),
+        Err(_) => false,
+    };
+    // Keeps the old process running.
+    let open = tunnel(connect(web, "shop.example", &own).await.unwrap(), "/", "").await;
+    std::fs::remove_file(server.folder.path().join("agent.sock")).unwrap();
+    let pipe = crate::lifecycle::pipe_in(&proxy);
+    let written = std::fs::read_to_string(proxy.config()).unwrap();
+    proxy.write(&written.replace("name: shop", &format!("name: \"${{file:{}}}\"", pipe.display())));
+    let withdraw = async {
+        let mut pipe = crate::lifecycle::once_read(pipe).await;
+        issue.federated.remove("early");
+        issues.send(Ok(issue.clone())).unwrap();
+        eventually_async("the old process refuses", async || !is_served(&early).await).await;
+        std::io::Write::write_all(&mut pipe, b"shop").unwrap();
+        drop(pipe);
+        eventually_async("the new process serves", async || {
+            let host = format!("host: {admin}\r\nconnection: close\r\n");
+            let mut operator = crate::support::client::Client::connect(admin).await;
+            let events = operator.try_ask("GET", "/api/v1/events", &host, b"").await;
+            events.is_ok_and(|events| events.text().contains("hand_over"))
+        })
+        .await;
+        let served = (is_served(&early).await, is_served(&late).await);
+        issue.federated.remove("late");
+        issues.send(Ok(issue)).unwrap();
+        eventually_async("the new process refuses", async || !is_served(&late).await).await;
+        drop(open);
+        served
+    };
+    let (_successor, served) = tokio::join!(proxy.replace(), withdraw);
+    assert_eq!(served, (false, true));
+    assert!(is_served(&own).await && !is_served(&late).await);
+}
+
+#[tokio::test]
+async fn an_svid_that_expires_while_the_agent_is_silent_ends_readiness() {
+    let (mut authority, app) = (Authority::new("prod"), Upstream::named("app"));
+    let workload = Workload::start(&with("", "", &[app.address()]), Ok(svid(&mut authority, ID))).await;
+    // Takes new calls into its queue, and answers none.
+    let path = workload.folder.path().join("agent.sock");
+    std::fs::remove_file(&path).unwrap();
+    let _silent = UnixListener::bind(&path).unwrap();
+    let wanted = Wanted {
+        names: &[ID],
+        expired: false,
+    };
+    let end = std::time::SystemTime::now() + std::time::Duration::from_secs(3);
+    let brief = authority.issue_until("brief", wanted, Some(end));
+    workload.renew(response(&brief, &authority)).await;
+    eventually_async("the proxy is not ready", async || {
+        workload.proxy.admin_get("/readyz").await.status == 503
+    })
+    .await;
+    assert!(!workload.proxy.stderr().contains("no SVID within 30 s"));
+}
+
+#[tokio::test]
 async fn both_sides_refuse_other_ids_foreign_authorities_and_revoked_certificates() {
     let (mut authority, mut foreign) = (Authority::new("prod"), Authority::new("foreign"));
     let (_app, server, caller) = pair(&mut authority).await;

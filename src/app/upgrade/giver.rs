@@ -19,7 +19,6 @@ use super::{
     BATCH, FAILED, GO, MAGIC, MAX_MANIFEST, MAX_REASON, MAX_STATE, Manifest, QuicManifest, READY, Successor,
     TIME_LIMIT, VARIABLE, VERSION, quic_key,
 };
-use crate::handover_svid::HandoverSvid;
 use crate::systemd;
 use bellwether_net::quic::{QuicHandover, QuicSockets};
 
@@ -75,7 +74,8 @@ pub struct Handover {
     state: Vec<u8>,
     /// True if an operator has drained the proxy, so that the new process must not report readiness either.
     pub(crate) is_draining: bool,
-    pub(crate) svid: Option<HandoverSvid>,
+    /// Socket of `svid_relay` for the new process.
+    pub(crate) svid_relay: Option<StdUnixStream>,
     /// Time limit for the new process to become ready.
     pub wait_limit: Duration,
 }
@@ -88,7 +88,7 @@ impl Handover {
             quic: Vec::new(),
             state,
             is_draining: false,
-            svid: None,
+            svid_relay: None,
             wait_limit: TIME_LIMIT,
         }
     }
@@ -193,7 +193,6 @@ impl Handover {
             state: self.state.len(),
             quic: self.quic.clone(),
             is_draining: self.is_draining,
-            svid: self.svid.clone(),
         };
         let manifest = serde_json::to_vec(&manifest)?;
         if manifest.len() > MAX_MANIFEST || self.state.len() > MAX_STATE {
@@ -201,28 +200,35 @@ impl Handover {
                 "there is more to hand over than the exchange allows",
             ));
         }
-        peer.write_all(&MAGIC).await?;
+        match &self.svid_relay {
+            Some(relay) => {
+                let send = || send_sockets(peer.as_fd(), MAGIC[0], &[relay.as_fd()]);
+                peer.async_io(Interest::WRITABLE, send).await?;
+            }
+            None => peer.write_u8(MAGIC[0]).await?,
+        }
+        peer.write_all(&MAGIC[1..]).await?;
         peer.write_u32(VERSION).await?;
         peer.write_u32(u32::try_from(manifest.len()).unwrap_or(u32::MAX))
             .await?;
         peer.write_all(&manifest).await?;
         for batch in self.sockets.chunks(BATCH) {
             let sockets: Vec<BorrowedFd<'_>> = batch.iter().map(|(_, socket)| socket.as_fd()).collect();
-            peer.async_io(Interest::WRITABLE, || send_sockets(peer.as_fd(), &sockets))
+            peer.async_io(Interest::WRITABLE, || send_sockets(peer.as_fd(), 0, &sockets))
                 .await?;
         }
         peer.write_all(&self.state).await
     }
 }
 
-pub(super) fn send_sockets(peer: BorrowedFd<'_>, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+pub(super) fn send_sockets(peer: BorrowedFd<'_>, byte: u8, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(BATCH))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !control.push(SendAncillaryMessage::ScmRights(sockets)) {
         return Err(io::Error::other("a batch of sockets is larger than its buffer"));
     }
     // Descriptors can only be sent with at least one byte of data.
-    sendmsg(peer, &[IoSlice::new(&[0])], &mut control, SendFlags::NOSIGNAL)?;
+    sendmsg(peer, &[IoSlice::new(&[byte])], &mut control, SendFlags::NOSIGNAL)?;
     Ok(())
 }
 

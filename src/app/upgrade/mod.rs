@@ -22,6 +22,9 @@
 //!  |   stops accepting, drains, exits                 |
 //! ```
 //!
+//! With an `identity`, the socket of `svid_relay` travels with the first byte. Earlier versions read that byte without room for
+//! a descriptor, so the kernel closes it.
+//!
 //! Invariants: until the new process has reported that it is ready, the old one serves as before. A failed handover
 //! leaves no process behind. Numbers are big endian.
 
@@ -37,7 +40,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::handover_svid::HandoverSvid;
 pub use giver::{Handover, NotReplaced};
 pub use successor::Successor;
 pub use taker::{Inherited, distribute};
@@ -53,8 +55,7 @@ const VERSION: u32 = 1;
 const MAGIC: [u8; 4] = *b"BWHO";
 /// Number of descriptors per message. The kernel allows 253 (`SCM_MAX_FD`).
 const BATCH: usize = 200;
-/// Has room for the authorities of an SVID. Earlier versions read 1 MiB.
-const MAX_MANIFEST: usize = 64 << 20;
+const MAX_MANIFEST: usize = 1 << 20;
 const MAX_STATE: usize = 64 << 20;
 /// Maximum length of the reason for a failure, which can contain all problems of a configuration.
 const MAX_REASON: usize = 64 * 1024;
@@ -75,9 +76,6 @@ struct Manifest {
     /// Not part of the state, which is also saved for a restart. Earlier versions ignore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_draining: bool,
-    /// Not part of the state either, because it has a private key. Earlier versions ignore it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    svid: Option<HandoverSvid>,
 }
 
 /// Description of the UDP sockets that have this key.

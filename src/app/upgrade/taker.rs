@@ -18,7 +18,6 @@ use super::{
     BATCH, FAILED, GO, MAGIC, MAX_MANIFEST, MAX_REASON, MAX_STATE, Manifest, QuicManifest, READY, TIME_LIMIT,
     VARIABLE, VERSION, quic_key,
 };
-use crate::handover_svid::HandoverSvid;
 use bellwether_net::quic::{QuicHandover, QuicSockets};
 use bellwether_net::tcp::BoundSocket;
 
@@ -41,7 +40,8 @@ pub struct Inherited {
     state: Vec<u8>,
     /// True if an operator had drained the old process.
     pub(crate) is_draining: bool,
-    pub(crate) svid: Option<HandoverSvid>,
+    /// Socket of `svid_relay`, if the old process has an identity.
+    pub(crate) svid_relay: Option<StdUnixStream>,
 }
 
 impl Inherited {
@@ -74,8 +74,9 @@ impl Inherited {
     }
 
     pub(super) fn receive(mut peer: StdUnixStream) -> io::Result<Self> {
-        let mut magic = [0; 4];
-        peer.read_exact(&mut magic)?;
+        let (mut magic, mut relay) = ([0; 4], Vec::new());
+        magic[0] = receive_sockets(peer.as_fd(), &mut relay)?;
+        peer.read_exact(&mut magic[1..])?;
         let version = read_u32(&mut peer)?;
         if magic != MAGIC || version != VERSION {
             let reason = format!(
@@ -89,7 +90,11 @@ impl Inherited {
         let manifest: Manifest = serde_json::from_slice(&read_vec(&mut peer, length, MAX_MANIFEST)?)?;
         let mut descriptors = Vec::with_capacity(manifest.sockets.len());
         while descriptors.len() < manifest.sockets.len() {
+            let before = descriptors.len();
             receive_sockets(peer.as_fd(), &mut descriptors)?;
+            if descriptors.len() == before {
+                return Err(invalid("a message without sockets"));
+            }
         }
         if descriptors.len() != manifest.sockets.len() {
             return Err(invalid("more sockets arrived than were announced"));
@@ -115,7 +120,7 @@ impl Inherited {
             quic,
             state,
             is_draining: manifest.is_draining,
-            svid: manifest.svid,
+            svid_relay: relay.pop().map(StdUnixStream::from),
         })
     }
 
@@ -221,7 +226,8 @@ pub(super) fn adopt(socket: OwnedFd) -> io::Result<BoundSocket> {
     }
 }
 
-fn receive_sockets(peer: BorrowedFd<'_>, into: &mut Vec<OwnedFd>) -> io::Result<()> {
+/// Reads one byte, and the descriptors that travel with it.
+fn receive_sockets(peer: BorrowedFd<'_>, into: &mut Vec<OwnedFd>) -> io::Result<u8> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(BATCH))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut byte = [0];
@@ -231,7 +237,6 @@ fn receive_sockets(peer: BorrowedFd<'_>, into: &mut Vec<OwnedFd>) -> io::Result<
         &mut control,
         RecvFlags::CMSG_CLOEXEC,
     )?;
-    let before = into.len();
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(sockets) = message {
             into.extend(sockets);
@@ -246,10 +251,7 @@ fn receive_sockets(peer: BorrowedFd<'_>, into: &mut Vec<OwnedFd>) -> io::Result<
             "there are too few file descriptors for the sockets",
         ));
     }
-    if into.len() == before {
-        return Err(invalid("a message without sockets"));
-    }
-    Ok(())
+    Ok(byte[0])
 }
 
 fn report(peer: &mut StdUnixStream, kind: u8, reason: &str) -> io::Result<()> {

@@ -214,7 +214,7 @@ fn an_exchange_of_version_1_is_taken_over() {
     let (address, sockets) = listen(2);
     let (mut old, new) = StdUnixStream::pair().unwrap();
     old.write_all(&sent[..at]).unwrap();
-    send_sockets(old.as_fd(), &[sockets[0].as_fd(), sockets[1].as_fd()]).unwrap();
+    send_sockets(old.as_fd(), 0, &[sockets[0].as_fd(), sockets[1].as_fd()]).unwrap();
     old.write_all(&sent[at + 1..]).unwrap();
 
     let mut inherited = Inherited::receive(new).unwrap();

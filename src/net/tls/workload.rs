@@ -152,6 +152,12 @@ impl WorkloadIdentity {
         self.has_asked.send_replace(true);
     }
 
+    /// Waits until another SVID than `known` is [set](Self::set).
+    pub async fn changed_from(&self, known: Option<&Arc<Svid>>) {
+        let differs = |_: &bool| self.svid().as_ref().map(Arc::as_ptr) != known.map(Arc::as_ptr);
+        drop(self.has_asked.subscribe().wait_for(differs).await);
+    }
+
     /// Drops the SVID and its authorities. Handshakes then wait for the next result of the source, as for its first.
     pub fn forget(&self) {
         self.has_asked.send_replace(false);
