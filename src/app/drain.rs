@@ -56,7 +56,7 @@ impl Leaving {
 /// A handover to a new process.
 pub(super) struct Replacement {
     task: AbortHandle,
-    /// True if a reload was ordered meanwhile. The process that goes on repeats it: the new one may have read the files
+    /// True if a reload ran meanwhile. The process that goes on repeats it: the new one may have read the files
     /// before that, and this one may have left it to the new one.
     pub(super) has_missed_reload: bool,
     _orders: OrdersRefused,
@@ -345,7 +345,7 @@ impl Supervisor {
         });
         self.replacement = Some(Replacement {
             task: started.abort_handle(),
-            has_missed_reload: false,
+            has_missed_reload: self.pending_reload.is_some(),
             _orders: orders,
         });
     }
