@@ -10,6 +10,7 @@ use std::time::Duration;
 use aws_lc_rs::{hkdf, hmac};
 use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig, ServerConfig, TransportConfig, VarInt};
 
+use super::closing::{ClosingRuntime, QuicLease};
 use super::congestion::Congestion;
 use super::sockets::{ID_LENGTH, ID_TAG};
 use super::{QuicConnection, QuicSocket};
@@ -34,6 +35,8 @@ const WAITING: (usize, u64) = (1024, 8 << 20);
 const PING: Duration = Duration::from_secs(12);
 /// Time without a packet after which the client counts as gone, in milliseconds.
 const SILENCE: u32 = 60_000;
+/// Time for which a socket that is closed repeats the closes of its connections.
+const LONGEST_CLOSE: Duration = Duration::from_secs(3);
 
 /// Limits of one connection that the listener sets.
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +46,7 @@ pub struct QuicLimits {
 }
 
 impl QuicSocket {
-    fn open(self, server: Option<ServerConfig>) -> io::Result<quinn::Endpoint> {
+    fn open(self, server: Option<ServerConfig>, runtime: Arc<ClosingRuntime>) -> io::Result<quinn::Endpoint> {
         let Self { socket, index, key } = self;
         let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key.as_ref())));
         config
@@ -51,7 +54,7 @@ impl QuicSocket {
             // After a replacement many clients need a reset at once. It is smaller than the packet that it answers.
             .min_reset_interval(Duration::ZERO)
             .supported_versions(vec![1]);
-        quinn::Endpoint::new(config, server, socket, Arc::new(quinn::TokioRuntime))
+        quinn::Endpoint::new(config, server, socket, runtime)
     }
 
     /// Answers clients that have missed the end of their connection with a stateless reset (RFC 9000 §10.3), until all must have
@@ -60,7 +63,7 @@ impl QuicSocket {
     /// # Errors
     /// The error of the kernel.
     pub fn reset_clients(self) -> io::Result<impl Future<Output = ()>> {
-        let endpoint = self.open(None)?;
+        let endpoint = self.open(None, Arc::default())?;
         Ok(async move {
             // A client's first unanswered packet starts its idle timeout again.
             tokio::time::sleep(2 * Duration::from_millis(SILENCE.into())).await;
@@ -73,6 +76,7 @@ impl QuicSocket {
 #[derive(Debug, Clone)]
 pub struct QuicEndpoint {
     endpoint: quinn::Endpoint,
+    runtime: Arc<ClosingRuntime>,
     config: Arc<ServerConfig>,
     local: SocketAddr,
 }
@@ -89,8 +93,10 @@ impl QuicEndpoint {
             .max_incoming(WAITING.0)
             .incoming_buffer_size_total(WAITING.1);
         let local = socket.socket.local_addr()?;
+        let runtime = Arc::default();
         Ok(Self {
-            endpoint: socket.open(Some(config.clone()))?,
+            endpoint: socket.open(Some(config.clone()), Arc::clone(&runtime))?,
+            runtime,
             config: Arc::new(config),
             local,
         })
@@ -103,6 +109,7 @@ impl QuicEndpoint {
         Some(QuicAttempt {
             local: SocketAddr::new(local.to_canonical(), self.local.port()),
             config: Arc::clone(&self.config),
+            runtime: Arc::clone(&self.runtime),
             incoming,
         })
     }
@@ -111,7 +118,9 @@ impl QuicEndpoint {
     /// delivers nothing after the process has ended.
     pub async fn close(&self, code: VarInt) {
         self.endpoint.close(code, b"");
-        self.endpoint.wait_idle().await;
+        // Clients must not keep the port bound.
+        drop(tokio::time::timeout(LONGEST_CLOSE, self.endpoint.wait_idle()).await);
+        self.runtime.forget_closed();
     }
 }
 
@@ -119,6 +128,7 @@ impl QuicEndpoint {
 #[derive(Debug)]
 pub struct QuicAttempt {
     incoming: quinn::Incoming,
+    runtime: Arc<ClosingRuntime>,
     config: Arc<ServerConfig>,
     local: SocketAddr,
 }
@@ -157,13 +167,19 @@ impl QuicAttempt {
         is_served: impl Fn(Option<&str>) -> bool + Send + Sync + 'static,
         limits: QuicLimits,
         peer: &mut PeerInfo,
-    ) -> Result<Option<QuicConnection>, HandshakeError> {
+    ) -> Result<Option<(QuicConnection, QuicLease)>, HandshakeError> {
         let mut config = ServerConfig::clone(&self.config);
         config.transport_config(Arc::new(transport(limits)));
-        let accepted = quic::accept(tls, is_served, self.incoming, config).await?;
-        Ok(accepted.map(|(connection, info)| {
+        let mut lease = None;
+        let begin = |config| {
+            let (connecting, its_lease) = self.runtime.accept(self.incoming, config)?;
+            lease = Some(its_lease);
+            Ok(connecting)
+        };
+        let accepted = quic::accept(tls, is_served, begin, config).await?;
+        Ok(accepted.zip(lease).map(|((connection, info), lease)| {
             peer.tls = Some(info);
-            connection
+            (connection, lease)
         }))
     }
 }

@@ -3,11 +3,13 @@
 //! [`QuicSockets`] are the UDP sockets of a listener, and a [`QuicEndpoint`] accepts connections from one of them. A connection
 //! stays on its socket, and so on its worker and in its process, whatever address its packets come from.
 
+mod closing;
 mod congestion;
 mod endpoint;
 pub(crate) mod padding;
 mod sockets;
 
+pub use closing::QuicLease;
 pub use congestion::close;
 pub use endpoint::{FIRST_UPLOADS, QuicAttempt, QuicEndpoint, QuicLimits, streams_for, window_for};
 pub use sockets::{QuicHandover, QuicSocket, QuicSockets, WANTED_BUFFER};

@@ -52,7 +52,7 @@ impl<F> fmt::Debug for ServedNames<F> {
 pub(crate) async fn accept(
     tls: &ServerTls,
     is_served: impl Fn(Option<&str>) -> bool + Send + Sync + 'static,
-    incoming: quinn::Incoming,
+    begin: impl FnOnce(quinn::ServerConfig) -> Result<quinn::Connecting, ConnectionError>,
     mut config: quinn::ServerConfig,
 ) -> Result<Option<(quinn::Connection, TlsInfo)>, HandshakeError> {
     let rules = tls.rules().await?;
@@ -66,7 +66,7 @@ pub(crate) async fn accept(
     crypto.cert_resolver = Arc::clone(&names) as _;
     let crypto = QuicServerConfig::try_from(crypto).map_err(io::Error::other)?;
     config.crypto = Arc::new(Padding(Arc::new(crypto)));
-    let connected = match incoming.accept_with(Arc::new(config)) {
+    let connected = match begin(config) {
         Ok(connecting) => connecting.await,
         Err(error) => Err(error),
     };

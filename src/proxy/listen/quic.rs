@@ -13,7 +13,7 @@ use std::task::Poll;
 
 use bellwether_core::shed::OverloadLevel;
 use bellwether_net::PeerInfo;
-use bellwether_net::quic::{QuicAttempt, QuicConnection, QuicEndpoint, QuicLimits};
+use bellwether_net::quic::{QuicAttempt, QuicConnection, QuicEndpoint, QuicLease, QuicLimits};
 use bellwether_snapshot::cell::World;
 use bellwether_snapshot::{Http3, Listener};
 use bellwether_telemetry::QuicHandshake;
@@ -189,7 +189,7 @@ impl QuicTask {
             Ok(None) | Err(_) => QuicHandshake::Failed,
         };
         self.http3.metrics.handshake(self.accepting.worker.id, result);
-        let Some((connection, place)) = established? else {
+        let Some((connection, _lease, place)) = established? else {
             return Ok(());
         };
         self.leave_unproven();
@@ -229,7 +229,7 @@ impl QuicTask {
         &self,
         attempt: QuicAttempt,
         peer: &mut PeerInfo,
-    ) -> Result<Option<(QuicConnection, ConnectionPlace)>, ConnectionRefusal> {
+    ) -> Result<Option<(QuicConnection, QuicLease, ConnectionPlace)>, ConnectionRefusal> {
         let listener = &*self.target.listener;
         let Some(tls) = &listener.tls else { return Ok(None) };
         let place = self.is_proven.then(|| self.take_place(peer)).transpose()?;
@@ -241,19 +241,20 @@ impl QuicTask {
         };
         let names = Arc::clone(&self.target.listener);
         let is_served = move |name: Option<&str>| names.tcp_for(name).is_none();
-        let connection = match within(&timer, attempt.shake_hands(tls, is_served, limits, peer)).await {
-            Some(Ok(Some(connection))) => connection,
-            Some(Err(error)) => return Err(ConnectionRefusal::new(RefusalCause::Tls(error), peer)),
-            None if self.is_proven => {
-                return Err(ConnectionRefusal::new(
-                    RefusalCause::Late(ConnectionStep::Handshake),
-                    peer,
-                ));
-            }
-            Some(Ok(None)) | None => return Ok(None),
-        };
+        let (connection, lease) =
+            match within(&timer, attempt.shake_hands(tls, is_served, limits, peer)).await {
+                Some(Ok(Some(established))) => established,
+                Some(Err(error)) => return Err(ConnectionRefusal::new(RefusalCause::Tls(error), peer)),
+                None if self.is_proven => {
+                    return Err(ConnectionRefusal::new(
+                        RefusalCause::Late(ConnectionStep::Handshake),
+                        peer,
+                    ));
+                }
+                Some(Ok(None)) | None => return Ok(None),
+            };
         match place.map_or_else(|| self.take_place(peer), Ok) {
-            Ok(place) => Ok(Some((connection, place))),
+            Ok(place) => Ok(Some((connection, lease, place))),
             Err(refusal) => {
                 connection.close(http3::EXCESSIVE_LOAD, b"");
                 Err(refusal)
