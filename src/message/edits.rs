@@ -111,6 +111,11 @@ impl HeaderEdits {
         self.add.iter().any(|(own, _)| own == name)
     }
 
+    /// True if the edits name this header in `remove`.
+    pub fn removes(&self, name: &HeaderName) -> bool {
+        self.remove.contains(name)
+    }
+
     /// Names of which the sender's values do not pass: those of `remove` and `set`.
     pub fn replaced(&self) -> impl Iterator<Item = &HeaderName> {
         self.remove.iter().chain(self.set.iter().map(|(name, _)| name))

@@ -445,21 +445,24 @@ async fn unproven_addresses_count_for_no_limit_and_many_of_them_lead_to_retry() 
 async fn the_status_says_when_http3_is_advertised_and_no_packet_arrives() {
     let upstream = Upstream::echo();
     let site = Site::new();
-    let proxy = proxy(&site.config([""; 3], upstream.address())).await;
+    let removed = ["", "    response_headers: { remove: [alt-svc] }\n", ""];
     let config = tls::client(site.ca.ca(), None, &["http/1.1"]);
-    tls::connect(proxy.web(), NAME, &config)
-        .await
-        .expect("TLS")
-        .get("/")
-        .await;
-    let says_so = || async {
-        proxy
-            .admin_get("/api/v1/overview")
+    let called = async |keys| {
+        let proxy = proxy(&site.config(keys, upstream.address())).await;
+        tls::connect(proxy.web(), NAME, &config)
             .await
-            .text()
-            .contains("no QUIC packet has arrived")
+            .expect("TLS")
+            .get("/")
+            .await;
+        proxy
     };
-    eventually_async("the status says so", says_so).await;
+    let (silent, proxy) = (called(removed).await, called([""; 3]).await);
+    let says_so = async |proxy: &Proxy| {
+        let overview = proxy.admin_get("/api/v1/overview").await;
+        overview.text().contains("no QUIC packet has arrived")
+    };
+    eventually_async("the status says so", || says_so(&proxy)).await;
+    assert!(!says_so(&silent).await);
     site.connect(proxy.web()).await.get("/").await;
     eventually_async("the problem has ended", || async {
         !proxy.admin_get("/api/v1/overview").await.json()["problems"]

@@ -111,7 +111,10 @@ fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
     let port = port.filter(|port| port.parse::<u16>().is_ok()).unwrap_or("443");
     if let Some(value) = ValueRef::new(["h3=\":", port, "\"; ma=3600"].concat().as_bytes()) {
         headers.insert(header::ALT_SVC, value);
-        counts.record_advertisement();
+        // The edits of the route follow.
+        if !(cx.route()).is_some_and(|route| route.response_headers.removes(&header::ALT_SVC)) {
+            counts.record_advertisement();
+        }
     }
 }
 
