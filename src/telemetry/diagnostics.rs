@@ -43,10 +43,12 @@ pub enum LogLevel {
 
 impl LogLevel {
     /// Filter without `openraft`, which logs an error for each heartbeat to a voter that is down. The voter logs its state itself.
+    /// Also without the warnings of `quinn_proto`, which a client can cause with each packet.
     fn targets(self) -> Targets {
         Targets::new()
             .with_default(self.filter())
             .with_target("openraft", LevelFilter::OFF)
+            .with_target("quinn_proto", LevelFilter::ERROR)
     }
 
     const fn filter(self) -> LevelFilter {

@@ -6,6 +6,7 @@
 mod closing;
 mod congestion;
 mod endpoint;
+mod key_phases;
 pub(crate) mod padding;
 mod sockets;
 

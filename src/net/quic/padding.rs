@@ -18,6 +18,8 @@ use quinn_proto::crypto::{
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectionId, Side, TransportError, VarInt};
 
+use super::key_phases::KeyPhases;
+
 /// Sizes of the payloads that are padded.
 const PADDED: Range<usize> = 128..768;
 /// Largest stream window that holds at most 420 pieces of longer payloads, with a merged piece behind each.
@@ -59,7 +61,7 @@ fn continues_stream(mut frames: &[u8]) -> Option<bool> {
     }
 }
 
-/// A configuration, session or key of TLS that is unchanged but for [`pad`].
+/// A key of TLS that calls [`pad`], or a configuration that makes an [`AdaptedSession`].
 pub(crate) struct Padding<T>(pub(crate) T);
 
 fn with_padding(keys: KeyPair<Box<dyn PacketKey>>) -> KeyPair<Box<dyn PacketKey>> {
@@ -71,7 +73,10 @@ fn with_padding(keys: KeyPair<Box<dyn PacketKey>>) -> KeyPair<Box<dyn PacketKey>
 
 impl<C: ServerConfig> ServerConfig for Padding<Arc<C>> {
     fn start_session(self: Arc<Self>, version: u32, params: &TransportParameters) -> Box<dyn Session> {
-        Box::new(Padding(Arc::clone(&self.0).start_session(version, params)))
+        Box::new(AdaptedSession {
+            session: Arc::clone(&self.0).start_session(version, params),
+            phases: KeyPhases::default(),
+        })
     }
 
     fn initial_keys(&self, version: u32, id: &ConnectionId) -> Result<Keys, UnsupportedVersion> {
@@ -83,52 +88,61 @@ impl<C: ServerConfig> ServerConfig for Padding<Arc<C>> {
     }
 }
 
-impl Session for Padding<Box<dyn Session>> {
+/// A session whose keys [`pad`], and drop what [`KeyPhases`] refuses.
+struct AdaptedSession {
+    session: Box<dyn Session>,
+    /// Of the latest packet number space.
+    phases: KeyPhases,
+}
+
+impl Session for AdaptedSession {
     fn write_handshake(&mut self, buffer: &mut Vec<u8>) -> Option<Keys> {
-        self.0.write_handshake(buffer).map(|keys| Keys {
+        let keys = self.session.write_handshake(buffer)?;
+        self.phases = KeyPhases::default();
+        Some(Keys {
             header: keys.header,
-            packet: with_padding(keys.packet),
+            packet: with_padding(self.phases.next(keys.packet)),
         })
     }
 
     fn next_1rtt_keys(&mut self) -> Option<KeyPair<Box<dyn PacketKey>>> {
-        self.0.next_1rtt_keys().map(with_padding)
+        Some(with_padding(self.phases.next(self.session.next_1rtt_keys()?)))
     }
 
     fn initial_keys(&self, id: &ConnectionId, side: Side) -> Keys {
-        self.0.initial_keys(id, side)
+        self.session.initial_keys(id, side)
     }
 
     fn handshake_data(&self) -> Option<Box<dyn Any>> {
-        self.0.handshake_data()
+        self.session.handshake_data()
     }
 
     fn peer_identity(&self) -> Option<Box<dyn Any>> {
-        self.0.peer_identity()
+        self.session.peer_identity()
     }
 
     fn early_crypto(&self) -> Option<(Box<dyn HeaderKey>, Box<dyn PacketKey>)> {
-        self.0.early_crypto()
+        self.session.early_crypto()
     }
 
     fn early_data_accepted(&self) -> Option<bool> {
-        self.0.early_data_accepted()
+        self.session.early_data_accepted()
     }
 
     fn is_handshaking(&self) -> bool {
-        self.0.is_handshaking()
+        self.session.is_handshaking()
     }
 
     fn read_handshake(&mut self, buffer: &[u8]) -> Result<bool, TransportError> {
-        self.0.read_handshake(buffer)
+        self.session.read_handshake(buffer)
     }
 
     fn transport_parameters(&self) -> Result<Option<TransportParameters>, TransportError> {
-        self.0.transport_parameters()
+        self.session.transport_parameters()
     }
 
     fn is_valid_retry(&self, id: &ConnectionId, header: &[u8], payload: &[u8]) -> bool {
-        self.0.is_valid_retry(id, header, payload)
+        self.session.is_valid_retry(id, header, payload)
     }
 
     fn export_keying_material(
@@ -137,7 +151,7 @@ impl Session for Padding<Box<dyn Session>> {
         label: &[u8],
         context: &[u8],
     ) -> Result<(), ExportKeyingMaterialError> {
-        self.0.export_keying_material(output, label, context)
+        self.session.export_keying_material(output, label, context)
     }
 }
 
