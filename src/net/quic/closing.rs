@@ -35,6 +35,9 @@ pub(super) struct ClosingRuntime {
     accepted: Mutex<Option<oneshot::Receiver<()>>>,
     /// Closed connections, oldest first. Dropping a sender ends its connection.
     closed: Mutex<VecDeque<oneshot::Sender<()>>>,
+    /// True once the socket is closing. No new connections come then, and nobody would send resets.
+    // Ordering: Relaxed; one thread.
+    keeps_all: AtomicBool,
     /// True during the last poll of a connection that is ended.
     // Ordering: Relaxed; one thread.
     skips_time: Arc<AtomicBool>,
@@ -64,6 +67,11 @@ impl ClosingRuntime {
         Ok((connecting, lease))
     }
 
+    /// Keeps all connections that close from now on, so that their closes are sent even if the socket's buffer is full.
+    pub(super) fn keep_all(&self) {
+        self.keeps_all.store(true, Ordering::Relaxed);
+    }
+
     /// Ends all closed connections.
     pub(super) fn forget_closed(&self) {
         self.closed.lock().clear();
@@ -73,7 +81,7 @@ impl ClosingRuntime {
 impl Drop for QuicLease {
     fn drop(&mut self) {
         let mut closed = self.runtime.closed.lock();
-        if closed.len() == KEPT {
+        if closed.len() == KEPT && !self.runtime.keeps_all.load(Ordering::Relaxed) {
             closed.pop_front();
         }
         closed.extend(self.keep.take());
@@ -91,7 +99,7 @@ impl Runtime for ClosingRuntime {
             if Pin::new(&mut ended).poll(cx).is_pending() {
                 return task.as_mut().poll(cx);
             }
-            // Also sends a close that is still due. Dropping the task alone would leave its packets queueing while a request has
+            // Also tries to send a close that is still due. Dropping the task alone would leave its packets queueing while a request has
             // one of its streams.
             skips_time.store(true, Ordering::Relaxed);
             _ = task.as_mut().poll(cx);

@@ -117,6 +117,7 @@ impl QuicEndpoint {
     /// Closes all connections with this code, and waits until their clients have been told. Unlike with TCP, the kernel
     /// delivers nothing after the process has ended.
     pub async fn close(&self, code: VarInt) {
+        self.runtime.keep_all();
         self.endpoint.close(code, b"");
         // Clients must not keep the port bound.
         drop(tokio::time::timeout(LONGEST_CLOSE, self.endpoint.wait_idle()).await);
