@@ -25,6 +25,8 @@ struct Seen {
     received: AtomicU64,
     /// Latest phase in which one was sent.
     sent: AtomicU64,
+    /// Latest phase in which one was sent that is no [probe](is_probe).
+    answered: AtomicU64,
 }
 
 struct PhaseKey {
@@ -59,8 +61,9 @@ impl PacketKey for PhaseKey {
         let [largest, received, sent] =
             [&seen.largest_packet, &seen.received, &seen.sent].map(|value| value.load(Ordering::Relaxed));
         let is_update = self.phase > received.max(sent).max(1);
-        // A client may update only after a packet of ours in the phase before, and its numbers go on rising.
-        let is_wrong_update = is_update && (sent + 1 < self.phase || packet <= largest);
+        // A client may update only after an acknowledgement in the phase before, and its numbers go on rising.
+        let is_wrong_update =
+            is_update && (seen.answered.load(Ordering::Relaxed) + 1 < self.phase || packet <= largest);
         // Decrypted in any case, so that the time reveals nothing about the header (RFC 9001 §9.5).
         self.key.decrypt(packet, header, payload)?;
         if first & reserved != 0 || is_wrong_update {
@@ -73,6 +76,9 @@ impl PacketKey for PhaseKey {
 
     fn encrypt(&self, packet: u64, buffer: &mut [u8], header_length: usize) {
         self.seen.sent.store(self.phase, Ordering::Relaxed);
+        if !is_probe(buffer.get(header_length..).unwrap_or_default()) {
+            self.seen.answered.store(self.phase, Ordering::Relaxed);
+        }
         self.key.encrypt(packet, buffer, header_length);
     }
 
@@ -87,6 +93,17 @@ impl PacketKey for PhaseKey {
     fn integrity_limit(&self) -> u64 {
         self.key.integrity_limit()
     }
+}
+
+/// True for the frames with which quinn probes the MTU or a former path. Only after any other packet does it allow the next key
+/// update. It writes an acknowledgement before padding and PATH_CHALLENGE, so no packet with one is a probe.
+fn is_probe(frames: &[u8]) -> bool {
+    const PADDING: u8 = 0;
+    const PING: u8 = 1;
+    const PATH_CHALLENGE: u8 = 0x1a;
+    const IMMEDIATE_ACK: u8 = 0x1f;
+    let next = frames.iter().find(|kind| !matches!(**kind, PING | IMMEDIATE_ACK));
+    next.is_none_or(|kind| matches!(*kind, PADDING | PATH_CHALLENGE))
 }
 
 #[cfg(test)]
@@ -134,16 +151,23 @@ mod tests {
     }
 
     #[test]
-    fn a_key_update_needs_a_higher_number_and_a_packet_of_ours_in_the_phase_before() {
+    fn a_key_update_needs_a_higher_number_and_more_than_a_probe_of_ours_in_the_phase_before() {
         let mut phases = KeyPhases::default();
         let [first, second, third, fourth] = [(); 4].map(|()| phases.next(keys(Side::Server)));
-        let send = |keys: &KeyPair<Box<dyn PacketKey>>| keys.local.encrypt(0, &mut [0; 18], 1);
+        let send_frames = |keys: &KeyPair<Box<dyn PacketKey>>, frames: &[u8]| {
+            keys.local
+                .encrypt(0, &mut [&[0x40], frames, &[0; 16]].concat(), 1);
+        };
+        let send = |keys| send_frames(keys, &[1, 2, 0, 0, 0, 0]);
         assert!(accepts(&first, 0x40, 5));
         send(&first);
         assert!(!accepts(&second, 0x44, 5));
         assert!(accepts(&second, 0x44, 9));
         assert!(accepts(&second, 0x44, 8) && accepts(&first, 0x40, 7), "overtaken");
-        assert!(!accepts(&third, 0x40, 10));
+        for probe in [&[1][..], &[1, 0x1f], &[0x1a, 7, 7, 7, 7, 7, 7, 7, 7]] {
+            send_frames(&second, probe);
+            assert!(!accepts(&third, 0x40, 10), "{probe:?}");
+        }
         send(&second);
         assert!(accepts(&third, 0x40, 10));
         send(&fourth);
