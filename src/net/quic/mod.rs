@@ -7,7 +7,8 @@ mod closing;
 mod congestion;
 mod endpoint;
 mod key_phases;
-pub(crate) mod padding;
+mod padding;
+pub(crate) mod session;
 mod sockets;
 
 pub use closing::QuicLease;

@@ -12,7 +12,7 @@ use rustls::{AlertDescription, ServerConfig};
 use rustls_pki_types::CertificateDer;
 
 use super::{Alpn, HandshakeError, HandshakeFailure, ServerTls, TlsInfo, alpn_on_the_wire, provider};
-use crate::quic::padding::Padding;
+use crate::quic::session::Padding;
 
 /// Enough to read first packets and to answer with Retry; [`accept`] brings the certificates.
 pub(crate) fn without_certificates() -> io::Result<Arc<QuicServerConfig>> {
