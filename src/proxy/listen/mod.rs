@@ -58,11 +58,9 @@ impl ListenerCounts {
         self.has_advertised.load(Ordering::Relaxed)
     }
 
+    /// Ask [`Self::has_advertised`] first, so that the workers do not take the cache line from each other.
     pub(crate) fn record_advertisement(&self) {
-        // Read first, so that the workers do not take the cache line from each other.
-        if !self.has_advertised() {
-            self.has_advertised.store(true, Ordering::Relaxed);
-        }
+        self.has_advertised.store(true, Ordering::Relaxed);
     }
 
     /// Number of connections of this client, as far as they are counted.

@@ -112,7 +112,9 @@ fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
     if let Some(value) = ValueRef::new(["h3=\":", port, "\"; ma=3600"].concat().as_bytes()) {
         headers.insert(header::ALT_SVC, value);
         // The edits of the route follow.
-        if !(cx.route()).is_some_and(|route| route.response_headers.removes(&header::ALT_SVC)) {
+        let is_removed =
+            || (cx.route()).is_some_and(|route| route.response_headers.removes(&header::ALT_SVC));
+        if !counts.has_advertised() && !is_removed() {
             counts.record_advertisement();
         }
     }
