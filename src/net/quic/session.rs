@@ -15,16 +15,16 @@ use super::key_phases::KeyPhases;
 use super::padding::pad;
 
 /// A key of TLS that calls [`pad`], or a configuration that makes an [`AdaptedSession`].
-pub(crate) struct Padding<T>(pub(crate) T);
+pub(crate) struct Adapted<T>(pub(crate) T);
 
 fn with_padding(keys: KeyPair<Box<dyn PacketKey>>) -> KeyPair<Box<dyn PacketKey>> {
     KeyPair {
         local: keys.local,
-        remote: Box::new(Padding(keys.remote)),
+        remote: Box::new(Adapted(keys.remote)),
     }
 }
 
-impl<C: ServerConfig> ServerConfig for Padding<Arc<C>> {
+impl<C: ServerConfig> ServerConfig for Adapted<Arc<C>> {
     fn start_session(self: Arc<Self>, version: u32, params: &TransportParameters) -> Box<dyn Session> {
         Box::new(AdaptedSession {
             session: Arc::clone(&self.0).start_session(version, params),
@@ -108,7 +108,7 @@ impl Session for AdaptedSession {
     }
 }
 
-impl PacketKey for Padding<Box<dyn PacketKey>> {
+impl PacketKey for Adapted<Box<dyn PacketKey>> {
     fn decrypt(&self, packet: u64, header: &[u8], payload: &mut BytesMut) -> Result<(), CryptoError> {
         self.0.decrypt(packet, header, payload).map(|()| pad(payload))
     }

@@ -12,7 +12,7 @@ use rustls::{AlertDescription, ServerConfig};
 use rustls_pki_types::CertificateDer;
 
 use super::{Alpn, HandshakeError, HandshakeFailure, ServerTls, TlsInfo, alpn_on_the_wire, provider};
-use crate::quic::session::Padding;
+use crate::quic::session::Adapted;
 
 /// Enough to read first packets and to answer with Retry; [`accept`] brings the certificates.
 pub(crate) fn without_certificates() -> io::Result<Arc<QuicServerConfig>> {
@@ -65,7 +65,7 @@ pub(crate) async fn accept(
     });
     crypto.cert_resolver = Arc::clone(&names) as _;
     let crypto = QuicServerConfig::try_from(crypto).map_err(io::Error::other)?;
-    config.crypto = Arc::new(Padding(Arc::new(crypto)));
+    config.crypto = Arc::new(Adapted(Arc::new(crypto)));
     let connected = match begin(config) {
         Ok(connecting) => connecting.await,
         Err(error) => Err(error),
