@@ -111,16 +111,6 @@ impl HeaderEdits {
         self.add.iter().any(|(own, _)| own == name)
     }
 
-    /// True if no message has this header after the edits.
-    pub fn removes(&self, name: &HeaderName) -> bool {
-        self.remove.contains(name)
-            && !self
-                .set
-                .iter()
-                .chain(&self.add)
-                .any(|(written, _)| written == name)
-    }
-
     /// Names of which the sender's values do not pass: those of `remove` and `set`.
     pub fn replaced(&self) -> impl Iterator<Item = &HeaderName> {
         self.remove.iter().chain(self.set.iter().map(|(name, _)| name))

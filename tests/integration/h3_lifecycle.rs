@@ -456,13 +456,15 @@ async fn the_status_says_when_http3_is_advertised_and_no_packet_arrives() {
             .await;
         proxy
     };
-    let (silent, proxy) = (called(removed).await, called([""; 3]).await);
+    let cleared = ["", "    response_headers: { set: { alt-svc: clear } }\n", ""];
+    let silent = [called(removed).await, called(cleared).await];
+    let proxy = called([""; 3]).await;
     let says_so = async |proxy: &Proxy| {
         let overview = proxy.admin_get("/api/v1/overview").await;
         overview.text().contains("no QUIC packet has arrived")
     };
     eventually_async("the status says so", || says_so(&proxy)).await;
-    assert!(!says_so(&silent).await);
+    assert!(!says_so(&silent[0]).await && !says_so(&silent[1]).await);
     site.connect(proxy.web()).await.get("/").await;
     eventually_async("the problem has ended", || async {
         !proxy.admin_get("/api/v1/overview").await.json()["problems"]

@@ -14,6 +14,9 @@ use bellwether_snapshot::{Listener, Snapshot};
 /// Header in which a sidecar names the caller, in the format of Envoy.
 pub(crate) const CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
 
+/// Start of an Alt-Svc that names a port of the same host.
+const OWN_HTTP3: &str = "h3=\":";
+
 /// Value of [`CLIENT_CERT`] for the requests of a connection. A SPIFFE ID has no character that would need quotes.
 pub(crate) fn client_cert(listener: &Listener, facts: &ConnectionFacts) -> Option<Box<HeaderValue>> {
     let id = facts.peer.as_ref().filter(|_| listener.names_peer)?;
@@ -90,7 +93,7 @@ pub(crate) fn advertise_http3(cx: &RequestCx, headers: &mut Headers) {
 /// The port is the one that the client has used, because the bound one differs behind a Service or a port mapping.
 #[inline(never)]
 fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
-    let (RequestSource::Listener(listener, counts), Some(host)) = (&cx.view.source, &cx.record.host) else {
+    let (RequestSource::Listener(listener, _), Some(host)) = (&cx.view.source, &cx.record.host) else {
         return;
     };
     if listener.http3.is_none() {
@@ -109,22 +112,25 @@ fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
     }
     let port = host.rsplit_once(':').map(|(_, port)| port);
     let port = port.filter(|port| port.parse::<u16>().is_ok()).unwrap_or("443");
-    if let Some(value) = ValueRef::new(["h3=\":", port, "\"; ma=3600"].concat().as_bytes()) {
+    if let Some(value) = ValueRef::new([OWN_HTTP3, port, "\"; ma=3600"].concat().as_bytes()) {
         headers.insert(header::ALT_SVC, value);
-        // The edits of the route follow.
-        let is_removed =
-            || (cx.route()).is_some_and(|route| route.response_headers.removes(&header::ALT_SVC));
-        if !counts.has_advertised() && !is_removed() {
-            counts.record_advertisement();
-        }
     }
 }
 
-/// Keeps the headers of the response that the log shows.
-#[cold]
-pub(crate) fn keep_response(view: &ConnectionView, headers: &Headers, kept: &mut LoggedHeaders) {
-    for template in templates(view) {
-        template.keep_response(headers, kept);
+/// Keeps the headers of the response that the log shows, and notes if they advertise HTTP/3.
+#[inline(never)]
+pub(crate) fn record_response(view: &ConnectionView, headers: &Headers, kept: Option<&mut LoggedHeaders>) {
+    if let Some(kept) = kept {
+        for template in templates(view) {
+            template.keep_response(headers, kept);
+        }
+    }
+    if let RequestSource::Listener(listener, counts) = &view.source
+        && listener.http3.is_some()
+        && !counts.has_advertised()
+        && (headers.get_all(header::ALT_SVC)).any(|value| value.as_bytes().starts_with(OWN_HTTP3.as_bytes()))
+    {
+        counts.record_advertisement();
     }
 }
 

@@ -37,11 +37,11 @@ impl RequestCx {
         self.record.upstream += took.upstream;
     }
 
-    /// Keeps the headers of the response that the access log shows.
+    /// Records the headers of the response after the edits of its route.
     #[inline]
-    pub(crate) fn keep_for_log(&mut self, response: &Headers) {
-        if let Some(kept) = &mut self.record.headers {
-            extras::keep_response(&self.view, response, kept);
+    pub(crate) fn record_headers(&mut self, response: &Headers) {
+        if self.view.has_extras {
+            extras::record_response(&self.view, response, self.record.headers.as_deref_mut());
         }
     }
 

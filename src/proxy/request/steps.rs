@@ -48,7 +48,7 @@ pub(crate) fn serve(
         let mut reply = match outcome {
             Ok(ClientResponse::Forwarded(mut forwarded)) => {
                 cx.write_rate_limit(&mut forwarded.head.headers);
-                cx.keep_for_log(&forwarded.head.headers);
+                cx.record_headers(&forwarded.head.headers);
                 forwarded.into_reply(cx)
             }
             Ok(ClientResponse::Local(response)) => local(cx, response),
@@ -226,7 +226,7 @@ fn local(mut cx: Box<RequestCx>, response: Response<Bytes>) -> Reply<Body> {
             .apply(&mut head.headers, &cx.template_values());
         cx.write_rate_limit(&mut head.headers);
     }
-    cx.keep_for_log(&head.headers);
+    cx.record_headers(&head.headers);
     if cx.method == Method::HEAD
         && content.is_empty()
         && !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
