@@ -129,3 +129,125 @@ impl PacketKey for Adapted<Box<dyn PacketKey>> {
         self.0.integrity_limit()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use aws_lc_rs::{aead, hkdf};
+    use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+    use quinn::{ConnectionError, Endpoint, EndpointConfig, TokioRuntime};
+    use quinn_proto::RandomConnectionIdGenerator;
+    use rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
+    use rustls_pki_types::PrivateKeyDer;
+    use std::net::UdpSocket;
+    use std::sync::OnceLock;
+
+    /// Gives all connection IDs the same reset token.
+    struct Sevens;
+
+    impl quinn::crypto::HmacKey for Sevens {
+        fn sign(&self, _: &[u8], signature: &mut [u8]) {
+            signature.fill(7);
+        }
+
+        fn signature_len(&self) -> usize {
+            16
+        }
+
+        fn verify(&self, _: &[u8], _: &[u8]) -> Result<(), CryptoError> {
+            Err(CryptoError)
+        }
+    }
+
+    #[derive(Debug, Default)]
+    struct ClientSecret(OnceLock<hkdf::Prk>);
+
+    impl rustls::KeyLog for ClientSecret {
+        fn log(&self, label: &str, _: &[u8], secret: &[u8]) {
+            if label == "CLIENT_TRAFFIC_SECRET_0" {
+                (self.0.set(hkdf::Prk::new_less_safe(hkdf::HKDF_SHA256, secret))).unwrap();
+            }
+        }
+    }
+
+    impl ClientSecret {
+        /// RFC 9001 §5.1.
+        fn derive<const N: usize>(&self, label: &str) -> [u8; N] {
+            let label = format!("tls13 quic {label}");
+            let lengths = [0, N, label.len()].map(|length| u8::try_from(length).unwrap());
+            let (info, mut bytes) = ([&lengths, label.as_bytes(), &[0]], [0; 32]);
+            let key = self.0.get().unwrap().expand(&info, hkdf::HKDF_SHA256).unwrap();
+            key.fill(&mut bytes).unwrap();
+            bytes[..N].try_into().unwrap()
+        }
+
+        /// Packet 100, for an empty connection ID.
+        fn ping_with_reserved_bits(&self) -> Vec<u8> {
+            let (header, mut payload) = ([0x58, 100], vec![1; 8]);
+            let mut nonce = self.derive::<12>("iv");
+            nonce[11] ^= header[1];
+            let key = aead::UnboundKey::new(&aead::AES_128_GCM, &self.derive::<16>("key")).unwrap();
+            (aead::LessSafeKey::new(key))
+                .seal_in_place_append_tag((&nonce).into(), aead::Aad::from(header), &mut payload)
+                .unwrap();
+            let key = aead::quic::HeaderProtectionKey::new(&aead::quic::AES_128, &self.derive::<16>("hp"));
+            let mask = key.unwrap().new_mask(&payload[3..19]).unwrap();
+            [vec![header[0] ^ (mask[0] & 0x1f), header[1] ^ mask[1]], payload].concat()
+        }
+    }
+
+    /// The end of a connection whose client sends a stateless reset, and an illegal packet right behind it.
+    async fn end_after_reset(adapt: fn(Arc<QuicServerConfig>) -> Arc<dyn ServerConfig>) -> ConnectionError {
+        let own = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
+        let provider = Arc::new(rustls::crypto::CryptoProvider {
+            cipher_suites: vec![TLS13_AES_128_GCM_SHA256],
+            ..rustls::crypto::aws_lc_rs::default_provider()
+        });
+        let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+        let tls = (rustls::ServerConfig::builder_with_provider(Arc::clone(&provider)))
+            .with_safe_default_protocol_versions()
+            .and_then(|tls| (tls.with_no_client_auth()).with_single_cert(vec![own.cert.der().clone()], key));
+        let serving = quinn::ServerConfig::with_crypto(adapt(Arc::new(tls.unwrap().try_into().unwrap())));
+        let mut config = EndpointConfig::default();
+        config.cid_generator(|| Box::new(RandomConnectionIdGenerator::new(0)));
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let server = Endpoint::new(config, Some(serving), socket, Arc::new(TokioRuntime)).unwrap();
+        let address = server.local_addr().unwrap();
+
+        let (mut roots, secret) = (rustls::RootCertStore::empty(), Arc::<ClientSecret>::default());
+        roots.add(own.cert.der().clone()).unwrap();
+        let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let mut tls = tls.unwrap().with_root_certificates(roots).with_no_client_auth();
+        tls.key_log = Arc::clone(&secret) as _;
+        let calling = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (config, shared) = (EndpointConfig::new(Arc::new(Sevens)), socket.try_clone().unwrap());
+        let client = Endpoint::new(config, None, shared, Arc::new(TokioRuntime)).unwrap();
+
+        let connecting = client.connect_with(calling, address, "shop.example").unwrap();
+        let (_client, connection) = tokio::join!(connecting, async { server.accept().await.unwrap().await });
+        let connection = connection.unwrap();
+        while connection.stats().frame_rx.new_connection_id == 0 {
+            tokio::task::yield_now().await;
+        }
+        for packet in [
+            [&[0x40; 24][..], &[7; 16]].concat(),
+            secret.ping_with_reserved_bits(),
+        ] {
+            socket.send_to(&packet, address).unwrap();
+        }
+        connection.closed().await
+    }
+
+    #[tokio::test]
+    async fn an_illegal_packet_does_not_revive_a_connection_that_was_reset() {
+        let adapted = end_after_reset(|tls| Arc::new(Adapted(tls))).await;
+        assert_eq!(adapted, ConnectionError::Reset);
+        let plain = end_after_reset(|tls| tls).await;
+        assert_ne!(
+            plain,
+            ConnectionError::Reset,
+            "quinn may no longer need `KeyPhases`"
+        );
+    }
+}
