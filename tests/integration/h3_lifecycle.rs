@@ -458,12 +458,14 @@ async fn the_status_says_when_http3_is_advertised_and_no_packet_arrives() {
     };
     let cleared = ["", "    response_headers: { set: { alt-svc: clear } }\n", ""];
     let silent = [called(removed).await, called(cleared).await];
-    let proxy = called([""; 3]).await;
+    let listed = r#"    response_headers: { set: { alt-svc: 'h2=":443", h3=":443"' } }"#.to_owned() + "\n";
+    let (listed, proxy) = (called(["", &listed, ""]).await, called([""; 3]).await);
     let says_so = async |proxy: &Proxy| {
         let overview = proxy.admin_get("/api/v1/overview").await;
         overview.text().contains("no QUIC packet has arrived")
     };
     eventually_async("the status says so", || says_so(&proxy)).await;
+    eventually_async("also for a list", || says_so(&listed)).await;
     assert!(!says_so(&silent[0]).await && !says_so(&silent[1]).await);
     site.connect(proxy.web()).await.get("/").await;
     eventually_async("the problem has ended", || async {

@@ -6,16 +6,13 @@ use http::{HeaderName, HeaderValue, header};
 use crate::request::cx::RequestCx;
 use crate::request::view::{ConnectionView, RequestSource};
 use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
-use bellwether_message::etag;
 use bellwether_message::log_field::{LogTemplate, LoggedHeaders};
+use bellwether_message::{etag, list};
 use bellwether_route::ConnectionFacts;
 use bellwether_snapshot::{Listener, Snapshot};
 
 /// Header in which a sidecar names the caller, in the format of Envoy.
 pub(crate) const CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
-
-/// Start of an Alt-Svc that names a port of the same host.
-const OWN_HTTP3: &str = "h3=\":";
 
 /// Value of [`CLIENT_CERT`] for the requests of a connection. A SPIFFE ID has no character that would need quotes.
 pub(crate) fn client_cert(listener: &Listener, facts: &ConnectionFacts) -> Option<Box<HeaderValue>> {
@@ -112,7 +109,7 @@ fn write_alt_svc(cx: &RequestCx, headers: &mut Headers) {
     }
     let port = host.rsplit_once(':').map(|(_, port)| port);
     let port = port.filter(|port| port.parse::<u16>().is_ok()).unwrap_or("443");
-    if let Some(value) = ValueRef::new([OWN_HTTP3, port, "\"; ma=3600"].concat().as_bytes()) {
+    if let Some(value) = ValueRef::new(["h3=\":", port, "\"; ma=3600"].concat().as_bytes()) {
         headers.insert(header::ALT_SVC, value);
     }
 }
@@ -128,7 +125,7 @@ pub(crate) fn record_response(view: &ConnectionView, headers: &Headers, kept: Op
     if let RequestSource::Listener(listener, counts) = &view.source
         && listener.http3.is_some()
         && !counts.has_advertised()
-        && (headers.get_all(header::ALT_SVC)).any(|value| value.as_bytes().starts_with(OWN_HTTP3.as_bytes()))
+        && list::elements(headers, header::ALT_SVC).any(|service| service.starts_with("h3="))
     {
         counts.record_advertisement();
     }
