@@ -12,6 +12,8 @@ from signatures import describe
 from workspace import Workspace, document, load
 
 LEAK = "pub fn f(a: m::Pathless) {}"
+OBJECT = "pub struct Table; impl S { pub fn table() -> Table { Table } }"
+WORDS = "pub trait Word {} impl Word for E {}"
 # Each case is a module, as released and as changed. Its name is the second segment of the path that is reported.
 BREAKING = {
     "removed_item": ("pub fn f() {}", ""),
@@ -31,10 +33,14 @@ BREAKING = {
     "lost_clone": ("#[derive(Clone)] pub struct S;", "pub struct S;"),
     "lost_send": ("pub struct S(u8);", "pub struct S(std::rc::Rc<u8>);"),
     "lost_const": ("pub const fn f() {}", "pub fn f() {}"),
+    "grown_object": (OBJECT + "pub struct S { pub a: u8 }", OBJECT + "pub struct S { pub a: u8, pub b: u8 }"),
+    "grown_words": (WORDS + "pub enum E { A }", WORDS + "pub enum E { A, B }"),
+    "new_closed_struct": ("", "pub struct S { pub a: u8 }"),
+    "new_closed_tuple": ("", "pub struct S(pub u8);"),
+    "new_unit_struct": ("", "pub struct S;"),
+    "new_closed_enum": ("", "pub enum E { A }"),
 }
 MOVED = "#[derive(Clone)] pub struct Moved; impl Moved { pub fn f(&self) {} }"
-OBJECT = "pub struct Table; impl S { pub fn table() -> Table { Table } }"
-WORDS = "pub trait Word {} impl Word for E {}"
 COMPATIBLE = {
     "moved_and_renamed": (MOVED + "pub fn f(a: Moved) {}", "pub use lower::Renamed as Moved; pub fn f(a: Moved) {}"),
     "moved_behind_glob": ("pub fn f() {}", "mod inner { pub fn f() {} } pub use inner::*;"),
@@ -44,8 +50,8 @@ COMPATIBLE = {
     "new_impls": ("pub struct S;", "#[derive(Clone)] pub struct S; impl S { pub fn f() {} }"),
     "grown_private_struct": ("pub struct S { a: u8 }", "pub struct S { a: u8, pub b: u8 }"),
     "grown_open_enum": ("#[non_exhaustive] pub enum E { A }", "#[non_exhaustive] pub enum E { A, B }"),
-    "grown_object": (OBJECT + "pub struct S { pub a: u8 }", OBJECT + "pub struct S { pub a: u8, pub b: u8 }"),
-    "grown_words": (WORDS + "pub enum E { A }", WORDS + "pub enum E { A, B }"),
+    "new_open_types": ("", "pub struct S(u8); #[non_exhaustive] pub struct T { pub a: u8 } #[non_exhaustive] pub enum E { A(u8) }"),
+    "new_private_type": ("", "mod m { pub struct Unreachable { pub a: u8 } }"),
 }
 
 
@@ -65,7 +71,7 @@ def build(version: int, lower: str) -> Workspace:
 class Controls(unittest.TestCase):
     def test_exactly_the_breaking_changes_are_reported(self) -> None:
         released = parse_signatures(format_signatures(describe(build(0, ""), [])))
-        changed = build(1, f"pub struct Twin; mod private {{ {MOVED.replace('Moved', 'Renamed')} }} pub use private::Renamed;")
+        changed = build(1, f"#[non_exhaustive] pub struct Twin; mod private {{ {MOVED.replace('Moved', 'Renamed')} }} pub use private::Renamed;")
         self.assertEqual({message.split()[1].split("::")[1] for message in breaks(released, changed)}, set(BREAKING))
 
     def test_an_unknown_format_is_named(self) -> None:

@@ -20,3 +20,27 @@ macro_rules! import {
 }
 
 include!("paths.rs");
+
+/// Takes a struct apart and builds it again, or matches an enum, without `..` or `_`.
+macro_rules! every_part {
+    (struct $($segment:ident)::+ { $($field:ident),* }) => {
+        const _: () = {
+            use $($segment)::+ as Table;
+            fn rebuilt(Table { $($field),* }: Table) -> Table {
+                Table { $($field),* }
+            }
+        };
+    };
+    (enum $($segment:ident)::+ { $($variant:ident),* }) => {
+        const _: () = {
+            use $($segment)::+ as Words;
+            fn matched(word: Words) {
+                match word {
+                    $(Words::$variant => {})*
+                }
+            }
+        };
+    };
+}
+
+include!("tables.rs");
