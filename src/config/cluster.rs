@@ -111,6 +111,7 @@ object! {
         /// sends every write to all endpoints; `true` keeps late writes in memory
         replicate: Sp<Option<Arc<Replicate>>> = "off";
     }
+    later LaterCluster in resolvers {}
 }
 
 impl Cluster {

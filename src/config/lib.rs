@@ -28,6 +28,7 @@ pub mod interpolate;
 mod invisible;
 pub mod jobs;
 pub mod json;
+mod later;
 pub mod leader;
 pub mod listener;
 pub mod mesh;

@@ -77,6 +77,7 @@ object! {
         /// writes requests to the access log
         access_log: Sp<bool> = "true";
     }
+    later LaterListener in protocols {}
 }
 
 object! {

@@ -169,7 +169,8 @@ pub(super) fn use_server_of(mesh: &Mesh, cluster: &mut Cluster) {
 pub(super) fn service_defaults(config: &super::Config, out: &mut Diagnostics) -> Option<Cluster> {
     let plain: Cluster = lowered("{}", out)?;
     let defaults = config.defaults.cluster.as_deref().unwrap_or(&plain).clone();
-    Some(Cluster {
+    let later = defaults.later().clone();
+    let released = Cluster {
         load_balancing: defaults.load_balancing,
         outlier_detection: defaults.outlier_detection,
         panic: defaults.panic,
@@ -180,7 +181,8 @@ pub(super) fn service_defaults(config: &super::Config, out: &mut Diagnostics) ->
         adaptive_concurrency: defaults.adaptive_concurrency,
         retry_budget: defaults.retry_budget,
         ..plain
-    })
+    };
+    Some(released.with_later(later))
 }
 
 fn lowered<T: Lower>(text: &str, out: &mut Diagnostics) -> Option<T> {

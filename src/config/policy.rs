@@ -13,6 +13,7 @@ use bellwether_route::HashKey;
 use http::HeaderName;
 
 use super::edge::{AllowEntry, AllowList, Compression, Cors, StatusOr};
+use super::later::{Carrier, Slot};
 use super::route::{DirectResponse, HeaderEdits};
 use super::table::{Many, Sp, object, words};
 use super::units::{
@@ -145,6 +146,7 @@ object! {
         /// responses that count as failures for circuit breakers and ejection
         failure_when: Sp<Arc<FailureWhen>> = "{}";
     }
+    later LaterPolicy in failure_when {}
 }
 
 impl Policy {
@@ -173,6 +175,17 @@ object! {
         grpc_status: Sp<Many<GrpcStatus>> = "[unknown, deadline_exceeded, internal, unavailable, data_loss]";
         /// counts as slow, not failed
         slower_than: Sp<Option<Duration>> = "off" in (1, u32::MAX);
+    }
+}
+
+/// A policy has no list of its own that is always there.
+impl Carrier for FailureWhen {
+    fn slot(&self) -> Option<&Slot> {
+        self.status.slot()
+    }
+
+    fn set_slot(&mut self, slot: Slot) {
+        self.status.set_slot(slot);
     }
 }
 
