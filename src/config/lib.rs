@@ -45,6 +45,7 @@ pub mod schema;
 mod search_regex;
 pub mod secrets;
 pub mod show;
+mod shown_defaults;
 pub mod suggest;
 mod suggestion;
 pub mod supported;

@@ -13,6 +13,7 @@ use super::diagnostic::{Diagnostic, Diagnostics, FileId, Severity, SourceFiles, 
 use super::inputs::RecordedInputs;
 use super::partial::{self, FileSummary, Layout, Section};
 use super::process::Admin;
+use super::shown_defaults::MarkedLines;
 use super::table::{Cx, Lower};
 use super::yaml::{self, Allowance, Key, Node, NodeKind};
 use super::{Config, Document, advice, check, effective, foreign_files, glob, invisible};
@@ -281,6 +282,10 @@ impl ConfigReader {
         let Some((root, files)) = recording.parse(&[], &mut out) else {
             return Err(foreign_files::blame(invisible::blame(out)));
         };
+        if let Some(marked) = MarkedLines::of(&out.sources) {
+            let root = marked.leave_out(&root, self, &out);
+            return recording.lower(root, out);
+        }
         recording.layout = path.and_then(|_| Layout::of(&root, files));
         recording.lower(root, out)
     }

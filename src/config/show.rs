@@ -1,19 +1,21 @@
 //! Output of the effective configuration with all defaults, as YAML that can be read again with the same result.
 //!
-//! Each value can have its origin as a comment: `file:line`, `profile` or `default`. A secret that `${…}` has filled in is
+//! A default has a [mark](super::shown_defaults) as a comment, and other values can have their origin: `file:line`. A secret that `${…}` has filled in is
 //! shown as it is written, any other as stars, so the output is readable as a configuration, but may have other secrets.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Write as _;
 use std::hash::Hash;
+use std::path::Path;
 use std::sync::Arc;
 
-use super::Document;
-use super::diagnostic::{Diagnostics, Span};
+use super::diagnostic::{Diagnostics, FileId, Span};
 use super::policy::Policy;
 use super::route::Route;
+use super::shown_defaults::MARK;
 use super::table::{Lower, Many, ShownValue, Sp};
 use super::transaction::FORWARDING_KEYS;
+use super::{Config, Document, Effective};
 
 /// Length in the file, in bytes, above which an inherited value is shown once, and then as an alias.
 const LONG_VALUE: usize = 2048;
@@ -28,6 +30,7 @@ pub fn yaml(document: &Document, only: Option<&str>, origin: bool) -> Result<Str
         found: &document.diagnostics,
         origin,
         anchors: HashMap::new(),
+        paths: document.diagnostics.sources.noted.paths.iter().copied().collect(),
         out: String::new(),
     };
     let parts: Vec<&str> = only
@@ -91,22 +94,39 @@ fn outline(document: &Document, most: usize) -> ShownValue {
     let mut config = document.config.clone();
     config.routes.value.0.truncate(1);
     config.clusters.value.entries.truncate(most);
-    for (entry, (_, cluster)) in config
-        .clusters
-        .value
-        .entries
-        .iter_mut()
-        .zip(&document.effective.clusters)
-    {
-        entry.value.value = cluster.clone();
-    }
-    config.runtime.value = document.effective.runtime.clone();
-    let ShownValue::Map(mut rows) = config.show() else {
+    let effective = Effective {
+        policies: Vec::new(),
+        clusters: document.effective.clusters.iter().take(most).cloned().collect(),
+        runtime: document.effective.runtime.clone(),
+    };
+    let ShownValue::Map(mut rows) = in_force(config, effective) else {
         return ShownValue::Map(Vec::new());
     };
-    // Only keys that still matter are shown: `include` and `defaults` are already part of the routes and clusters.
-    rows.retain(|(key, value, _)| !matches!(key.as_str(), "include" | "defaults") && !is_empty(value));
+    // `defaults` are part of the routes and clusters, but hold for those that the proxy adds too.
+    if let Some((_, defaults, _)) = rows.iter_mut().find(|(key, ..)| key == "defaults") {
+        keep_written(defaults);
+    }
+    rows.retain(|(key, value, _)| key != "include" && !is_empty(value));
     ShownValue::Map(rows)
+}
+
+/// All values of a configuration, with the settings in force for routes, clusters and the process.
+pub(crate) fn in_force(mut config: Config, effective: Effective) -> ShownValue {
+    for (route, policy) in config.routes.value.0.iter_mut().zip(effective.policies) {
+        route.value.policy = policy;
+    }
+    for (entry, (_, cluster)) in config.clusters.value.entries.iter_mut().zip(effective.clusters) {
+        entry.value.value = cluster;
+    }
+    config.runtime.value = effective.runtime;
+    config.show()
+}
+
+fn keep_written(shown: &mut ShownValue) {
+    if let ShownValue::Map(rows) = shown {
+        rows.retain(|(.., span)| span.is_written());
+        rows.iter_mut().for_each(|(_, value, _)| keep_written(value));
+    }
 }
 
 fn shorten_shares(shares: &mut [(String, ShownValue, Span)]) {
@@ -183,6 +203,8 @@ struct Writer<'a> {
     origin: bool,
     /// Values that were set aside, by their position.
     anchors: HashMap<Span, Anchor>,
+    /// Positions of the names of files.
+    paths: HashSet<Span>,
     out: String,
 }
 
@@ -310,7 +332,10 @@ impl Writer<'_> {
                 self.map(&shares, depth + 1);
             }
             ShownValue::Map(rows) if !rows.is_empty() => {
-                let _infallible = writeln!(self.out, "{indent}{key}:");
+                match span.is_written() {
+                    true => self.out.extend([&*indent, key, ":\n"]),
+                    false => self.line(&format!("{indent}{key}:"), span),
+                }
                 self.map(rows, depth + 1);
             }
             ShownValue::List(items)
@@ -343,10 +368,25 @@ impl Writer<'_> {
 
     fn line(&mut self, text: &str, span: Span) {
         self.out.push_str(text);
-        if self.origin {
-            let _infallible = write!(self.out, "  # {}", self.found.sources.origin(span));
+        let mark = if span.is_written() { "" } else { MARK };
+        if self.origin || !span.is_written() {
+            let _infallible = write!(self.out, "  # {}{mark}", self.found.sources.origin(span));
         }
         self.out.push('\n');
+    }
+
+    /// A relative path starts at the folder of its file, and the output stands for the main file.
+    fn seen_from_main(&self, path: &str, span: Span) -> String {
+        let sources = &self.found.sources;
+        let (own, main) = (
+            sources.directory(span),
+            sources.directory(Span::new(FileId::MAIN, 0, 0)),
+        );
+        let folder = own.strip_prefix(&main).map(Path::to_owned);
+        let folder = folder
+            .or_else(|_outside| std::path::absolute(&own))
+            .unwrap_or(own);
+        folder.join(path).display().to_string()
     }
 
     fn scalar(&self, shown: &ShownValue, span: Span) -> String {
@@ -363,6 +403,9 @@ impl Writer<'_> {
             (ShownValue::Secret, _) => quoted("***"),
             (ShownValue::Text(text), _) if text.is_empty() => quoted(text),
             (ShownValue::Text(_) | ShownValue::Verbatim(_), Some(masked)) => quoted(masked),
+            (ShownValue::Text(path), None) if self.paths.contains(&span) => {
+                quoted(&escaped(&self.seen_from_main(path, span)))
+            }
             (ShownValue::Text(text), None) => quoted(&escaped(text)),
             (ShownValue::Verbatim(text), None) => text.clone(),
         }

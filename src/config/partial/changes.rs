@@ -7,6 +7,7 @@ use super::Baseline;
 use super::layout::{Item, Layout, ParsedItem, Section, entries};
 use super::links::{self, Links};
 use crate::diagnostic::{Diagnostics, FileId};
+use crate::shown_defaults::MarkedLines;
 use crate::table::{Cx, Lower as _};
 use crate::yaml::{self, Key, Node, NodeKind};
 use crate::{Config, ConfigReader, Document, effective};
@@ -34,7 +35,8 @@ impl Baseline {
         let mut out = Diagnostics::default();
         let (root, files) = recording.parse(&before.files, &mut out)?;
         let mut layout = Layout::without_items(&root, files);
-        if layout.rest != before.rest || out.has_errors() {
+        // Items are compared without their comments, so a mark would not be seen.
+        if layout.rest != before.rest || out.has_errors() || MarkedLines::of(&out.sources).is_some() {
             return None;
         }
         let (mut all, gone) = compare(before, &layout, ParsedItem::all(&root)?)?;

@@ -1,0 +1,235 @@
+//! Defaults in the output of `config show` that is read as a configuration.
+//!
+//! A written key displaces an automatic rule, even with the value of its default. So `config show` marks each default with a
+//! comment, which other readers of YAML ignore. Here a marked key is left out again, if that gives it the value on its line.
+//!
+//! Invariant: a key has the value that its line shows, marked or not.
+
+use std::collections::{HashMap, HashSet};
+
+use super::diagnostic::{Diagnostics, FileId, SourceFiles, Span};
+use super::read::ConfigReader;
+use super::table::{Cx, Lower as _, ShownValue};
+use super::yaml::{Key, Node, NodeKind};
+use super::{Config, effective, show};
+
+/// End of the comment, after `# default` or `# profile`.
+pub(crate) const MARK: &str = ", unless changed";
+
+/// The marked lines of a configuration.
+pub(crate) struct MarkedLines {
+    /// In ascending order.
+    lines: Vec<Span>,
+    /// Marked keys whose value is not the default.
+    changed: HashSet<Span>,
+}
+
+impl MarkedLines {
+    /// None if there are none.
+    pub(crate) fn of(sources: &SourceFiles) -> Option<Self> {
+        let mut lines = Vec::new();
+        for (file, source) in (0..).map(FileId).zip(sources.iter()) {
+            for (at, _) in source.text.match_indices(MARK) {
+                let (before, after) = (&source.text[..at], &source.text[at + MARK.len()..]);
+                let after = after.trim_start_matches([' ', '\t', '\r']);
+                if (before.ends_with("# default") || before.ends_with("# profile"))
+                    && (after.is_empty() || after.starts_with('\n'))
+                {
+                    lines.push(Span::new(file, before.rfind('\n').map_or(0, |end| end + 1), at));
+                }
+            }
+        }
+        let changed = HashSet::new();
+        (!lines.is_empty()).then_some(Self { lines, changed })
+    }
+
+    /// The tree without the marked keys that have their default.
+    pub(crate) fn leave_out(mut self, root: &Node, reader: &ConfigReader, out: &Diagnostics) -> Node {
+        // A default can depend on a changed key, so the comparison is repeated.
+        loop {
+            let bare = self.without_defaults(root);
+            let mut ignored = out.clone();
+            let shown = Config::lower(&bare, &mut Cx::new(&mut ignored, reader)).map(|mut config| {
+                effective::apply_profile(&mut config);
+                let effective = effective::resolve(&config, &mut ignored);
+                show::in_force(config, effective)
+            });
+            let known = self.changed.len();
+            self.find_changed(root, shown.as_ref());
+            if self.changed.len() == known {
+                return bare;
+            }
+        }
+    }
+
+    fn is_marked(&self, key: &Key) -> bool {
+        let next = self.lines.partition_point(|line| line.part(0, 0) <= key.span);
+        self.lines[..next]
+            .last()
+            .is_some_and(|line| line.contains(key.span))
+            && !self.changed.contains(&key.span)
+    }
+
+    fn without_defaults(&self, node: &Node) -> Node {
+        let kind = match &node.kind {
+            NodeKind::List(items) => {
+                NodeKind::List(items.iter().map(|item| self.without_defaults(item)).collect())
+            }
+            NodeKind::Map(entries) => {
+                let kept = entries.iter().filter_map(|(key, value)| {
+                    let value = self.without_defaults(value);
+                    (has_keys(&value) || !self.is_marked(key)).then(|| (key.clone(), value))
+                });
+                NodeKind::Map(kept.collect())
+            }
+            NodeKind::Empty | NodeKind::Scalar(_) => return node.clone(),
+        };
+        Node {
+            span: node.span,
+            kind,
+        }
+    }
+
+    fn find_changed(&mut self, node: &Node, shown: Option<&ShownValue>) {
+        match &node.kind {
+            NodeKind::List(items) => {
+                let shown = match shown {
+                    Some(ShownValue::List(shown)) if shown.len() == items.len() => &shown[..],
+                    _ => &[],
+                };
+                for (index, item) in items.iter().enumerate() {
+                    self.find_changed(item, shown.get(index).map(|(item, _)| item));
+                }
+            }
+            NodeKind::Map(entries) => {
+                let rows = match shown {
+                    Some(ShownValue::Map(rows)) => &rows[..],
+                    _ => &[],
+                };
+                let by_key: HashMap<&str, _> = rows.iter().map(|(key, value, _)| (&**key, value)).collect();
+                for (key, value) in entries.iter() {
+                    let shown = by_key.get(&*key.name).copied();
+                    if self.is_marked(key)
+                        && !has_keys(value)
+                        && shown.is_none_or(|shown| !is_same(value, shown))
+                    {
+                        self.changed.insert(key.span);
+                    }
+                    self.find_changed(value, shown);
+                }
+            }
+            NodeKind::Empty | NodeKind::Scalar(_) => {}
+        }
+    }
+}
+
+fn has_keys(node: &Node) -> bool {
+    matches!(&node.kind, NodeKind::Map(entries) if !entries.is_empty())
+}
+
+fn is_same(node: &Node, shown: &ShownValue) -> bool {
+    match (&node.kind, shown) {
+        (NodeKind::Scalar(scalar), ShownValue::Text(text) | ShownValue::Verbatim(text)) => {
+            *scalar.text == **text
+        }
+        (NodeKind::List(items), ShownValue::List(shown)) => {
+            items.len() == shown.len()
+                && items
+                    .iter()
+                    .zip(shown)
+                    .all(|(item, (shown, _))| is_same(item, shown))
+        }
+        (NodeKind::Map(entries), ShownValue::Map(rows)) => entries.is_empty() && rows.is_empty(),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::{Document, read_bytes, show};
+
+    const FILE: &str = "\
+listeners: { web: ':8080' }
+routes: [{ cluster: app, circuit_breaker: { scope: endpoint } }]
+clusters: { app: { endpoints: [127.0.0.1:1], slow_start: 10s } }
+";
+
+    fn read(text: &str) -> Document {
+        read_bytes("x.yaml", text.as_bytes()).unwrap_or_else(|found| panic!("{:?}", found.sorted()))
+    }
+
+    /// The output for `FILE`, read again after one replacement.
+    fn edited(from: &str, to: &str) -> Document {
+        let shown = show::yaml(&read(FILE), None, false).unwrap();
+        assert!(shown.contains(from), "{shown}");
+        read(&shown.replace(from, to))
+    }
+
+    #[test]
+    fn a_shown_default_stays_a_default_and_a_written_one_written() {
+        for (from, to) in [("\n", "\n"), ("\n", " \r\n"), ("  #", " #")] {
+            let document = edited(from, to);
+            let cluster = &document.effective.clusters[0].1;
+            assert!(cluster.slow_start.is_written());
+            assert!(!cluster.panic.is_written() && !cluster.limits.queue_timeout.is_written());
+            // This default follows from the scope.
+            let breaker = document.effective.policies[0]
+                .circuit_breaker
+                .value
+                .as_ref()
+                .unwrap();
+            assert_eq!(breaker.open_duration.value, Duration::from_secs(5));
+            assert!(!breaker.open_duration.is_written());
+        }
+    }
+
+    #[test]
+    fn a_changed_value_is_written_although_its_mark_is_left() {
+        let document = edited("threshold: 0%", "threshold: 30%");
+        let cluster = &document.effective.clusters[0].1;
+        let panic = cluster.panic.value.as_ref().unwrap();
+        assert!(cluster.panic.is_written() && panic.threshold.is_written() && !panic.to.is_written());
+        assert_eq!(panic.threshold.ppm, 300_000);
+    }
+
+    #[test]
+    fn a_line_keeps_its_value_when_its_default_changes() {
+        let document = edited("scope: endpoint", "scope: route");
+        let breaker = document.effective.policies[0]
+            .circuit_breaker
+            .value
+            .as_ref()
+            .unwrap();
+        assert_eq!(breaker.open_duration.value, Duration::from_secs(5));
+        assert_eq!(breaker.consecutive_failures.value, Some(5));
+    }
+
+    #[test]
+    fn another_comment_marks_nothing() {
+        for comment in ["", "# default", "# default, unless changed by us"] {
+            let document = edited(
+                "queue_timeout: 1s  # default, unless changed",
+                &format!("queue_timeout: 1s  {comment}"),
+            );
+            assert!(
+                document.effective.clusters[0].1.limits.queue_timeout.is_written(),
+                "{comment}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_mistake_on_a_marked_line_is_reported() {
+        let shown = show::yaml(&read(FILE), None, false).unwrap();
+        for mistake in ["queue_timeout: soon", "queue_timeuot: 1s", "queue_timeout:"] {
+            let text = shown.replace("queue_timeout: 1s", mistake);
+            let found = read_bytes("x.yaml", text.as_bytes()).unwrap_err();
+            assert!(
+                mistake.contains(found.sources.slice(found.sorted()[0].span())),
+                "{mistake}"
+            );
+        }
+    }
+}
