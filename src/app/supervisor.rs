@@ -429,10 +429,7 @@ impl Supervisor {
         self.vitals.set_scoring(self.plan.has_self_health());
         self.plan.limit_windows(self.overload.windows());
         for cluster in clusters {
-            cluster.set_written(self.plan.written(&cluster.name));
-            cluster.set_keepalive(self.plan.keepalive(&cluster.name));
-            cluster.set_postgres(self.plan.is_postgres(&cluster.name));
-            cluster.set_check_steps(self.plan.check_steps(&cluster.name));
+            cluster.activate();
             cluster.list(self.event_cx());
             let (is_checked, is_told) = (checked.contains(&*cluster.name), told.contains(&*cluster.name));
             let shown = |shown: bool| if shown { IsShown::Yes } else { IsShown::No };
@@ -441,9 +438,6 @@ impl Supervisor {
                 checks::prepare(cluster, self.event_cx());
             }
             if let Some(leadership) = &cluster.leadership {
-                leadership
-                    .group
-                    .set_name_servers(self.plan.name_servers(&cluster.name));
                 let ids: Vec<u64> = cluster
                     .endpoints
                     .iter()

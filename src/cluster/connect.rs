@@ -110,13 +110,6 @@ impl ConnectError {
     }
 }
 
-impl Cluster {
-    /// Sets the regular PINGs of new HTTP/2 connections, before the cluster serves.
-    pub fn set_keepalive(&self, keepalive: Option<http2::client::Keepalive>) {
-        *self.state.keepalive.lock() = keepalive;
-    }
-}
-
 /// Opens one connection. The PROXY header, if the cluster has one, announces the addresses of `client`.
 pub(super) async fn open(
     cluster: &Cluster,
@@ -129,10 +122,7 @@ pub(super) async fn open(
     let of_mesh = || cluster.mesh_hop(endpoint).map(|hop| Arc::clone(hop.tls.client()));
     let tls = cluster.tls.clone().or_else(of_mesh);
     let version = tls.as_ref().map_or(0, |tls| tls.trust_version());
-    let (wheel, http2) = (
-        &tools.wheel,
-        Http2Client::new(tools, *cluster.state.keepalive.lock()),
-    );
+    let (wheel, http2) = (&tools.wheel, Http2Client::new(tools, cluster.keepalive()));
     let opening = |io| handshakes(io, cluster, endpoint, speaks, http2, worker);
     let way = Way {
         client,

@@ -18,10 +18,12 @@ mod http2_support;
 pub mod last_failure;
 mod liveness;
 mod mesh;
+mod options;
 pub mod outliers;
 pub mod pool;
 pub mod postgres;
 pub mod probe;
+mod released;
 mod seat;
 mod settings;
 mod state;
@@ -54,7 +56,7 @@ pub use bellwether_core::pick::NoPick;
 use bellwether_core::pick::{self, AttemptNeeds, PickReason, Preference, Probing};
 use bellwether_core::shed::Priority;
 use bellwether_core::slow_start::{self, SlowStart};
-use bellwether_core::written::{Key, WrittenKeys};
+use bellwether_core::written::Key;
 use bellwether_core::{Mode, Moment, Prng};
 use smallvec::SmallVec;
 
@@ -62,6 +64,7 @@ pub use self::accept_queue::with_time_left;
 pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
 use self::group::Leadership;
 pub use self::mesh::{MeshHop, MeshSettings};
+pub use self::options::ClusterOptions;
 pub use self::seat::{ClusterPlaces, ClusterSeat};
 pub use self::settings::{AdaptiveLimit, ClusterSettings, Protocol};
 pub use self::state::{AwaitingReturn, ClusterState};
@@ -139,29 +142,6 @@ fn is_among(among: Option<&Set>, index: usize) -> bool {
 }
 
 impl Cluster {
-    /// Keys that are written for the cluster.
-    #[inline]
-    pub fn written(&self) -> WrittenKeys {
-        self.state.written.get()
-    }
-
-    /// Applies the keys that are written for the cluster, before it serves.
-    pub fn set_written(&self, keys: WrittenKeys) {
-        self.state.latest_limits.set(&self.settings);
-        self.state.gate.freed();
-        let is_fifo = keys.has(Key::QueueTimeout);
-        if self.state.written.replace(keys).has(Key::QueueTimeout) != is_fifo {
-            self.state.gate.set_fifo(is_fifo);
-        }
-        for stats in self
-            .endpoints
-            .iter()
-            .filter_map(|endpoint| endpoint.stats.as_ref())
-        {
-            stats.set_written(keys);
-        }
-    }
-
     /// True if requests may have to wait for a place in this cluster.
     #[inline]
     pub fn is_limited(&self) -> bool {

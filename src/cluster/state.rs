@@ -24,14 +24,11 @@ pub struct ClusterState {
     pub(super) places: LazyLock<Box<Places>>,
     pub(super) gate: RequestQueue,
     pub(super) latest_limits: super::gate::LatestLimits,
+    /// Keys by which the queue was last set up.
     pub(super) written: AtomicKeys,
-    /// PINGs of new HTTP/2 connections.
-    pub(super) keepalive: parking_lot::Mutex<Option<bellwether_wire::http2::client::Keepalive>>,
+    pub(super) overrides: super::released::Overrides,
     pub(super) last_pass: LastPass,
-    /// True while a listener speaks PostgreSQL to the cluster.
-    pub(super) is_postgres: AtomicBool,
     pub(super) postgres: LazyLock<Arc<crate::postgres::Shared>>,
-    pub(super) check_steps: parking_lot::Mutex<Option<Arc<[crate::probe::steps::Step]>>>,
     pub(super) adaptive: OnceLock<Box<Adaptive>>,
     pub(super) outlier_detector: OutlierDetector,
     /// Panic state, entered when too few endpoints are available.

@@ -14,8 +14,7 @@ use super::{
 };
 use bellwether_cluster::group::database::DATABASE_LABEL;
 use bellwether_cluster::heartbeat::{self, SignsOfLife};
-use bellwether_cluster::probe::Step;
-use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, Protocol};
+use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterOptions, ClusterSettings, Protocol};
 use bellwether_config::cluster as written;
 use bellwether_config::tls::ClusterTls;
 use bellwether_config::units::WordOr;
@@ -36,8 +35,6 @@ pub(super) struct CompiledCluster {
     pub(super) cluster: Arc<Cluster>,
     pub(super) discovery: Option<Box<DiscoveryTask>>,
     pub(super) probe: Option<ProbePlan>,
-    pub(super) check_steps: Option<Arc<[Step]>>,
-    pub(super) name_servers: Option<Vec<SocketAddr>>,
 }
 
 pub(super) fn all(cx: &mut CompileContext<'_>) -> Vec<CompiledCluster> {
@@ -68,11 +65,12 @@ pub(super) fn one(
             settings: Arc::new(settings),
         });
     let leadership = leader::leadership(&label, cluster, probe.as_ref(), cx);
+    let options = options(name, cluster, cx);
     let blueprint = Blueprint {
         name: Arc::clone(&label),
         transport: transport(
             &settings,
-            keepalive(cluster),
+            options.keepalive,
             tls.as_deref().map(ClientTls::settings),
         ),
         policy: cluster.load_balancing.policy.value,
@@ -102,12 +100,17 @@ pub(super) fn one(
         cx.registry.now()
     };
     let running = cx.running.and_then(|running| running.cluster_named(&label));
-    let made = blueprint.assemble(&members, running, cx.registry, at, cx.at_start);
+    let made = blueprint.assemble_with(
+        cx.shared.cluster_options.share(options),
+        &members,
+        running,
+        cx.registry,
+        at,
+        cx.at_start,
+    );
     CompiledCluster {
         cluster: made,
         probe,
-        check_steps: check.and_then(|check| health_check::steps(check, cx)),
-        name_servers: name_servers(cluster, cx),
         discovery: match source {
             Sourced::Told(source) => Some(Box::new(DiscoveryTask {
                 cluster: label,
@@ -116,6 +119,19 @@ pub(super) fn one(
             Sourced::Known(_) | Sourced::Nowhere => None,
         },
     }
+}
+
+fn options(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> ClusterOptions {
+    let mut options = ClusterOptions::default();
+    options.written = super::written::of_cluster(cluster);
+    options.keepalive = (cluster.connection_pool.http2_keepalive.value.as_ref())
+        .map(|keepalive| Keepalive::new(keepalive.interval.value, keepalive.timeout.value));
+    options.is_postgres = cx.behind_postgres.contains(name);
+    options.check_steps =
+        (cluster.health_check.value.as_ref()).and_then(|check| health_check::steps(check, cx));
+    options.name_servers = name_servers(cluster, cx);
+    options.skips_readiness = !cluster.delays_readiness.value;
+    options
 }
 
 fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> ClusterSettings {
@@ -336,11 +352,6 @@ const fn alpn(protocol: Protocol) -> &'static [Alpn] {
         Protocol::Http1 => &[Alpn::Http1],
         Protocol::Http2 => &[Alpn::Http2],
     }
-}
-
-pub(super) fn keepalive(cluster: &written::Cluster) -> Option<Keepalive> {
-    let keepalive = cluster.connection_pool.http2_keepalive.value.as_ref()?;
-    Some(Keepalive::new(keepalive.interval.value, keepalive.timeout.value))
 }
 
 /// Hash of the settings on which connections depend. When it changes, existing connections are not reused.

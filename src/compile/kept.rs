@@ -20,8 +20,6 @@ pub(super) fn clusters(read: Vec<CompiledCluster>, cx: &CompileContext<'_>) -> O
             cluster: Arc::clone(cx.running?.clusters.get(index as usize)?),
             discovery: None,
             probe: None,
-            check_steps: None,
-            name_servers: None,
         })
     })
 }

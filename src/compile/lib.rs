@@ -144,6 +144,8 @@ struct CompileContext<'a> {
     behind_inbound: std::collections::HashSet<&'a str>,
     /// Clusters to which a listener passes bytes.
     behind_tcp: std::collections::HashSet<&'a str>,
+    /// Those of them to which it speaks PostgreSQL.
+    behind_postgres: std::collections::HashSet<&'a str>,
     /// True if the proxy has just started, so that endpoints get their full share at once.
     at_start: bool,
 }
@@ -190,6 +192,9 @@ impl<'a> CompileContext<'a> {
             login_clusters: allow::login_clusters(document),
             behind_inbound: route::clusters_behind_inbound(document, &workload).collect(),
             behind_tcp: document.config.tcp_clusters().map(|name| name.as_str()).collect(),
+            behind_postgres: (document.config.postgres_listeners())
+                .map(|(_, own)| own.cluster.as_str())
+                .collect(),
             workload,
             at_start: generation <= 1,
         }
@@ -265,10 +270,6 @@ pub fn compile_changes(
     if let Some(layout) = document.partial() {
         compiled.plan.outline = compiled.plan.outline.completed(layout, &plan.outline)?;
         compiled.plan.pattern_bytes += plan.pattern_bytes;
-        for cluster in &compiled.snapshot.clusters {
-            let kept = compiled.plan.written.entry(Arc::clone(&cluster.name));
-            kept.or_insert_with(|| plan.written(&cluster.name));
-        }
     }
     (compiled.plan.pattern_bytes <= sharing::MAX_PATTERN_BYTES).then_some(compiled)
 }
@@ -310,6 +311,8 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let session_keys = session::keys(&cx);
     let certificates = std::mem::take(&mut cx.certificates);
     let mesh = mesh::plan(&cx);
+    let all_clusters: Box<[_]> = clusters.iter().map(|made| Arc::clone(&made.cluster)).collect();
+    let options = plan::OptionsByName::of(&all_clusters);
     let compiled = Compiled {
         snapshot: Snapshot {
             generation,
@@ -323,7 +326,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
                 .map(|made| Arc::clone(&made.route))
                 .collect(),
             origins: routes.into_iter().flatten().map(|made| made.origin).collect(),
-            clusters: clusters.iter().map(|made| Arc::clone(&made.cluster)).collect(),
+            clusters: all_clusters,
             cluster_ids: bellwether_snapshot::ids_by_name(
                 clusters.iter().map(|made| Arc::clone(&made.cluster.name)),
             ),
@@ -357,27 +360,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             outline: diff::Outline::of(document),
             baseline: None,
             pattern_bytes: cx.shared.pattern_bytes,
-            written: (document.effective.clusters.iter())
-                .map(|(name, cluster)| (name.as_str().into(), written::of_cluster(cluster)))
-                .collect(),
-            not_awaited: (document.effective.clusters.iter())
-                .filter(|(_, written)| !written.delays_readiness.value)
-                .map(|(name, _)| name.as_str().into())
-                .collect(),
-            postgres: document
-                .config
-                .postgres_listeners()
-                .map(|(_, own)| own.cluster.as_str().into())
-                .collect(),
-            keepalives: (document.effective.clusters.iter())
-                .filter_map(|(name, written)| Some((name.as_str().into(), cluster::keepalive(written)?)))
-                .collect(),
-            check_steps: (clusters.iter())
-                .filter_map(|made| Some((Arc::clone(&made.cluster.name), made.check_steps.clone()?)))
-                .collect(),
-            name_servers: (clusters.iter())
-                .filter_map(|made| Some((Arc::clone(&made.cluster.name), made.name_servers.clone()?)))
-                .collect(),
+            options,
             flow_control: document.effective.runtime.flow_control.value.clone(),
             has_self_health: document.effective.runtime.self_health.value,
             profile: document.config.profile.value,

@@ -18,7 +18,7 @@ use bellwether_net::tls::{AcmeSettings, Alpn};
 use bellwether_route::RouteTable;
 use bellwether_snapshot::passed::{PassedDemand, PassedRule};
 use bellwether_snapshot::resolve::refuses;
-use bellwether_snapshot::{Action, Http3, Listener, Target};
+use bellwether_snapshot::{Action, Http3, Listener, ListenerOptions, Target};
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::http2;
 
@@ -95,7 +95,8 @@ fn one(
         .flat_map(|networks| networks.iter());
     let is_sidecar = cx.document.config.profile.value == Profile::Sidecar;
     let trusts_nobody = (listener.trusted_proxies.as_ref()).is_some_and(|networks| networks.is_empty());
-    Some(Listener {
+    let options = options(listener, &table, &attached, cx);
+    let compiled = Listener {
         name: name.value.as_str().into(),
         address: address(&listener.address.value),
         direction: listener.direction.value,
@@ -151,10 +152,34 @@ fn one(
         loose_guards: (0..attached.len())
             .filter(|at| only_restricts(&attached[*at].route))
             .collect(),
-        table: super::mesh_routes::add(table, listener, &attached, cx),
+        table,
         routes: indices,
         metrics: cx.registry.recorder().listener(&name.value),
-    })
+    };
+    Some(compiled.with_options(options))
+}
+
+fn options(
+    listener: &written::Listener,
+    table: &RouteTable,
+    routes: &[&CompiledRoute],
+    cx: &mut CompileContext<'_>,
+) -> ListenerOptions {
+    let mut options = ListenerOptions::default();
+    match (&listener.original_destination.value, listener.direction.value) {
+        (None, _) => {
+            options.postgres =
+                (listener.postgres.as_ref()).map(|written| Arc::new(postgres::sessions(written, cx)));
+        }
+        (Some(_), written::Direction::Inbound) => {
+            options.caller_rules = super::mesh::caller_rules(cx).map(Arc::new)
+        }
+        (Some(_), written::Direction::Outbound) => {
+            options.captured_postgres = postgres::captured(cx).map(Arc::new)
+        }
+    }
+    super::mesh_routes::add(&mut options, table, listener, routes, cx);
+    options
 }
 
 /// Conditions of the listener's routes, and the index of each route in the snapshot. A TCP listener has none.
@@ -190,20 +215,7 @@ fn route_table(
         .map(|(index, matches)| (index, matches.clone()))
         .unzip::<u32, _, Vec<_>, Vec<_>>();
     match RouteTable::new(matches) {
-        Ok(table) if listener.original_destination.value.is_some() => {
-            let table = match is_inbound {
-                true => table.with_other(super::mesh::caller_rules(cx)),
-                false => table.with_other(postgres::captured(cx)),
-            };
-            Some((table, indices.into()))
-        }
-        Ok(table) => {
-            let sessions = listener
-                .postgres
-                .as_ref()
-                .map(|written| postgres::sessions(written, cx));
-            Some((table.with_other(sessions), indices.into()))
-        }
+        Ok(table) => Some((table, indices.into())),
         Err(error) => {
             let message = format!("the paths of listener `{}` are too many to search", name.value);
             cx.error("E0307", message, name.span, error.to_string());

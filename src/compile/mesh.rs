@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::plan::OptionsByName;
 use super::{CompileContext, Plan, Workload, breaker, capture, cluster, fleet, kubernetes, route, session};
 use bellwether_cluster::MeshSettings;
 use bellwether_config::Document;
@@ -150,10 +151,20 @@ pub fn follow_services(
     running: &Snapshot,
     registry: &StateStore,
 ) -> Result<(), Box<Diagnostics>> {
+    let followed = (plan.mesh.as_ref()).map(|mesh| mesh.settings.state.followed.all());
+    follow(&followed.unwrap_or_default(), snapshot, plan, running, registry)
+}
+
+pub(super) fn follow(
+    followed: &[(Arc<str>, CalledPort)],
+    snapshot: &mut Snapshot,
+    plan: &mut Plan,
+    running: &Snapshot,
+    registry: &StateStore,
+) -> Result<(), Box<Diagnostics>> {
     let Some(MeshPlan { settings, document }) = plan.mesh.clone() else {
         return Ok(());
     };
-    let followed = settings.state.followed.all();
     let services = followed.iter().map(|(name, port)| ServiceRoute {
         name,
         written_cluster: written_cluster(&document, name, port),
@@ -201,6 +212,7 @@ pub fn follow_services(
     );
     let clusters = clusters.into_iter().map(|made| made.cluster);
     snapshot.clusters = written.iter().cloned().chain(clusters).collect();
+    plan.options = OptionsByName::of(&snapshot.clusters);
     let names = snapshot.clusters.iter().map(|cluster| Arc::clone(&cluster.name));
     snapshot.cluster_ids = bellwether_snapshot::ids_by_name(names);
     let kept = snapshot.routes.len() - snapshot.services.by_name.len();

@@ -1,4 +1,6 @@
-//! What the table of a mesh's listener has beside the conditions of its routes.
+//! What a mesh's listener has beside the conditions of its routes.
+
+use std::sync::Arc;
 
 use super::route::{CompiledRoute, RouteSource};
 use super::{CompileContext, Workload};
@@ -6,19 +8,21 @@ use bellwether_config::check::RuleOrder;
 use bellwether_config::listener::{Direction, Listener};
 use bellwether_config::route::Route;
 use bellwether_route::RouteTable;
+use bellwether_snapshot::ListenerOptions;
 use bellwether_snapshot::destination::DestinationRoutes;
 use bellwether_snapshot::rules::RulesBelow;
 
-/// Completes the table of a listener with these routes.
+/// Completes the options of a listener with these routes.
 pub(super) fn add(
-    table: RouteTable,
+    options: &mut ListenerOptions,
+    table: &RouteTable,
     listener: &Listener,
     routes: &[&CompiledRoute],
     cx: &mut CompileContext<'_>,
-) -> RouteTable {
+) {
     let config = &cx.document.config;
     let (Some(mesh), Some(_)) = (&config.mesh.value, &listener.original_destination.value) else {
-        return table;
+        return;
     };
     let written = routes.iter().map(|made| match made.source {
         RouteSource::Document(index) => config.routes.get(index).map(|route| &route.value),
@@ -27,7 +31,7 @@ pub(super) fn add(
     });
     let written: Vec<Option<&Route>> = written.collect();
     if listener.direction.value == Direction::Inbound {
-        return with_rules(table, &written, &RuleOrder::new(config, cx.out));
+        return add_rules(options, table, &written, &RuleOrder::new(config, cx.out));
     }
     let namespace = match (&mesh.namespace, &cx.workload) {
         (Some(namespace), _) => Some(namespace.value.clone()),
@@ -42,10 +46,16 @@ pub(super) fn add(
             .map(|name| name.value.clone())
             .collect()
     });
-    table.with_other((!routes.is_empty()).then(|| DestinationRoutes::outbound(services.collect(), namespace)))
+    options.destinations =
+        (!routes.is_empty()).then(|| Arc::new(DestinationRoutes::outbound(services.collect(), namespace)));
 }
 
-fn with_rules(table: RouteTable, written: &[Option<&Route>], order: &RuleOrder<'_>) -> RouteTable {
+fn add_rules(
+    options: &mut ListenerOptions,
+    table: &RouteTable,
+    written: &[Option<&Route>],
+    order: &RuleOrder<'_>,
+) {
     let routes = || written.iter().copied().enumerate();
     let rules: Vec<_> = routes()
         .filter_map(|(index, route)| Some((index, route.filter(|route| order.is_rule(route))?)))
@@ -60,7 +70,6 @@ fn with_rules(table: RouteTable, written: &[Option<&Route>], order: &RuleOrder<'
         .iter()
         .filter_map(|(index, _)| table.settings(*index)?.connection.as_ref());
     let ports: Vec<u16> = connections.flat_map(|wanted| &wanted.ports).copied().collect();
-    table
-        .with_other(RulesBelow::new(below.collect()))
-        .with_other((!ports.is_empty()).then(|| DestinationRoutes::inbound(ports)))
+    options.rules_below = RulesBelow::new(below.collect()).map(Arc::new);
+    options.destinations = (!ports.is_empty()).then(|| Arc::new(DestinationRoutes::inbound(ports)));
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::diff::Outline;
-use bellwether_cluster::probe;
+use bellwether_cluster::{Cluster, ClusterOptions, probe};
 use bellwether_config as config;
 use bellwether_core::flow::WindowBudget;
 use bellwether_core::written::WrittenKeys;
@@ -60,51 +60,67 @@ pub struct Plan {
     pub(crate) pattern_bytes: usize,
     /// Reads only what has changed; none if the next reload must read everything.
     pub baseline: Option<config::partial::Baseline>,
-    pub(crate) written: HashMap<Arc<str>, WrittenKeys>,
+    pub(crate) options: OptionsByName,
     pub(crate) has_self_health: bool,
-    pub(crate) not_awaited: std::collections::HashSet<Arc<str>>,
-    pub(crate) postgres: Vec<Arc<str>>,
-    pub(crate) keepalives: HashMap<Arc<str>, Keepalive>,
-    pub(crate) check_steps: HashMap<Arc<str>, Arc<[probe::Step]>>,
-    pub(crate) name_servers: HashMap<Arc<str>, Vec<SocketAddr>>,
     pub(crate) flow_control: config::process::FlowControl,
 }
 
+/// The options of a finished snapshot's clusters, for those who have only the plan.
+#[derive(Debug, Clone)]
+pub(crate) struct OptionsByName(HashMap<Arc<str>, Arc<ClusterOptions>>);
+
+impl OptionsByName {
+    pub(crate) fn of(clusters: &[Arc<Cluster>]) -> Self {
+        let named = |cluster: &Arc<Cluster>| (Arc::clone(&cluster.name), cluster.shared_options());
+        Self(clusters.iter().map(named).collect())
+    }
+
+    fn get(&self, cluster: &str) -> Option<&ClusterOptions> {
+        self.0.get(cluster).map(Arc::as_ref)
+    }
+}
+
 impl Plan {
-    /// Keys that are written for a cluster. Its state gets them when the snapshot is published.
+    /// Keys that are written for a cluster.
     #[must_use]
     pub fn written(&self, cluster: &str) -> WrittenKeys {
-        self.written.get(cluster).copied().unwrap_or_default()
+        self.options
+            .get(cluster)
+            .map_or(WrittenKeys::NONE, |options| options.written)
     }
 
     /// Value of a cluster's `connection_pool.http2_keepalive`.
     #[must_use]
     pub fn keepalive(&self, cluster: &str) -> Option<Keepalive> {
-        self.keepalives.get(cluster).copied()
+        self.options.get(cluster)?.keepalive
     }
 
     /// Value of a cluster's `delays_readiness`.
     #[must_use]
     pub fn delays_readiness(&self, cluster: &str) -> bool {
-        !self.not_awaited.contains(cluster)
+        self.options
+            .get(cluster)
+            .is_none_or(|options| !options.skips_readiness)
     }
 
     /// Value of a cluster's `health_check.steps`.
     #[must_use]
     pub fn check_steps(&self, cluster: &str) -> Option<Arc<[probe::Step]>> {
-        self.check_steps.get(cluster).cloned()
+        self.options.get(cluster)?.check_steps.clone()
     }
 
     /// Value of a cluster's `resolvers`.
     #[must_use]
     pub fn name_servers(&self, cluster: &str) -> Option<Vec<SocketAddr>> {
-        self.name_servers.get(cluster).cloned()
+        self.options.get(cluster)?.name_servers.clone()
     }
 
     /// True if a listener for PostgreSQL uses the cluster.
     #[must_use]
     pub fn is_postgres(&self, cluster: &str) -> bool {
-        self.postgres.iter().any(|name| **name == *cluster)
+        self.options
+            .get(cluster)
+            .is_some_and(|options| options.is_postgres)
     }
 
     /// Applies `runtime.flow_control`.

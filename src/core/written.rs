@@ -3,7 +3,7 @@
 //! A written key is exact, and displaces the automatic rule for the same job. The settings of a policy have the values; this
 //! set tells where a value is more than a default.
 
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A key that displaces an automatic rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum Key {
 
 /// Keys that are written for one route or cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct WrittenKeys(u16);
+pub struct WrittenKeys(u32);
 
 impl WrittenKeys {
     /// Everything is automatic.
@@ -52,14 +52,14 @@ impl WrittenKeys {
     /// Adds `key` if it `is_written`.
     #[must_use]
     pub const fn with(self, key: Key, is_written: bool) -> Self {
-        Self(self.0 | (is_written as u16) << key as u16)
+        Self(self.0 | (is_written as u32) << key as u32)
     }
 
     /// True if `key` is written.
     #[must_use]
     #[inline]
     pub const fn has(self, key: Key) -> bool {
-        self.0 & 1 << key as u16 != 0
+        self.0 & 1 << key as u32 != 0
     }
 
     /// True if a count or a rate of failures ejects endpoints.
@@ -75,7 +75,7 @@ impl WrittenKeys {
 
 /// Written keys in state that outlives a reload. Ordering: Relaxed; a lone value.
 #[derive(Debug, Default)]
-pub struct AtomicKeys(AtomicU16);
+pub struct AtomicKeys(AtomicU32);
 
 impl AtomicKeys {
     /// Keys of the configuration that serves.

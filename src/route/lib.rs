@@ -11,6 +11,7 @@
 //! Paths are compared unchanged, so they must be normalised (dot segments, doubled slashes, needless escapes); the matched path
 //! must be the one that is forwarded.
 
+mod attached;
 mod case;
 mod clients;
 mod host;
@@ -83,7 +84,7 @@ pub struct RouteTable {
     clients: Option<Box<clients::Clients>>,
     prefilter: Option<Box<prefilter::Prefilter>>,
     reads_scheme: bool,
-    other: Vec<Arc<dyn std::any::Any + Send + Sync>>,
+    attached: attached::Attached,
 }
 
 /// Route that did not match, for `explain`.
@@ -111,7 +112,7 @@ impl RouteTable {
         // Without a prefilter the results are the same.
         let prefilter = prefilter::Prefilter::new(&routes).ok().flatten();
         Self {
-            other: self.other.clone(),
+            attached: self.attached.clone(),
             ..Self::with_prefilter(routes, prefilter)
         }
     }
@@ -124,26 +125,8 @@ impl RouteTable {
             prefilter: prefilter.map(Box::new),
             reads_scheme: routes.iter().any(|route| route.is_https.is_some()),
             settings: routes.into_boxed_slice(),
-            other: Vec::new(),
+            attached: attached::Attached::default(),
         }
-    }
-
-    /// Sets or removes the rules of this type, for a listener that routes by more than its requests.
-    #[must_use]
-    pub fn with_other(mut self, rules: Option<impl std::any::Any + Send + Sync>) -> Self {
-        self.set_other(rules);
-        self
-    }
-
-    fn set_other<T: std::any::Any + Send + Sync>(&mut self, rules: Option<T>) {
-        self.other.retain(|known| !known.is::<T>());
-        self.other.extend(rules.map(|rules| Arc::new(rules) as _));
-    }
-
-    /// Those rules, if they are of this type.
-    #[must_use]
-    pub fn other<T: 'static>(&self) -> Option<&T> {
-        self.other.iter().find_map(|rules| rules.downcast_ref())
     }
 
     /// Finds the first route that matches, as an index into the list from which the table was made.

@@ -141,7 +141,7 @@ impl Listener {
 
     /// `match.service` of the route at this index of the table.
     pub fn services_at(&self, index: usize) -> &[String] {
-        let routes = self.table.other::<DestinationRoutes>();
+        let routes = self.options().destinations.as_deref();
         routes
             .and_then(|routes| routes.services.get(index))
             .map_or(&[], Vec::as_slice)
@@ -150,7 +150,7 @@ impl Listener {
     /// Follows the Services of this pod from now on; none if no rule depends on them.
     pub fn own_services(&self) -> Option<OwnServices> {
         let state = &self.inbound_mesh()?.state;
-        self.table.other::<DestinationRoutes>()?;
+        self.options().destinations.as_deref()?;
         Some(OwnServices(
             state.directory.subscribe(),
             state.own_pod.subscribe(),
@@ -202,7 +202,7 @@ impl Listener {
     }
 
     fn copy_for(self: &Arc<Self>, find: impl FnOnce(&DestinationRoutes) -> Option<Destination>) -> Arc<Self> {
-        let Some(routes) = self.table.other::<DestinationRoutes>() else {
+        let Some(routes) = self.options().destinations.as_deref() else {
             return Arc::clone(self);
         };
         let destination = find(routes).unwrap_or(Destination::Other);
@@ -225,11 +225,10 @@ impl Listener {
             ))
         };
         let (kept, conditions): (Vec<usize>, _) = (0..self.table.len()).filter_map(settle).unzip();
+        let mut options = self.options().clone();
+        options.destinations = None;
         Self {
-            table: self
-                .table
-                .with_routes(conditions)
-                .with_other(None::<DestinationRoutes>),
+            table: self.table.with_routes(conditions),
             routes: kept.iter().map(|index| self.routes[*index]).collect(),
             loose_guards: self
                 .loose_guards
@@ -252,5 +251,6 @@ impl Listener {
             metrics: Arc::clone(&self.metrics),
             ..*self
         }
+        .with_options(options)
     }
 }

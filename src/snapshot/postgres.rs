@@ -30,7 +30,7 @@ impl Listener {
             .as_ref()
             .zip(self.postgres())
             .map(|(tcp, postgres)| (&self.name, tcp, postgres));
-        let captured = self.table.other::<CapturedPostgres>().into_iter().flatten();
+        let captured = self.options().captured_postgres.as_deref().into_iter().flatten();
         own.into_iter()
             .chain(captured.map(|(name, tcp, postgres)| (name, tcp, postgres)))
     }
@@ -44,6 +44,6 @@ impl Listener {
     /// Set if the listener speaks PostgreSQL. It has `tcp` too.
     #[must_use]
     pub fn postgres(&self) -> Option<&Postgres> {
-        self.table.other()
+        self.options().postgres.as_deref()
     }
 }

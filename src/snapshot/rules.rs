@@ -20,7 +20,7 @@ impl RulesBelow {
 impl Listener {
     /// Indices of the rules that also hold for what the route at this index takes.
     pub(super) fn rules_below(&self, index: usize) -> &[usize] {
-        let all = self.table.other::<RulesBelow>();
+        let all = self.options().rules_below.as_ref();
         all.and_then(|all| all.0.get(index)).map_or(&[], Vec::as_slice)
     }
 

@@ -7,7 +7,7 @@ mod sessions;
 mod troubles;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bellwether_core::Moment;
@@ -62,18 +62,6 @@ const fn is_outage(failure: &Failure) -> bool {
 }
 
 impl Cluster {
-    /// Says whether a listener speaks PostgreSQL to the cluster, before it serves. TLS then has to be requested.
-    pub fn set_postgres(&self, is_postgres: bool) {
-        // Ordering: Relaxed; the snapshot is published afterwards.
-        self.state.is_postgres.store(is_postgres, Ordering::Relaxed);
-    }
-
-    /// True if one does.
-    #[must_use]
-    pub fn is_postgres(&self) -> bool {
-        self.state.is_postgres.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn database(&self) -> Option<&DatabaseSettings> {
         Some(self.leadership.as_ref()?.sources.database()?)
     }

@@ -90,7 +90,7 @@ impl EndpointCheck {
         Self {
             target: CheckTarget::of(cluster, endpoint),
             settings,
-            steps: cluster.state.check_steps.lock().clone(),
+            steps: cluster.check_steps(),
         }
     }
 
@@ -112,13 +112,6 @@ impl EndpointCheck {
         };
         let connecting = Box::pin(dial(target, settings.port, settings.tls.as_ref(), &[]));
         steps::check(connecting, steps, timeout).await.into()
-    }
-}
-
-impl Cluster {
-    /// Sets the steps of the health check, before the cluster serves.
-    pub fn set_check_steps(&self, steps: Option<Arc<[Step]>>) {
-        *self.state.check_steps.lock() = steps;
     }
 }
 

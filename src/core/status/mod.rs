@@ -6,7 +6,7 @@
 //! Users are said to get errors only if some did in the last [`PRESENT`] seconds, or if a source that does not depend on
 //! requests says that they would.
 //!
-//! To add a cause, add a variant of [`Notice`] with its sentences. An endpoint that a source takes out of service needs
+//! To add a cause, add a file that makes its [`Finding`]. An endpoint that a source takes out of service needs
 //! nothing: the evidence of that source is shown.
 
 mod acme;
