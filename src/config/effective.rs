@@ -107,8 +107,7 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
         {
             super::by_preset::complete(&mut policy, &clusters[index].1);
         }
-        complete_backoff(&mut policy);
-        complete_breaker(&mut policy);
+        complete_policy(&mut policy);
         policy
     });
     let policies = policies.collect();
@@ -139,7 +138,9 @@ fn complete_hold(cluster: &mut Cluster, outlasts_patroni: bool) {
     }
 }
 
-pub(super) fn complete_breaker(policy: &mut Policy) {
+/// Fills in the defaults that depend on other keys of the policy.
+pub(super) fn complete_policy(policy: &mut Policy) {
+    complete_backoff(policy);
     if let Some(breaker) = &mut policy.circuit_breaker.value {
         let mut completed = CircuitBreaker::clone(breaker);
         complete(&mut completed);

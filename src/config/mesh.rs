@@ -90,12 +90,13 @@ pub fn with_services(
     // Rules for callers are not meant for the own application.
     policy.allow = lowered::<Route>("{}", out)?.policy.allow;
     effective::keep_only_written_timeouts(&mut policy);
-    effective::complete_breaker(&mut policy);
     let mut extended = document.clone();
     let mut routes = Vec::new();
     for service in services {
         routes.push(placed(Route {
             name: Some(placed(service.name.to_owned())),
+            // It belongs to no listener; without this it would count as inbound.
+            listeners: Some(placed(Many::default())),
             cluster: Some(placed(service.written_cluster.unwrap_or(service.name).to_owned())),
             ..lowered("{}", out)?
         }));
@@ -112,6 +113,7 @@ pub fn with_services(
         {
             super::by_preset::complete(&mut policy, &document.effective.clusters[index].1);
         }
+        effective::complete_policy(&mut policy);
         policy
     });
     extended.effective.policies = policies.collect();
