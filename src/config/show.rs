@@ -30,6 +30,7 @@ pub fn yaml(document: &Document, only: Option<&str>, origin: bool) -> Result<Str
         found: &document.diagnostics,
         origin,
         anchors: HashMap::new(),
+        inherited: HashSet::new(),
         paths: document.diagnostics.sources.noted.paths.iter().copied().collect(),
         out: String::new(),
     };
@@ -38,6 +39,7 @@ pub fn yaml(document: &Document, only: Option<&str>, origin: bool) -> Result<Str
         .split('.')
         .filter(|part| !part.is_empty())
         .collect();
+    writer.begin_section(parts.first().unwrap_or(&""), document);
     let count = document.config.routes.len();
     let (mut shown, rest) = match &*parts {
         [] => {
@@ -203,6 +205,8 @@ struct Writer<'a> {
     origin: bool,
     /// Values that were set aside, by their position.
     anchors: HashMap<Span, Anchor>,
+    /// Positions of the values of `defaults` and `policies`, while routes or clusters are written.
+    inherited: HashSet<Span>,
     /// Positions of the names of files.
     paths: HashSet<Span>,
     out: String,
@@ -215,6 +219,7 @@ impl Writer<'_> {
             return;
         };
         for (key, first, span) in rows {
+            self.begin_section(&key, document);
             if key == "routes" {
                 self.out.push_str("routes:\n");
                 self.routes(document, 1);
@@ -226,6 +231,22 @@ impl Writer<'_> {
                     self.entry(&quoted(name), &cluster.show(), name.span, 1);
                 }
             }
+        }
+    }
+
+    fn begin_section(&mut self, key: &str, document: &Document) {
+        fn note(shown: &ShownValue, spans: &mut HashSet<Span>) {
+            if let ShownValue::Map(rows) = shown {
+                for (_, value, span) in rows.iter().filter(|(.., span)| span.is_written()) {
+                    spans.insert(*span);
+                    note(value, spans);
+                }
+            }
+        }
+        self.inherited.clear();
+        if matches!(key, "routes" | "clusters") {
+            note(&document.config.defaults.value.show(), &mut self.inherited);
+            note(&document.config.policies.value.show(), &mut self.inherited);
         }
     }
 
@@ -332,7 +353,7 @@ impl Writer<'_> {
                 self.map(&shares, depth + 1);
             }
             ShownValue::Map(rows) if !rows.is_empty() => {
-                match span.is_written() {
+                match span.is_written() && !self.inherited.contains(&span) {
                     true => self.out.extend([&*indent, key, ":\n"]),
                     false => self.line(&format!("{indent}{key}:"), span),
                 }
@@ -371,6 +392,9 @@ impl Writer<'_> {
         let mark = if span.is_written() { "" } else { MARK };
         if self.origin || !span.is_written() {
             let _infallible = write!(self.out, "  # {}{mark}", self.found.sources.origin(span));
+        }
+        if self.inherited.contains(&span) {
+            self.out.extend(["  # inherited", MARK]);
         }
         self.out.push('\n');
     }

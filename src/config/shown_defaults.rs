@@ -1,7 +1,8 @@
 //! Defaults in the output of `config show` that is read as a configuration.
 //!
 //! A written key displaces an automatic rule, even with the value of its default. So `config show` marks each default with a
-//! comment, which other readers of YAML ignore. Here a marked key is left out again, if that gives it the value on its line.
+//! comment, which other readers of YAML ignore, and likewise what a route or cluster inherits.
+//! Here a marked key is left out again, if that gives it the value on its line.
 //!
 //! Invariant: a key has the value that its line shows, marked or not.
 
@@ -13,8 +14,9 @@ use super::table::{Cx, Lower as _, ShownValue};
 use super::yaml::{Key, Node, NodeKind};
 use super::{Config, effective, show};
 
-/// End of the comment, after `# default` or `# profile`.
+/// End of the comment, after one of `ORIGINS`.
 pub(crate) const MARK: &str = ", unless changed";
+const ORIGINS: [&str; 3] = ["# default", "# profile", "# inherited"];
 
 /// The marked lines of a configuration.
 pub(crate) struct MarkedLines {
@@ -32,7 +34,7 @@ impl MarkedLines {
             for (at, _) in source.text.match_indices(MARK) {
                 let (before, after) = (&source.text[..at], &source.text[at + MARK.len()..]);
                 let after = after.trim_start_matches([' ', '\t', '\r']);
-                if (before.ends_with("# default") || before.ends_with("# profile"))
+                if ORIGINS.iter().any(|origin| before.ends_with(origin))
                     && (after.is_empty() || after.starts_with('\n'))
                 {
                     lines.push(Span::new(file, before.rfind('\n').map_or(0, |end| end + 1), at));
