@@ -56,6 +56,8 @@ mod tests;
 mod tls;
 mod traces;
 mod transaction;
+#[cfg(test)]
+mod ways_tests;
 mod workload;
 mod written;
 

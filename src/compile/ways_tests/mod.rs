@@ -1,0 +1,376 @@
+//! Every key of a route, a cluster and a listener means the same by every way to a snapshot. A start is the oracle.
+
+mod keys;
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use bellwether_config::{ConfigReader, Document, render, show};
+use bellwether_discovery::DiscoveredEndpoint;
+use bellwether_discovery::kubernetes::CalledPort;
+use bellwether_snapshot::StateStore;
+use bellwether_snapshot::blueprint::Blueprint;
+use serde_json::{Value, json};
+
+use self::keys::{Key, Noun};
+use super::test_pki::Authority;
+use super::{Compiled, compile, compile_changes, mesh};
+
+/// Keys of `defaults.cluster` that a followed Service takes, as docs/mesh.md lists them, and more if later keys join them.
+const OF_SERVICES: [&str; 9] = [
+    "load_balancing",
+    "outlier_detection",
+    "panic",
+    "slow_start",
+    "connect_timeout",
+    "connection_pool",
+    "limits",
+    "adaptive_concurrency",
+    "retry_budget",
+];
+
+/// A folder with the files that keys can name, and the state that all compilations share.
+struct Lab {
+    authority: Authority,
+    registry: StateStore,
+}
+
+type Outcome<T> = Result<T, String>;
+
+impl Lab {
+    fn new() -> Self {
+        let mut authority = Authority::new("test");
+        keys::write_files(&mut authority);
+        Self {
+            authority,
+            registry: super::tests::registry(),
+        }
+    }
+
+    fn write(&self, name: &str, text: &str) -> PathBuf {
+        let path = self.authority.folder().join(name);
+        std::fs::write(&path, text).unwrap();
+        path
+    }
+
+    fn read(&self, text: &str) -> Outcome<Document> {
+        let read = ConfigReader::new().read(&self.write("main.yaml", text));
+        read.map_err(|found| render::text(&found, render::Look::default()))
+    }
+
+    fn load(&self, document: &Document, running: Option<&Compiled>) -> Outcome<Compiled> {
+        let mut out = document.diagnostics.clone();
+        let compiled = match running {
+            None => compile(document, &self.registry, 1, &mut out),
+            Some(old) => compile_changes(document, &self.registry, (&old.snapshot, &old.plan), &mut out),
+        };
+        compiled.ok_or_else(|| render::text(&out, render::Look::default()))
+    }
+
+    fn start(&self, file: &Value) -> Outcome<Compiled> {
+        self.load(&self.read(&file.to_string())?, None)
+    }
+
+    fn reload(&self, from: &Value, to: &Value) -> Outcome<Compiled> {
+        let running = self.start(from)?;
+        self.load(&self.read(&to.to_string())?, Some(&running))
+    }
+
+    /// Two reloads of a large configuration: one brings the key, and one changes another route. None unless one is partial.
+    fn partial_reloads(&self, from: &Value, to: &Value) -> Outcome<Option<Compiled>> {
+        let write = |file: &Value, status: u32| {
+            let page = |n| json!({ "name": format!("p{n}"), "match": { "host": format!("p{n}.test") }, "listeners": "side", "direct_response": { "status": if n == 0 { status } else { 200 } } });
+            self.write(
+                "pages.yaml",
+                &json!({ "routes": Vec::from_iter((0..100).map(page)) }).to_string(),
+            );
+            let mut file = file.clone();
+            file["include"] = json!("pages.yaml");
+            self.write("main.yaml", &file.to_string());
+            file.to_string()
+        };
+        let mut running = self.load(&self.read(&write(from, 200))?, None)?;
+        let mut was_partial = false;
+        for status in [200, 404] {
+            let text = write(to, status);
+            let changes = (running.plan.baseline.as_ref()).and_then(|baseline| baseline.read_changes());
+            was_partial |= changes
+                .as_ref()
+                .is_some_and(|document| document.partial().is_some());
+            running = self.load(&changes.map_or_else(|| self.read(&text), Ok)?, Some(&running))?;
+        }
+        Ok(was_partial.then_some(running))
+    }
+
+    fn new_members(&self, file: &Value) -> Outcome<Compiled> {
+        let mut compiled = self.start(file)?;
+        let endpoints = compiled.snapshot.cluster_named("app").unwrap().endpoints.iter();
+        let members = Vec::from_iter(endpoints.map(|endpoint| DiscoveredEndpoint {
+            address: endpoint.address.clone(),
+            host: None,
+            weight: endpoint.weight,
+            zone: endpoint.zone.clone(),
+            priority: endpoint.priority,
+            labels: endpoint.labels.clone(),
+        }));
+        for members in [&[], &members[..]] {
+            (compiled.snapshot).set_members("app", members, &self.registry, self.registry.now());
+        }
+        Ok(compiled)
+    }
+
+    fn show(&self, file: &Value) -> Outcome<String> {
+        show::yaml(&self.read(&file.to_string())?, None, false)
+    }
+
+    fn shown(&self, file: &Value) -> Outcome<Compiled> {
+        self.load(
+            &self.read(&self.show(file)?.replace("\"***\"", keys::SECRET))?,
+            None,
+        )
+    }
+
+    /// A followed Service under the defaults of `inherited`, from that file and from its shown form, and its oracle: a route and
+    /// a cluster that are written for the Service, with the key of `own`.
+    fn followed(&self, key: &Key, own: &Value, inherited: &Value) -> Outcome<[String; 3]> {
+        const NAME: &str = "orders.shop:80";
+        let mut mesh = keys::parse(
+            "{ listeners: { out: { address: ':15001', direction: outbound, original_destination: true } }, \
+             identity: { cert: web.crt, key: web.key, ca: ca.pem }, mesh: { mode: permissive, server: 'http://127.0.0.1:1', namespace: shop } }",
+        );
+        mesh["clusters"] = json!({ "other": own["clusters"]["other"] });
+        let mut written = mesh.clone();
+        written["routes"] = json!([{ "name": "r", "listeners": "out", "cluster": "app" }]);
+        written["clusters"]["app"] =
+            keys::parse("{ service: {}, discovery: { kubernetes: { service: orders, namespace: shop } } }");
+        *key.top_in(&mut written) = key.top_in(&mut own.clone()).take();
+        mesh["defaults"] = inherited["defaults"].clone();
+        let port = CalledPort {
+            service: "orders".into(),
+            namespace: "shop".into(),
+            is_own_namespace: true,
+            number: 80,
+            name: String::new(),
+            target: None,
+            is_only: true,
+            is_http: Some(true),
+            is_sticky: false,
+            is_node_local: false,
+        };
+        let follow = |Compiled {
+                          mut snapshot,
+                          mut plan,
+                      }| {
+            let running = snapshot.clone();
+            let followed = [(NAME.into(), port.clone())];
+            mesh::follow(&followed, &mut snapshot, &mut plan, &running, &self.registry)
+                .map_err(|found| render::text(&found, render::Look::default()))?;
+            Outcome::Ok(settings(&Compiled { snapshot, plan }, NAME, NAME))
+        };
+        let oracle = settings(&self.start(&written)?, "r", "app");
+        Ok([oracle, follow(self.start(&mesh)?)?, follow(self.shown(&mesh)?)?])
+    }
+}
+
+/// What is compiled for a route and a cluster, without their names.
+fn settings(Compiled { snapshot, plan }: &Compiled, route: &str, name: &str) -> String {
+    let cluster = snapshot.cluster_named(name).unwrap();
+    let compiled = snapshot.routes.iter().find(|known| &*known.name == route);
+    let probe = plan.probes.iter().find(|probe| &*probe.cluster == name);
+    let views = (
+        (
+            plan.written(name),
+            plan.keepalive(name),
+            plan.delays_readiness(name),
+        ),
+        (
+            plan.check_steps(name),
+            plan.name_servers(name),
+            plan.is_postgres(name),
+        ),
+    );
+    let text = format!(
+        "{compiled:?} {:?} {:?} {views:?} {probe:?}",
+        Blueprint::of(cluster),
+        cluster.options()
+    );
+    [route, name].iter().fold(without_state(&text), |text, name| {
+        text.replace(&format!("\"{name}\""), "_")
+            .replace(&format!("/{name}\""), "/_\"")
+    })
+}
+
+/// The same with all else that the keys of the route `r`, the cluster `app` and the listener `web` can change.
+fn everything(compiled: &Compiled) -> String {
+    let Compiled { snapshot, plan } = compiled;
+    let mut text = settings(compiled, "r", "app");
+    for endpoint in &snapshot.cluster_named("app").unwrap().endpoints {
+        let place = (&endpoint.address, &endpoint.zone, &endpoint.labels);
+        write!(
+            text,
+            " {place:?} {} {} {:?}",
+            endpoint.weight, endpoint.priority, endpoint.guards
+        )
+        .unwrap();
+    }
+    let listener = snapshot.listener("web").unwrap();
+    let discovery = plan.discovery.iter().find(|task| &*task.cluster == "app");
+    write!(text, " {listener:?} {discovery:?} {:?}", snapshot.replication).unwrap();
+    without_state(&text)
+}
+
+/// A description without the fields that hold what is learned, counted or drawn at random.
+fn without_state(mut text: &str) -> String {
+    const FIELDS: [&str; 9] = [
+        " state: ",
+        " metrics: ",
+        "_metrics: ",
+        " breaker: Breaker ",
+        " buckets: ",
+        " seed: ",
+        " writer: ",
+        " queue: ",
+        " stores: ",
+    ];
+    let mut kept = String::new();
+    while let Some(start) = text.find(": ") {
+        let is_state = FIELDS.iter().any(|field| {
+            let (name, value) = field.split_at(field.find(": ").unwrap());
+            text[..start].ends_with(name) && text[start..].starts_with(value)
+        });
+        kept.push_str(&text[..start + 2]);
+        text = &text[start + 2..];
+        if is_state {
+            let mut depth = 0;
+            let is_end = |sign| {
+                depth += i32::from(b"([{".contains(&sign)) - i32::from(b")]}".contains(&sign));
+                depth < 0 || (depth == 0 && sign == b',')
+            };
+            text = &text[text.bytes().position(is_end).unwrap_or(text.len())..];
+        }
+    }
+    kept + text
+}
+
+/// The first place at which two texts differ.
+fn difference(wanted: &str, got: &str) -> Option<String> {
+    let same = wanted
+        .bytes()
+        .zip(got.bytes())
+        .take_while(|(one, other)| one == other)
+        .count();
+    let around = |text: &str| {
+        String::from_utf8_lossy(&text.as_bytes()[same.saturating_sub(90)..text.len().min(same + 50)])
+            .into_owned()
+    };
+    (wanted != got).then(|| format!("\n  wanted …{}\n  got    …{}", around(wanted), around(got)))
+}
+
+/// A valid file with the key and one without it, whose snapshots differ.
+fn trial(lab: &Lab, key: &Key) -> Outcome<(Value, Value)> {
+    let mut why = "no file".to_owned();
+    for (without, with) in key.files() {
+        match lab.start(&with) {
+            Ok(compiled) => {
+                let without = Some(without)
+                    .filter(|file| lab.start(file).is_ok())
+                    .unwrap_or_else(keys::plain_file);
+                // No description tells the values of a secret apart.
+                let secrets = |file| lab.show(file).map(|shown| shown.matches("***").count());
+                if everything(&compiled) != everything(&lab.start(&without)?)
+                    || secrets(&with) != secrets(&without)
+                {
+                    return Ok((without, with));
+                }
+                why = format!("it has no effect in {with}");
+            }
+            Err(errors) if why == "no file" => why = errors,
+            Err(_) => {}
+        }
+    }
+    Err(format!("give it a sample in keys.rs; {why}"))
+}
+
+/// Compares all ways for one key, and returns the names of those that apply.
+fn compare_ways(key: &Key, faults: &mut Vec<String>) -> Outcome<Vec<&'static str>> {
+    let lab = Lab::new();
+    let (without, with) = trial(&lab, key)?;
+    let mut applied = Vec::new();
+    let mut compare = |way: &'static str, wanted: &str, got: Outcome<String>| {
+        applied.push(way);
+        let fault = got.map_or_else(Some, |got| difference(wanted, &got));
+        faults.extend(fault.map(|fault| format!("{key} by {way}: {fault}")));
+    };
+    let all = |compiled: Outcome<Compiled>| compiled.map(|compiled| everything(&compiled));
+    let wanted = all(lab.start(&with))?;
+    compare("a reload", &wanted, all(lab.reload(&without, &with)));
+    compare(
+        "a reload that removes it",
+        &all(lab.start(&without))?,
+        all(lab.reload(&with, &without)),
+    );
+    compare("config show", &wanted, all(lab.shown(&with)));
+    if let Some(compiled) = lab.partial_reloads(&without, &with).transpose() {
+        compare("a partial reload", &wanted, all(compiled));
+    }
+    if key.is_inherited() {
+        let mut inherited = with.clone();
+        let block = json!({ key.top(): key.take_top(&mut inherited) });
+        if key.noun == Noun::Route {
+            let mut named = inherited.clone();
+            named["policies"]["p"] = block.clone();
+            named["routes"][0]["policy"] = json!("p");
+            compare("a policy", &wanted, all(lab.start(&named)));
+        }
+        inherited["defaults"][key.noun.name()] = block;
+        compare("defaults", &wanted, all(lab.start(&inherited)));
+        compare("shown defaults", &wanted, all(lab.shown(&inherited)));
+        let is_followed = match key.noun {
+            Noun::Route => key.top() != "allow",
+            _ => OF_SERVICES.contains(&key.top()) || key.is_later(),
+        };
+        // A key that needs more than its own block, such as a leader, is not for a Service.
+        if is_followed && let Ok([oracle, followed, shown]) = lab.followed(key, &with, &inherited) {
+            compare("a followed Service", &oracle, Ok(followed));
+            compare("a shown mesh", &oracle, Ok(shown));
+        }
+    }
+    compare("new members", &wanted, all(lab.new_members(&with)));
+    Ok(applied)
+}
+
+#[test]
+fn every_key_means_the_same_by_every_way() {
+    let (mut faults, mut counts) = (Vec::new(), std::collections::BTreeMap::new());
+    for key in keys::all() {
+        match compare_ways(&key, &mut faults) {
+            Ok(ways) => ways
+                .into_iter()
+                .for_each(|way| *counts.entry(way).or_insert(0) += 1),
+            Err(why) => faults.push(format!("{key}: {why}")),
+        }
+    }
+    assert!(faults.is_empty(), "{}\n{counts:?}", faults.join("\n"));
+    assert!(
+        counts.len() == 10 && counts.values().all(|keys| *keys >= 80),
+        "{counts:?}"
+    );
+}
+
+#[test]
+fn a_path_of_an_included_file_is_shown_from_the_main_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let main = folder.path().join("main.yaml");
+    std::fs::create_dir(folder.path().join("site")).unwrap();
+    std::fs::write(folder.path().join("site/page"), "").unwrap();
+    std::fs::write(
+        folder.path().join("site/a.yaml"),
+        "routes: [{ direct_response: { body_file: page } }]",
+    )
+    .unwrap();
+    std::fs::write(&main, "listeners: { web: ':8080' }\ninclude: site/a.yaml").unwrap();
+    let shown = show::yaml(&ConfigReader::new().read(&main).unwrap(), None, false).unwrap();
+    assert!(shown.contains("body_file: site/page\n"), "{shown}");
+    std::fs::write(&main, shown).unwrap();
+    assert!(ConfigReader::new().read(&main).is_ok());
+}
