@@ -248,7 +248,7 @@ object! {
         open_duration: Sp<Duration> = "1s" in (1, u32::MAX);
         /// if longer than `open_duration`, each further opening lasts twice as long, up to this; 60s with an endpoint scope without `open_duration`
         max_open_duration: Sp<Duration> = "1s" as "as `open_duration`" in (1, u32::MAX);
-        /// probes that must succeed before it closes; 3 if other rules than `outage` are set
+        /// probes before it closes, of which `failure_rate` says how many may fail; 3 if other rules than `outage` are set
         half_open_requests: Sp<u32> = "1" in (1, 1_000);
         /// concurrent probes, not counting those without a response for `open_duration`
         half_open_max_in_flight: Sp<u32> = "1" in (1, 1_000);

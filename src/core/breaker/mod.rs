@@ -3,7 +3,7 @@
 //! ```text
 //!          trip                            open_until passed
 //! CLOSED ───────▶ OPEN ◀──────────────┐ ─────────────────────▶ HALF_OPEN
-//!   ▲  ▲           ▲   a probe failed └──────────────────────────┘ │
+//!   ▲  ▲           ▲    probes failed └──────────────────────────┘ │
 //!   │  └───────────┼── ramp done ─── RECOVERING ◀── probes went well
 //!   └── (no ramp) ─┼───────────────────────────────────────────────┘
 //!                  └── trip again ───────┘         (open means refusing)
@@ -139,6 +139,7 @@ struct LockedState {
     next_ticket: u64,
     passed: u32,
     failed: u32,
+    slow: u32,
     /// True after a success since the ramp began.
     ramp_success: bool,
     alike: Alike,
@@ -189,6 +190,7 @@ impl Breaker {
                 next_ticket: 0,
                 passed: 0,
                 failed: 0,
+                slow: 0,
                 ramp_success: false,
                 alike: Alike::default(),
             }),
@@ -348,10 +350,10 @@ impl Breaker {
                 if now < self.until() {
                     return None;
                 }
-                if !inner.probes.is_empty() {
+                if !inner.probes.is_empty() || settings.rejects_probes(inner.judged()) {
                     return Some(self.reopen(inner, settings, BreakerCause::HalfOpenTimeout, None, now));
                 }
-                // Hardly any calls came. The results were good, or there were none: neither is a reason to refuse calls.
+                // Hardly any calls came. The results were good enough, or there were none: neither is a reason to refuse calls.
                 Some(if inner.passed > 0 {
                     self.close_or_ramp(inner, settings, now)
                 } else {
@@ -500,6 +502,7 @@ impl Breaker {
         inner.probes.clear();
         inner.passed = 0;
         inner.failed = 0;
+        inner.slow = 0;
         inner.ramp_success = false;
         let before = self.view();
         let counts = self.window.counts(now);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::settings::BreakerSettings;
 use super::{Breaker, LockedState};
 use crate::moment::Moment;
+use crate::window::WindowCounts;
 
 /// Permission for one call to pass. Dropping it without a result says nothing about the call, and frees its place.
 #[derive(Debug)]
@@ -78,9 +79,18 @@ impl Breaker {
 }
 
 impl LockedState {
+    /// Results of the probes of this half-open period.
+    pub(super) const fn judged(&self) -> WindowCounts {
+        WindowCounts {
+            total: self.passed + self.failed + self.slow,
+            failed: self.failed,
+            slow: self.slow,
+        }
+    }
+
     /// True if one more probe may run. Probes without a result for too long do not count.
     pub(super) fn has_place(&self, settings: &BreakerSettings, now: Moment) -> bool {
-        let judged = (self.passed + self.failed) as usize;
+        let judged = self.judged().total as usize;
         let under_way = self.probes.iter().filter(|(_, silent)| now < *silent).count();
         under_way < settings.max_in_flight.max(1) as usize
             && judged + under_way < settings.probes.max(1) as usize

@@ -123,6 +123,7 @@ impl Breaker {
                 next_ticket: 0,
                 passed: saved.passed.min(u32::MAX / 2),
                 failed: 0,
+                slow: 0,
                 ramp_success: saved.ramp_success,
                 alike: Alike::default(),
             }),

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use super::state::BreakerCause;
 use crate::mode::Mode;
+use crate::window::WindowCounts;
 
 /// Conditions on which a breaker opens and closes.
 ///
@@ -28,7 +30,7 @@ pub struct BreakerSettings {
     pub open: Duration,
     /// Longest time for which the breaker stays open.
     pub max_open: Duration,
-    /// Number of successful probes that close the breaker.
+    /// Number of probes after which the breaker closes, unless their results have opened it again.
     pub probes: u32,
     /// Largest number of concurrent probes.
     pub max_in_flight: u32,
@@ -67,5 +69,22 @@ impl BreakerSettings {
     #[must_use]
     pub const fn is_for_outages(&self) -> bool {
         self.failure_rate.is_none() && self.slow_rate.is_none() && self.consecutive.is_none()
+    }
+
+    /// The rate that these calls reach, if any.
+    pub(super) fn rate_reached(&self, counts: WindowCounts) -> Option<BreakerCause> {
+        if self.failure_rate.is_some_and(|rate| counts.failure_rate() >= rate) {
+            Some(BreakerCause::FailureRate)
+        } else if self.slow_rate.is_some_and(|rate| counts.slow_rate() >= rate) {
+            Some(BreakerCause::SlowRate)
+        } else {
+            None
+        }
+    }
+
+    /// True if these probes open the breaker again. Without a rate that allows some failures, one is enough.
+    pub(super) fn rejects_probes(&self, probes: WindowCounts) -> bool {
+        (probes.failed > 0 && self.failure_rate.is_none())
+            || (probes.failed + probes.slow > 0 && self.rate_reached(probes).is_some())
     }
 }

@@ -1057,3 +1057,66 @@ fn a_row_goes_on_in_another_process() {
         assert_eq!(next.state(), state, "{failing_for:?}");
     }
 }
+
+/// A breaker with ten probes and no ramp, at the end of its open time.
+fn before_ten_probes(settings: BreakerSettings) -> World {
+    let mut world = World::new(BreakerSettings {
+        probes: 10,
+        ramp: None,
+        ..settings
+    });
+    world.calls(10, FAILURE);
+    world.calls(20, AttemptOutcome::Slow);
+    assert_eq!(world.breaker.state(), BreakerState::Open);
+    world.wait(5_000);
+    world
+}
+
+#[test]
+fn probes_are_judged_by_the_rules_that_open_the_breaker() {
+    use BreakerState::{Closed, HalfOpen, Open};
+    let with = |failure_rate, slow_rate, consecutive| BreakerSettings {
+        failure_rate,
+        slow_rate,
+        consecutive,
+        ..rates()
+    };
+    let half = Some(0.5);
+    for (settings, probes, state) in [
+        (with(half, None, None), "FFFF.....", HalfOpen),
+        (with(half, None, None), "FFFF......", Closed),
+        (with(half, None, None), "......FFFF", Closed),
+        (with(half, None, None), "F.F.F.F.F", Open),
+        (with(half, None, None), "SSSSSSSSSS", Closed),
+        (with(half, half, None), "FFFFSSSS..", Closed),
+        (with(half, half, None), "SSSSS", Open),
+        (with(None, half, None), "SSSS......", Closed),
+        (with(None, half, None), ".F", Open),
+        (with(half, None, Some(2)), "F.F.F.F...", Closed),
+        (with(half, None, Some(2)), ".FF", Open),
+        (with(None, None, Some(2)), ".F", Open),
+    ] {
+        let mut world = before_ten_probes(settings);
+        for probe in probes.chars() {
+            let outcome = match probe {
+                'F' => FAILURE,
+                'S' => AttemptOutcome::Slow,
+                _ => AttemptOutcome::Success,
+            };
+            assert!(world.call(outcome), "{probes}");
+        }
+        assert_eq!(world.breaker.state(), state, "{probes} {:?}", world.settings);
+    }
+}
+
+#[test]
+fn too_few_probes_are_judged_by_their_rate_in_the_end() {
+    for (good, state) in [(1, BreakerState::Open), (2, BreakerState::Closed)] {
+        let mut world = before_ten_probes(rates());
+        world.call(FAILURE);
+        world.calls(good, AttemptOutcome::Success);
+        world.wait(60_000);
+        world.tick();
+        assert_eq!(world.breaker.state(), state);
+    }
+}

@@ -11,7 +11,7 @@ use crate::moment::Moment;
 use crate::outcome::AttemptOutcome;
 use crate::rng::Prng;
 use crate::sync::Ordering;
-use crate::window::CallResult;
+use crate::window::{CallResult, WindowCounts};
 
 impl Breaker {
     /// Records the outcome of a call. Called at the head of the response, so that long responses count too; see
@@ -150,16 +150,7 @@ impl Breaker {
         if counts.total < settings.min_requests.max(1) {
             return None;
         }
-        if settings
-            .failure_rate
-            .is_some_and(|rate| counts.failure_rate() >= rate)
-        {
-            Some(BreakerCause::FailureRate)
-        } else if settings.slow_rate.is_some_and(|rate| counts.slow_rate() >= rate) {
-            Some(BreakerCause::SlowRate)
-        } else {
-            None
-        }
+        settings.rate_reached(counts)
     }
 
     /// Applies the result of a probe, or without a place that of a call unlike the failed ones.
@@ -172,13 +163,13 @@ impl Breaker {
         traits_of: LazyTraits<'_>,
         now: Moment,
     ) -> Option<Transition> {
-        let is_good = match outcome {
+        let result = match outcome {
             AttemptOutcome::Ignored => return None,
-            AttemptOutcome::Success => true,
-            AttemptOutcome::Slow => settings.slow_rate.is_none(),
-            AttemptOutcome::Failure(_) | AttemptOutcome::Pushback(_) => false,
+            AttemptOutcome::Slow if settings.slow_rate.is_some() => CallResult::Slow,
+            AttemptOutcome::Success | AttemptOutcome::Slow => CallResult::Good,
+            AttemptOutcome::Failure(_) | AttemptOutcome::Pushback(_) => CallResult::Failed,
         };
-        let traits = (!is_good && settings.is_for_outages()).then(traits_of);
+        let traits = (result != CallResult::Good && settings.is_for_outages()).then(traits_of);
         self.locked(|inner| {
             let view = self.view();
             let state = BreakerState::from_bits(view);
@@ -194,20 +185,37 @@ impl Breaker {
             if let Some(traits) = traits {
                 inner.alike.failed(traits);
             }
-            if is_good {
-                let passed = inner.passed + 1;
-                if passed >= settings.probes.max(1) {
-                    return Some(self.close_or_ramp(inner, settings, now));
-                }
-                let change =
-                    (state == BreakerState::Open).then(|| self.half_open(inner, BreakerCause::Invited, now));
-                inner.passed = passed;
-                return change;
+            match result {
+                CallResult::Good => inner.passed += 1,
+                _ if !is_present => return None,
+                CallResult::Slow => inner.slow += 1,
+                CallResult::Failed => inner.failed += 1,
             }
-            is_present.then(|| {
-                inner.failed += 1;
-                self.reopen(inner, settings, BreakerCause::ProbeFailed, hint(outcome), now)
-            })
+            let in_a_row = if result == CallResult::Failed {
+                self.row.fail(now).failures
+            } else {
+                self.row.end();
+                0
+            };
+            let (judged, wanted) = (inner.judged(), settings.probes.max(1));
+            // The probes that are still to come count as good, so none is sent once the verdict is certain.
+            let at_best = WindowCounts {
+                total: judged.total.max(wanted),
+                ..judged
+            };
+            if settings.rejects_probes(at_best)
+                || settings.consecutive.is_some_and(|most| in_a_row >= most.max(1))
+            {
+                return Some(self.reopen(inner, settings, BreakerCause::ProbeFailed, hint(outcome), now));
+            }
+            if judged.total >= wanted {
+                return Some(self.close_or_ramp(inner, settings, now));
+            }
+            let passed = inner.passed;
+            let change =
+                (state == BreakerState::Open).then(|| self.half_open(inner, BreakerCause::Invited, now));
+            inner.passed = passed;
+            change
         })
     }
 
