@@ -1,7 +1,7 @@
 //! Effect of rate and concurrency limits on a request that is explained. Nothing is taken or counted.
 
 use bellwether_core::Moment;
-use bellwether_core::limit::{PlaceOwner as _, RequestClass};
+use bellwether_core::limit::PlaceOwner as _;
 
 use bellwether_route::{KeySource, RequestView};
 use bellwether_snapshot::{Route, Snapshot};
@@ -29,7 +29,7 @@ pub(super) fn of_route(route: &Route, view: &RequestView<'_>, now: Moment) -> Op
             "would be refused with {status} rate_limited: the limit by {name} is used up"
         ));
     }
-    let running = route.state.places().of(RequestClass::Brief).in_flight();
+    let running = route.state.places().in_flight();
     (running >= route.priority.share(route.max_in_flight?)).then(|| {
         format!("would be refused with 503 overflow: the route is at its limit, with {running} in flight")
     })

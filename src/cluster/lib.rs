@@ -125,7 +125,7 @@ pub struct Ask<'a> {
     pub needs: AttemptNeeds,
     /// Priority of the request, which decides how much of a limit it may use.
     pub priority: Priority,
-    /// Expected duration, which decides under which of the two limits the request counts.
+    /// Expected duration, which decides whether the adaptive limit applies.
     pub request_class: RequestClass,
     /// Index of the breaker that the attempt has to pass, among those of each endpoint.
     pub guard: Option<usize>,
@@ -171,7 +171,7 @@ impl Cluster {
         }
     }
 
-    /// Requests that count under the limit of the cluster now, without long-lasting ones.
+    /// Requests that count under the adaptive limit now.
     fn requests(&self) -> u32 {
         self.state.places.of(RequestClass::Brief).in_flight()
     }
@@ -185,21 +185,9 @@ impl Cluster {
 
     /// True if the limit of the cluster has no place for a new request of this priority.
     pub fn is_full(&self, priority: Priority) -> bool {
-        self.limit(RequestClass::Brief)
-            .is_some_and(|limit| self.requests() >= priority.share(limit))
-    }
-
-    /// Limit of the cluster as a whole: the configured one, or the adaptive one if that is lower.
-    fn limit(&self, request_class: RequestClass) -> Option<u32> {
-        let set = self.state.latest_limits.of_cluster(&self.settings);
-        match (request_class, self.adaptive_limit()) {
-            (RequestClass::Brief, Some((found, Mode::Enforce))) => {
-                Some(set.map_or(found, |set| set.min(found)))
-            }
-            // Counted all the same: the adaptive limit needs to know how many requests are in flight.
-            (RequestClass::Brief, Some((_, Mode::Observe))) => Some(set.unwrap_or(u32::MAX)),
-            (RequestClass::Lasting, _) | (RequestClass::Brief, None) => set,
-        }
+        let limit = self.state.latest_limits.of_cluster(&self.settings);
+        limit.is_some_and(|limit| self.state.places.in_flight() >= priority.share(limit))
+            || self.is_above_adaptive(priority) == Some(Mode::Enforce)
     }
 
     /// Mode of the adaptive limit if a request of this priority is above it.
@@ -217,14 +205,18 @@ impl Cluster {
         request_class: RequestClass,
         priority: Priority,
     ) -> Result<Option<ClusterSeat>, NoPick> {
-        let Some(limit) = self.limit(request_class) else {
+        let written = self.state.latest_limits.of_cluster(&self.settings);
+        // An adaptive limit that only observes needs the count too.
+        if written.is_none() && self.settings.adaptive.is_none() {
             return Ok(None);
+        }
+        let adaptive = match (request_class, self.adaptive_limit()) {
+            (RequestClass::Brief, Some((found, Mode::Enforce))) => Some(found),
+            _ => None,
         };
-        let seat = ClusterSeat::take(
-            ClusterPlaces::new(&self.state, None),
-            request_class,
-            priority.share(limit),
-        );
+        let share = |limit: Option<u32>| limit.map_or(u32::MAX, |limit| priority.share(limit));
+        let places = ClusterPlaces::new(&self.state, None);
+        let seat = ClusterSeat::take_within(places, request_class, share(written), share(adaptive));
         seat.map(Some).ok_or(NoPick::AtLimit)
     }
 
@@ -513,7 +505,7 @@ impl pick::Candidates for ClusterCandidates<'_> {
             .of_endpoint(&self.cluster.settings);
         (asked != u32::MAX && state.load.in_flight() >= asked)
             || limit.is_some_and(|limit| {
-                state.places.of(ask.request_class).in_flight() >= ask.priority.share(limit)
+                state.places.in_flight() >= ask.priority.share(limit)
             })
     }
 

@@ -6,8 +6,8 @@
 //! every call: a setting, the present value of [`adaptive`](crate::adaptive), or the part that a
 //! [`Priority`](crate::shed::Priority) may use.
 //!
-//! Lasting exchanges are counted apart ([`Places`]): a tunnel or a stream that is open for hours would otherwise use up
-//! the limit while it costs nearly nothing.
+//! A limit counts every exchange, however long it lasts. [`Places`] also counts each class, because the adaptive limit follows
+//! response times and so concerns only brief exchanges.
 //!
 //! [`Queue`] is the order in which requests wait. First come, first served is fair as long as every request is served in
 //! the end. When the queue has not been empty for [`STANDING`], it is no longer a buffer for bursts but a delay that all
@@ -88,16 +88,23 @@ pub enum RequestClass {
     Lasting,
 }
 
-/// Places under one limit, counted apart by how long they are held. The limit applies to each of the two counts.
+/// Places under one limit, in all and by how long they are held.
 #[derive(Debug, Default)]
 // Written twice per request by every worker; see `balance::Load` for the alignment.
 #[repr(align(128))]
 pub struct Places {
+    all: Limit,
     brief: Limit,
     lasting: Limit,
 }
 
 impl Places {
+    /// Number of seats of both classes.
+    #[must_use]
+    pub fn in_flight(&self) -> u32 {
+        self.all.in_flight()
+    }
+
     /// Places of one kind.
     #[must_use]
     pub const fn of(&self, request_class: RequestClass) -> &Limit {
@@ -151,31 +158,47 @@ pub struct Seat<H: PlaceOwner> {
     owner: H,
     class: RequestClass,
     limit: u32,
+    class_limit: u32,
     wakes: bool,
 }
 
 impl<H: PlaceOwner> Seat<H> {
-    /// Takes a place if fewer than `limit` of this class are taken.
+    /// Takes a place if fewer than `limit` are taken, of whatever class.
     pub fn take(owner: H, class: RequestClass, limit: u32) -> Option<Self> {
-        // The seat is made only if there is a place, because dropping it gives one back.
-        owner.places().of(class).try_acquire(limit).then(|| Self {
+        Self::take_within(owner, class, limit, u32::MAX)
+    }
+
+    /// Like [`Seat::take`], if also fewer than `class_limit` of this class are taken.
+    pub fn take_within(owner: H, class: RequestClass, limit: u32, class_limit: u32) -> Option<Self> {
+        let places = owner.places();
+        if !places.all.try_acquire(limit) {
+            return None;
+        }
+        if !places.of(class).try_acquire(class_limit) {
+            places.all.release();
+            return None;
+        }
+        Some(Self {
             owner,
             class,
             limit,
+            class_limit,
             wakes: true,
         })
     }
 
     /// True if no further place is free.
     pub fn is_last(&self) -> bool {
-        self.owner.places().of(self.class).in_flight() >= self.limit
+        let places = self.owner.places();
+        places.in_flight() >= self.limit || places.of(self.class).in_flight() >= self.class_limit
     }
 
-    /// Counts the exchange as long-lasting from now on (a tunnel or an endless stream), which frees its place among the brief
-    /// ones.
+    /// Counts the exchange as long-lasting from now on (a tunnel or an endless stream). It keeps its place, but leaves the
+    /// limit of the brief ones.
     pub fn lasts(&mut self) {
-        if self.class == RequestClass::Brief && self.owner.places().move_to_lasting(self.limit) {
+        if self.class == RequestClass::Brief && self.owner.places().move_to_lasting(u32::MAX) {
             self.class = RequestClass::Lasting;
+            self.class_limit = u32::MAX;
             self.owner.freed();
         }
     }
@@ -188,7 +211,9 @@ impl<H: PlaceOwner> Seat<H> {
 
 impl<H: PlaceOwner> Drop for Seat<H> {
     fn drop(&mut self) {
-        self.owner.places().of(self.class).release();
+        let places = self.owner.places();
+        places.of(self.class).release();
+        places.all.release();
         if self.wakes {
             self.owner.freed();
         }
@@ -558,6 +583,21 @@ mod tests {
         assert_eq!(places.of(RequestClass::Brief).in_flight(), 1);
         places.of(RequestClass::Lasting).release();
         assert!(places.move_to_lasting(1));
+    }
+
+    #[test]
+    fn what_lasts_keeps_its_place_and_leaves_the_limit_of_its_class() {
+        let places = Arc::new(Places::default());
+        let brief = || Seat::take_within(Arc::clone(&places), RequestClass::Brief, 2, 1);
+        let mut stream = brief().unwrap();
+        assert!(brief().is_none());
+        stream.lasts();
+        let mut second = brief().unwrap();
+        second.lasts();
+        assert!(brief().is_none());
+        assert!(Seat::take(Arc::clone(&places), RequestClass::Lasting, 2).is_none());
+        drop((stream, second));
+        assert_eq!((places.in_flight(), places.lasting.in_flight()), (0, 0));
     }
 
     #[test]

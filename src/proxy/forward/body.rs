@@ -259,7 +259,6 @@ impl Streaming {
         self.attempt.progressed();
         if request.seats.may_be_stream && request.age() > LASTING {
             request.reclassify_as_stream();
-            self.attempt.lasts();
         }
         request.judge_frame(&mut self.attempt);
     }

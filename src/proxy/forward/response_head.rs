@@ -91,8 +91,8 @@ impl<'a> ResponseWriter<'a> {
         record(cx, &head, &mut rest);
         let switched = self.upgrade.filter(|_| upgrade::is_accepted(cx, &head));
         let protocol = switched.and_then(|_| head.headers.get(header::UPGRADE).map(ValueRef::to_value));
-        if cx.seats.route.is_some() || cx.upstream.seat.is_some() || self.cluster.is_limited() {
-            admit::may_last(cx, &head.headers, &mut rest.attempt);
+        if self.cluster.settings.adaptive.is_some() {
+            admit::may_last(cx, &head.headers);
         }
         if self.is_passed {
             hygiene::clean_except(

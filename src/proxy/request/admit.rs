@@ -8,8 +8,8 @@
 //! cluster limit   requests in flight there, with a queue     (enter)
 //! ```
 //!
-//! Streams are counted apart from short requests: upgrades and tunnels from the start, event streams from their response
-//! head, gRPC calls after ten seconds.
+//! These limits count streams like other requests. Only the adaptive limit leaves them out: upgrades and tunnels from the start,
+//! event streams from their response head, gRPC calls after ten seconds.
 //!
 //! Requests that are refused here have reached no endpoint, so they never count against one. The response is marked
 //! (`x-bellwether-rejected`), so that a Bellwether in front of this one knows that they were not executed.
@@ -23,7 +23,6 @@ use http::{HeaderName, header};
 
 use crate::admission::{Admission, Entry, check_overload, shed};
 use crate::edge::sticky;
-use crate::forward::attempt_guard::AttemptGuard;
 use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::enter::Entered;
@@ -136,14 +135,13 @@ pub(crate) fn request_class(entered: &Entered) -> RequestClass {
 }
 
 /// Detects from its head whether a response is a stream.
-pub(crate) fn may_last(cx: &mut RequestCx, headers: &Headers, attempt: &mut AttemptGuard) {
+pub(crate) fn may_last(cx: &mut RequestCx, headers: &Headers) {
     cx.seats.may_be_stream = grpc::is_grpc(headers);
     let kind = headers.get(header::CONTENT_TYPE).map(ValueRef::as_bytes);
     if kind
         .is_some_and(|kind| kind.len() >= EVENTS.len() && kind[..EVENTS.len()].eq_ignore_ascii_case(EVENTS))
     {
         cx.reclassify_as_stream();
-        attempt.lasts();
     }
 }
 

@@ -459,12 +459,9 @@ impl RequestCx {
         due
     }
 
-    /// Counts the request as a stream from now on.
+    /// Takes the request out of the adaptive limit.
     pub(crate) fn reclassify_as_stream(&mut self) {
         self.seats.may_be_stream = false;
-        if let Some(seat) = &mut self.seats.route {
-            seat.lasts();
-        }
         if let Some(seat) = &mut self.upstream.seat {
             seat.lasts();
         }

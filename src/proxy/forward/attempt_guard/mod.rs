@@ -426,13 +426,6 @@ impl AttemptGuard {
         self.is_probe() && matches!(self.ending, Ending::AnsweredFailure | Ending::AskedForLess)
     }
 
-    /// Counts the exchange as a stream from now on.
-    pub(crate) fn lasts(&mut self) {
-        if let Some(seat) = &mut self.seat {
-            seat.lasts();
-        }
-    }
-
     /// Records an accepted upgrade: the endpoint works, whatever ends the connection later.
     pub(crate) fn switched(&mut self) {
         self.ending = Ending::Switched;
