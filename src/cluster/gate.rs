@@ -39,6 +39,7 @@ pub struct RequestQueue {
 pub(super) struct LatestLimits {
     cluster: AtomicU32,
     endpoint: AtomicU32,
+    connections: AtomicU32,
 }
 
 impl LatestLimits {
@@ -49,6 +50,12 @@ impl LatestLimits {
             settings.max_in_flight_per_endpoint.unwrap_or(u32::MAX),
             Ordering::Relaxed,
         );
+        self.connections
+            .store(settings.max_connections.unwrap_or(u32::MAX), Ordering::Relaxed);
+    }
+
+    pub(super) fn of_connections(&self, own: &ClusterSettings) -> Option<u32> {
+        Some(own.max_connections?.max(self.connections.load(Ordering::Relaxed)))
     }
 
     pub(super) fn of_cluster(&self, own: &ClusterSettings) -> Option<u32> {

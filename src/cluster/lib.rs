@@ -147,6 +147,7 @@ impl Cluster {
     pub fn is_limited(&self) -> bool {
         self.settings.max_in_flight.is_some()
             || self.settings.max_in_flight_per_endpoint.is_some()
+            || self.settings.max_connections.is_some()
             || self.settings.adaptive.is_some()
     }
 
@@ -265,24 +266,54 @@ impl Cluster {
 
     /// Picks the same endpoint once more, if it is still in service and has a place.
     pub fn again(&self, index: usize, ask: &Ask<'_>) -> Option<Picked> {
+        self.again_with(index, ask, || None)
+    }
+
+    /// Like [`Cluster::again`], for a request that may still hold a place there: `held` hands that over.
+    pub fn again_with(
+        &self,
+        index: usize,
+        ask: &Ask<'_>,
+        held: impl FnOnce() -> Option<ClusterSeat>,
+    ) -> Option<Picked> {
         self.endpoints
             .get(index)
             .filter(|endpoint| endpoint.is_usable() && ask.admits(index))?;
-        self.take_place(index, ask).map(|seat| Picked {
+        let seat = held().map(Some).or_else(|| self.take_place(index, ask))?;
+        Some(Picked {
             index,
             probe: None,
             seat,
         })
     }
 
+    /// Number of places that a request of this priority may use at an endpoint: `max_in_flight_per_endpoint`, or as many as
+    /// `max_connections_per_endpoint` can carry.
+    #[inline]
+    fn endpoint_limit(&self, endpoint: &EndpointState, priority: Priority) -> Option<u32> {
+        let requests = self.state.latest_limits.of_endpoint(&self.settings);
+        let requests = requests.map(|limit| priority.share(limit));
+        match self.connection_capacity(endpoint) {
+            Some(capacity) => Some(requests.map_or(capacity, |requests| requests.min(capacity))),
+            None => requests,
+        }
+    }
+
+    /// Number of exchanges that `max_connections_per_endpoint` can carry, as far as the protocol of the connections is known.
+    #[inline]
+    fn connection_capacity(&self, endpoint: &EndpointState) -> Option<u32> {
+        let connections = self.state.latest_limits.of_connections(&self.settings)?;
+        Some(connections.saturating_add(endpoint.connections.further_streams()))
+    }
+
     /// Takes a place at an endpoint; `Some(None)` where there is no limit, `None` where the limit is reached.
     fn take_place(&self, index: usize, ask: &Ask<'_>) -> Option<Option<ClusterSeat>> {
-        let Some(limit) = self.state.latest_limits.of_endpoint(&self.settings) else {
+        let endpoint = &self.endpoints[index].state;
+        let Some(limit) = self.endpoint_limit(endpoint, ask.priority) else {
             return Some(None);
         };
-        let endpoint = &self.endpoints[index].state;
         let places = ClusterPlaces::new(&self.state, Some(endpoint));
-        ClusterSeat::take(places, ask.request_class, ask.priority.share(limit)).map(Some)
+        ClusterSeat::take(places, ask.request_class, limit).map(Some)
     }
 
     /// Picks the endpoint for the next attempt. An ejected endpoint whose probe is due comes first if the attempt may fail
@@ -498,15 +529,9 @@ impl pick::Candidates for ClusterCandidates<'_> {
     fn is_full(&self, index: usize) -> bool {
         let state = &self.cluster.endpoints[index].state;
         let (asked, ask) = (state.asked_at_most(), self.ask);
-        let limit = self
-            .cluster
-            .state
-            .latest_limits
-            .of_endpoint(&self.cluster.settings);
+        let limit = self.cluster.endpoint_limit(state, ask.priority);
         (asked != u32::MAX && state.load.in_flight() >= asked)
-            || limit.is_some_and(|limit| {
-                state.places.in_flight() >= ask.priority.share(limit)
-            })
+            || limit.is_some_and(|limit| state.places.in_flight() >= limit)
     }
 
     fn take(&self, index: usize) -> Option<Self::Place> {

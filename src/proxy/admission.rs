@@ -1,6 +1,7 @@
 //! Admission of requests and of TCP connections: to the process, and to a cluster.
 //!
-//! Both wait at one point only: for a place at the cluster and one at an endpoint together.
+//! Both wait at one point only: for a place at the cluster and one at an endpoint together. A limit of connections is a limit of
+//! these places.
 
 use bellwether_core::group::Operation;
 use bellwether_core::limit::{RequestClass, wait_until};
@@ -9,6 +10,7 @@ use bellwether_core::written::Key;
 use bellwether_core::{Deadline, Mode, Moment, Reason};
 
 use crate::worker::Worker;
+use bellwether_cluster::group::placement::Placement;
 use bellwether_cluster::{Ask, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection};
 use bellwether_telemetry::{ShedReason, ShedScope};
 
@@ -33,6 +35,18 @@ pub(crate) fn shed(worker: &Worker, scope: ShedScope, priority: Priority, reason
         ShedReason::QueueFull => Reason::QueueFull,
         ShedReason::QueueTimeout => Reason::QueueTimeout,
         ShedReason::Overload => Reason::Overload,
+    }
+}
+
+/// Returns the result of a wait in the queue; none if the leader that it is for changes before.
+pub(crate) async fn while_placed<T>(placement: Option<&Placement>, waiting: impl Future<Output = T>) -> Option<T> {
+    let Some(placement) = placement else {
+        return Some(waiting.await);
+    };
+    tokio::select! {
+        biased;
+        result = waiting => Some(result),
+        () = placement.outdated() => None,
     }
 }
 

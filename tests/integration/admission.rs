@@ -314,8 +314,12 @@ async fn a_client_that_leaves_gives_its_turn_to_the_next() {
 async fn the_limits_are_exact_over_all_workers() {
     let held = Holding::new("ok");
     held.let_go.add_permits(100_000);
-    for limits in ["max_in_flight: 3", "max_in_flight_per_endpoint: 3"] {
-        let cluster = format!("    limits: {{ {limits}, queue_timeout: 1h }}\n");
+    for (limits, pool) in [
+        ("max_in_flight: 3", ""),
+        ("max_in_flight_per_endpoint: 3", ""),
+        ("max_queue: 100", "max_connections_per_endpoint: 3"),
+    ] {
+        let cluster = format!("    limits: {{ {limits}, queue_timeout: 1h }}\n    connection_pool: {{ {pool} }}\n");
         let proxy = proxy(&with("    timeout: off\n", &cluster, &[held.address()])).await;
         let mut clients = JoinSet::new();
         let done = Arc::new(AtomicUsize::new(0));
@@ -351,7 +355,7 @@ async fn the_limits_are_exact_over_all_workers() {
 }
 
 #[tokio::test]
-async fn what_lasts_takes_no_place_of_what_ends_soon() {
+async fn what_lasts_counts_under_every_written_limit() {
     let upstream = Upstream::each(|mut peer| async move {
         while let Some(request) = peer.request().await? {
             match request.target.as_str() {
@@ -373,28 +377,130 @@ async fn what_lasts_takes_no_place_of_what_ends_soon() {
         }
         Ok(())
     });
-    let route = "    max_in_flight: 1\n";
-    let cluster = "    limits: { max_in_flight: 1, max_in_flight_per_endpoint: 1, max_queue: 0 }\n";
-    let proxy = proxy(&with(route, cluster, &[upstream.address()])).await;
-    let mut tunnel = Client::connect(proxy.web()).await;
-    let ask_for = "connection: upgrade\r\nupgrade: test\r\n";
-    tunnel.send(request("GET", "/tunnel", ask_for, b"")).await;
-    assert_eq!(tunnel.answer_head().await.0, 101);
-    assert_eq!(get(proxy.web(), "/").await.status, 200);
-    // Tunnels have as many places of their own as the limit says, and no more.
-    let second = ask(proxy.web(), "GET", "/tunnel", ask_for, b"").await;
-    second.is_refusal(503, "overflow");
-    drop(tunnel);
-    // Its line is written when everything else about it is over.
-    proxy.logged(|line| line["status"] == 101).await;
-    let mut events = Client::connect(proxy.web()).await;
-    events.send(request("GET", "/events", "", b"")).await;
-    assert_eq!(events.answer_head().await.0, 200);
-    eventually_async("there is room beside the stream", || async {
-        get(proxy.web(), "/").await.status == 200
-    })
-    .await;
-    drop(events);
+    let upgrade = "connection: upgrade\r\nupgrade: test\r\n";
+    for (route, cluster, is_counted) in [
+        ("    max_in_flight: 1\n", "", true),
+        ("", "    limits: { max_in_flight: 1, max_queue: 0 }\n", true),
+        ("", "    limits: { max_in_flight_per_endpoint: 1, max_queue: 0 }\n", true),
+        ("", "    limits: { max_in_flight: 2, max_queue: 0 }\n", false),
+    ] {
+        for (path, fields, status) in [("/tunnel", upgrade, 101), ("/events", "", 200)] {
+            let proxy = proxy(&with(route, cluster, &[upstream.address()])).await;
+            let mut lasting = Client::connect(proxy.web()).await;
+            lasting.send(request("GET", path, fields, b"")).await;
+            assert_eq!(lasting.answer_head().await.0, status);
+            let beside = get(proxy.web(), "/").await;
+            assert_eq!(beside.rejected(), is_counted.then_some("overflow"), "{route}{cluster}{path}");
+        }
+    }
+}
+
+/// One connection to each endpoint, and these limits.
+fn one_connection(limits: &str) -> String {
+    format!("    connection_pool: {{ max_connections_per_endpoint: 1 }}\n    limits: {{ {limits} }}\n")
+}
+
+#[tokio::test]
+async fn the_wait_for_a_connection_is_that_in_the_queue() {
+    for (limits, waiting, reason) in [
+        ("max_queue: 0", 0, "overflow"),
+        ("max_queue: 2, queue_timeout: 1h", 2, "queue_full"),
+        ("queue_timeout: 50ms", 0, "queue_timeout"),
+    ] {
+        let held = Holding::new("ok");
+        let proxy = proxy(&with("", &one_connection(limits), &[held.address()])).await;
+        let mut admitted = vec![sent(proxy.web(), "")];
+        held.holds(1).await;
+        admitted.extend((0..waiting).map(|_| sent(proxy.web(), "")));
+        queued(&proxy, waiting.into()).await;
+        get(proxy.web(), "/").await.is_refusal(503, reason);
+        held.let_go.add_permits(3);
+        for answer in admitted {
+            assert_eq!(status_of(answer).await, (200, None), "{limits}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_request_takes_the_first_connection_that_is_free_at_any_endpoint() {
+    for free in 0..2 {
+        let held = [Holding::new("0"), Holding::new("1")];
+        let cluster = one_connection("queue_timeout: 1h");
+        let proxy = proxy(&with("", &cluster, &held.each_ref().map(Holding::address))).await;
+        let _running = [sent(proxy.web(), ""), sent(proxy.web(), "")];
+        held[0].holds(1).await;
+        held[1].holds(1).await;
+        let waiting = sent(proxy.web(), "");
+        queued(&proxy, 1.0).await;
+        held[free].let_go.add_permits(2);
+        let answer = soon("an answer", waiting).await.expect("no panic");
+        assert_eq!(answer.text(), free.to_string());
+    }
+}
+
+#[tokio::test]
+async fn a_retry_waits_for_a_connection_of_another_endpoint() {
+    let (held, dead) = (Holding::new("ok"), Upstream::refuses());
+    let cluster = one_connection("max_in_flight: 2, queue_timeout: 1h") + "    outlier_detection: off\n";
+    let proxy = proxy(&with("", &cluster, &[held.address(), dead.address()])).await;
+    let first = sent(proxy.web(), "");
+    held.holds(1).await;
+    let second = sent(proxy.web(), "");
+    queued(&proxy, 1.0).await;
+    held.let_go.add_permits(2);
+    for answer in [first, second] {
+        assert_eq!(status_of(answer).await, (200, None));
+    }
+}
+
+#[tokio::test]
+async fn a_retry_keeps_the_place_of_the_response_that_it_replaces() {
+    let upstream = Upstream::answers(503, "no");
+    let route = "    retry: { num_retries: 2, retry_on: [5xx] }\n";
+    let proxy = proxy(&with(route, &one_connection("max_queue: 0"), &[upstream.address()])).await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "no");
+    assert_eq!(upstream.requests(), 3);
+}
+
+/// An HTTP/2 server that allows so many `streams`, and answers one request for each permit.
+async fn holding_streams(streams: u32, let_go: Arc<Semaphore>) -> SocketAddr {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("bound");
+    tokio::spawn(async move {
+        let (socket, _) = listener.accept().await.expect("a connection");
+        let handshake = h2::server::Builder::new().max_concurrent_streams(streams).handshake::<_, bytes::Bytes>(socket);
+        let mut connection = handshake.await.expect("HTTP/2");
+        while let Some(Ok((_, mut respond))) = connection.accept().await {
+            let let_go = Arc::clone(&let_go);
+            tokio::spawn(async move {
+                let_go.acquire().await.expect("never closed").forget();
+                respond.send_response(http::Response::new(()), true).expect("a stream");
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn requests_beyond_the_streams_of_the_last_connection_wait_in_the_queue() {
+    for (streams, waiting) in [(2, 4), (5, 1)] {
+        let let_go = Arc::new(Semaphore::new(0));
+        let address = holding_streams(streams, Arc::clone(&let_go)).await;
+        let cluster = one_connection(&format!("max_queue: {waiting}, queue_timeout: 1h")) + "    protocol: http2\n";
+        let proxy = proxy(&with("    retry: off\n", &cluster, &[address])).await;
+        let mut client = H2::connect(proxy.web()).await;
+        let mut burst = Vec::new();
+        for _ in 0..6 {
+            let head = http::Request::get(uri("/")).body(()).expect("a request");
+            burst.push(client.start(head, true).await.0);
+        }
+        queued(&proxy, waiting.into()).await;
+        get(proxy.web(), "/").await.is_refusal(503, "queue_full");
+        let_go.add_permits(6);
+        for answer in burst {
+            assert_eq!(soon("an answer", answer).await.expect("a response").status(), 200);
+        }
+    }
 }
 
 const TRUSTING: &str = "  web: { address: 127.0.0.1:0, trusted_proxies: [127.0.0.1/32], limits: { max_connections_per_ip: 1000 } }\n";

@@ -748,7 +748,7 @@ async fn a_write_that_waits_for_a_connection_follows_a_new_leader() {
     let members = three();
     let [a, b, _] = &members;
     a.leads(1);
-    let pool = "    connect_timeout: 25s\n    connection_pool: { max_connections_per_endpoint: 1 }\n";
+    let pool = "    limits: { queue_timeout: 1h }\n    connection_pool: { max_connections_per_endpoint: 1 }\n";
     let proxy = proxy(&(config(&members, "", "") + pool)).await;
     leader_is(&proxy, a).await;
     a.set(|act| act.writes = Writes::Dawdles);
@@ -759,15 +759,15 @@ async fn a_write_that_waits_for_a_connection_follows_a_new_leader() {
     .await;
     let second = write_later(&proxy, "second");
     eventually_async("the second write waits", || async {
-        proxy.admin_get("/api/v1/clusters/app").await.json()["in_flight"] == 2
+        proxy.admin_get("/api/v1/clusters/app").await.json()["waiting"] == 1
     })
     .await;
     a.follows();
     b.leads(2);
     leader_is(&proxy, b).await;
+    assert_eq!(second.await.expect("an answer").status, 200);
     a.set(|act| act.writes = Writes::Executes);
     first.await.expect("an answer");
-    assert_eq!(second.await.expect("an answer").status, 200);
     assert_eq!(a.written(), ["first"]);
     assert_eq!(b.written(), ["second"]);
 }

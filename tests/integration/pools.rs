@@ -15,7 +15,7 @@ use crate::support::{eventually, eventually_async};
 
 fn config(workers: usize, protocol: &str, pool: &str, endpoint: SocketAddr) -> String {
     let cluster = format!(
-        "    protocol: {protocol}\n    connect_timeout: 20s\n    connection_pool: {{ idle_timeout: 10m, {pool} }}\n"
+        "    protocol: {protocol}\n    connect_timeout: 20s\n    limits: {{ queue_timeout: 20s }}\n    connection_pool: {{ idle_timeout: 10m, {pool} }}\n"
     );
     with("    retry: off\n", &cluster, &[endpoint]) + &format!("runtime: {{ worker_threads: {workers} }}\n")
 }

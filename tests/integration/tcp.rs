@@ -502,7 +502,7 @@ async fn endpoints_have_their_limits() {
     let (a, b) = (named("a"), named("b"));
     let endpoints = [a.address(), b.address()];
     for cluster in [
-        "    connection_pool: { max_connections_per_endpoint: 1 }\n",
+        "    connection_pool: { max_connections_per_endpoint: 1 }\n    limits: { max_queue: 0 }\n",
         "    limits: { max_in_flight_per_endpoint: 1, max_queue: 0 }\n",
         "    limits: { max_in_flight: 2, max_queue: 0 }\n    load_balancing: round_robin\n",
     ] {
@@ -524,8 +524,16 @@ async fn endpoints_have_their_limits() {
 
 #[tokio::test]
 async fn a_connection_waits_in_line_for_its_place() {
+    waits_in_line("    limits: { max_in_flight: 1, max_queue: 1, queue_timeout: 1h }\n").await;
+}
+
+#[tokio::test]
+async fn a_connection_waits_in_the_same_line_at_a_limit_of_connections() {
+    waits_in_line("    connection_pool: { max_connections_per_endpoint: 1 }\n    limits: { max_queue: 1, queue_timeout: 1h }\n").await;
+}
+
+async fn waits_in_line(cluster: &str) {
     let upstream = named("u");
-    let cluster = "    limits: { max_in_flight: 1, max_queue: 1, queue_timeout: 1h }\n";
     let proxy = proxy(&passing("", "", cluster, &[upstream.address()])).await;
     let mut first = connect(&proxy).await;
     assert_eq!(name(&mut first).await.expect("it serves"), 'u');

@@ -65,12 +65,6 @@ impl Pool {
         freshness: Freshness,
         client: Option<&Rc<PeerInfo>>,
     ) -> Result<PooledConnection, ConnectError> {
-        let deadline = self
-            .owner
-            .tools
-            .wheel
-            .now()
-            .plus(cluster.settings.connect_timeout);
         let mut _turn = None;
         if freshness == Freshness::Any {
             if let Some(lease) = self.reuse() {
@@ -84,12 +78,15 @@ impl Pool {
             }
         }
         match self
-            .room(cluster, freshness, deadline)
+            .room(cluster, freshness)
             .await
             .ok_or(ConnectError::Limit)?
         {
             Room::Reuse(lease) => Ok(lease),
-            Room::Open(guard) if self.expects_http2(cluster) => {
+            Room::Open(mut guard) if self.expects_http2(cluster) => {
+                if self.sharing == Sharing::All {
+                    guard.expect_streams();
+                }
                 self.open(
                     guard,
                     cluster,
@@ -160,9 +157,24 @@ impl Pool {
         endpoint: &Endpoint,
         client: Option<&PeerInfo>,
     ) -> Result<PooledConnection, ConnectError> {
+        let was_offered_http2 = self.expects_http2(cluster);
         Ok(match self.connect(&mut guard, cluster, endpoint, client).await? {
-            Opened::Http1(connection) => PooledConnection::Http1(connection, PoolTicket::new(self, guard)),
+            Opened::Http1(connection) => {
+                if was_offered_http2 {
+                    guard.set_streams(1);
+                }
+                PooledConnection::Http1(connection, PoolTicket::new(self, guard))
+            }
             Opened::Http2(connection) => {
+                if self.sharing == Sharing::All {
+                    // Requests beyond the peer's number of streams belong into the queue.
+                    let wheel = &self.owner.tools.wheel;
+                    tokio::select! {
+                        biased;
+                        () = connection.settled() => {}
+                        () = wheel.sleep_until(wheel.now().plus(cluster.settings.connect_timeout)) => {}
+                    }
+                }
                 let entry = Multiplexed::new(connection, guard, self.owner.tools.wheel.recent());
                 let lease = entry.lease();
                 self.add_multiplexed(entry);

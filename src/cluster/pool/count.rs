@@ -9,7 +9,10 @@ use bellwether_telemetry::{CloseReason, ClusterMetrics, ConnectionState, WorkerI
 use super::limit::{Queue, SharedPools};
 use super::surplus::Unanswered;
 use crate::connect::EndpointTrust;
-use crate::{Cluster, EndpointState};
+use crate::{Cluster, ClusterState, EndpointState};
+
+/// Streams that an HTTP/2 connection is expected to carry while its endpoint has never said (RFC 9113 section 6.5.2).
+const USUAL_STREAMS: u32 = 100;
 
 /// What all workers know of the connections to one endpoint.
 #[derive(Debug, Default)]
@@ -18,6 +21,10 @@ pub(crate) struct EndpointConnections {
     open: AtomicU32,
     /// Number of idle connections that may stay until their timeout. Ordering: Relaxed; a lone value.
     kept: AtomicUsize,
+    /// Exchanges beyond one each that the connections under a limit can carry. Ordering: Relaxed; the gate orders its waiters.
+    further_streams: AtomicU64,
+    /// Exchanges that the last connection which was offered HTTP/2 could carry; 0 for none. Ordering: Relaxed; a lone value.
+    last_streams: AtomicU32,
     pub(super) unanswered: Unanswered,
     /// Time in nanoseconds at which an HTTP/2 connection was last seen silent. Ordering: Relaxed; a lone value.
     pub(super) silence: AtomicU64,
@@ -29,17 +36,24 @@ impl EndpointConnections {
     pub(crate) fn open(&self) -> u32 {
         self.open.load(Ordering::Relaxed)
     }
+
+    pub(crate) fn further_streams(&self) -> u32 {
+        u32::try_from(self.further_streams.load(Ordering::Relaxed)).unwrap_or(u32::MAX)
+    }
 }
 
 /// Counts one open connection for as long as it lives.
 #[derive(Debug)]
 pub(super) struct OpenConnection {
     pub(super) endpoint: Arc<EndpointState>,
+    cluster: Arc<ClusterState>,
     metrics: Arc<ClusterMetrics>,
     /// Writer of the metrics; [`WorkerId::CONTROL`] if several workers use the connection.
     worker: WorkerId,
     state: ConnectionState,
     pub(super) reason: CloseReason,
+    /// Its part of [`EndpointConnections::further_streams`].
+    further_streams: u32,
     is_kept: bool,
     is_unanswered: bool,
     /// None without TLS.
@@ -49,7 +63,8 @@ pub(super) struct OpenConnection {
 impl OpenConnection {
     /// None at the connection limit.
     pub(super) fn open(endpoint: &Arc<EndpointState>, cluster: &Cluster, worker: WorkerId) -> Option<Self> {
-        let limit = cluster.settings.max_connections.unwrap_or(u32::MAX);
+        let limit = cluster.state.latest_limits.of_connections(&cluster.settings);
+        let limit = limit.unwrap_or(u32::MAX);
         let one_more = |open| (open < limit).then(|| open + 1);
         endpoint
             .connections
@@ -61,14 +76,43 @@ impl OpenConnection {
             .connection_moved(worker, None, Some(ConnectionState::Connecting));
         Some(Self {
             endpoint: Arc::clone(endpoint),
+            cluster: Arc::clone(&cluster.state),
             metrics: Arc::clone(&cluster.metrics),
             worker,
             state: ConnectionState::Connecting,
             reason: CloseReason::Error,
+            further_streams: 0,
             is_kept: false,
             is_unanswered: false,
             trust: None,
         })
+    }
+
+    /// Counts a connection that is offered HTTP/2 like the last one, so that a burst is not refused during its handshake.
+    pub(super) fn expect_streams(&mut self) {
+        self.count_streams(match self.endpoint.connections.last_streams.load(Ordering::Relaxed) {
+            0 => USUAL_STREAMS,
+            last => last,
+        });
+    }
+
+    /// Records the number of exchanges that the connection has turned out to carry.
+    pub(super) fn set_streams(&mut self, streams: usize) {
+        let streams = u32::try_from(streams).unwrap_or(u32::MAX).max(1);
+        self.endpoint.connections.last_streams.store(streams, Ordering::Relaxed);
+        self.count_streams(streams);
+    }
+
+    fn count_streams(&mut self, streams: u32) {
+        let further = streams - 1;
+        let before = std::mem::replace(&mut self.further_streams, further);
+        let sum = &self.endpoint.connections.further_streams;
+        if further > before {
+            sum.fetch_add((further - before).into(), Ordering::Relaxed);
+            self.cluster.gate.freed();
+        } else if further < before {
+            sum.fetch_sub((before - further).into(), Ordering::Relaxed);
+        }
     }
 
     pub(super) fn is_trusted(&self, now: Moment) -> bool {
@@ -120,6 +164,7 @@ impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.release_place();
         self.set_unanswered(false);
+        self.count_streams(1);
         self.endpoint.connections.open.fetch_sub(1, Ordering::SeqCst);
         self.endpoint.connections.queue.wake();
         self.metrics.connection_moved(self.worker, Some(self.state), None);

@@ -1,7 +1,9 @@
-//! Connections that all workers use, and the wait at `max_connections_per_endpoint`.
+//! Connections that all workers use under `max_connections_per_endpoint`.
 //!
-//! The requests of all workers wait in one line. Only the first looks for a connection, whenever something has become free. So
-//! nothing is handed over, and a request that is cancelled takes nothing with it.
+//! Requests wait for that limit in the queue of the cluster, which gives out as many places at an endpoint as its connections can
+//! carry. So a request with a place finds a connection, unless that is still opening or closing, or speaks another protocol.
+//! Then it waits here. Only the first request looks, whenever something has become free. So nothing is handed over, and a request
+//! that is cancelled takes nothing with it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -9,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bellwether_core::Moment;
+use bellwether_core::written::Key;
 use bellwether_telemetry::WorkerId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -148,25 +151,34 @@ impl Pool {
         OpenConnection::open(&self.endpoint, cluster, writer)
     }
 
-    /// Waits for a free connection, or for the right to open one. None at the deadline.
-    pub(super) async fn room(
-        self: &Rc<Self>,
-        cluster: &Cluster,
-        freshness: Freshness,
-        deadline: Moment,
-    ) -> Option<Room> {
+    /// Waits for a free connection, or for the right to open one. None after `queue_timeout`, and at once if the connections carry
+    /// fewer exchanges than were expected: then the request has to go back to the queue.
+    pub(super) async fn room(self: &Rc<Self>, cluster: &Cluster, freshness: Freshness) -> Option<Room> {
         if let Some(guard) = self.try_reserve(cluster) {
             return Some(Room::Open(guard));
         }
+        let is_overbooked = || {
+            let capacity = cluster.connection_capacity(&self.endpoint);
+            capacity.is_some_and(|capacity| self.endpoint.places.in_flight() > capacity)
+        };
+        let look = || match self.find_room(cluster, freshness) {
+            None if !is_overbooked() => None,
+            room => Some(room),
+        };
         tokio::select! {
-        biased;
-        room = self.endpoint.connections.queue.wait_for(|| self.find_room(cluster, freshness)) => Some(room),
-        () = self.give_up(cluster, deadline) => None, }
+            biased;
+            room = self.endpoint.connections.queue.wait_for(look) => room,
+            () = self.give_up(cluster) => None,
+        }
     }
 
-    /// Completes at the deadline, but not while the only usable endpoint pauses: its silent connections may have room.
-    async fn give_up(&self, cluster: &Cluster, mut deadline: Moment) {
+    /// Completes after `queue_timeout`. The default lasts while the only usable endpoint pauses: its silent connections may have room.
+    async fn give_up(&self, cluster: &Cluster) {
         let wheel = &self.owner.tools.wheel;
+        let mut deadline = wheel.now().plus(cluster.settings.queue_timeout);
+        if cluster.written().has(Key::QueueTimeout) {
+            return wheel.sleep_until(deadline).await;
+        }
         let is_other = |other: &Endpoint| other.is_usable() && other.state.id != self.endpoint.id;
         loop {
             let now = wheel.now();

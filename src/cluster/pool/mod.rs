@@ -269,8 +269,8 @@ impl Pools {
         pool
     }
 
-    /// Opens a connection for a single use, whose bytes are only passed through. At the connection limit it fails at once,
-    /// because the other connections may last for hours.
+    /// Opens a connection for a single use, whose bytes are only passed through. At the connection limit it fails at once:
+    /// the wait for a place is in the queue of the cluster.
     ///
     /// # Errors
     /// The reason why no connection could be opened.

@@ -9,7 +9,7 @@ use bellwether_telemetry::{CloseReason, ConnectionState};
 use bellwether_wire::http2::client::Http2Connection;
 use parking_lot::Mutex;
 
-use super::{OpenConnection, Pool, PooledConnection, SWEEP, spare};
+use super::{OpenConnection, Pool, PooledConnection, SWEEP, Sharing, spare};
 use crate::EndpointState;
 use crate::connect::EndpointTrust;
 
@@ -147,7 +147,16 @@ impl Pool {
         })
     }
 
+    /// Lets the limit of connections admit as many requests as the peer allows streams.
+    fn count_streams(&self, entry: &Multiplexed) {
+        if self.sharing == Sharing::All {
+            let streams = entry.connection.max_streams();
+            entry.usage.guard.lock().set_streams(streams);
+        }
+    }
+
     pub(super) fn add_multiplexed(&self, entry: Multiplexed) {
+        self.count_streams(&entry);
         self.multiplexed.with(|list| list.push(entry));
         self.endpoint.connections.queue.wake();
     }
@@ -165,6 +174,8 @@ impl Pool {
                 entry.trusted_until = now.plus(TEST_AGAIN);
                 entry.connection.test();
             }
+            // The peer may have changed its number, which nothing reports.
+            self.count_streams(entry);
             if entry.leases() > 0 {
                 entry.used = now;
             }

@@ -195,7 +195,8 @@ pub(crate) async fn queue(
     });
     let admission = Admission {
         operation: cx.operation(),
-        named: named_endpoint(cx, cluster),
+        // A retry does not go back to the endpoint that has failed.
+        named: named_endpoint(cx, cluster).filter(|_| ask.tried.is_empty()),
         worker: &cx.worker,
         cluster,
         ask: &ask,

@@ -35,7 +35,7 @@ use bellwether_core::shed::Priority;
 use bellwether_core::{Deadline, Moment, Phase, Reason, TerminatedBy};
 use bytes::Bytes;
 
-use crate::admission::{Admission, check_overload};
+use crate::admission::{Admission, check_overload, while_placed};
 use crate::callers;
 use crate::leader::tie::{Tie, while_tied};
 use crate::request::permit::{ConnectionPermit, RouteRefusal, Withdrawal};
@@ -293,20 +293,28 @@ impl ConnectionCx {
                 request_class: RequestClass::Lasting,
                 guard: self.guard(&cluster).filter(|_| placement.is_none()),
             };
-            let picked = match last {
-                None if seat.is_none() => self.enter(&cluster, &ask, client).await.map(|(place, picked)| {
+            let again = match last {
+                None if seat.is_none() => None,
+                _ if retries.needs_pause() => Some(Err(Reason::NoEndpoint)),
+                _ => match cluster.pick_for(Operation::Write, &ask, wheel.recent(), &mut worker.rng.borrow_mut()) {
+                    Err(NoPick::AtLimit) if cluster.is_limited() => None,
+                    picked => Some(picked.map_err(NoPick::reason)),
+                },
+            };
+            let picked = if let Some(picked) = again {
+                picked
+            } else {
+                // It takes a new place together with one at an endpoint.
+                seat = None;
+                let entering = self.enter(&cluster, &ask, client);
+                let Some(entered) = while_placed(placement.as_deref(), entering).await else {
+                    self.timeline.end_wait(&self.worker);
+                    continue;
+                };
+                entered.map(|(place, picked)| {
                     seat = place;
                     picked
-                }),
-                _ if retries.needs_pause() => Err(Reason::NoEndpoint),
-                _ => cluster
-                    .pick_for(
-                        Operation::Write,
-                        &ask,
-                        wheel.recent(),
-                        &mut worker.rng.borrow_mut(),
-                    )
-                    .map_err(NoPick::reason),
+                })
             };
             let picked = match (picked, last) {
                 (Ok(picked), _) => picked,

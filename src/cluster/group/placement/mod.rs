@@ -30,6 +30,8 @@ use bellwether_telemetry::{LeaderWait, WorkerId};
 
 /// Least time between two connections to a leader that refuses them while its agent still reports that it leads.
 const RECONNECT: Duration = Duration::from_millis(100);
+/// Interval at which a request in the queue of the cluster looks whether its leader still leads.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// One request or connection on its way to a member.
 #[derive(Debug)]
@@ -321,8 +323,22 @@ impl Placement {
         if self.probes.contains(member(index)) {
             self.routing.pick_probe();
         }
+        self.is_current()
+    }
+
+    fn is_current(&self) -> bool {
         self.routing.leader().is_none()
             || (self.routing).still_holds(&self.leadership.group.snapshot().view, self.wheel.now())
+    }
+
+    /// Completes when the leader that was selected no longer leads. Who waits for a place there would hold up the queue.
+    pub async fn outdated(&self) {
+        loop {
+            self.wheel.sleep_until(self.wheel.now().plus(LOOK_AGAIN)).await;
+            if !self.is_current() {
+                return;
+            }
+        }
     }
 
     /// True if others wait for the result of this attempt.

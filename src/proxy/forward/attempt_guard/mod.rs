@@ -426,6 +426,11 @@ impl AttemptGuard {
         self.is_probe() && matches!(self.ending, Ending::AnsweredFailure | Ending::AskedForLess)
     }
 
+    /// Hands the place at the endpoint over to a retry, if that goes to the same one.
+    pub(crate) fn hand_over_seat(&mut self, index: usize) -> Option<ClusterSeat> {
+        self.seat.take_if(|_| self.index == index)
+    }
+
     /// Records an accepted upgrade: the endpoint works, whatever ends the connection later.
     pub(crate) fn switched(&mut self) {
         self.ending = Ending::Switched;

@@ -155,6 +155,11 @@ impl Forwarding<'_> {
             self.last = LastResult::Failure(failed.reason);
             return NextStep::Retry(Duration::ZERO);
         }
+        let waited = cx.worker.tools.wheel.recent().since(self.sent_at);
+        if failed.reason == Reason::Overflow && waited < self.cluster.settings.queue_timeout {
+            // The connections carry fewer exchanges than were expected, so the request belongs into the queue.
+            return NextStep::Retry(Duration::ZERO);
+        }
         self.compare(cx, index, false);
         cx.exposed(failed.exposure);
         cx.refusal.detail = failed.detail;

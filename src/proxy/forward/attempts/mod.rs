@@ -27,6 +27,7 @@ use bellwether_core::turn::TimeLimit;
 use bellwether_core::{Moment, Phase, Reason};
 use http::Method;
 
+use crate::admission::while_placed;
 use crate::edge::sticky;
 use crate::forward::attempt::{
     self, AttemptContext, AttemptSummary, AttemptTarget, FailedAttempt, UpstreamResponse,
@@ -82,7 +83,10 @@ pub(crate) async fn attempts(
         }
         let picked = match forwarding.pick(cx) {
             Some(picked) => picked,
-            None => Box::pin(forwarding.queue(cx)).await,
+            None => match Box::pin(forwarding.queue(cx)).await {
+                Some(picked) => picked,
+                None => continue,
+            },
         };
         let picked = match picked {
             Ok(picked) => picked,
@@ -291,34 +295,57 @@ impl<'a> Forwarding<'a> {
         Ok(())
     }
 
-    /// Picks the endpoint of the next attempt. The first one has to pass the limits of the cluster; none if it has to wait for
-    /// that.
+    /// Picks the endpoint of the next attempt. None if it has to wait for a place under the limits of the cluster.
     fn pick(&mut self, cx: &mut RequestCx) -> Option<Result<(Picked, Freshness), Reason>> {
         if self.is_admitted {
-            return Some(self.pick_again(cx));
+            return self.pick_again(cx);
         }
         let picked = admit::enter(cx, self.cluster, &self.ask(cx, cx.priority))?;
         self.is_admitted = true;
         Some(picked.map(|picked| (picked, Freshness::Any)))
     }
 
-    /// Waits for a place in the cluster.
-    async fn queue(&mut self, cx: &mut RequestCx) -> Result<(Picked, Freshness), Reason> {
+    /// Waits for a place in the cluster. None if the request has to be placed anew, because its leader has changed.
+    async fn queue(&mut self, cx: &mut RequestCx) -> Option<Result<(Picked, Freshness), Reason>> {
+        // It takes a new place together with one at an endpoint. The old one would keep out those who wait before it.
+        cx.upstream.seat = None;
+        self.is_admitted = false;
         let ask = self.ask(cx, cx.priority);
-        let picked = admit::queue(cx, self.cluster, ask, self.time_limit).await?;
-        self.is_admitted = true;
-        Ok((picked, Freshness::Any))
+        let placement = self.group_request.as_ref().map(|group_request| &group_request.placement);
+        let Some(picked) = while_placed(placement, admit::queue(cx, self.cluster, ask, self.time_limit)).await else {
+            cx.timeline.end_wait(&cx.worker);
+            return None;
+        };
+        self.is_admitted = picked.is_ok();
+        let same = match self.next.take() {
+            Some(RetryTarget::Same(same)) => Some(same),
+            Some(RetryTarget::Other { or_same }) => or_same,
+            None => None,
+        };
+        Some(match (picked, &self.last) {
+            (Ok(picked), _) if same == Some(picked.index) => Ok((picked, Freshness::Fresh)),
+            (Ok(picked), _) => Ok((picked, Freshness::Any)),
+            (Err(_), LastResult::Failure(reason)) => Err(*reason),
+            (Err(reason), _) => Err(reason),
+        })
     }
 
-    /// Picks the endpoint of a retry.
-    fn pick_again(&mut self, cx: &mut RequestCx) -> Result<(Picked, Freshness), Reason> {
+    /// Picks the endpoint of a retry. None if it has to wait for a place; one that has a response for its client does not.
+    fn pick_again(&mut self, cx: &mut RequestCx) -> Option<Result<(Picked, Freshness), Reason>> {
         let target = self.next.take();
+        let mut last = std::mem::replace(&mut self.last, LastResult::None);
         let ask = self.ask(cx, cx.priority);
         let now = cx.worker.tools.wheel.recent();
+        let mut asked_again = None;
         let found = RetryTarget::find(target, |same| match same {
             None if self.retries.needs_pause() => Err(NoPick::AllTried),
             Some(same) => {
-                let same = self.cluster.again(same, &ask).ok_or(NoPick::AtLimit)?;
+                asked_again = u32::try_from(same).ok();
+                let held = || match &mut last {
+                    LastResult::Answer(response, _) => response.rest.attempt.hand_over_seat(same),
+                    LastResult::None | LastResult::Failure(_) => None,
+                };
+                let same = self.cluster.again_with(same, &ask, held).ok_or(NoPick::AtLimit)?;
                 Ok((same, Freshness::Fresh))
             }
             None => {
@@ -328,10 +355,18 @@ impl<'a> Forwarding<'a> {
                 Ok((picked, Freshness::Any))
             }
         });
-        found.map_err(|no_pick| match self.last {
-            LastResult::None => admit::refused(cx, no_pick),
-            LastResult::Failure(reason) => reason,
-            LastResult::Answer(..) => Reason::RetryExhausted,
+        self.last = last;
+        Some(match (found, &self.last) {
+            (Ok(found), _) => Ok(found),
+            (Err(_), LastResult::Answer(..)) => Err(Reason::RetryExhausted),
+            (Err(NoPick::AtLimit), _) if self.cluster.is_limited() => {
+                let is_usable = |index: u32| self.cluster.endpoints[index as usize].is_usable();
+                self.tried.retain(|tried| Some(*tried) != asked_again || !is_usable(*tried));
+                self.next = target;
+                return None;
+            }
+            (Err(no_pick), LastResult::None) => Err(admit::refused(cx, no_pick)),
+            (Err(_), LastResult::Failure(reason)) => Err(*reason),
         })
     }
 
