@@ -212,14 +212,10 @@ fn error_page(written: &Fallback) -> Option<ErrorPage> {
             StatusOr::Word(_) => None,
         })
         .collect();
-    let mut headers = page.headers.iter().flat_map(|map| map.iter());
-    let extension = page.body_file.as_ref().and_then(|file| file.path.extension());
     (!statuses.is_empty()).then(|| ErrorPage {
         statuses,
         keeps_status: !page.status.is_written(),
-        is_html: extension
-            .is_some_and(|end| end.eq_ignore_ascii_case("html") || end.eq_ignore_ascii_case("htm"))
-            && !headers.any(|(name, _)| name.eq_ignore_ascii_case("content-type")),
+        is_html: super::route::type_of_file(page).is_some_and(|kind| kind.starts_with("text/html")),
     })
 }
 

@@ -464,7 +464,7 @@ fn action(
         return compiled.map(Box::new).map(Action::Redirect);
     }
     if let Some(answer) = &route.direct_response {
-        return direct(answer, edits, cx).map(Box::new).map(Action::Direct);
+        return direct(answer, None, edits, cx).map(Box::new).map(Action::Direct);
     }
     if let Some(name) = &route.cluster {
         return cx.cluster(name).map(|id| Action::Forward(Target::Cluster(id)));
@@ -566,7 +566,7 @@ fn fallback(written: &WrittenFallback, edits: &HeaderEdits, cx: &mut CompileCont
                 cx,
                 |shared| &mut shared.pages,
                 key,
-                |cx| direct(answer, edits, cx).map(|page| cx.shared.fallbacks.share(page)),
+                |cx| page(answer, edits, cx).map(|page| cx.shared.fallbacks.share(page)),
             )?)
         }
         // Reported by the check of the configuration.
@@ -585,9 +585,35 @@ fn fallback(written: &WrittenFallback, edits: &HeaderEdits, cx: &mut CompileCont
     })
 }
 
+/// Compiles the response of a fallback. Unless they are written, it has the status of the error and the type of its file.
+fn page(
+    written: &Sp<Arc<written::DirectResponse>>,
+    edits: &HeaderEdits,
+    cx: &mut CompileContext<'_>,
+) -> Option<DirectResponse> {
+    let page = direct(written, type_of_file(written).as_deref(), edits, cx)?;
+    Some(match written.status.is_written() {
+        true => page,
+        false => page.keeping_status(),
+    })
+}
+
+/// Content type of a page by the name of its `body_file`; none if `headers` has one.
+pub(super) fn type_of_file(page: &written::DirectResponse) -> Option<String> {
+    if policy::pairs(page.headers.as_ref()).any(|(name, _)| name.eq_ignore_ascii_case("content-type")) {
+        return None;
+    }
+    let kind = mime_guess::from_path(&page.body_file.as_ref()?.path).first_raw()?;
+    Some(match kind.starts_with("text/") {
+        true => format!("{kind}; charset=utf-8"),
+        false => kind.to_owned(),
+    })
+}
+
 /// Compiles a direct response, to which the route applies `edits`.
 fn direct(
     written: &Sp<Arc<written::DirectResponse>>,
+    content_type: Option<&str>,
     edits: &HeaderEdits,
     cx: &mut CompileContext<'_>,
 ) -> Option<DirectResponse> {
@@ -609,7 +635,8 @@ fn direct(
     };
     let status = u16::try_from(written.status.value).unwrap_or(u16::MAX);
     let headers = policy::pairs(written.headers.as_ref())
-        .map(|(name, value)| (name.value.as_str(), value.value.as_str()));
+        .map(|(name, value)| (name.value.as_str(), value.value.as_str()))
+        .chain(content_type.map(|kind| ("content-type", kind)));
     let grpc = written.grpc_status.as_ref().map(|status| status.0.to_string());
     let error = match DirectResponse::compile(status, &content, headers, grpc.as_deref()) {
         Ok(answer) => return Some(answer.edited_by(edits)),

@@ -191,7 +191,7 @@ object! {
 object! {
     /// Responds without a service.
     DirectResponse = "route.direct_response" {
-        /// 200 to 599
+        /// 200 to 599; in a `fallback`, that of the error unless it is written
         status: Sp<u32> = "200";
         /// text, may contain templates
         body: Option<Sp<String>> = none;

@@ -23,6 +23,9 @@ pub struct DirectResponse {
     body: DirectBody,
     headers: HeaderEdits,
     grpc_status: GrpcCode,
+    is_grpc_status_written: bool,
+    /// True for a page that has no status of its own, and takes that of the error which it replaces.
+    keeps_status: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -100,6 +103,7 @@ impl DirectResponse {
         if matches!(status, 204 | 205 | 304) && !is_empty {
             return Err(DirectResponseError::NoBody(status));
         }
+        let is_grpc_status_written = grpc_status.is_some();
         let grpc_status = match grpc_status {
             Some(written) => {
                 GrpcCode::parse(written).ok_or_else(|| DirectResponseError::GrpcStatus(written.to_owned()))?
@@ -113,6 +117,8 @@ impl DirectResponse {
             body: body.typed_by(&headers),
             headers,
             grpc_status,
+            is_grpc_status_written,
+            keeps_status: false,
         })
     }
 
@@ -122,6 +128,32 @@ impl DirectResponse {
         Self {
             body: self.body.typed_by(edits),
             ..self
+        }
+    }
+
+    /// Makes it a page without a status of its own, see [`Self::stand_in_for`].
+    #[must_use]
+    pub fn keeping_status(self) -> Self {
+        Self {
+            keeps_status: true,
+            ..self
+        }
+    }
+
+    /// True if clients get an error from this page when it replaces one.
+    pub const fn is_error_page(&self) -> bool {
+        self.keeps_status || self.status.as_u16() >= 400
+    }
+
+    /// Gives a `response` of this page the status of the error that it replaces, unless one is written. `code` is the
+    /// error of a gRPC call.
+    pub fn stand_in_for(&self, status: StatusCode, code: Option<GrpcCode>, response: &mut Response<Bytes>) {
+        match code {
+            None if self.keeps_status => *response.status_mut() = status,
+            Some(code) if self.keeps_status && !self.is_grpc_status_written => {
+                grpc::write_to(code, "", response.headers_mut());
+            }
+            None | Some(_) => {}
         }
     }
 

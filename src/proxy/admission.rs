@@ -39,7 +39,10 @@ pub(crate) fn shed(worker: &Worker, scope: ShedScope, priority: Priority, reason
 }
 
 /// Returns the result of a wait in the queue; none if the leader that it is for changes before.
-pub(crate) async fn while_placed<T>(placement: Option<&Placement>, waiting: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn while_placed<T>(
+    placement: Option<&Placement>,
+    waiting: impl Future<Output = T>,
+) -> Option<T> {
     let Some(placement) = placement else {
         return Some(waiting.await);
     };

@@ -31,6 +31,8 @@ pub struct RouteOptions {
     pub has_https_redirects: bool,
     /// True if not only browsers get the error page.
     pub has_page_for_all: bool,
+    /// Errors of the proxy that the fallback serves beside those of its causes.
+    pub fallback_reasons: Vec<bellwether_core::Reason>,
 }
 
 /// `method` and `headers` of `forward_auth`.

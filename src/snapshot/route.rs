@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::time::Duration;
 
-use bellwether_core::Moment;
 use bellwether_core::breaker::{self, Breaker, BreakerPair};
 use bellwether_core::buckets::Buckets;
 use bellwether_core::budget::{self, Budget};
@@ -14,6 +13,7 @@ use bellwether_core::retry::{PerTry, RetryOn, RetryPolicy};
 use bellwether_core::shed::Priority;
 use bellwether_core::versioned::VersionedState;
 use bellwether_core::written::WrittenKeys;
+use bellwether_core::{Moment, Reason};
 use http::{HeaderName, Method, StatusCode};
 use parking_lot::Mutex;
 
@@ -480,6 +480,19 @@ impl Route {
             return request_headers;
         }
         &self.request_headers
+    }
+
+    /// Cause under which the fallback serves a request that has failed for `reason`; none if it does not.
+    pub fn fallback_cause(&self, reason: Reason) -> Option<FallbackCause> {
+        let fallback = self.fallback.as_ref()?;
+        let cause = FallbackCause::of(reason);
+        if self
+            .options()
+            .is_some_and(|options| options.fallback_reasons.contains(&reason))
+        {
+            return Some(cause.unwrap_or(FallbackCause::Status));
+        }
+        cause.filter(|cause| fallback.when.contains(cause))
     }
 
     /// True if the fallback can send requests to another cluster.

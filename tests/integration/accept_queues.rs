@@ -136,7 +136,7 @@ async fn requests_do_not_wait_in_a_full_queue_if_they_have_another_way() {
         let _server = SmallServer::start(listener, Duration::ZERO);
         let config = match has_fallback {
             true => with(
-                "    fallback: { when: [retry_exhausted, no_endpoint, breaker_open], direct_response: { body: idle } }\n",
+                "    fallback: { when: [retry_exhausted, no_endpoint, breaker_open], direct_response: { status: 200, body: idle } }\n",
                 "",
                 &[address],
             ),

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::support::client::{Answer, Client, ask, get, request};
 use crate::support::h2::{H2, uri, write};
-use crate::support::proxy::{Proxy, proxy, with};
+use crate::support::proxy::{Proxy, Start, proxy, with};
 use crate::support::upstream::Upstream;
 use crate::support::{background, eventually, eventually_async, soon};
 
@@ -319,7 +319,8 @@ async fn the_limits_are_exact_over_all_workers() {
         ("max_in_flight_per_endpoint: 3", ""),
         ("max_queue: 100", "max_connections_per_endpoint: 3"),
     ] {
-        let cluster = format!("    limits: {{ {limits}, queue_timeout: 1h }}\n    connection_pool: {{ {pool} }}\n");
+        let cluster =
+            format!("    limits: {{ {limits}, queue_timeout: 1h }}\n    connection_pool: {{ {pool} }}\n");
         let proxy = proxy(&with("    timeout: off\n", &cluster, &[held.address()])).await;
         let mut clients = JoinSet::new();
         let done = Arc::new(AtomicUsize::new(0));
@@ -381,7 +382,11 @@ async fn what_lasts_counts_under_every_written_limit() {
     for (route, cluster, is_counted) in [
         ("    max_in_flight: 1\n", "", true),
         ("", "    limits: { max_in_flight: 1, max_queue: 0 }\n", true),
-        ("", "    limits: { max_in_flight_per_endpoint: 1, max_queue: 0 }\n", true),
+        (
+            "",
+            "    limits: { max_in_flight_per_endpoint: 1, max_queue: 0 }\n",
+            true,
+        ),
         ("", "    limits: { max_in_flight: 2, max_queue: 0 }\n", false),
     ] {
         for (path, fields, status) in [("/tunnel", upgrade, 101), ("/events", "", 200)] {
@@ -390,7 +395,11 @@ async fn what_lasts_counts_under_every_written_limit() {
             lasting.send(request("GET", path, fields, b"")).await;
             assert_eq!(lasting.answer_head().await.0, status);
             let beside = get(proxy.web(), "/").await;
-            assert_eq!(beside.rejected(), is_counted.then_some("overflow"), "{route}{cluster}{path}");
+            assert_eq!(
+                beside.rejected(),
+                is_counted.then_some("overflow"),
+                "{route}{cluster}{path}"
+            );
         }
     }
 }
@@ -457,24 +466,35 @@ async fn a_retry_waits_for_a_connection_of_another_endpoint() {
 async fn a_retry_keeps_the_place_of_the_response_that_it_replaces() {
     let upstream = Upstream::answers(503, "no");
     let route = "    retry: { num_retries: 2, retry_on: [5xx] }\n";
-    let proxy = proxy(&with(route, &one_connection("max_queue: 0"), &[upstream.address()])).await;
+    let proxy = proxy(&with(
+        route,
+        &one_connection("max_queue: 0"),
+        &[upstream.address()],
+    ))
+    .await;
     assert_eq!(get(proxy.web(), "/").await.text(), "no");
     assert_eq!(upstream.requests(), 3);
 }
 
 /// An HTTP/2 server that allows so many `streams`, and answers one request for each permit.
 async fn holding_streams(streams: u32, let_go: Arc<Semaphore>) -> SocketAddr {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("a port");
     let address = listener.local_addr().expect("bound");
     tokio::spawn(async move {
         let (socket, _) = listener.accept().await.expect("a connection");
-        let handshake = h2::server::Builder::new().max_concurrent_streams(streams).handshake::<_, bytes::Bytes>(socket);
+        let handshake = h2::server::Builder::new()
+            .max_concurrent_streams(streams)
+            .handshake::<_, bytes::Bytes>(socket);
         let mut connection = handshake.await.expect("HTTP/2");
         while let Some(Ok((_, mut respond))) = connection.accept().await {
             let let_go = Arc::clone(&let_go);
             tokio::spawn(async move {
                 let_go.acquire().await.expect("never closed").forget();
-                respond.send_response(http::Response::new(()), true).expect("a stream");
+                respond
+                    .send_response(http::Response::new(()), true)
+                    .expect("a stream");
             });
         }
     });
@@ -486,7 +506,8 @@ async fn requests_beyond_the_streams_of_the_last_connection_wait_in_the_queue() 
     for (streams, waiting) in [(2, 4), (5, 1)] {
         let let_go = Arc::new(Semaphore::new(0));
         let address = holding_streams(streams, Arc::clone(&let_go)).await;
-        let cluster = one_connection(&format!("max_queue: {waiting}, queue_timeout: 1h")) + "    protocol: http2\n";
+        let cluster =
+            one_connection(&format!("max_queue: {waiting}, queue_timeout: 1h")) + "    protocol: http2\n";
         let proxy = proxy(&with("    retry: off\n", &cluster, &[address])).await;
         let mut client = H2::connect(proxy.web()).await;
         let mut burst = Vec::new();
@@ -830,6 +851,54 @@ async fn a_fallback_of_our_own_says_why_and_is_not_to_be_kept() {
     let answer = ask(proxy.web(), "POST", "/a.B/C", call, b"").await;
     assert_eq!(answer.fields.get("grpc-message"), Some("later"), "{answer:?}");
     assert_eq!(answer.fields.get("x-bellwether-outcome"), Some("not-executed"));
+}
+
+#[tokio::test]
+async fn a_page_keeps_the_error_unless_a_status_is_written() {
+    let refusing = Upstream::refuses();
+    for (written, status, code) in [
+        ("", 503, "14"),
+        ("status: 200,", 200, "0"),
+        ("grpc_status: not_found,", 503, "5"),
+    ] {
+        let route = format!("    fallback: {{ direct_response: {{ {written} body: sorry }} }}\n");
+        let proxy = proxy(&with(&route, "", &[refusing.address()])).await;
+        for method in ["POST", "GET"] {
+            let answer = ask(proxy.web(), method, "/", "", b"").await;
+            assert_eq!((answer.status, &*answer.text()), (status, "sorry"), "{written}");
+        }
+        let call = ask(
+            proxy.web(),
+            "POST",
+            "/a.B/C",
+            "content-type: application/grpc\r\n",
+            b"",
+        )
+        .await;
+        let result = ["grpc-status", "grpc-message"].map(|name| call.fields.get(name));
+        assert_eq!(result, [Some(code), Some("sorry")], "{written}");
+    }
+}
+
+#[tokio::test]
+async fn a_page_has_the_type_of_its_file_whatever_selects_it() {
+    let refusing = Upstream::refuses();
+    for (file, more, kind) in [
+        ("sorry.HTML", "", "text/html; charset=utf-8"),
+        ("sorry.json", "", "application/json"),
+        ("sorry", "", "text/plain; charset=utf-8"),
+        ("sorry.html", ", headers: { Content-Type: a/b }", "a/b"),
+    ] {
+        for when in ["", "when: 5xx,"] {
+            let route =
+                format!("    fallback: {{ {when} direct_response: {{ body_file: {file}{more} }} }}\n");
+            let config = with(&route, "", &[refusing.address()]);
+            let proxy = Start::new(&config).file(file, "sorry").start().await;
+            let answer = ask(proxy.web(), "GET", "/", "accept: text/html\r\n", b"").await;
+            assert_eq!((answer.status, &*answer.text()), (503, "sorry"), "{route}");
+            assert_eq!(answer.fields.all("content-type"), [kind], "{route}");
+        }
+    }
 }
 
 /// The configuration of a process that may use so much memory.

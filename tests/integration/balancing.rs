@@ -263,7 +263,10 @@ async fn requests_above_a_limit_are_refused_and_those_below_it_are_not() {
             "",
             "    limits: { max_in_flight_per_endpoint: 2, max_queue: 0 }\n",
         ),
-        ("", "    connection_pool: { max_connections_per_endpoint: 2 }\n    limits: { max_queue: 0 }\n"),
+        (
+            "",
+            "    connection_pool: { max_connections_per_endpoint: 2 }\n    limits: { max_queue: 0 }\n",
+        ),
     ] {
         let (open, gate) = watch::channel(false);
         let upstreams = [holding("a", &gate)];

@@ -748,7 +748,8 @@ async fn a_write_that_waits_for_a_connection_follows_a_new_leader() {
     let members = three();
     let [a, b, _] = &members;
     a.leads(1);
-    let pool = "    limits: { queue_timeout: 1h }\n    connection_pool: { max_connections_per_endpoint: 1 }\n";
+    let pool =
+        "    limits: { queue_timeout: 1h }\n    connection_pool: { max_connections_per_endpoint: 1 }\n";
     let proxy = proxy(&(config(&members, "", "") + pool)).await;
     leader_is(&proxy, a).await;
     a.set(|act| act.writes = Writes::Dawdles);

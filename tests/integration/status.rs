@@ -196,6 +196,17 @@ async fn a_failover_and_two_leaders_are_told() {
 }
 
 #[tokio::test]
+async fn a_page_covers_an_outage_only_with_a_status_of_success() {
+    let refusing = Upstream::refuses();
+    for (written, status, state) in [("", 503, "refusing"), ("status: 200,", 200, "covered")] {
+        let route = format!("    fallback: {{ direct_response: {{ {written} body: sorry }} }}\n");
+        let proxy = proxy(&with(&route, "", &[refusing.address()])).await;
+        posts(proxy.web(), 8, status).await;
+        assert_eq!(problem(&proxy, "down").await["state"], state, "{written}");
+    }
+}
+
+#[tokio::test]
 async fn maintenance_takes_one_command() {
     let upstream = Upstream::answers(200, "shop");
     let route = "    name: shop\n    fallback: { when: [breaker_open], direct_response: { status: 503, body: soon } }\n";

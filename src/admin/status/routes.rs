@@ -9,8 +9,8 @@ use bellwether_core::{Moment, Reason};
 
 use super::board::{BoardState, StatusBoard};
 use super::clusters::ClusterUsage;
-use bellwether_snapshot::{Action, ActiveBreaker, Breakers, Route, Snapshot};
-use bellwether_telemetry::{FallbackCause, RecentCounts, TrafficSum, TrafficWindow};
+use bellwether_snapshot::{Action, ActiveBreaker, Breakers, Fallback, FallbackTo, Route, Snapshot};
+use bellwether_telemetry::{RecentCounts, TrafficSum, TrafficWindow};
 
 /// Samples all routes, adds the facts of those with trouble, and returns the traffic since the previous call.
 pub(super) fn gather(
@@ -33,7 +33,7 @@ pub(super) fn gather(
         }
         let is_in_use = counts.requests > 0 || !uncalled.contains(&*route.name);
         for id in route.action.clusters() {
-            usage[id.0 as usize].is_needed |= is_in_use && route.fallback.is_none();
+            usage[id.0 as usize].is_needed |= is_in_use && cover(route).is_none();
             usage[id.0 as usize].requests += u64::from(counts.requests);
         }
         let mut open = None;
@@ -226,11 +226,17 @@ fn blamed(route: &Route, open: Option<&ActiveBreaker>, usage: &[ClusterUsage]) -
     })
 }
 
+/// The fallback of a route, if it spares users the error.
+fn cover(route: &Route) -> Option<&Fallback> {
+    let fallback = route.fallback.as_deref()?;
+    match &fallback.to {
+        FallbackTo::Direct(page) if page.is_error_page() => None,
+        FallbackTo::Direct(_) | FallbackTo::Cluster(_) => Some(fallback),
+    }
+}
+
 fn has_fallback(route: &Route) -> bool {
-    route
-        .fallback
-        .as_ref()
-        .is_some_and(|fallback| fallback.when.contains(&FallbackCause::BreakerOpen))
+    cover(route).is_some() && route.fallback_cause(Reason::BreakerOpen).is_some()
 }
 
 /// Notes why a breaker has opened, because its own window is empty from then on. None unless failures make it refuse.

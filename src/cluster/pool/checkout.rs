@@ -77,11 +77,7 @@ impl Pool {
                 }
             }
         }
-        match self
-            .room(cluster, freshness)
-            .await
-            .ok_or(ConnectError::Limit)?
-        {
+        match self.room(cluster, freshness).await.ok_or(ConnectError::Limit)? {
             Room::Reuse(lease) => Ok(lease),
             Room::Open(mut guard) if self.expects_http2(cluster) => {
                 if self.sharing == Sharing::All {

@@ -90,16 +90,21 @@ impl OpenConnection {
 
     /// Counts a connection that is offered HTTP/2 like the last one, so that a burst is not refused during its handshake.
     pub(super) fn expect_streams(&mut self) {
-        self.count_streams(match self.endpoint.connections.last_streams.load(Ordering::Relaxed) {
-            0 => USUAL_STREAMS,
-            last => last,
-        });
+        self.count_streams(
+            match self.endpoint.connections.last_streams.load(Ordering::Relaxed) {
+                0 => USUAL_STREAMS,
+                last => last,
+            },
+        );
     }
 
     /// Records the number of exchanges that the connection has turned out to carry.
     pub(super) fn set_streams(&mut self, streams: usize) {
         let streams = u32::try_from(streams).unwrap_or(u32::MAX).max(1);
-        self.endpoint.connections.last_streams.store(streams, Ordering::Relaxed);
+        self.endpoint
+            .connections
+            .last_streams
+            .store(streams, Ordering::Relaxed);
         self.count_streams(streams);
     }
 

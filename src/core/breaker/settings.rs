@@ -73,7 +73,10 @@ impl BreakerSettings {
 
     /// The rate that these calls reach, if any.
     pub(super) fn rate_reached(&self, counts: WindowCounts) -> Option<BreakerCause> {
-        if self.failure_rate.is_some_and(|rate| counts.failure_rate() >= rate) {
+        if self
+            .failure_rate
+            .is_some_and(|rate| counts.failure_rate() >= rate)
+        {
             Some(BreakerCause::FailureRate)
         } else if self.slow_rate.is_some_and(|rate| counts.slow_rate() >= rate) {
             Some(BreakerCause::SlowRate)

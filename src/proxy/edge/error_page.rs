@@ -51,6 +51,7 @@ pub(crate) fn replace(
         return has_page;
     }
     let mut response = direct.response_with(&Headers::new(), &cx.template_values(), cx.request_values());
+    direct.stand_in_for(status, None, &mut response);
     complete(page, status, &mut response);
     let original = original.to_map();
     let kept = original
@@ -67,8 +68,8 @@ pub(crate) fn replace(
     !is_for_all
 }
 
-/// Gives a page the status of the error and the type of its file, unless others are configured.
-pub(crate) fn complete(page: &ErrorPage, status: StatusCode, response: &mut Response<Bytes>) {
+/// Applies what a snapshot that a program has built by hand says here. A compiled page knows its status and type itself.
+fn complete(page: &ErrorPage, status: StatusCode, response: &mut Response<Bytes>) {
     if page.keeps_status {
         *response.status_mut() = status;
     }

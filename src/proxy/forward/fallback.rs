@@ -8,9 +8,8 @@
 
 use bellwether_core::{Moment, Reason};
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::Response;
 
-use crate::edge::error_page;
 use crate::forward::attempts;
 use crate::forward::repeat::may_be_sent_twice;
 use crate::forward::response_head::ClientResponse;
@@ -18,9 +17,9 @@ use crate::request::Request;
 use crate::request::cx::{RefusalDetails, RequestCx, UpstreamState};
 use bellwether_headers::Headers;
 use bellwether_message::direct_response::DirectResponse;
-use bellwether_message::grpc;
+use bellwether_message::grpc::{self, GrpcCode};
+use bellwether_message::reply::ErrorFormat;
 use bellwether_snapshot::{FallbackTo, Target};
-use bellwether_telemetry::FallbackCause;
 
 /// Runs the fallback for a request that failed for `reason`. `headers` are those of the client.
 ///
@@ -34,8 +33,7 @@ pub(crate) async fn fall_back(
 ) -> Result<ClientResponse, Reason> {
     let route = request.route;
     let fallback = route.fallback.as_ref().ok_or(reason)?;
-    let cause = FallbackCause::of(reason).filter(|cause| fallback.when.contains(cause));
-    let cause = cause.ok_or(reason)?;
+    let cause = route.fallback_cause(reason).ok_or(reason)?;
     match &fallback.to {
         FallbackTo::Direct(answer) => {
             route.metrics.fell_back(cx.worker.id, cause);
@@ -102,16 +100,13 @@ fn direct(
     reason: Reason,
 ) -> Response<Bytes> {
     let mut response = answer.response_with(headers, &request.template_values(cx), cx.request_values());
-    if let Some(page) = request
-        .route
-        .edge
-        .as_ref()
-        .and_then(|edge| edge.error_page.as_ref())
-        && let Ok(status) = StatusCode::from_u16(reason.status())
-        && !grpc::is_grpc(headers)
-    {
-        error_page::complete(page, status, &mut response);
-    }
+    let format = match grpc::is_grpc(headers) {
+        true => ErrorFormat::Grpc,
+        false => ErrorFormat::Text,
+    };
+    let error = cx.refusal(reason, format);
+    answer.stand_in_for(error.status(), GrpcCode::of(error.headers()), &mut response);
+    cx.record.is_error = answer.is_error_page();
     let fields = response.headers_mut();
     cx.explain(reason, fields);
     cx.end(reason);

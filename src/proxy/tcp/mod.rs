@@ -296,7 +296,12 @@ impl ConnectionCx {
             let again = match last {
                 None if seat.is_none() => None,
                 _ if retries.needs_pause() => Some(Err(Reason::NoEndpoint)),
-                _ => match cluster.pick_for(Operation::Write, &ask, wheel.recent(), &mut worker.rng.borrow_mut()) {
+                _ => match cluster.pick_for(
+                    Operation::Write,
+                    &ask,
+                    wheel.recent(),
+                    &mut worker.rng.borrow_mut(),
+                ) {
                     Err(NoPick::AtLimit) if cluster.is_limited() => None,
                     picked => Some(picked.map_err(NoPick::reason)),
                 },

@@ -311,8 +311,13 @@ impl<'a> Forwarding<'a> {
         cx.upstream.seat = None;
         self.is_admitted = false;
         let ask = self.ask(cx, cx.priority);
-        let placement = self.group_request.as_ref().map(|group_request| &group_request.placement);
-        let Some(picked) = while_placed(placement, admit::queue(cx, self.cluster, ask, self.time_limit)).await else {
+        let placement = self
+            .group_request
+            .as_ref()
+            .map(|group_request| &group_request.placement);
+        let Some(picked) =
+            while_placed(placement, admit::queue(cx, self.cluster, ask, self.time_limit)).await
+        else {
             cx.timeline.end_wait(&cx.worker);
             return None;
         };
@@ -361,7 +366,8 @@ impl<'a> Forwarding<'a> {
             (Err(_), LastResult::Answer(..)) => Err(Reason::RetryExhausted),
             (Err(NoPick::AtLimit), _) if self.cluster.is_limited() => {
                 let is_usable = |index: u32| self.cluster.endpoints[index as usize].is_usable();
-                self.tried.retain(|tried| Some(*tried) != asked_again || !is_usable(*tried));
+                self.tried
+                    .retain(|tried| Some(*tried) != asked_again || !is_usable(*tried));
                 self.next = target;
                 return None;
             }
