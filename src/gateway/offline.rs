@@ -19,7 +19,7 @@ const NOT_ACCEPTED: u8 = 3;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exits with 3 if an object is not accepted, or has a reference that is not resolved, or if any part of an Ingress is closed or left out."
+    after_help = "Exits with 3 if an object is not accepted, or has a reference that is not resolved, or a misspelled kind, or if any part of an Ingress is closed or left out."
 )]
 pub(crate) struct Options {
     /// Manifests, with the GatewayClass and the Services and Secrets that they refer to; - is standard input
@@ -41,11 +41,20 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let mut objects = Objects::default();
+    let mut left_out = Vec::new();
     for file in &options.files {
         let text = read(file).context(format_args!("cannot read {}", file.display()))?;
-        objects
-            .read_manifests(&text)
+        let found = objects
+            .read_and_report(&text)
             .map_err(|error| format!("{}: {error}", file.display()))?;
+        if found.objects == 0 {
+            // As after a `kubectl` that has failed: the other files alone would pass.
+            return Err(match file == Path::new("-") {
+                true => "standard input has no objects".to_owned(),
+                false => format!("{} has no objects", file.display()),
+            });
+        }
+        left_out.extend(found.left_out);
     }
     let settings = Settings {
         controller_name: options.controller_name.clone(),
@@ -79,17 +88,20 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
         } else {
             ""
         };
-        return Err(format!(
-            "nothing to translate: add a GatewayClass with `controllerName: {name}`{for_mesh}"
-        ));
+        let mut error =
+            format!("nothing to translate: add a GatewayClass with `controllerName: {name}`{for_mesh}");
+        error.extend(left_out.iter().map(|(object, why)| format!("\n{object}: {why}")));
+        return Err(error);
     }
-    for event in &translation.events {
-        let entry = report
-            .entry(event.object.to_string())
-            .or_insert_with(|| json!({}));
+    let events = translation
+        .events
+        .iter()
+        .map(|event| (event.object.to_string(), event.message.clone()));
+    for (object, message) in events.chain(left_out.iter().cloned()) {
+        let entry = report.entry(object).or_insert_with(|| json!({}));
         match &mut entry["warnings"] {
-            Value::Array(warnings) => warnings.push(json!(event.message)),
-            none => *none = json!([event.message]),
+            Value::Array(warnings) => warnings.push(json!(message)),
+            none => *none = json!([message]),
         }
     }
     if let Some(folder) = &options.output {
@@ -106,7 +118,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
         .write_all(to_yaml(&report).as_bytes())
         .context("cannot print")?;
     Ok(
-        if has_fault(&report) || translation.events.iter().any(Event::is_fault) {
+        if has_fault(&report) || !left_out.is_empty() || translation.events.iter().any(Event::is_fault) {
             NOT_ACCEPTED.into()
         } else {
             ExitCode::SUCCESS

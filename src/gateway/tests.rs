@@ -130,6 +130,88 @@ fn without_a_class_nothing_passes() {
 }
 
 #[test]
+fn an_empty_input_fails_beside_a_good_one() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(
+        folder.path().join("good.yaml"),
+        [CLASS, &example()].join("\n---\n"),
+    )
+    .unwrap();
+    for (text, code) in [
+        ("", 1),
+        ("# nothing\n---\n", 1),
+        ("{ apiVersion: v1, kind: List, items: [] }", 1),
+        ("error: You must be logged in to the server", 1),
+        (
+            "{ apiVersion: apps/v1, kind: Deployment, metadata: { name: a } }",
+            0,
+        ),
+    ] {
+        fs::write(folder.path().join("piped.yaml"), text).unwrap();
+        let output = Command::new(env!("CARGO_BIN_EXE_bellwether-gateway"))
+            .args(["translate", "-", "good.yaml"])
+            .stdin(fs::File::open(folder.path().join("piped.yaml")).unwrap())
+            .current_dir(&folder)
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(code), "{text}: {output:?}");
+    }
+}
+
+#[test]
+fn an_object_with_a_misspelled_kind_is_named() {
+    for (version, kind, said) in [
+        (
+            "gateway.networking.k8s.io/v1",
+            "HttpRoute",
+            Some("`kind: HTTPRoute`"),
+        ),
+        ("gateway.networking.k8s.io/v1", "Route", Some("no kind `Route`")),
+        (
+            "gateway.networking.k8s.io/v1alpha2",
+            "UDPRoute",
+            Some("not supported"),
+        ),
+        (
+            "gateway.bellwether.dev/v1alpha1",
+            "BelwetherPolicy",
+            Some("`kind: BellwetherPolicy`"),
+        ),
+        ("networking.k8s.io/v1", "Ingres", Some("`kind: Ingress`")),
+        (
+            "networking.k8s.io/v1",
+            "HTTPRoute",
+            Some("gateway.networking.k8s.io/v1"),
+        ),
+        (
+            "gateway.netwroking.k8s.io/v1",
+            "HTTPRoute",
+            Some("gateway.networking.k8s.io/v1"),
+        ),
+        ("v1", "service", Some("`kind: Service`")),
+        ("v1", "null", Some("no `kind`")),
+        ("v1", "ServiceAccount", None),
+        ("v1", "Endpoints", None),
+        ("networking.k8s.io/v1", "NetworkPolicy", None),
+        ("networking.istio.io/v1", "Gateway", None),
+        ("serving.knative.dev/v1", "Service", None),
+    ] {
+        let object = format!("{{ apiVersion: {version}, kind: {kind}, metadata: {{ name: odd }} }}");
+        let run = translate(&[CLASS, &example(), &object]);
+        assert_eq!(
+            run.code,
+            Some(if said.is_some() { 3 } else { 0 }),
+            "{object}: {}",
+            run.printed
+        );
+        assert_eq!(run.printed.contains("odd"), said.is_some(), "{}", run.printed);
+        assert!(run.printed.contains(said.unwrap_or_default()), "{}", run.printed);
+    }
+    let run = translate(&[&CLASS.replace("GatewayClass", "GatewayClas"), &example()]);
+    assert!(run.printed.contains("`kind: GatewayClass`"), "{}", run.printed);
+}
+
+#[test]
 fn a_syntax_error_names_its_file() {
     let run = translate(&[CLASS, "kind: ["]);
     assert_eq!(run.code, Some(1), "{}", run.printed);

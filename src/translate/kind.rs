@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bellwether_config::suggest::nearest;
 use kube::core::{ApiResource, GroupVersionKind};
 
 /// API group of Gateway API.
@@ -84,6 +85,33 @@ impl Kind {
             .find(|kind| kind.group() == group && kind.name() == name)
     }
 
+    /// Why [`Self::find`] has no such kind; none if the object is somebody else's, as a Deployment or Istio's Gateway is.
+    pub(crate) fn why_unknown(group: &str, name: &str) -> Option<String> {
+        if name.is_empty() {
+            return Some("it has no `kind`".to_owned());
+        }
+        let names = Self::ALL.map(|kind| kind.name().to_lowercase());
+        let near = nearest(name, names.iter().map(String::as_str));
+        let meant = Self::ALL
+            .into_iter()
+            .find(|kind| near.is_some_and(|near| kind.name().eq_ignore_ascii_case(near)));
+        let fits_group = |kind: &Self| match kind.name() == name {
+            true => {
+                Self::ALL.iter().any(|other| other.group() == group) || is_misspelled(group, kind.group())
+            }
+            false => kind.group() == group,
+        };
+        match meant.filter(fits_group) {
+            _ if name == "UDPRoute" => Some("UDP is not supported".to_owned()),
+            Some(kind) => Some(format!(
+                "did you mean `kind: {kind}` with `apiVersion: {}`?",
+                kind.resource(kind.versions()[0]).api_version
+            )),
+            None => matches!(group, GATEWAY_GROUP | OWN_GROUP)
+                .then(|| format!("{group} has no kind `{name}` that is supported")),
+        }
+    }
+
     #[must_use]
     pub fn group(self) -> &'static str {
         self.names().0
@@ -124,6 +152,12 @@ impl Kind {
     pub fn is_fetched(self) -> bool {
         matches!(self, Self::Secret | Self::ConfigMap)
     }
+}
+
+/// True if two groups differ only by slips, and not by a whole label, as `networking.istio.io` does.
+fn is_misspelled(group: &str, known: &str) -> bool {
+    let mut labels = group.split('.').zip(known.split('.'));
+    labels.all(|(written, known)| nearest(written, [known]).is_some())
 }
 
 impl fmt::Display for Kind {

@@ -32,7 +32,7 @@ mod yaml;
 
 pub use gateway::nodes::node_addresses;
 pub use kind::{Key, Kind, Name};
-pub use objects::{Object, Objects};
+pub use objects::{ManifestReport, Object, Objects};
 pub use policy::policy_crd;
 pub use round::Translator;
 pub use status::Status;

@@ -519,6 +519,15 @@ impl Objects {
     /// # Errors
     /// The first place that is not YAML.
     pub fn read_manifests(&mut self, text: &str) -> Result<(), String> {
+        self.read_and_report(text).map(drop)
+    }
+
+    /// The same, with what a person should know about the text.
+    ///
+    /// # Errors
+    /// The first place that is not YAML.
+    pub fn read_and_report(&mut self, text: &str) -> Result<ManifestReport, String> {
+        let mut report = ManifestReport::default();
         let mut documents = vec![(1, String::new())];
         for (number, line) in (1..).zip(text.lines()) {
             let after = line.strip_prefix("---").map(str::trim);
@@ -532,12 +541,13 @@ impl Objects {
             let json = bellwether_config::yaml::values("the document", &document);
             self.put_manifest(
                 &json.map_err(|error| format!("in the document from line {first} on: {error}"))?,
+                &mut report,
             );
         }
-        Ok(())
+        Ok(report)
     }
 
-    fn put_manifest(&mut self, json: &Value) {
+    fn put_manifest(&mut self, json: &Value, report: &mut ManifestReport) {
         let version = json["apiVersion"].as_str().unwrap_or_default();
         let group = version.split_once('/').map_or("", |(group, _)| group);
         // So that an Ingress of the old API is reported, and not passed over.
@@ -546,13 +556,38 @@ impl Objects {
         } else {
             group
         };
-        if let Some(kind) = Kind::find(group, json["kind"].as_str().unwrap_or_default()) {
+        let written = json["kind"].as_str().unwrap_or_default();
+        let kind = Kind::find(group, written);
+        if let Some(kind) = kind {
             self.put(Object::read(kind, json));
         }
+        let is_object = !json["items"].is_array() && (!written.is_empty() || json["metadata"].is_object());
+        report.objects += usize::from(is_object);
+        if is_object
+            && kind.is_none()
+            && let Some(why) = Kind::why_unknown(group, written)
+        {
+            let text = |field| json["metadata"][field].as_str();
+            let name: Vec<&str> = text("namespace").into_iter().chain(text("name")).collect();
+            let object = format!("{written} {}", name.join("/"));
+            report
+                .left_out
+                .push((object.trim().to_owned(), format!("it is left out: {why}")));
+        }
         for item in json["items"].as_array().into_iter().flatten() {
-            self.put_manifest(item);
+            self.put_manifest(item, report);
         }
     }
+}
+
+/// What a text of manifests had in it.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ManifestReport {
+    /// Number of objects, of any kind.
+    pub objects: usize,
+    /// Objects that seem to be meant for the translator and are of no kind that it reads, each with the reason.
+    pub left_out: Vec<(String, String)>,
 }
 
 fn is_present(sidecar: &PodSidecar) -> bool {
