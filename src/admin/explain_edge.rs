@@ -157,7 +157,7 @@ pub(super) fn of_files(route: &Route, view: &RequestView<'_>, usual: &str) -> Op
 
 fn conditions(rule: &AccessRule) -> String {
     let all = [
-        rule.networks.0.as_ref().map(|networks| {
+        rule.networks.listed().map(|networks| {
             let networks: Vec<_> = networks.iter().map(ToString::to_string).collect();
             format!("an address in {}", networks.join(", "))
         }),

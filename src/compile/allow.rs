@@ -90,12 +90,11 @@ fn join_addresses(rules: Vec<AccessRule>) -> Vec<AccessRule> {
         if can_join(&rule) {
             let alike =
                 std::iter::from_fn(|| rules.next_if(|next| can_join(next) && next.peers == rule.peers));
-            let lists = rule
-                .networks
-                .0
-                .into_iter()
-                .chain(alike.filter_map(|next| next.networks.0));
-            rule.networks = AllowedNetworks::indexed(lists.flatten());
+            let mut networks = rule.networks.listed().unwrap_or_default().to_vec();
+            for next in alike {
+                networks.extend(next.networks.listed().unwrap_or_default());
+            }
+            rule.networks = AllowedNetworks::indexed(networks);
         }
         joined.push(rule);
     }

@@ -1,6 +1,6 @@
 //! Settings of a route for clients at the edge. They are behind one pointer, so that other routes skip them at once.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl AccessRule {
         self.networks.admit(client) && self.admits_peer(peer)
     }
 
-    /// The same for an entry whose networks are [indexed](AllowedNetworks::indexed).
+    /// The same, and quicker for an entry whose networks are [indexed](AllowedNetworks::indexed).
     pub fn admits_indexed(&self, client: IpAddr, peer: Option<&str>) -> bool {
         self.networks.admit_indexed(client) && self.admits_peer(peer)
     }
@@ -90,19 +90,40 @@ impl AllowedNetworks {
     /// Length up to which a list stays as written, because reading it is as quick as a search.
     pub const SHORT: usize = 32;
 
-    /// Prepares a list for binary search: a long one is sorted, and loses the networks that lie within others.
+    /// Prepares a list for binary search: a long one is sorted, loses the networks that lie within others, and ends with a mark
+    /// that admits nobody. [`Self::listed`] leaves the mark out.
     pub fn indexed(networks: impl IntoIterator<Item = IpNet>) -> Self {
         let mut networks: Vec<_> = networks.into_iter().collect();
         if networks.len() > Self::SHORT {
             networks.sort_unstable_by_key(|network| (network.network(), network.prefix_len()));
             networks.dedup_by(|later, earlier| earlier.contains(&*later));
         }
+        if networks.len() > Self::SHORT {
+            networks.push(Self::mark(networks.len()));
+        }
         Self(Some(networks.into()))
     }
 
-    /// [`Self::admit`] in logarithmic time, for a list from [`Self::indexed`].
+    /// Tells a sorted list from one that a program has built or extended, for which the released type has no field. No client has
+    /// this address, because those that are mapped count as IPv4.
+    fn mark(length: usize) -> IpNet {
+        IpAddr::from(Ipv4Addr::from_bits(length as u32).to_ipv6_mapped()).into()
+    }
+
+    /// The networks, if they are prepared for binary search.
+    fn sorted(&self) -> Option<&[IpNet]> {
+        let (last, networks) = self.0.as_ref()?.split_last()?;
+        (networks.len() > Self::SHORT && *last == Self::mark(networks.len())).then_some(networks)
+    }
+
+    /// The networks; none for all.
+    pub fn listed(&self) -> Option<&[IpNet]> {
+        self.sorted().or(self.0.as_deref())
+    }
+
+    /// [`Self::admit`], in logarithmic time if the list is from [`Self::indexed`].
     pub fn admit_indexed(&self, client: IpAddr) -> bool {
-        let Some(networks) = self.0.as_ref().filter(|networks| networks.len() > Self::SHORT) else {
+        let Some(networks) = self.sorted() else {
             return self.admit(client);
         };
         let client = client.to_canonical();
