@@ -25,6 +25,7 @@ use bellwether_headers::Headers;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::operation::Operation;
 use bellwether_route::RequestView;
+use bellwether_snapshot::rate::LimitStep;
 use bellwether_snapshot::{Listener, Route, Snapshot};
 
 /// Maximum number of similar routes that are shown if none matched.
@@ -302,7 +303,7 @@ pub fn explain(
                     ask_breakers(&mut explanation, snapshot, route, now);
                     ask_limits(&mut explanation, snapshot, route, &view, now);
                 }
-                add_edge(&mut explanation, snapshot, route, &view, &question.body);
+                add_edge(&mut explanation, snapshot, route, &view, &question.body, now);
             }
         }
         None => not_found(&mut explanation, snapshot, listener, &view),
@@ -556,13 +557,15 @@ fn add_edge(
     route: &Route,
     view: &RequestView<'_>,
     body: &str,
+    now: Option<Moment>,
 ) {
     let Some(rules) = &route.edge else { return };
     explanation.edge = explain_edge::notes(snapshot, route, rules, view);
     if let Some(result) = explain_edge::of_files(route, view, &explanation.result) {
         explanation.result = result;
     }
-    if let Some(result) = explain_edge::result(rules, view, body, &explanation.result) {
+    let before_login = now.and_then(|now| limits::of_rates(route, LimitStep::BeforeLogin(rules), view, now));
+    if let Some(result) = explain_edge::result(rules, view, body, before_login, &explanation.result) {
         explanation.result = result;
     }
 }

@@ -192,8 +192,14 @@ fn token(jwt: &TokenRule) -> String {
     parts.join(", ")
 }
 
-/// Summary of the explanation, if the edge settings change the `usual` one.
-pub(super) fn result(rules: &EdgeRules, view: &RequestView<'_>, body: &str, usual: &str) -> Option<String> {
+/// Summary of the explanation, if the edge settings change the `usual` one. `before_login` is the refusal of a limit by address.
+pub(super) fn result(
+    rules: &EdgeRules,
+    view: &RequestView<'_>,
+    body: &str,
+    before_login: Option<String>,
+    usual: &str,
+) -> Option<String> {
     let announced = view
         .headers
         .get(header::CONTENT_LENGTH)
@@ -215,6 +221,9 @@ pub(super) fn result(rules: &EdgeRules, view: &RequestView<'_>, body: &str, usua
     }
     let entries = rules.allow.as_ref()?;
     let peer = view.connection.peer.as_deref();
+    if before_login.is_some() && rules.asks_for_login(view.client_ip, peer) {
+        return before_login;
+    }
     let mut open: Vec<_> = entries
         .iter()
         .filter(|rule| rule.admits_connection(view.client_ip, peer))

@@ -38,6 +38,15 @@ pub struct EdgeRules {
     pub is_to_login_service: bool,
 }
 
+impl EdgeRules {
+    /// True if `allow` neither admits nor refuses this client by its address and certificate alone.
+    pub fn asks_for_login(&self, client: IpAddr, peer: Option<&str>) -> bool {
+        let entries = self.allow.as_deref().unwrap_or_default();
+        let first = entries.iter().find(|entry| entry.admits_indexed(client, peer));
+        first.is_some_and(AccessRule::needs_request)
+    }
+}
+
 /// An entry of `allow`. All its conditions must hold.
 #[derive(Debug)]
 pub struct AccessRule {

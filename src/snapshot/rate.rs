@@ -12,6 +12,7 @@ use bellwether_core::rate::{Rate, Remaining, RetryAfter};
 use bellwether_core::{Mode, Moment};
 use http::{HeaderName, HeaderValue, StatusCode};
 
+use super::edge::{AccessRule, EdgeRules};
 use super::shared_rate::SharedLimits;
 use bellwether_headers::Headers;
 use bellwether_route::{HashKey, KeySource, bucket_hash};
@@ -108,6 +109,68 @@ pub struct OverRateLimit {
     pub standing: RateLimitStatus,
 }
 
+/// Those limits of a route that a request meets at one point of its way. Each limit counts a request once.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum LimitStep<'a> {
+    /// All, for a request that needs no login.
+    All,
+    /// Those by address, which thus count what the login refuses.
+    BeforeLogin(&'a EdgeRules),
+    /// The others, which strangers must not use up.
+    AfterLogin(&'a EdgeRules),
+}
+
+impl LimitStep<'_> {
+    /// True if the limit belongs to this step.
+    #[inline]
+    pub fn has(self, limit: &RateLimit) -> bool {
+        match self {
+            Self::All => true,
+            Self::BeforeLogin(rules) => limit.is_by_address(rules),
+            Self::AfterLogin(rules) => !limit.is_by_address(rules),
+        }
+    }
+
+    /// [`ask`] for the limits of this step. A refusal also returns the quota of the step before.
+    ///
+    /// # Errors
+    /// The limit that refused the request.
+    pub fn ask(
+        self,
+        limits: &[RateLimit],
+        source: &KeySource<'_>,
+        worker: WorkerId,
+        now: Moment,
+    ) -> Result<Option<RateLimitStatus>, OverRateLimit> {
+        let judged = judge(limits, worker, |_, limit| {
+            self.has(limit)
+                .then(|| limit.take(limit.key(source), worker, now))
+        });
+        if let Err(refused) = &judged {
+            self.put_back_up_to(refused.standing.limit, limits, source, now);
+        }
+        judged
+    }
+
+    /// [`put_back`] for a request that has passed this step and the one before.
+    pub fn put_back(self, limits: &[RateLimit], source: &KeySource<'_>, now: Moment) {
+        self.put_back_up_to(limits.len(), limits, source, now);
+    }
+
+    fn put_back_up_to(self, end: usize, limits: &[RateLimit], source: &KeySource<'_>, now: Moment) {
+        for (index, limit) in limits.iter().enumerate() {
+            let was_taken = match self.has(limit) {
+                true => index < end,
+                false => matches!(self, Self::AfterLogin(_)),
+            };
+            if was_taken {
+                limit.buckets.put_back(limit.key(source), &limit.rate, now);
+            }
+        }
+    }
+}
+
 /// Checks the limits of a route in their order. If a later limit refuses, the quota taken from earlier ones is returned:
 /// otherwise refused requests of one client would use up a bucket that it shares with others.
 ///
@@ -119,33 +182,26 @@ pub fn ask(
     worker: WorkerId,
     now: Moment,
 ) -> Result<Option<RateLimitStatus>, OverRateLimit> {
-    let judged = judge(limits, worker, |_, limit| {
-        limit.take(limit.key(source), worker, now)
-    });
-    if let Err(refused) = &judged {
-        put_back(&limits[..refused.standing.limit], source, now);
-    }
-    judged
+    LimitStep::All.ask(limits, source, worker, now)
 }
 
 /// Returns the quota of a request that passed these limits, because another one refused it.
 pub fn put_back(limits: &[RateLimit], source: &KeySource<'_>, now: Moment) {
-    for limit in limits {
-        limit.buckets.put_back(limit.key(source), &limit.rate, now);
-    }
+    LimitStep::All.put_back(limits, source, now);
 }
 
-/// Decides about a request from the results of its limits, up to the first one that refuses it.
+/// Decides about a request from the results of its limits, up to the first one that refuses it. Those of another step have none.
 #[inline]
 pub(super) fn judge(
     limits: &[RateLimit],
     worker: WorkerId,
-    mut result: impl FnMut(usize, &RateLimit) -> Result<Remaining, RetryAfter>,
+    mut result: impl FnMut(usize, &RateLimit) -> Option<Result<Remaining, RetryAfter>>,
 ) -> Result<Option<RateLimitStatus>, OverRateLimit> {
     let mut tightest: Option<RateLimitStatus> = None;
     for (index, limit) in limits.iter().enumerate() {
         match result(index, limit) {
-            Ok(left) => {
+            None => {}
+            Some(Ok(left)) => {
                 let least = tightest.is_none_or(|tightest| left.requests < tightest.requests);
                 // Limits in mode observe are not shown to clients.
                 if limit.mode.enforces() && least {
@@ -156,7 +212,7 @@ pub(super) fn judge(
                     });
                 }
             }
-            Err(RetryAfter { wait, reset }) => {
+            Some(Err(RetryAfter { wait, reset })) => {
                 limit.metrics.limited(worker, limit.mode);
                 if limit.mode.enforces() {
                     return Err(OverRateLimit {
@@ -179,6 +235,23 @@ impl RateLimit {
     /// True if the limit would refuse this request now, as far as this proxy knows. Counts nothing.
     pub fn would_refuse(&self, source: &KeySource<'_>, now: Moment) -> bool {
         self.mode.enforces() && self.buckets.is_exhausted(self.key(source), &self.rate, now)
+    }
+
+    /// True if each address has buckets of its own, and no login has a say in which one a request takes.
+    fn is_by_address(&self, rules: &EdgeRules) -> bool {
+        let entries = rules.allow.as_deref().unwrap_or_default();
+        let is_set = |name: &HeaderName| {
+            entries
+                .iter()
+                .flat_map(AccessRule::identity_headers)
+                .any(|set| set == name)
+        };
+        let is_from_login = |key: &HashKey| match key {
+            HashKey::Header(name) => is_set(name),
+            HashKey::Cookie(_) => is_set(&http::header::COOKIE),
+            _ => false,
+        };
+        self.keys.contains(&HashKey::ClientIp) && !self.keys.iter().any(is_from_login)
     }
 
     pub(super) fn key(&self, source: &KeySource<'_>) -> u64 {

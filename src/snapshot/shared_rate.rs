@@ -12,7 +12,7 @@ use bellwether_core::rate::{Remaining, RetryAfter};
 use smallvec::SmallVec;
 
 use super::RateLimit;
-use super::rate::{OverRateLimit, RateLimitStatus, judge};
+use super::rate::{LimitStep, OverRateLimit, RateLimitStatus, judge};
 use bellwether_remote::fleet::{FleetStore, SharedBucket, client_key};
 use bellwether_route::KeySource;
 use bellwether_telemetry::WorkerId;
@@ -34,7 +34,7 @@ pub struct SharedLimits {
 #[derive(Debug)]
 pub struct SharedDraw(SmallVec<[DrawnQuota; 1]>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct DrawnQuota {
     /// Key of the bucket of this proxy.
     here: u64,
@@ -44,13 +44,34 @@ struct DrawnQuota {
     was_taken: bool,
     /// Used part of the bucket in the store, if that has answered.
     used: Option<u64>,
-    result: Result<Remaining, RetryAfter>,
+    /// None for a limit of another step.
+    result: Option<Result<Remaining, RetryAfter>>,
+}
+
+impl DrawnQuota {
+    const fn is_refused(&self) -> bool {
+        matches!(self.result, Some(Err(_)))
+    }
 }
 
 impl SharedLimits {
     /// Takes the quota of a request from the buckets of this proxy.
     pub fn draw(&self, source: &KeySource<'_>, worker: WorkerId, now: Moment) -> SharedDraw {
+        self.draw_at(LimitStep::All, source, worker, now)
+    }
+
+    /// The same for the limits of one step.
+    pub fn draw_at(
+        &self,
+        step: LimitStep<'_>,
+        source: &KeySource<'_>,
+        worker: WorkerId,
+        now: Moment,
+    ) -> SharedDraw {
         let drawn = self.limits.iter().zip(&self.keys).map(|(limit, start)| {
+            if !step.has(limit) {
+                return DrawnQuota::default();
+            }
             let here = limit.key(source);
             let result = limit.take(here, worker, now);
             DrawnQuota {
@@ -58,7 +79,7 @@ impl SharedLimits {
                 there: client_key(start, &limit.keys, source),
                 was_taken: result.is_ok(),
                 used: None,
-                result,
+                result: Some(result),
             }
         });
         SharedDraw(drawn.collect())
@@ -67,7 +88,7 @@ impl SharedLimits {
     /// Buckets to ask the store for; none if the request is refused without it.
     pub fn question<'a>(&'a self, draw: &'a SharedDraw) -> SmallVec<[SharedBucket<'a>; 1]> {
         let drawn = || self.limits.iter().zip(&draw.0);
-        if drawn().any(|(limit, drawn)| limit.mode.enforces() && drawn.result.is_err()) {
+        if drawn().any(|(limit, drawn)| limit.mode.enforces() && drawn.is_refused()) {
             return SmallVec::new();
         }
         let open = drawn().filter(|(_, drawn)| drawn.was_taken);
@@ -84,7 +105,7 @@ impl SharedLimits {
         let asked = self.limits.iter().zip(&mut draw.0);
         for ((limit, drawn), used) in asked.filter(|(_, drawn)| drawn.was_taken).zip(used) {
             drawn.used = Some(*used);
-            drawn.result = limit.rate.judge(*used);
+            drawn.result = Some(limit.rate.judge(*used));
         }
     }
 
@@ -99,7 +120,7 @@ impl SharedLimits {
         now: Moment,
     ) -> Result<Option<RateLimitStatus>, OverRateLimit> {
         let judged = judge(&self.limits, worker, |index, _| draw.0[index].result);
-        let unused = |drawn: &&DrawnQuota| drawn.was_taken && (judged.is_err() || drawn.result.is_err());
+        let unused = |drawn: &&DrawnQuota| drawn.was_taken && (judged.is_err() || drawn.is_refused());
         for (limit, drawn) in self.limits.iter().zip(&draw.0) {
             if unused(&drawn) {
                 limit.buckets.put_back(drawn.here, &limit.rate, now);

@@ -19,7 +19,7 @@ use crate::support::{eventually, eventually_async};
 const TEN: &str = "    rate_limit: { rate: 10/h, burst: 10, key: \"header:x-user\", scope: fleet }\n";
 
 /// The block of the store, with further keys of Redis and of the fleet.
-fn store(redis: &Redis, keys: &str, fleet: &str) -> String {
+pub(crate) fn store(redis: &Redis, keys: &str, fleet: &str) -> String {
     let socket = redis.socket().display();
     format!("fleet:\n  redis: {{ url: \"unix:{socket}\"{keys} }}\n{fleet}")
 }
@@ -31,7 +31,7 @@ async fn one_of(redis: &Redis, route: &str, upstream: &Upstream) -> Proxy {
     proxy
 }
 
-async fn is_connected(proxy: &Proxy) {
+pub(crate) async fn is_connected(proxy: &Proxy) {
     eventually_async("every worker is connected", || async {
         let metrics = proxy.metrics().await;
         let workers = metrics

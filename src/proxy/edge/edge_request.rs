@@ -14,9 +14,12 @@ use bellwether_snapshot::edge::EdgeRules;
 
 /// Edge data of one request.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct EdgeRequest {
     /// True if the route is open, or once `allow` has admitted the request.
     pub(crate) is_allowed: bool,
+    /// True if the limits by address have counted the request, before its login.
+    pub(crate) is_counted_by_address: bool,
     /// True if the client accepts an error page.
     pub(crate) wants_html: bool,
     /// Scheme that the client used.
@@ -72,6 +75,7 @@ impl EdgeRequest {
         };
         Self {
             is_allowed: rules.allow.is_none(),
+            is_counted_by_address: false,
             wants_html: rules.error_page.is_some()
                 && !grpc::is_grpc(headers)
                 && list::weight(headers, header::ACCEPT, "text/html").is_some_and(|weight| weight > 0.0),

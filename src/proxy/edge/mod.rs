@@ -23,9 +23,9 @@ use http_body::Body as _;
 use crate::edge::edge_request::ResponseEdits;
 use crate::forward::body::Body;
 use crate::forward::response_head::ClientResponse;
-use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::view::ConnectionView;
+use crate::request::{Request, admit};
 use bellwether_headers::Headers;
 use bellwether_message::compression::{BodyEncoder, CompressionRules};
 use bellwether_message::forwarded::Scheme;
@@ -37,7 +37,7 @@ use bellwether_wire::Reply;
 /// Future of [`guard`]. A trait object, so that none of its code becomes part of every request's future.
 type Guarding<'a> = Pin<Box<dyn Future<Output = Option<Result<ClientResponse, Reason>>> + 'a>>;
 
-/// Answers a preflight, and checks `allow`. Returns none if the request may go on.
+/// Answers a preflight, and checks `allow` with the limits that precede a login. Returns none if the request may go on.
 #[cold]
 #[inline(never)]
 pub(crate) fn guard<'a>(
@@ -56,9 +56,11 @@ pub(crate) fn guard<'a>(
                 Reason::CorsRefused
             }));
         }
-        let refusal = allow::check(request, cx, rules.allow.as_deref()?, headers)
-            .await
-            .err()?;
+        let entries = rules.allow.as_deref()?;
+        if let Err(reason) = admit::before_login(request, cx, rules, headers).await {
+            return Some(Err(reason));
+        }
+        let refusal = allow::check(request, cx, entries, headers).await.err()?;
         Some(refusal.respond(cx, headers).map(ClientResponse::Local))
     })
 }

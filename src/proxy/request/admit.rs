@@ -1,7 +1,7 @@
 //! Limits that a request has to pass, the cheapest first.
 //!
 //! ```text
-//! rate limits     requests of this client                    (admit, then fleet)
+//! rate limits     requests of this client                    (admit, then fleet; those by address: before_login)
 //! overload        state of the process                       (admit)
 //! route limit     requests in flight on the route            (admit)
 //! fault           injected delays and failures               (inject)
@@ -26,12 +26,14 @@ use crate::edge::sticky;
 use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::enter::Entered;
+use crate::request::fleet;
 use bellwether_cluster::{Ask, Cluster, NoPick, Picked};
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;
 use bellwether_message::grpc;
 use bellwether_snapshot::Fault;
-use bellwether_snapshot::rate::{self, OverRateLimit};
+use bellwether_snapshot::edge::EdgeRules;
+use bellwether_snapshot::rate::{LimitStep, OverRateLimit};
 use bellwether_telemetry::{ShedReason, ShedScope, WaitKind};
 
 /// Checks the limits of the route.
@@ -39,7 +41,7 @@ pub(crate) fn admit(request: &Request<'_>, cx: &mut RequestCx, headers: &Headers
     let Request { route, entered, .. } = *request;
     cx.priority = priority(request, headers);
     if !route.rate_limits.is_empty() {
-        rate_limits(request, cx, headers)?;
+        rate_limits(request, cx, remaining_limits(request, cx), headers)?;
     }
     if let Err(reason) = check_overload(&cx.worker, cx.priority) {
         // Jitter, so that clients do not all return at once.
@@ -106,11 +108,47 @@ fn priority(request: &Request<'_>, headers: &Headers) -> Priority {
     }
 }
 
-fn rate_limits(request: &Request<'_>, cx: &mut RequestCx, headers: &Headers) -> Result<(), Reason> {
+/// Checks the limits by address of a request that needs a login. Above them no credentials are tried, so a guess tells nothing.
+pub(crate) async fn before_login(
+    request: &Request<'_>,
+    cx: &mut RequestCx,
+    rules: &EdgeRules,
+    headers: &Headers,
+) -> Result<(), Reason> {
+    let route = request.route;
+    let has_limits = !route.rate_limits.is_empty() || route.shared_limits.is_some();
+    if !has_limits || !rules.asks_for_login(cx.client_ip, cx.view.facts.peer.as_deref()) {
+        return Ok(());
+    }
+    if let Some(edge) = &mut cx.edge {
+        edge.is_counted_by_address = true;
+    }
+    let step = LimitStep::BeforeLogin(rules);
+    rate_limits(request, cx, step, headers)?;
+    match &route.shared_limits {
+        Some(shared) => Box::pin(fleet::ask_limits(request, cx, shared, step, headers)).await,
+        None => Ok(()),
+    }
+}
+
+/// Rate limits that have yet to count an admitted request.
+pub(crate) fn remaining_limits<'r>(request: &Request<'r>, cx: &RequestCx) -> LimitStep<'r> {
+    match (&cx.edge, &request.route.edge) {
+        (Some(edge), Some(rules)) if edge.is_counted_by_address => LimitStep::AfterLogin(rules),
+        _ => LimitStep::All,
+    }
+}
+
+fn rate_limits(
+    request: &Request<'_>,
+    cx: &mut RequestCx,
+    step: LimitStep<'_>,
+    headers: &Headers,
+) -> Result<(), Reason> {
     let source = request.key_source(cx, headers);
-    match rate::ask(&request.route.rate_limits, &source, cx.worker.id, cx.started) {
+    match step.ask(&request.route.rate_limits, &source, cx.worker.id, cx.started) {
         Ok(standing) => {
-            cx.rate_limit = standing;
+            cx.note_rate_limit(standing);
             Ok(())
         }
         Err(refused) => Err(over_limit(cx, &refused)),

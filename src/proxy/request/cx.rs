@@ -405,6 +405,13 @@ impl RequestCx {
         self.peer.tls.as_ref()?.peer_names.first().map(|name| &**name)
     }
 
+    /// Keeps the state of the rate limit that is nearest to refusing.
+    pub(crate) fn note_rate_limit(&mut self, standing: Option<RateLimitStatus>) {
+        if let Some(standing) = standing {
+            self.rate_limit = Some(standing.nearer(self.rate_limit));
+        }
+    }
+
     /// Values for templates. Cluster and endpoint are empty until they are chosen.
     pub(crate) fn template_values(&self) -> TemplateValues<'_> {
         TemplateValues {

@@ -16,17 +16,18 @@ use bellwether_headers::Headers;
 use bellwether_remote::fleet::client_key;
 use bellwether_remote::fleet::link::StoreLost;
 use bellwether_snapshot::SharedLimits;
-use bellwether_snapshot::rate::put_back;
+use bellwether_snapshot::rate::LimitStep;
 
 /// Checks the rate limits that all proxies share.
 pub(crate) async fn ask_limits(
     request: &Request<'_>,
     cx: &mut RequestCx,
     shared: &SharedLimits,
+    step: LimitStep<'_>,
     headers: &Headers,
 ) -> Result<(), Reason> {
     let (worker, now) = (Rc::clone(&cx.worker), cx.started);
-    let mut draw = shared.draw(&request.key_source(cx, headers), worker.id, now);
+    let mut draw = shared.draw_at(step, &request.key_source(cx, headers), worker.id, now);
     let question = shared.question(&draw);
     let answer = match question.is_empty() {
         true => None,
@@ -48,13 +49,11 @@ pub(crate) async fn ask_limits(
     });
     match settled {
         Ok(standing) => {
-            cx.rate_limit = standing
-                .map(|standing| standing.nearer(cx.rate_limit))
-                .or(cx.rate_limit);
+            cx.note_rate_limit(standing);
             Ok(())
         }
         Err(reason) => {
-            put_back(&request.route.rate_limits, &request.key_source(cx, headers), now);
+            step.put_back(&request.route.rate_limits, &request.key_source(cx, headers), now);
             Err(reason)
         }
     }

@@ -143,7 +143,8 @@ async fn act(
     let route = request.route;
     admit::admit(request, cx, headers)?;
     if let Some(shared) = &route.shared_limits {
-        Box::pin(fleet::ask_limits(request, cx, shared, headers)).await?;
+        let step = admit::remaining_limits(request, cx);
+        Box::pin(fleet::ask_limits(request, cx, shared, step, headers)).await?;
     }
     if let Some(fault) = &route.fault {
         admit::inject(cx, fault, headers).await?;

@@ -11,11 +11,11 @@ use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async};
 
 // Lines of `htpasswd -B -C 4` for the passwords `secret`, `changed` and `pä:ss`.
-const ADA: &str = "ada:$2y$04$xxdUhksjo13z2RZ3KnwwG.3UhLV.Rbjh5237rW37aaLBxbGlGFT7W";
+pub(crate) const ADA: &str = "ada:$2y$04$xxdUhksjo13z2RZ3KnwwG.3UhLV.Rbjh5237rW37aaLBxbGlGFT7W";
 const ADA_CHANGED: &str = "ada:$2y$04$7b5PW0GdZig3arACKO0MF.IkoMrIvL/aRu693iyzivAalWvtdUFBy";
 const ZOE: &str = "zoë:$2y$04$zBXeQUGEiGRugLAuebKZFuibwxU3fDgcbwR4.NfM9GrjqQseFgA12";
 
-fn basic(login: &str) -> String {
+pub(crate) fn basic(login: &str) -> String {
     format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(login))
 }
 

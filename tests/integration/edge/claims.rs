@@ -17,7 +17,7 @@ use crate::support::upstream::Upstream;
 const FORGED: &str = "x-user: forged\r\nX_User: forged\r\nx.absent: forged\r\nx-absent: forged\r\n";
 
 /// A set of these keys, each with its `kid`.
-fn key_set(keys: &[(u8, Option<&str>)]) -> String {
+pub(crate) fn key_set(keys: &[(u8, Option<&str>)]) -> String {
     let keys = keys.iter().map(|(id, name)| {
         json!({ "kty": "OKP", "crv": "Ed25519", "kid": name, "use": "", "x": encode(key(*id).public_key()) })
     });

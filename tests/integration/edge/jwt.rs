@@ -25,7 +25,7 @@ pub(super) fn key(id: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[id; 32]).unwrap()
 }
 
-pub(super) fn claims() -> Value {
+pub(crate) fn claims() -> Value {
     json!({ "iss": "issuer", "aud": ["other", "shop"], "sub": "ada", "exp": 9_000_000_000_u64 })
 }
 
@@ -37,7 +37,7 @@ fn bearer<S: AsRef<[u8]>>(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -
     )
 }
 
-pub(super) fn token(id: u8, claims: &Value) -> String {
+pub(crate) fn token(id: u8, claims: &Value) -> String {
     bearer(
         &json!({ "alg": "EdDSA", "kid": id.to_string() }),
         claims,

@@ -1,13 +1,14 @@
 //! Edge settings: access rules, CORS, compression, sticky cookies, error pages and body limits.
 
 mod access_log;
-mod allow;
+pub(crate) mod allow;
 mod buffering;
-mod claims;
+pub(crate) mod claims;
 mod compression;
 mod files;
 mod forward_auth;
-mod jwt;
+pub(crate) mod jwt;
+mod login_limits;
 mod paths;
 mod real_servers;
 mod responses;
