@@ -217,7 +217,7 @@ pub fn explain(
     if uri.scheme().is_none() && !question.url.starts_with('/') {
         return Err(wrong_url());
     }
-    let headers = fields(&question.headers)?;
+    let mut headers = fields(&question.headers)?;
     let compiled = listener(snapshot, question.listener.as_deref(), &uri)?;
     let listener = &compiled.for_url(&uri);
     if let Some(peer) = question
@@ -232,6 +232,10 @@ pub fn explain(
         Some(host) => String::from_utf8_lossy(host.as_bytes()).into_owned(),
         None => uri.authority().ok_or(QuestionError::NoHost)?.to_string(),
     };
+    // As for a real request, so that keys of limits find it.
+    if let Ok(value) = HeaderValue::from_str(&host) {
+        headers.insert(header::HOST, value);
+    }
     let peer = question.client_ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
     let client_ip = listener.trusted.client_ip(peer, &headers);
     let mut explanation = Explanation {

@@ -150,6 +150,20 @@ fn canonical<'b>(host: &str, buffer: &'b mut [u8; LONGEST]) -> Option<&'b [u8]> 
     Some(out)
 }
 
+/// True if a host passes `test` as it was sent, or as patterns read it, with or without its port.
+pub(super) fn any_spelling(sent: &str, mut test: impl FnMut(&[u8]) -> bool) -> bool {
+    if test(sent.as_bytes()) {
+        return true;
+    }
+    let mut buffer = [0; LONGEST];
+    let Some(name) = canonical(sent, &mut buffer).filter(|name| *name != sent.as_bytes()) else {
+        return false;
+    };
+    let port = sent[name.len()..].trim_start_matches('.').as_bytes();
+    let is_respelled = name.len() + port.len() != sent.len() || !sent.as_bytes().starts_with(name);
+    test(name) || (is_respelled && !port.is_empty() && test(&[name, port].concat()))
+}
+
 /// Numbers by host pattern, in which the most specific pattern counts: the name itself, then the longest wildcard.
 #[derive(Debug, Default)]
 pub struct HostMap {

@@ -23,6 +23,7 @@ mod prefilter;
 mod rows;
 mod settings;
 mod split;
+mod whole;
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use bellwether_headers::spelling::letters;
+use http::HeaderName;
 use regex_automata::{Anchored, Input, PatternSet, meta};
 use smallvec::SmallVec;
 
@@ -19,6 +20,7 @@ use super::literals::{Clause, fold};
 use super::path::Quick;
 use super::pattern::all_at_once;
 use super::rows::{RouteSet, Union};
+use super::whole::WholeHeader;
 use super::{MatchSettings, PathMatch, Pattern, PatternError, RequestView, ValueMatch};
 
 /// Number of routes or expressions up to which trying each is as quick.
@@ -38,6 +40,8 @@ pub(super) struct Prefilter {
     literals: AhoCorasick,
     /// Numbers of the terms for headers. Only the values of these headers are searched.
     headers: HashMap<Box<[u8]>, usize, Quick>,
+    /// The same for those that are not read line by line.
+    whole_headers: Vec<(WholeHeader, usize)>,
     reads_query: bool,
     groups: Vec<Group>,
     /// For each term, the groups that have it in their rarest clause.
@@ -107,10 +111,18 @@ impl Prefilter {
 
         let mut literals = Vec::new();
         let mut headers = HashMap::default();
+        let mut whole_headers = Vec::new();
         for (number, term) in terms.iter().enumerate() {
             match term {
                 Term::Literal(text) => literals.push(text),
-                Term::Header(name) => _ = headers.insert(name.clone(), number),
+                Term::Header(name) => match HeaderName::from_bytes(name)
+                    .ok()
+                    .as_ref()
+                    .and_then(WholeHeader::named)
+                {
+                    Some(whole) => whole_headers.push((whole, number)),
+                    None => _ = headers.insert(name.clone(), number),
+                },
             }
         }
         let literals = AhoCorasick::builder()
@@ -123,6 +135,7 @@ impl Prefilter {
         Ok(Some(Self {
             literals,
             headers,
+            whole_headers,
             reads_query: routes.iter().any(|route| !route.query.is_empty()),
             groups,
             groups_by_term,
@@ -167,6 +180,13 @@ impl Prefilter {
                     self.search(line.value.as_bytes(), &mut found);
                 }
             }
+        }
+        for (whole, term) in &self.whole_headers {
+            whole.any(view, |value| {
+                found.insert(*term);
+                self.search(value, &mut found);
+                false
+            });
         }
         found
     }

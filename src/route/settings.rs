@@ -2,17 +2,18 @@
 //!
 //! All conditions must hold; several values of one condition are alternatives. A field or query parameter that occurs more than
 //! once meets a condition when one of its values does, and `present: false` when there is none. Query names and values are
-//! compared decoded (`%20` and `+` are spaces); field values unchanged.
+//! compared decoded (`%20` and `+` are spaces); field values unchanged, except for those of [`WholeHeader`].
 
 use std::net::IpAddr;
 
 use bellwether_core::spiffe::IdPattern;
-use bellwether_headers::ValueRef;
 use bellwether_headers::spelling::is_alike;
+use bellwether_headers::{ValueRef, cookie};
 use http::{HeaderName, Method, header};
 use ipnet::IpNet;
 
 use super::key::query_values_where;
+use super::whole::WholeHeader;
 use super::{ConnectionFacts, HostPattern, PathMatch, Pattern, RequestView};
 
 /// Conditions of one route. Empty lists are no condition.
@@ -196,10 +197,11 @@ impl MatchSettings {
                     .iter()
                     .find(|(n, _)| n == name)
                     .map(|(_, wanted)| wanted.to_string());
-                let found = view
-                    .headers
-                    .get(name)
-                    .map_or("absent".into(), |value| format!("{value:?}"));
+                let found = match view.headers.get(name) {
+                    Some(value) => format!("{value:?}"),
+                    None if name == header::HOST => format!("{:?}", view.host),
+                    None => "absent".to_owned(),
+                };
                 format!("header {name} is {found}, not {}", wanted.unwrap_or_default())
             }
             Mismatch::Query(name) => {
@@ -388,6 +390,7 @@ fn header_matches(view: &RequestView<'_>, name: &HeaderName, wanted: &ValueMatch
         let mut members = value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
         match wanted {
             _ if name == header::UPGRADE => members.any(|offer| wanted.matches(&offer.to_ascii_lowercase())),
+            _ if name == header::COOKIE && cookie::pairs(value).any(|pair| wanted.matches(pair)) => true,
             // The members of `Accept` and its relatives are alternatives, of which the service chooses one.
             ValueMatch::Exact(_) if !name.as_str().starts_with("accept") => {
                 members.any(|member| wanted.matches(member))
@@ -395,6 +398,14 @@ fn header_matches(view: &RequestView<'_>, name: &HeaderName, wanted: &ValueMatch
             _ => false,
         }
     };
+    if let Some(whole) = WholeHeader::named(name) {
+        return match wanted {
+            ValueMatch::Present(present) => whole.any(view, |_| true) == *present,
+            _ => whole.any(view, |value| {
+                wanted.matches(value) || (is_guard && is_offered(value))
+            }),
+        };
+    }
     match wanted {
         wanted if is_guard && *wanted != ValueMatch::Present(false) => (view.headers.lines()).any(|line| {
             is_alike(line.name, name.as_ref())

@@ -84,6 +84,7 @@ mod placement;
 mod pools;
 mod postgres_listener;
 mod promise;
+mod protocols;
 mod raft;
 mod redis;
 mod refusals;

@@ -170,6 +170,9 @@ pub(crate) fn enter(
         hygiene::join_cookies(headers);
     }
     let host = host_of(cx, &uri, headers, version)?;
+    if uri.authority().is_some() && !headers.has(HeaderFlags::HOST) {
+        headers.append(header::HOST, &host);
+    }
     if view.has_extras {
         extras::prepare(view, cx, &host, headers)?;
     }
@@ -235,9 +238,6 @@ pub(crate) fn enter(
     if !body.is_end_stream() {
         cx.replay = content(cx, route, body)?;
     }
-    if uri.authority().is_some() && !seen.any(HeaderFlags::HOST) {
-        headers.append(header::HOST, &host);
-    }
     let mut entered = Entered {
         host,
         path,
@@ -280,11 +280,12 @@ fn check_form(cx: &mut RequestCx, uri: &http::Uri, is_extended: bool) -> Result<
     Ok(())
 }
 
-/// Lets routes see the protocol of an extended CONNECT as that of an upgrade. The header is removed with those of one hop.
+/// Lets routes see the protocol of an extended CONNECT as that of an upgrade. The headers are removed with those of one hop.
 #[cold]
 fn offer_as_upgrade(protocol: &str, headers: &mut Headers) {
     if let Ok(protocol) = HeaderValue::from_str(protocol) {
         headers.insert(http::header::UPGRADE, protocol);
+        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     }
 }
 

@@ -41,6 +41,8 @@ impl RequestCx {
             RequestField::ClientSubject => Some(chain?.subject_and_issuer()?.0),
             RequestField::ClientVerify => Some(chain.map_or("NONE", |_| "SUCCESS").to_owned()),
             RequestField::ClientIssuer => Some(chain?.subject_and_issuer()?.1),
+            // RFC 8441 §5: the bootstrapped request is a GET.
+            RequestField::Method if request.entered.extended => Some("GET".to_owned()),
             _ => field.in_head(&self.method, &asked, headers),
         }
     }
