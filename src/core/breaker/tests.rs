@@ -342,7 +342,7 @@ fn scenario_09_a_failed_probe_starts_afresh_and_opens_for_longer() {
     for _ in 0..5 {
         lengths.push(world.report().until.since(at(world.now)));
         world.wait_until_due();
-        assert!(world.call(FAILURE), "the probe");
+        assert_eq!(world.calls(3, FAILURE), 2, "half of the probes");
         assert_eq!(world.state(), BreakerState::Open);
         assert_eq!(
             world.report().counts,
@@ -376,8 +376,7 @@ fn scenario_10_a_probe_that_is_told_to_wait_opens_it_for_so_long_within_the_cap(
     for (hint, least, most) in [(20, 20, 20), (300, 60, 60), (1, 10, 15)] {
         let mut world = World::new(rates()).open();
         world.wait_until_due();
-        let probe = world.admit().expect("a probe");
-        world.end(probe, AttemptOutcome::Pushback(Some(Duration::from_secs(hint))));
+        world.calls(2, AttemptOutcome::Pushback(Some(Duration::from_secs(hint))));
         let length = world.report().until.since(at(world.now));
         assert!(
             length >= Duration::from_secs(least.min(hint.max(least))),
@@ -592,6 +591,8 @@ proptest! {
         for (kind, wait) in before {
             step(&mut saved, if kind == 1 && wait > 1_000 { 5 } else { kind }, wait);
         }
+        // Failed probes are not handed over.
+        prop_assume!(saved.breaker.locked(|inner| inner.failed == 0));
         let mut restored = World::new(settings);
         restored.now = saved.now + SHIFT;
         restored.breaker = Arc::new(Breaker::restored(&saved.breaker.save(at(saved.now)), at(restored.now)));
