@@ -45,6 +45,9 @@ pub(super) fn add(
     options.is_unlogged = !policy.access_log.value;
     options.has_https_redirects =
         (written.rewrite.as_ref()).is_some_and(|rewrite| rewrite.https_redirects.value);
+    if let Some(fallback) = &policy.fallback.value {
+        options.fallback_reasons = super::policy::fallback_reasons(fallback);
+    }
     options.has_page_for_all =
         (policy.fallback.value.as_ref()).is_some_and(|fallback| fallback.clients.value == PageClients::All);
     route.with_options(options)

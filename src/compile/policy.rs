@@ -13,12 +13,16 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
 use super::{CompileContext, cluster};
 use bellwether_config::cluster::Prefer;
+use bellwether_config::edge::StatusOr;
 use bellwether_config::policy as written;
+use bellwether_config::policy::FallbackWord;
 use bellwether_config::route::HeaderEdits as WrittenEdits;
 use bellwether_config::units::{
     MaxStaleness, MethodSet, RetryCause as When, RetryCondition, Scalar as _, WordOr,
 };
 use bellwether_config::{Many, Map, Sp};
+use bellwether_core::Reason;
+use bellwether_core::status::is_failure;
 use bellwether_message::edits::{EditError, HeaderEdits};
 use bellwether_snapshot::rate::RateLimitHeaders;
 use bellwether_snapshot::{
@@ -198,16 +202,45 @@ pub(super) fn failure_when(policy: &written::Policy) -> FailureWhen {
     .with_written(super::written::of_route(policy))
 }
 
-/// Cause for which a word of `fallback.when` stands.
-pub(super) const fn cause(written: written::FallbackWhen) -> FallbackCause {
-    match written {
-        written::FallbackWhen::BreakerOpen => FallbackCause::BreakerOpen,
-        written::FallbackWhen::NoEndpoint => FallbackCause::NoEndpoint,
-        written::FallbackWhen::NoLeader => FallbackCause::NoLeader,
-        written::FallbackWhen::Overflow => FallbackCause::Overflow,
-        written::FallbackWhen::UpstreamTimeout => FallbackCause::UpstreamTimeout,
-        written::FallbackWhen::RetryExhausted => FallbackCause::RetryExhausted,
-    }
+/// Words of `fallback.when`, without its statuses.
+pub(super) fn fallback_words(fallback: &written::Fallback) -> impl Iterator<Item = FallbackWord> {
+    fallback.when.iter().filter_map(|when| match when.value {
+        StatusOr::Word(word) => Some(FallbackWord::of(word, when.key)),
+        StatusOr::Status(_) => None,
+    })
+}
+
+/// Cause for which a word of `fallback.when` stands; none for those that name [reasons](fallback_reasons).
+pub(super) const fn cause(word: FallbackWord) -> Option<FallbackCause> {
+    Some(match word {
+        FallbackWord::BreakerOpen => FallbackCause::BreakerOpen,
+        FallbackWord::NoEndpoint => FallbackCause::NoEndpoint,
+        FallbackWord::NoLeader => FallbackCause::NoLeader,
+        FallbackWord::Overflow => FallbackCause::Overflow,
+        FallbackWord::UpstreamTimeout => FallbackCause::UpstreamTimeout,
+        FallbackWord::RetryExhausted => FallbackCause::RetryExhausted,
+        _ => return None,
+    })
+}
+
+/// Errors of the proxy that `fallback.when` names. Unlike the cause `retry_exhausted`, they replace no response of the service.
+pub(super) fn fallback_reasons(fallback: &written::Fallback) -> Vec<Reason> {
+    let names = |word, reason| match word {
+        FallbackWord::ConnectFailed => {
+            matches!(
+                reason,
+                Reason::ConnectFailed | Reason::ConnectTimeout | Reason::TlsFailed
+            )
+        }
+        // Another cluster must not get a request that a rule of the route has ended.
+        FallbackWord::ProxyError => {
+            FallbackCause::of(reason).is_some() || (fallback.cluster.is_none() && is_failure(reason))
+        }
+        _ => false,
+    };
+    let all = Reason::ALL.iter().copied();
+    all.filter(|reason| fallback_words(fallback).any(|word| names(word, *reason)))
+        .collect()
 }
 
 /// Injected faults.

@@ -12,7 +12,6 @@ use super::workload::Workload;
 use super::{CompileContext, allow, breaker, edge, operation, policy, session, shares, transaction};
 use bellwether_config::check::empty_condition;
 use bellwether_config::diagnostic::{SourceFiles, Span};
-use bellwether_config::edge::StatusOr;
 use bellwether_config::effective::{built_in_route, login_route};
 use bellwether_config::listener::Direction;
 use bellwether_config::policy::{Fallback as WrittenFallback, Policy};
@@ -573,13 +572,8 @@ fn fallback(written: &WrittenFallback, edits: &HeaderEdits, cx: &mut CompileCont
         (None, None) => return None,
     };
     Some(Fallback {
-        when: written
-            .when
-            .iter()
-            .filter_map(|when| match when.value {
-                StatusOr::Word(word) => Some(policy::cause(word)),
-                StatusOr::Status(_) => None,
-            })
+        when: policy::fallback_words(written)
+            .filter_map(policy::cause)
             .collect(),
         to,
     })

@@ -53,6 +53,8 @@ words! {
         BreakerOpen = "breaker_open", NoEndpoint = "no_endpoint", NoLeader = "no_leader", Overflow = "overflow",
         UpstreamTimeout = "upstream_timeout", RetryExhausted = "retry_exhausted",
     }
+    /// All words of `fallback.when`.
+    later FallbackWord { ConnectFailed = "connect_failed" as RetryExhausted, ProxyError = "proxy_error" as RetryExhausted }
 }
 words! {
     /// Clients that get an error page.
@@ -294,8 +296,8 @@ object! {
 object! {
     /// Serves requests when the cluster cannot.
     Fallback = "fallback" {
-        /// reason words, or statuses (`404`, `5xx`) at which browsers get `direct_response` as an error page
-        when: Sp<Many<StatusOr<FallbackWhen>>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "all reason words";
+        /// reason words, of which `proxy_error` is for all errors of the proxy and no response of the service; or statuses (`404`, `5xx`) at which browsers get `direct_response` as an error page
+        when: Sp<Many<StatusOr<FallbackWhen>>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "the words up to `retry_exhausted`";
         /// clients that get the error page; browsers = those that accept `text/html`
         clients: Sp<PageClients> = "browsers";
         /// one of cluster, direct_response

@@ -881,6 +881,30 @@ async fn a_page_keeps_the_error_unless_a_status_is_written() {
 }
 
 #[tokio::test]
+async fn a_page_for_errors_of_the_proxy_leaves_the_response_of_the_service() {
+    let refusing = Upstream::refuses();
+    let resetting = Upstream::resets();
+    let failing = Upstream::answers(503, "own");
+    let addresses = [refusing.address(), resetting.address(), failing.address()];
+    for (when, pages) in [
+        ("proxy_error", [true, true, false]),
+        (
+            "[connect_failed, no_endpoint, breaker_open, upstream_timeout]",
+            [true, false, false],
+        ),
+        ("[retry_exhausted, no_endpoint]", [true, true, true]),
+    ] {
+        let route = format!("    fallback: {{ when: {when}, direct_response: {{ body: page }} }}\n");
+        for (address, is_page) in addresses.into_iter().zip(pages) {
+            let proxy = proxy(&with(&route, "", &[address])).await;
+            let answer = get(proxy.web(), "/").await;
+            assert!(answer.status >= 500, "{when}: {answer:?}");
+            assert_eq!(answer.text() == "page", is_page, "{when}: {answer:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_page_has_the_type_of_its_file_whatever_selects_it() {
     let refusing = Upstream::refuses();
     for (file, more, kind) in [
