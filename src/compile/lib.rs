@@ -27,6 +27,7 @@ mod kept;
 mod kubernetes;
 mod leader;
 mod listener;
+mod meaning;
 mod mesh;
 mod mesh_routes;
 mod operation;

@@ -21,7 +21,7 @@ pub(super) fn add(
     cx: &mut CompileContext<'_>,
 ) {
     let config = &cx.document.config;
-    let (Some(mesh), Some(_)) = (&config.mesh.value, &listener.original_destination.value) else {
+    let (Some(_), Some(_)) = (&config.mesh.value, &listener.original_destination.value) else {
         return;
     };
     let written = routes.iter().map(|made| match made.source {
@@ -33,11 +33,7 @@ pub(super) fn add(
     if listener.direction.value == Direction::Inbound {
         return add_rules(options, table, &written, &RuleOrder::new(config, cx.out));
     }
-    let namespace = match (&mesh.namespace, &cx.workload) {
-        (Some(namespace), _) => Some(namespace.value.clone()),
-        (None, Workload::Named(workload)) => workload.split('/').next().map(str::to_owned),
-        (None, Workload::Other | Workload::Unknown) => None,
-    };
+    let namespace = own_namespace(cx);
     let services = written.iter().map(|route| {
         let names = route.and_then(|route| route.matches.service.as_ref());
         names
@@ -48,6 +44,16 @@ pub(super) fn add(
     });
     options.destinations =
         (!routes.is_empty()).then(|| Arc::new(DestinationRoutes::outbound(services.collect(), namespace)));
+}
+
+/// Namespace of this pod, if the file or the environment names it.
+pub(super) fn own_namespace(cx: &CompileContext<'_>) -> Option<String> {
+    let mesh = cx.document.config.mesh.value.as_ref();
+    match (mesh.and_then(|mesh| mesh.namespace.as_ref()), &cx.workload) {
+        (Some(namespace), _) => Some(namespace.value.clone()),
+        (None, Workload::Named(workload)) => workload.split('/').next().map(str::to_owned),
+        (None, Workload::Other | Workload::Unknown) => None,
+    }
 }
 
 fn add_rules(

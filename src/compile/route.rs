@@ -9,7 +9,7 @@ use bellwether_core::turn;
 
 use super::sharing::once;
 use super::workload::Workload;
-use super::{CompileContext, allow, breaker, edge, operation, policy, session, shares, transaction};
+use super::{CompileContext, allow, breaker, edge, meaning, operation, policy, session, shares, transaction};
 use bellwether_config::check::empty_condition;
 use bellwether_config::diagnostic::{SourceFiles, Span};
 use bellwether_config::effective::{built_in_route, login_route};
@@ -195,6 +195,9 @@ fn one(
     let (rate_limits, shared_limits) = policy::rate_limits(policy, &name, &state, cx);
     let edge = guarded_edge(route, policy, &action, cx);
     close_other_spellings(&mut matches, &action, edge.as_deref());
+    if closes(&action, edge.as_deref()) {
+        meaning::host_rule(route, policy, &mut matches, cx);
+    }
     let compiled = Route {
         path: matches.path.clone(),
         edge,
@@ -321,6 +324,9 @@ pub(super) fn matches(
     matches.methods = methods.map(|method| method.value.clone()).collect();
     for (name, value) in written.headers.iter().flat_map(|map| map.iter()) {
         match policy::header_name(name, cx).zip(value_match(value, cx)) {
+            Some((http::header::HOST, wanted)) => {
+                matches.headers.push((http::header::HOST, in_lower_case(wanted)))
+            }
             Some(condition) => matches.headers.push(condition),
             None => fine = false,
         }
@@ -344,7 +350,20 @@ pub(super) fn matches(
     let networks = written.client_ip.iter().flat_map(|networks| networks.iter());
     matches.client_ip = networks.map(|network| network.0).collect();
     matches.connection = connection_match(written);
+    meaning::values(written, cx);
     fine.then_some(matches)
+}
+
+/// Makes a condition on the host ignore case, as the request's host is also tried in lower case.
+fn in_lower_case(mut wanted: ValueMatch) -> ValueMatch {
+    if let ValueMatch::Exact(text)
+    | ValueMatch::Prefix(text)
+    | ValueMatch::Suffix(text)
+    | ValueMatch::Contains(text) = &mut wanted
+    {
+        text.make_ascii_lowercase();
+    }
+    wanted
 }
 
 pub(super) fn host_pattern(host: &Sp<HostPatternText>, cx: &mut CompileContext<'_>) -> Option<HostPattern> {
@@ -374,7 +393,9 @@ fn path_match(written: &written::RouteMatch, cx: &mut CompileContext<'_>) -> Opt
     } else if let Some(prefixes) = &written.path_prefix {
         (PathMatch::prefix(normalised(prefixes, cx)?), prefixes.span)
     } else if let Some(pattern) = &written.path_regex {
-        return pattern_of(pattern, PatternInput::Path, cx).map(PathMatch::Regex);
+        let compiled = pattern_of(pattern, PatternInput::Path, cx)?;
+        meaning::flawed_regex(compiled.path_flaw(false), pattern.span, cx);
+        return Some(PathMatch::Regex(compiled));
     } else {
         return Some(PathMatch::Any);
     };
@@ -392,7 +413,12 @@ fn normalised(paths: &[Sp<UrlPath>], cx: &mut CompileContext<'_>) -> Option<Vec<
     let mut all = Vec::with_capacity(paths.len());
     for written in paths {
         match path::normalise(&written.0) {
-            Ok(path) => all.push(path.into_owned()),
+            Ok(path) => {
+                if path != written.0 {
+                    meaning::resolved_path(written, &path, cx);
+                }
+                all.push(path.into_owned());
+            }
             Err(error) => {
                 cx.error(
                     "E0316",
@@ -496,6 +522,9 @@ fn redirect(written: &Sp<Arc<written::Redirect>>, cx: &mut CompileContext<'_>) -
         path_prefix: written.path_prefix.as_ref().map(|path| path.0.as_str()),
         status: u16::try_from(written.status.value).ok(),
     };
+    if let Some(path) = &written.path {
+        meaning::backslash_group(path, "only `redirect.url` takes groups", cx);
+    }
     let error = match Redirect::compile(&settings) {
         Ok(redirect) => return Some(redirect),
         Err(error) => error,
@@ -530,11 +559,9 @@ fn redirect_to_url(
         .map(|regex| cx.shared.pattern(&regex.0, PatternInput::Path))
         .transpose()
         .ok()?;
-    let (code, label) = match Redirect::to_url(
-        url,
-        pattern.map(|pattern| pattern.as_compiled()).as_deref(),
-        status,
-    ) {
+    let pattern = pattern.map(|pattern| pattern.as_compiled());
+    let compile = |url: &str| Redirect::to_url(url, pattern.as_deref(), status);
+    let (code, label) = match meaning::with_groups(url, cx, compile) {
         Ok(redirect) => return Some(redirect),
         Err(RewriteError::Path(_)) => (
             "E0316",
@@ -689,7 +716,13 @@ fn rewrite(written: &Sp<Arc<written::Rewrite>>, cx: &mut CompileContext<'_>) -> 
                 );
                 return None;
             }
-            let made = PathRewrite::regex(&pattern.as_compiled(), &regex.substitution.value);
+            meaning::flawed_regex(pattern.path_flaw(true), regex.pattern.span, cx);
+            let pattern = pattern.as_compiled();
+            let made =
+                meaning::with_groups(&regex.substitution, cx, |text| PathRewrite::regex(&pattern, text));
+            if let Ok(made) = &made {
+                meaning::substitution(&regex.substitution, made, cx);
+            }
             let at = match &made {
                 Err(RewriteError::Group(_) | RewriteError::Dollar) => regex.substitution.span,
                 _ => regex.pattern.span,

@@ -219,6 +219,17 @@ pub const CODES: &[(&str, &str)] = &[
         "a route for a host that opens a part of a rule of the mesh",
     ),
     ("W0636", "a rule whose `workloads` nearly names this proxy"),
+    ("W0637", "a rule of a sidecar that holds only for some hosts"),
+    ("W0640", "a path with a dot segment or doubled slashes"),
+    (
+        "W0641",
+        "a regex, or a part of one, that no normalised path can meet",
+    ),
+    ("W0642", "a substitution that makes no path, or is not filled in"),
+    (
+        "W0643",
+        "a condition on a header that depends on the protocol, or on an escape in the query",
+    ),
     ("W0670", "a folder of `files` that has the configuration in it"),
     ("H0701", "several endpoints and no health check"),
     ("H0702", "a route without a name"),

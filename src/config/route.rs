@@ -227,7 +227,7 @@ object! {
     RewriteRegex = "rewrite.regex" {
         /// matched against the whole path
         pattern: Sp<RegexText> = req;
-        /// `$1`, `$${name}`; `$$$$` for a dollar sign
+        /// `$1` or `\1`, `$${name}`; `$$$$` for a dollar sign
         substitution: Sp<String> = req;
     }
 }

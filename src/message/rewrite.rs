@@ -6,7 +6,7 @@
 //! been picked, so it is filled in for each attempt.
 
 use regex_automata::meta;
-use regex_syntax::hir::{Hir, Look};
+use regex_syntax::hir::{Hir, HirKind, Look};
 use smallvec::SmallVec;
 
 use super::escape::Syntax;
@@ -63,6 +63,22 @@ impl RewriteRegex {
             text: pattern.into(),
             compiled,
         })
+    }
+
+    /// Numbers of the groups that follow a slash, and so do not begin with one.
+    fn groups_after_slash(&self) -> Vec<usize> {
+        let Ok(HirKind::Concat(parts)) = regex_syntax::parse(&self.text).map(Hir::into_kind) else {
+            return Vec::new();
+        };
+        let groups = parts
+            .windows(2)
+            .filter_map(|pair| match (pair[0].kind(), pair[1].kind()) {
+                (HirKind::Literal(text), HirKind::Capture(group)) if text.0.ends_with(b"/") => {
+                    Some(group.index as usize)
+                }
+                _ => None,
+            });
+        groups.collect()
     }
 
     /// Text of each group; none if the path does not match.
@@ -245,6 +261,23 @@ impl PathRewrite {
             substitution,
             written_dots,
         }))
+    }
+
+    /// Why a substitution makes no valid path of ordinary captures.
+    pub fn fault(&self) -> Option<PathError> {
+        let RewriteKind::Regex {
+            regex, substitution, ..
+        } = &self.0
+        else {
+            return None;
+        };
+        let after_slash = regex.groups_after_slash();
+        let mut sample = String::new();
+        substitution.fill(&mut sample, |source| match source {
+            ValueSource::Capture(index) if after_slash.contains(index) => "x",
+            _ => "/x",
+        });
+        checked(&sample).err()
     }
 }
 

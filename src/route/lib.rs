@@ -14,6 +14,7 @@
 mod attached;
 mod case;
 mod clients;
+mod escapes;
 mod host;
 mod key;
 mod literals;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use bellwether_headers::Headers;
 use http::Method;
 
+pub use self::escapes::PathFlaw;
 pub use self::host::{HostMap, HostPattern, HostPatternError};
 pub use self::key::{HashKey, HashKeyError, KeySource, bucket_hash, combined_hash, first_hash, key_parts};
 pub use self::path::{PathMatch, PathMatchError};

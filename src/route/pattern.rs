@@ -9,6 +9,7 @@ use std::sync::Arc;
 use regex_automata::meta;
 use regex_syntax::hir::{Capture, Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Look, Repetition};
 
+use super::escapes::{self, PathFlaw};
 use super::literals::{self, Clause};
 
 const MIB: usize = 1 << 20;
@@ -16,7 +17,7 @@ const MIB: usize = 1 << 20;
 /// Values that a pattern is matched against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PatternInput {
-    /// Normalised paths, which are ASCII.
+    /// Normalised paths, which are ASCII. A character in the pattern stands for its escape too.
     Path,
     /// Any text. `\w` then has the letters of all scripts, which takes some 50 KB each time that it is repeated.
     Text,
@@ -76,10 +77,15 @@ impl Pattern {
     /// The syntax is invalid, or the automaton too large.
     pub fn for_input(source: &str, input: PatternInput) -> Result<Self, PatternError> {
         let hir = super::case::parse(source).map_err(PatternError::Syntax)?;
-        let (hir, limit) = match input {
-            PatternInput::Path => (for_ascii(&hir), MIB),
-            PatternInput::Text => (hir, 10 * MIB),
-        };
+        match input {
+            // The escapes must not make a pattern invalid by their size.
+            PatternInput::Path => Self::anchored(source, for_ascii(&escapes::with_escapes(&hir)), MIB)
+                .or_else(|_| Self::anchored(source, for_ascii(&hir), MIB)),
+            PatternInput::Text => Self::anchored(source, hir, 10 * MIB),
+        }
+    }
+
+    fn anchored(source: &str, hir: Hir, limit: usize) -> Result<Self, PatternError> {
         let hir = Hir::concat(vec![Hir::look(Look::Start), hir, Hir::look(Look::End)]);
         let regex = build(&[&hir], "it needs", limit, meta::Config::new())?;
         Ok(Self(Arc::new(CompiledPattern {
@@ -98,6 +104,11 @@ impl Pattern {
     /// Pattern as it was compiled for its input, with the same groups.
     pub fn as_compiled(&self) -> String {
         self.0.hir.to_string()
+    }
+
+    /// Why a pattern for paths cannot mean what it says. `has_doubled` is true if its paths keep their doubled slashes.
+    pub fn path_flaw(&self, has_doubled: bool) -> Option<PathFlaw> {
+        escapes::flaw(&self.0.source, &self.0.hir, has_doubled)
     }
 
     /// Approximate size in bytes.

@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 use crate::support::proxy::{Start, proxy, to};
 use crate::support::upstream::Upstream;
 
-fn run(folder: &Path, arguments: &[&str]) -> Output {
+pub(crate) fn run(folder: &Path, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_bellwether"))
         .args(arguments)
         .current_dir(folder)
@@ -16,7 +16,7 @@ fn run(folder: &Path, arguments: &[&str]) -> Output {
         .expect("the binary was built")
 }
 
-fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("text")
 }
 

@@ -71,6 +71,7 @@ mod lifecycle;
 mod limits;
 mod listeners;
 mod long_lists;
+mod meanings;
 mod migrations;
 mod monitoring;
 mod nginx;

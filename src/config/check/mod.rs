@@ -41,6 +41,7 @@ pub use identity::{is_workload, misspelled_workloads};
 pub use kubernetes::is_label;
 pub use mesh::is_plain_text_pattern;
 pub use rule_order::RuleOrder;
+pub use shadow::EVERYTHING;
 pub use surprises::surprises;
 
 use super::Config;

@@ -113,7 +113,7 @@ fn report(
 }
 
 /// Match of a route without conditions.
-pub(super) static EVERYTHING: RouteMatch = RouteMatch {
+pub static EVERYTHING: RouteMatch = RouteMatch {
     host: None,
     path: None,
     path_prefix: None,

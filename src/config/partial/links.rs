@@ -49,6 +49,7 @@ pub(super) fn of_items<'a>(
 
 fn is_divisible(config: &Config, effective: &Effective) -> bool {
     config.mesh.value.is_none()
+        && config.profile.value != crate::Profile::Sidecar
         && config.sentinel_clusters().next().is_none() && config.fleet.value.is_none()
         && config.transactions.is_none()
         && config.tests.is_empty()
