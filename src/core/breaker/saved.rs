@@ -17,6 +17,7 @@ const LONGEST_RESTORED: Duration = Duration::from_secs(86_400);
 /// State of a breaker in a form that another process can take over: durations instead of moments.
 ///
 /// Without running probes and the traits of failed calls, because these end with the process that sent them.
+/// Of the probes of a half-open period only the good ones are kept, so the successor sends others in place of the rest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedBreaker {
     /// State of the breaker.
