@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::diagnostic::{Diagnostics, FileId, Span};
 use super::policy::Policy;
 use super::route::Route;
-use super::shown_defaults::MARK;
+use super::shown_defaults::{INHERITED, MARK};
 use super::table::{Lower, Many, ShownValue, Sp};
 use super::transaction::FORWARDING_KEYS;
 use super::{Config, Document, Effective};
@@ -394,7 +394,7 @@ impl Writer<'_> {
             let _infallible = write!(self.out, "  # {}{mark}", self.found.sources.origin(span));
         }
         if self.inherited.contains(&span) {
-            self.out.extend(["  # inherited", MARK]);
+            self.out.extend(["  ", INHERITED, MARK]);
         }
         self.out.push('\n');
     }

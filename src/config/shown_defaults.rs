@@ -16,12 +16,13 @@ use super::{Config, effective, show};
 
 /// End of the comment, after one of `ORIGINS`.
 pub(crate) const MARK: &str = ", unless changed";
-const ORIGINS: [&str; 3] = ["# default", "# profile", "# inherited"];
+const ORIGINS: [&str; 3] = ["# default", "# profile", INHERITED];
+pub(crate) const INHERITED: &str = "# inherited";
 
 /// The marked lines of a configuration.
 pub(crate) struct MarkedLines {
-    /// In ascending order.
-    lines: Vec<Span>,
+    /// In ascending order, each with its origin.
+    lines: Vec<(Span, &'static str)>,
     /// Marked keys whose value is not the default.
     changed: HashSet<Span>,
 }
@@ -34,10 +35,11 @@ impl MarkedLines {
             for (at, _) in source.text.match_indices(MARK) {
                 let (before, after) = (&source.text[..at], &source.text[at + MARK.len()..]);
                 let after = after.trim_start_matches([' ', '\t', '\r']);
-                if ORIGINS.iter().any(|origin| before.ends_with(origin))
+                if let Some(origin) = ORIGINS.into_iter().find(|origin| before.ends_with(origin))
                     && (after.is_empty() || after.starts_with('\n'))
                 {
-                    lines.push(Span::new(file, before.rfind('\n').map_or(0, |end| end + 1), at));
+                    let start = before.rfind('\n').map_or(0, |end| end + 1);
+                    lines.push((Span::new(file, start, at), origin));
                 }
             }
         }
@@ -49,7 +51,7 @@ impl MarkedLines {
     pub(crate) fn leave_out(mut self, root: &Node, reader: &ConfigReader, out: &Diagnostics) -> Node {
         // A default can depend on a changed key, so the comparison is repeated.
         loop {
-            let bare = self.without_defaults(root);
+            let bare = self.without_defaults(root, false);
             let mut ignored = out.clone();
             let shown = Config::lower(&bare, &mut Cx::new(&mut ignored, reader)).map(|mut config| {
                 effective::apply_profile(&mut config);
@@ -64,23 +66,35 @@ impl MarkedLines {
         }
     }
 
-    fn is_marked(&self, key: &Key) -> bool {
-        let next = self.lines.partition_point(|line| line.part(0, 0) <= key.span);
-        self.lines[..next]
-            .last()
-            .is_some_and(|line| line.contains(key.span))
-            && !self.changed.contains(&key.span)
+    /// Origin in the mark of a key, unless its value has been changed.
+    fn mark(&self, key: &Key) -> Option<&'static str> {
+        let next = self
+            .lines
+            .partition_point(|(line, _)| line.part(0, 0) <= key.span);
+        let (line, origin) = self.lines[..next].last()?;
+        (line.contains(key.span) && !self.changed.contains(&key.span)).then_some(*origin)
     }
 
-    fn without_defaults(&self, node: &Node) -> Node {
+    /// An inherited block with a changed key is written as a whole, because not every block is merged: then `keeps_inherited`.
+    fn without_defaults(&self, node: &Node, keeps_inherited: bool) -> Node {
         let kind = match &node.kind {
-            NodeKind::List(items) => {
-                NodeKind::List(items.iter().map(|item| self.without_defaults(item)).collect())
-            }
+            NodeKind::List(items) => NodeKind::List(
+                items
+                    .iter()
+                    .map(|item| self.without_defaults(item, keeps_inherited))
+                    .collect(),
+            ),
             NodeKind::Map(entries) => {
                 let kept = entries.iter().filter_map(|(key, value)| {
-                    let value = self.without_defaults(value);
-                    (has_keys(&value) || !self.is_marked(key)).then(|| (key.clone(), value))
+                    let mark = self
+                        .mark(key)
+                        .filter(|origin| !keeps_inherited || *origin != INHERITED);
+                    let bare = self.without_defaults(value, keeps_inherited);
+                    match (mark, has_keys(&bare)) {
+                        (Some(_), false) => None,
+                        (Some(INHERITED), true) => Some((key.clone(), self.without_defaults(value, true))),
+                        _ => Some((key.clone(), bare)),
+                    }
                 });
                 NodeKind::Map(kept.collect())
             }
@@ -111,7 +125,7 @@ impl MarkedLines {
                 let by_key: HashMap<&str, _> = rows.iter().map(|(key, value, _)| (&**key, value)).collect();
                 for (key, value) in entries.iter() {
                     let shown = by_key.get(&*key.name).copied();
-                    if self.is_marked(key)
+                    if self.mark(key).is_some()
                         && !has_keys(value)
                         && shown.is_none_or(|shown| !is_same(value, shown))
                     {
@@ -206,6 +220,25 @@ clusters: { app: { endpoints: [127.0.0.1:1], slow_start: 10s } }
             .unwrap();
         assert_eq!(breaker.open_duration.value, Duration::from_secs(5));
         assert_eq!(breaker.consecutive_failures.value, Some(5));
+    }
+
+    #[test]
+    fn an_inherited_value_stays_inherited_until_its_block_is_changed() {
+        let file = format!(
+            "{FILE}defaults: {{ route: {{ timeout: 3s, retry: {{ backoff: {{ base: 25ms, max: 1s }} }} }} }}"
+        );
+        let shown = show::yaml(&read(&file), None, false).unwrap();
+        let own = &read(&shown).config.routes[0].policy;
+        assert!(!own.timeout.is_written() && !own.retry.is_written());
+        let changed = read(&shown.replacen("max: 1s", "max: 2s", 1));
+        let backoff = &changed.effective.policies[0]
+            .retry
+            .value
+            .as_ref()
+            .unwrap()
+            .backoff;
+        assert!(backoff.base.is_written() && !backoff.min.is_written());
+        assert_eq!(backoff.max.value, Duration::from_secs(2));
     }
 
     #[test]
