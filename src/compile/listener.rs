@@ -172,10 +172,10 @@ fn options(
                 (listener.postgres.as_ref()).map(|written| Arc::new(postgres::sessions(written, cx)));
         }
         (Some(_), written::Direction::Inbound) => {
-            options.caller_rules = super::mesh::caller_rules(cx).map(Arc::new)
+            options.caller_rules = super::mesh::caller_rules(cx).map(Arc::new);
         }
         (Some(_), written::Direction::Outbound) => {
-            options.captured_postgres = postgres::captured(cx).map(Arc::new)
+            options.captured_postgres = postgres::captured(cx).map(Arc::new);
         }
     }
     super::mesh_routes::add(&mut options, table, listener, routes, cx);

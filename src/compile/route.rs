@@ -325,7 +325,7 @@ pub(super) fn matches(
     for (name, value) in written.headers.iter().flat_map(|map| map.iter()) {
         match policy::header_name(name, cx).zip(value_match(value, cx)) {
             Some((http::header::HOST, wanted)) => {
-                matches.headers.push((http::header::HOST, in_lower_case(wanted)))
+                matches.headers.push((http::header::HOST, in_lower_case(wanted)));
             }
             Some(condition) => matches.headers.push(condition),
             None => fine = false,

@@ -30,7 +30,6 @@ const SAMPLES: &[&str] = &[
     "route: { match: { path_prefix: /a }, rewrite: { path_prefix: /b } }",
     "route: { match: { grpc: { service: a.B } } }",
     "route: { rewrite: { regex: { pattern: '/a/(.*)', substitution: /b/$1 } } }",
-    "route: { workloads: shop/a }",
     "route: { conflicts: all }\ncluster: { replicate: { versions: all } }",
     "route: { mirror: { cluster: other } }",
     "route: { retry: { backoff: { base: 40ms } } }",
@@ -49,6 +48,8 @@ const SAMPLES: &[&str] = &[
     "route: { fault: { delay: { duration: 1s }, abort: {} } }",
     "route: { operation: { jsonrpc: { read_methods: a } } }",
     "route: { operation: { json: { path: /a, equals: b } } }",
+    "route: { operation: { grpc: { read_methods: a.B/C } } }",
+    "route: { operation: { grpc: { idempotent_methods: a.B/C } } }",
     "route: { operation: { grpc: { descriptor_set: descriptors } } }",
     "route: { consistency: { policy: read_your_writes, session: client_ip, token: { store: memory } }, ack: {} }\ncluster: { leader: patroni }",
     "route: { consistency: { policy: bounded_staleness, max_staleness: 2s } }\ncluster: { leader: patroni }",
@@ -60,12 +61,6 @@ const SAMPLES: &[&str] = &[
     "cluster: { endpoints: null, discovery: { http: { url: 'https://a.test/' } } }",
     "cluster: { endpoints: null, discovery: { consul: { service: a, server: 'https://a.test' } } }",
     "cluster: { endpoints: null, discovery: { kubernetes: { service: a, namespace: b, server: 'https://a.test' } } }",
-    "cluster: { endpoints: null, service: { name: 'a.b:80' }, discovery: { kubernetes: { service: a, namespace: b } } }\n\
-     route: { listeners: web, match: { service: a.b } }\nlistener: { direction: outbound, original_destination: true }\n\
-     identity: { cert: web.crt, key: web.key, ca: ca.pem }\nmesh: { mode: permissive, server: 'http://127.0.0.1:1', namespace: b }",
-    "cluster: { endpoints: null, service: { name: 'a.b:80', postgres: app }, discovery: { kubernetes: { service: a, namespace: b } }, leader: { preset: postgres, user: a } }\n\
-     route: { cluster: other }\nlistener: { direction: outbound, original_destination: true }\n\
-     identity: { cert: web.crt, key: web.key, ca: ca.pem }\nmesh: { mode: permissive, server: 'http://127.0.0.1:1', namespace: b }",
     "cluster: { load_balancing: { zone_aware: false } }\nruntime: { zone: a }",
     "cluster: { sidecars: true }\nidentity: { cert: web.crt, key: web.key, ca: ca.pem }",
     "cluster: { load_balancing: { policy: ring_hash, hash_on: client_ip } }",
@@ -74,6 +69,9 @@ const SAMPLES: &[&str] = &[
     "cluster: { health_check: { path: /a } }",
     "cluster: { health_check: { steps: [{ expect: a }] } }",
     "cluster: { health_check: { steps: [{ expect_hex: '61' }] } }",
+    "cluster: { leader: patroni, load_balancing: { prefer: replica } }",
+    "cluster: { health_check: /a, endpoints: [{ address: '127.0.0.1:1', health_check_port: 2 }] }",
+    "cluster: { leader: { preset: postgres, user: a }, endpoints: [{ address: '127.0.0.1:1', database: '127.0.0.1:2' }] }",
     "cluster: { leader: { preset: patroni } }",
     "cluster: { leader: { preset: postgres, user: a, password: abcd } }",
     "cluster: { leader: { static: true }, endpoints: [{ address: '127.0.0.1:1', role: leader }] }",
@@ -82,8 +80,8 @@ const SAMPLES: &[&str] = &[
     "cluster: { leader: { grpc: { method: a.B/C, request: '0a00', leader_when: { json: /1 }, epoch: /2, position: /3 } } }",
     "cluster: { leader: { preset: sentinel, sentinel: { addresses: '127.0.0.1:1', name: a, password: abcd } } }",
     "cluster: { leader: { preset: sentinel, sentinel: { cluster: other, name: a } } }",
-    "cluster: { leader: { heartbeat: true } }",
-    "cluster: { leader: { elect: 2s, etcd_key: { endpoints: ['http://127.0.0.1:1'], key: a } } }",
+    "cluster: { heartbeat: { source: push }, leader: { heartbeat: true } }",
+    "cluster: { health_check: /a, leader: { elect: 2s, etcd_key: { endpoints: ['http://127.0.0.1:1'], key: a } } }",
     "cluster: { leader: { dns: { name: a.test } } }",
     "cluster: { leader: { kubernetes_lease: { name: a, namespace: b, server: 'https://a.test' } } }",
     "cluster: { leader: { etcd_key: { endpoints: ['https://127.0.0.1:1'], key: a, user: b, password: abcd } } }",
@@ -92,15 +90,23 @@ const SAMPLES: &[&str] = &[
     "cluster: { replicate: { versions: latest, roster_headers: { x-a: abcd }, joining: '127.0.0.1:2' } }",
     "cluster: { replicate: { versions: latest, leaving: '127.0.0.1:2' } }",
     "cluster: { replicate: { versions: latest, etcd: { prefix: /a, user: b, password: abcd } } }",
-    "listener: { tcp: { cluster: app } }",
-    "listener: { tcp: { weighted_clusters: { app: 1, other: 2 } } }",
-    "listener: { postgres: { cluster: app, consistency: { policy: bounded_staleness, max_staleness: 2s } } }\ncluster: { leader: { preset: postgres, user: a } }",
-    "listener: { postgres: { cluster: app } }\ncluster: { leader: { preset: postgres, user: a } }",
+    "route: { listeners: side }\nlistener: { tcp: { cluster: app } }",
+    "route: { listeners: side }\nlistener: { tcp: { weighted_clusters: { app: 1, other: 2 } } }",
+    "route: { listeners: side }\nlistener: { postgres: { cluster: app, consistency: { policy: bounded_staleness, max_staleness: 2s } } }\ncluster: { leader: { preset: postgres, user: a } }",
+    "route: { listeners: side }\nlistener: { postgres: { cluster: app } }\ncluster: { leader: { preset: postgres, user: a } }",
     "listener: { tls: { certificates: [{ cert: web.crt, key: web.key }], client_auth: { ca: ca.pem } } }",
     "listener: { tls: { certificates: [{ cert: web.crt, key: web.key }] }, sni: [{ names: a.test, terminate: true, tcp: { cluster: app } }] }",
+    "listener: { tls: { spiffe: 'spiffe://a/b' } }\nidentity: { cert: web.crt, key: web.key, ca: ca.pem }",
     "listener: { tls: { acme: { email: a@a.test, names: a.test, storage: acme, external_account: { key_id: a, hmac_key: abcd }, dns: { rfc2136: { server: 127.0.0.1, key_name: a, secret: abcd } } } } }",
     "listener: { tls: { acme: { email: a@a.test, names: a.test, storage: acme, dns: { command: /bin/sh } } } }",
-    "listener: { trusted_proxies: 10.0.0.0/8 }",
+    "listener: { trusted_proxies: 10.0.0.0/8, client_ip_header: x-a, proxy_protocol: required }",
+    // Last, because of equals the first is taken, and a Service inherits less.
+    "cluster: { endpoints: null, service: { name: 'a.b:80' }, discovery: { kubernetes: { service: a, namespace: b } } }\n\
+     route: { listeners: web, match: { service: a.b } }\nlistener: { direction: outbound, original_destination: true }\n\
+     identity: { cert: web.crt, key: web.key, ca: ca.pem }\nmesh: { mode: permissive, server: 'http://127.0.0.1:1', namespace: b }",
+    "cluster: { endpoints: null, service: { name: 'a.b:80', postgres: app }, discovery: { kubernetes: { service: a, namespace: b } }, leader: { preset: postgres, user: a } }\n\
+     route: { cluster: other }\nlistener: { direction: outbound, original_destination: true }\n\
+     identity: { cert: web.crt, key: web.key, ca: ca.pem }\nmesh: { mode: permissive, server: 'http://127.0.0.1:1', namespace: b }",
 ];
 
 pub(super) fn write_files(authority: &mut Authority) {
@@ -142,7 +148,7 @@ pub(super) fn parse(text: &str) -> Value {
 pub(super) fn plain_file() -> Value {
     parse(
         "listeners: { web: { address: ':8080' }, side: ':8081' }\nroutes: [{ name: r, listeners: web, cluster: app }]\n\
-         clusters: { app: { endpoints: [{ address: '127.0.0.1:1' }, '127.0.0.1:2'] }, other: { endpoints: ['127.0.0.1:3'] } }",
+         clusters: { app: { endpoints: [{ address: '127.0.0.1:1' }, '127.0.0.1:2'] }, other: { endpoints: ['127.0.0.1:3'], leader: off, replicate: off } }",
     )
 }
 
@@ -221,8 +227,9 @@ pub(super) fn all() -> Vec<Key> {
     let mut blocks = VecDeque::from(nouns.map(|(noun, table)| (noun, table, Vec::new())));
     let (mut seen, mut keys) = (HashSet::new(), Vec::new());
     while let Some((noun, table, above)) = blocks.pop_front() {
-        // The settings of routes come first, because more ways lead to them.
-        for row in table.rows.iter().rev() {
+        // What routes can inherit comes first, because more ways lead to it.
+        let (inherited, own): (Vec<_>, Vec<_>) = table.rows.iter().partition(|row| row.flat);
+        for row in inherited.into_iter().chain(own) {
             let rows = [&above[..], std::slice::from_ref(row)].concat();
             match block_in(&row.ty).filter(|block| seen.insert(block.name)) {
                 Some(block) => blocks.push_back((noun, block, rows)),
@@ -230,8 +237,16 @@ pub(super) fn all() -> Vec<Key> {
             }
         }
     }
-    // These two name things, and set nothing.
-    keys.retain(|key| !["route.name", "route.policy"].contains(&&*key.to_string()));
+    // The first two only name things, and the others need a pod.
+    keys.retain(|key| {
+        ![
+            "route.name",
+            "route.policy",
+            "route.workloads",
+            "cluster.service.node_local",
+        ]
+        .contains(&&*key.to_string())
+    });
     keys
 }
 

@@ -4,12 +4,16 @@ mod keys;
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bellwether_config::{ConfigReader, Document, render, show};
 use bellwether_discovery::DiscoveredEndpoint;
 use bellwether_discovery::kubernetes::CalledPort;
+use bellwether_net::clock::Clock;
 use bellwether_snapshot::StateStore;
 use bellwether_snapshot::blueprint::Blueprint;
+use bellwether_telemetry::{Bounds, Recorder, RecorderSettings};
 use serde_json::{Value, json};
 
 use self::keys::{Key, Noun};
@@ -41,14 +45,22 @@ impl Lab {
     fn new() -> Self {
         let mut authority = Authority::new("test");
         keys::write_files(&mut authority);
+        // The cells are part of each description.
+        let few_cells = RecorderSettings {
+            workers: 1,
+            buckets: Bounds::of_durations(&[Duration::from_secs(1)]),
+            ..RecorderSettings::default()
+        };
         Self {
             authority,
-            registry: super::tests::registry(),
+            registry: StateStore::new(Arc::new(Recorder::new(few_cells)), Clock::start()),
         }
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.authority.folder().join(name);
+        // Some file systems write to disk at once what replaces the content of a file.
+        drop(std::fs::remove_file(&path));
         std::fs::write(&path, text).unwrap();
         path
     }
@@ -76,30 +88,32 @@ impl Lab {
         self.load(&self.read(&to.to_string())?, Some(&running))
     }
 
-    /// Two reloads of a large configuration: one brings the key, and one changes another route. None unless one is partial.
-    fn partial_reloads(&self, from: &Value, to: &Value) -> Outcome<Option<Compiled>> {
-        let write = |file: &Value, status: u32| {
-            let page = |n| json!({ "name": format!("p{n}"), "match": { "host": format!("p{n}.test") }, "listeners": "side", "direct_response": { "status": if n == 0 { status } else { 200 } } });
-            self.write(
-                "pages.yaml",
-                &json!({ "routes": Vec::from_iter((0..100).map(page)) }).to_string(),
-            );
-            let mut file = file.clone();
-            file["include"] = json!("pages.yaml");
-            self.write("main.yaml", &file.to_string());
-            file.to_string()
-        };
-        let mut running = self.load(&self.read(&write(from, 200))?, None)?;
-        let mut was_partial = false;
-        for status in [200, 404] {
-            let text = write(to, status);
-            let changes = (running.plan.baseline.as_ref()).and_then(|baseline| baseline.read_changes());
-            was_partial |= changes
-                .as_ref()
-                .is_some_and(|document| document.partial().is_some());
-            running = self.load(&changes.map_or_else(|| self.read(&text), Ok)?, Some(&running))?;
-        }
-        Ok(was_partial.then_some(running))
+    /// Writes a file with so many further routes that it is reloaded in part. One of them responds with `status`.
+    fn write_large(&self, file: &Value, status: u32) -> String {
+        self.write("page.yaml", &json!({ "routes": [page(0, status)] }).to_string());
+        let mut file = file.clone();
+        file["include"] = json!(["page.yaml", "pages.yaml"]);
+        self.write("main.yaml", &file.to_string());
+        file.to_string()
+    }
+
+    fn start_large(&self) -> Compiled {
+        let pages = Vec::from_iter((1..100).map(|number| page(number, 200)));
+        self.write("pages.yaml", &json!({ "routes": pages }).to_string());
+        let text = self.write_large(&keys::plain_file(), 200);
+        self.load(&self.read(&text).unwrap(), None).unwrap()
+    }
+
+    /// Two reloads of the large file: one brings the key, and one changes another route. None if they cannot be partial.
+    fn partial_reloads(&self, large: &Compiled, file: &Value) -> Outcome<Option<Compiled>> {
+        let changes = |running: &Compiled| running.plan.baseline.as_ref()?.read_changes();
+        let text = self.write_large(file, 200);
+        let with_key = self.load(&changes(large).map_or_else(|| self.read(&text), Ok)?, Some(large))?;
+        self.write_large(file, 404);
+        let partial = changes(&with_key).filter(|document| document.partial().is_some());
+        partial
+            .map(|document| self.load(&document, Some(&with_key)))
+            .transpose()
     }
 
     fn new_members(&self, file: &Value) -> Outcome<Compiled> {
@@ -172,6 +186,10 @@ impl Lab {
     }
 }
 
+fn page(number: u32, status: u32) -> Value {
+    json!({ "name": format!("p{number}"), "listeners": "side", "match": { "path": format!("/{number}") }, "direct_response": { "status": status } })
+}
+
 /// What is compiled for a route and a cluster, without their names.
 fn settings(Compiled { snapshot, plan }: &Compiled, route: &str, name: &str) -> String {
     let cluster = snapshot.cluster_named(name).unwrap();
@@ -203,7 +221,7 @@ fn settings(Compiled { snapshot, plan }: &Compiled, route: &str, name: &str) -> 
 /// The same with all else that the keys of the route `r`, the cluster `app` and the listener `web` can change.
 fn everything(compiled: &Compiled) -> String {
     let Compiled { snapshot, plan } = compiled;
-    let mut text = settings(compiled, "r", "app");
+    let mut text = String::new();
     for endpoint in &snapshot.cluster_named("app").unwrap().endpoints {
         let place = (&endpoint.address, &endpoint.zone, &endpoint.labels);
         write!(
@@ -214,36 +232,42 @@ fn everything(compiled: &Compiled) -> String {
         .unwrap();
     }
     let listener = snapshot.listener("web").unwrap();
+    let mut certificates = Vec::from_iter(plan.certificates.iter().map(|files| format!("{files:?}")));
+    certificates.retain(|files| !files.contains("cluster other"));
     let discovery = plan.discovery.iter().find(|task| &*task.cluster == "app");
-    write!(text, " {listener:?} {discovery:?} {:?}", snapshot.replication).unwrap();
-    without_state(&text)
+    write!(
+        text,
+        " {listener:?} {:?} {discovery:?} {:?} {:?}",
+        listener.options(),
+        snapshot.replication,
+        certificates
+    )
+    .unwrap();
+    settings(compiled, "r", "app") + &without_state(&text)
 }
 
 /// A description without the fields that hold what is learned, counted or drawn at random.
 fn without_state(mut text: &str) -> String {
-    const FIELDS: [&str; 9] = [
-        " state: ",
-        " metrics: ",
-        "_metrics: ",
-        " breaker: Breaker ",
-        " buckets: ",
-        " seed: ",
-        " writer: ",
-        " queue: ",
-        " stores: ",
-    ];
     let mut kept = String::new();
-    while let Some(start) = text.find(": ") {
-        let is_state = FIELDS.iter().any(|field| {
-            let (name, value) = field.split_at(field.find(": ").unwrap());
-            text[..start].ends_with(name) && text[start..].starts_with(value)
-        });
-        kept.push_str(&text[..start + 2]);
-        text = &text[start + 2..];
+    while let Some((before, after)) = text.split_once(':') {
+        kept.push_str(before);
+        kept.push(':');
+        text = after;
+        let is_state = match before.rsplit(' ').next().unwrap_or_default() {
+            "breaker" => after.starts_with(" Breaker "),
+            "state" | "buckets" | "seed" | "writer" | "queue" | "stores" | "recorder" => true,
+            // The index of the route to a login service.
+            "route" => after.bytes().nth(1).is_some_and(|sign| sign.is_ascii_digit()),
+            name => name.ends_with("metrics"),
+        };
         if is_state {
             let mut depth = 0;
             let is_end = |sign| {
-                depth += i32::from(b"([{".contains(&sign)) - i32::from(b")]}".contains(&sign));
+                match sign {
+                    b'(' | b'[' | b'{' => depth += 1,
+                    b')' | b']' | b'}' => depth -= 1,
+                    _ => {}
+                }
                 depth < 0 || (depth == 0 && sign == b',')
             };
             text = &text[text.bytes().position(is_end).unwrap_or(text.len())..];
@@ -292,9 +316,13 @@ fn trial(lab: &Lab, key: &Key) -> Outcome<(Value, Value)> {
 }
 
 /// Compares all ways for one key, and returns the names of those that apply.
-fn compare_ways(key: &Key, faults: &mut Vec<String>) -> Outcome<Vec<&'static str>> {
-    let lab = Lab::new();
-    let (without, with) = trial(&lab, key)?;
+fn compare_ways(
+    lab: &Lab,
+    large: &Compiled,
+    key: &Key,
+    faults: &mut Vec<String>,
+) -> Outcome<Vec<&'static str>> {
+    let (without, with) = trial(lab, key)?;
     let mut applied = Vec::new();
     let mut compare = |way: &'static str, wanted: &str, got: Outcome<String>| {
         applied.push(way);
@@ -310,7 +338,7 @@ fn compare_ways(key: &Key, faults: &mut Vec<String>) -> Outcome<Vec<&'static str
         all(lab.reload(&with, &without)),
     );
     compare("config show", &wanted, all(lab.shown(&with)));
-    if let Some(compiled) = lab.partial_reloads(&without, &with).transpose() {
+    if let Some(compiled) = lab.partial_reloads(large, &with).transpose() {
         compare("a partial reload", &wanted, all(compiled));
     }
     if key.is_inherited() {
@@ -339,11 +367,13 @@ fn compare_ways(key: &Key, faults: &mut Vec<String>) -> Outcome<Vec<&'static str
     Ok(applied)
 }
 
-#[test]
-fn every_key_means_the_same_by_every_way() {
+/// Compares the ways of every fourth key, so that the parts can run at once.
+fn every_key_means_the_same_by_every_way(part: usize) {
     let (mut faults, mut counts) = (Vec::new(), std::collections::BTreeMap::new());
-    for key in keys::all() {
-        match compare_ways(&key, &mut faults) {
+    let lab = Lab::new();
+    let large = lab.start_large();
+    for key in keys::all().iter().skip(part).step_by(4) {
+        match compare_ways(&lab, &large, key, &mut faults) {
             Ok(ways) => ways
                 .into_iter()
                 .for_each(|way| *counts.entry(way).or_insert(0) += 1),
@@ -352,9 +382,29 @@ fn every_key_means_the_same_by_every_way() {
     }
     assert!(faults.is_empty(), "{}\n{counts:?}", faults.join("\n"));
     assert!(
-        counts.len() == 10 && counts.values().all(|keys| *keys >= 80),
+        counts.len() == 10 && counts.values().all(|keys| *keys >= 20),
         "{counts:?}"
     );
+}
+
+#[test]
+fn every_key_means_the_same_by_every_way_part_1() {
+    every_key_means_the_same_by_every_way(0);
+}
+
+#[test]
+fn every_key_means_the_same_by_every_way_part_2() {
+    every_key_means_the_same_by_every_way(1);
+}
+
+#[test]
+fn every_key_means_the_same_by_every_way_part_3() {
+    every_key_means_the_same_by_every_way(2);
+}
+
+#[test]
+fn every_key_means_the_same_by_every_way_part_4() {
+    every_key_means_the_same_by_every_way(3);
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
         }
     }
     let of_tcp: std::collections::HashSet<_> = config.tcp_clusters().map(|name| name.as_str()).collect();
-    for (name, cluster) in config.clusters.iter() {
+    for ((name, cluster), (_, merged)) in config.clusters.iter().zip(&effective.clusters) {
         kubernetes::service(cluster, config, out);
         source(&name.value, cluster, name.span, out);
         endpoints(&name.value, cluster, !of_tcp.contains(name.as_str()), out);
@@ -45,7 +45,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
         preference(cluster, config, out);
         elections::has_registry(&name.value, cluster, config, out);
         if let Some(leader) = &cluster.leader.value {
-            leads(&name.value, cluster, leader, out);
+            leads(&name.value, cluster, merged, leader, out);
         }
         if let Some(tls) = &cluster.tls.value {
             certificate(tls, cluster.tls.key, out);
@@ -374,7 +374,7 @@ fn certificate(tls: &ClusterTls, at: Span, out: &mut Diagnostics) {
     }
 }
 
-fn leads(name: &str, cluster: &Sp<Cluster>, leader: &Leader, out: &mut Diagnostics) {
+fn leads(name: &str, cluster: &Sp<Cluster>, merged: &Cluster, leader: &Leader, out: &mut Diagnostics) {
     let is_static = leader.fixed.as_ref().filter(|fixed| fixed.value);
     let beats = leader.heartbeat.as_ref().filter(|beats| beats.value);
     let sources = [
@@ -423,7 +423,7 @@ fn leads(name: &str, cluster: &Sp<Cluster>, leader: &Leader, out: &mut Diagnosti
         calls(name, leader, grpc, out);
     }
     if let Some(beats) = beats {
-        hears_beats(name, cluster, beats.key, out);
+        hears_beats(name, [cluster, merged], beats.key, out);
     }
     if let (Some(fixed), Some(list)) = (is_static, &cluster.endpoints) {
         one_static_leader(name, fixed.span, list, out);
@@ -431,13 +431,12 @@ fn leads(name: &str, cluster: &Sp<Cluster>, leader: &Leader, out: &mut Diagnosti
     epochs(name, cluster, leader, out);
 }
 
-/// Checks that the cluster receives the heartbeats that would name its leader.
-fn hears_beats(name: &str, cluster: &Cluster, beats: Span, out: &mut Diagnostics) {
-    let heartbeat = cluster
-        .heartbeat
-        .as_ref()
-        .and_then(|heartbeat| heartbeat.value.as_ref());
-    let listens = heartbeat.is_some_and(|heartbeat| {
+/// Checks that the cluster, as written or with its defaults, receives the heartbeats that would name its leader.
+fn hears_beats(name: &str, cluster: [&Cluster; 2], beats: Span, out: &mut Diagnostics) {
+    let mut heartbeats = cluster
+        .iter()
+        .filter_map(|cluster| cluster.heartbeat.as_ref()?.value.as_ref());
+    let listens = heartbeats.any(|heartbeat| {
         matches!(
             heartbeat.source.value,
             HeartbeatSource::Any | HeartbeatSource::Push
