@@ -532,6 +532,23 @@ async fn a_connection_waits_in_the_same_line_at_a_limit_of_connections() {
     waits_in_line("    connection_pool: { max_connections_per_endpoint: 1 }\n    limits: { max_queue: 1, queue_timeout: 1h }\n").await;
 }
 
+#[tokio::test]
+async fn a_connection_takes_the_place_of_an_idle_one_of_requests() {
+    let upstream = Upstream::answers(200, "");
+    let cluster = "    connection_pool: { max_connections_per_endpoint: 1, idle_timeout: 1h }\n";
+    let config = passing("", "  web: 127.0.0.1:0\n", cluster, &[upstream.address()]);
+    let proxy = proxy(&format!("{config}routes: [{{ cluster: app }}]\n")).await;
+    crate::support::client::get(proxy.web(), "/").await;
+    let mut client = connect(&proxy).await;
+    let request = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+    client.write_all(request).await.expect("it is open");
+    let mut status = [0; 12];
+    soon("a response", client.read_exact(&mut status))
+        .await
+        .expect("no reset");
+    assert_eq!((&status, upstream.connections()), (b"HTTP/1.1 200", 2));
+}
+
 async fn waits_in_line(cluster: &str) {
     let upstream = named("u");
     let proxy = proxy(&passing("", "", cluster, &[upstream.address()])).await;

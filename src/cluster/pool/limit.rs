@@ -128,6 +128,15 @@ impl Drop for SharedPool {
     }
 }
 
+/// Closes an idle connection to an endpoint in one of the pools that `may_close` allows. False if there is none.
+pub(super) fn close_one_idle(endpoint: &EndpointState, may_close: impl Fn(&SharedPool) -> bool) -> bool {
+    // Collected, because dropping a pool takes this lock.
+    let pools: Vec<_> = (endpoint.connections.pools.lock().values())
+        .filter_map(Weak::upgrade)
+        .collect();
+    pools.iter().any(|pool| may_close(pool) && pool.close_one_idle())
+}
+
 /// What lets a request go on.
 pub(super) enum Room {
     Reuse(PooledConnection),
@@ -211,23 +220,12 @@ impl Pool {
 
     /// Takes the place of an idle connection that the request cannot use: one of another protocol or client, logins last.
     fn replace_idle(&self, cluster: &Cluster, freshness: Freshness) -> Option<OpenConnection> {
-        // Collected, because dropping a pool takes this lock.
-        let pools: Vec<_> = self
-            .endpoint
-            .connections
-            .pools
-            .lock()
-            .values()
-            .filter_map(Weak::upgrade)
-            .collect();
         let usable = self
             .shared
             .as_ref()
             .filter(|_| freshness == Freshness::Any)
             .map(|own| own.key);
-        let has_closed = pools
-            .iter()
-            .any(|pool| Some(pool.key) != usable && pool.close_one_idle());
+        let has_closed = close_one_idle(&self.endpoint, |pool| Some(pool.key) != usable);
         has_closed.then(|| self.reserve(cluster))?
     }
 }

@@ -269,8 +269,8 @@ impl Pools {
         pool
     }
 
-    /// Opens a connection for a single use, whose bytes are only passed through. At the connection limit it fails at once:
-    /// the wait for a place is in the queue of the cluster.
+    /// Opens a connection for a single use, whose bytes are only passed through. At the connection limit it replaces an idle one,
+    /// or fails at once: the wait for a place is in the queue of the cluster.
     ///
     /// # Errors
     /// The reason why no connection could be opened.
@@ -282,7 +282,9 @@ impl Pools {
     ) -> Result<(Io, Held), ConnectError> {
         let (endpoint, worker) = (&cluster.endpoints[index], self.inner.worker);
         let wheel = &self.inner.tools.wheel;
-        let mut guard = OpenConnection::open(&endpoint.state, cluster, worker).ok_or(ConnectError::Limit)?;
+        let open = || OpenConnection::open(&endpoint.state, cluster, worker);
+        let in_place_of_idle = || limit::close_one_idle(&endpoint.state, |_| true).then(open)?;
+        let mut guard = open().or_else(in_place_of_idle).ok_or(ConnectError::Limit)?;
         let started = wheel.now();
         let opened = connect::open_unnamed(cluster, endpoint, client, wheel, worker).await;
         let result = opened
