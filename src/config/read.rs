@@ -283,7 +283,7 @@ impl ConfigReader {
             return Err(foreign_files::blame(invisible::blame(out)));
         };
         if let Some(marked) = MarkedLines::of(&out.sources) {
-            let root = marked.leave_out(&root, self, &out);
+            let root = marked.leave_out(&root);
             return recording.lower(root, out);
         }
         recording.layout = path.and_then(|_| Layout::of(&root, files));

@@ -28,8 +28,9 @@ short for `retry: { num_retries: 2 }`. More examples are in [`config/`](../confi
 | `bellwether config show --origin` | the values in force, and where each comes from |
 | `bellwether schema` | this reference as JSON Schema, for editors |
 
-The output of `config show` behaves like its input. A line whose comment ends in `unless changed` counts as not written while it has the
-default or inherited value. Change the value or delete the comment, and the key is [written](resilience.md#written-rules).
+The output of `config show` behaves like its input. A key with the comment `default, unless changed` or `inherited, unless changed`
+only informs: it counts as not written, and follows edits of `defaults` and `policies`. The digits in the comment are a checksum of the
+value. Change the value or delete the comment, and the key is [written](resilience.md#written-rules). So is every key after a tool has dropped the comments.
 
 ## Format
 

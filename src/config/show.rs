@@ -1,6 +1,6 @@
 //! Output of the effective configuration with all defaults, as YAML that can be read again with the same result.
 //!
-//! A default has a [mark](super::shown_defaults) as a comment, and other values can have their origin: `file:line`. A secret that `${…}` has filled in is
+//! What is not written has a [mark](super::shown_defaults) as a comment, and other values can have their origin: `file:line`. A secret that `${…}` has filled in is
 //! shown as it is written, any other as stars, so the output is readable as a configuration, but may have other secrets.
 
 use std::collections::{HashMap, HashSet};
@@ -9,13 +9,13 @@ use std::hash::Hash;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::Document;
 use super::diagnostic::{Diagnostics, FileId, Span};
 use super::policy::Policy;
 use super::route::Route;
-use super::shown_defaults::{INHERITED, MARK};
+use super::shown_defaults::Checksum;
 use super::table::{Lower, Many, ShownValue, Sp};
 use super::transaction::FORWARDING_KEYS;
-use super::{Config, Document, Effective};
 
 /// Length in the file, in bytes, above which an inherited value is shown once, and then as an alias.
 const LONG_VALUE: usize = 2048;
@@ -30,7 +30,8 @@ pub fn yaml(document: &Document, only: Option<&str>, origin: bool) -> Result<Str
         found: &document.diagnostics,
         origin,
         anchors: HashMap::new(),
-        inherited: HashSet::new(),
+        is_whole: false,
+        own: None,
         paths: document.diagnostics.sources.noted.paths.iter().copied().collect(),
         out: String::new(),
     };
@@ -39,10 +40,10 @@ pub fn yaml(document: &Document, only: Option<&str>, origin: bool) -> Result<Str
         .split('.')
         .filter(|part| !part.is_empty())
         .collect();
-    writer.begin_section(parts.first().unwrap_or(&""), document);
     let count = document.config.routes.len();
     let (mut shown, rest) = match &*parts {
         [] => {
+            writer.is_whole = true;
             writer.document(document);
             return Ok(writer.out);
         }
@@ -88,6 +89,7 @@ fn route(document: &Document, index: usize) -> Option<Route> {
 fn show_route(route: &Route) -> ShownValue {
     let mut shown = route.show();
     leave_out_forwarding(&mut shown);
+    leave_out_page_status(&mut shown);
     shown
 }
 
@@ -96,32 +98,30 @@ fn outline(document: &Document, most: usize) -> ShownValue {
     let mut config = document.config.clone();
     config.routes.value.0.truncate(1);
     config.clusters.value.entries.truncate(most);
-    let effective = Effective {
-        policies: Vec::new(),
-        clusters: document.effective.clusters.iter().take(most).cloned().collect(),
-        runtime: document.effective.runtime.clone(),
-    };
-    let ShownValue::Map(mut rows) = in_force(config, effective) else {
+    for (entry, (_, cluster)) in config
+        .clusters
+        .value
+        .entries
+        .iter_mut()
+        .zip(&document.effective.clusters)
+    {
+        entry.value.value = cluster.clone();
+    }
+    config.runtime.value = document.effective.runtime.clone();
+    let ShownValue::Map(mut rows) = config.show() else {
         return ShownValue::Map(Vec::new());
     };
+    if let Some((_, ShownValue::Map(policies), _)) = rows.iter_mut().find(|(key, ..)| key == "policies") {
+        policies
+            .iter_mut()
+            .for_each(|(_, policy, _)| leave_out_page_status(policy));
+    }
     // `defaults` are part of the routes and clusters, but hold for those that the proxy adds too.
     if let Some((_, defaults, _)) = rows.iter_mut().find(|(key, ..)| key == "defaults") {
         keep_written(defaults);
     }
     rows.retain(|(key, value, _)| key != "include" && !is_empty(value));
     ShownValue::Map(rows)
-}
-
-/// All values of a configuration, with the settings in force for routes, clusters and the process.
-pub(crate) fn in_force(mut config: Config, effective: Effective) -> ShownValue {
-    for (route, policy) in config.routes.value.0.iter_mut().zip(effective.policies) {
-        route.value.policy = policy;
-    }
-    for (entry, (_, cluster)) in config.clusters.value.entries.iter_mut().zip(effective.clusters) {
-        entry.value.value = cluster;
-    }
-    config.runtime.value = effective.runtime;
-    config.show()
 }
 
 fn keep_written(shown: &mut ShownValue) {
@@ -153,6 +153,22 @@ fn leave_out_forwarding(route: &mut ShownValue) {
         && rows.iter().any(|(key, ..)| key == "transaction")
     {
         rows.retain(|(key, ..)| !FORWARDING_KEYS.contains(&key.as_str()));
+    }
+}
+
+/// Removes the default status from the page of a fallback, which keeps that of its error.
+fn leave_out_page_status(policy: &mut ShownValue) {
+    let page = ["fallback", "direct_response"]
+        .into_iter()
+        .try_fold(policy, |block, name| match block {
+            ShownValue::Map(rows) => rows
+                .iter_mut()
+                .find(|(key, ..)| key == name)
+                .map(|(_, value, _)| value),
+            _ => None,
+        });
+    if let Some(ShownValue::Map(rows)) = page {
+        rows.retain(|(key, _, span)| key != "status" || span.is_written());
     }
 }
 
@@ -200,13 +216,18 @@ fn step(shown: ShownValue, part: &str) -> Result<(ShownValue, Span), String> {
     }
 }
 
+/// Keys that a route or cluster has itself, with the positions of their values.
+type OwnKeys = HashSet<(String, Span)>;
+
 struct Writer<'a> {
     found: &'a Diagnostics,
     origin: bool,
     /// Values that were set aside, by their position.
     anchors: HashMap<Span, Anchor>,
-    /// Positions of the values of `defaults` and `policies`, while routes or clusters are written.
-    inherited: HashSet<Span>,
+    /// False for a part, which lacks what its routes and clusters inherit from.
+    is_whole: bool,
+    /// Set while inherited keys are marked.
+    own: Option<OwnKeys>,
     /// Positions of the names of files.
     paths: HashSet<Span>,
     out: String,
@@ -219,42 +240,63 @@ impl Writer<'_> {
             return;
         };
         for (key, first, span) in rows {
-            self.begin_section(&key, document);
-            if key == "routes" {
-                self.out.push_str("routes:\n");
-                self.routes(document, 1);
-                continue;
-            }
-            self.entry(&key, &first, span, 0);
-            if key == "clusters" {
-                for (name, cluster) in document.effective.clusters.iter().skip(1) {
-                    self.entry(&quoted(name), &cluster.show(), name.span, 1);
+            match &*key {
+                "routes" => {
+                    self.out.push_str("routes:\n");
+                    self.routes(document, 1);
                 }
+                "clusters" => {
+                    self.out.push_str("clusters:\n");
+                    self.clusters(document);
+                }
+                _ => self.entry(&key, &first, span, 0),
             }
         }
     }
 
-    fn begin_section(&mut self, key: &str, document: &Document) {
-        fn note(shown: &ShownValue, spans: &mut HashSet<Span>) {
-            if let ShownValue::Map(rows) = shown {
-                for (_, value, span) in rows.iter().filter(|(.., span)| span.is_written()) {
-                    spans.insert(*span);
-                    note(value, spans);
+    /// Notes which keys a route or cluster has itself, so that the others can be marked as inherited.
+    fn begin_item(&mut self, own: &impl Lower) {
+        fn note(shown: &ShownValue, keys: &mut OwnKeys) {
+            match shown {
+                ShownValue::Map(rows) => {
+                    for (key, value, span) in rows.iter().filter(|(.., span)| span.is_written()) {
+                        keys.insert((key.clone(), *span));
+                        note(value, keys);
+                    }
                 }
+                ShownValue::List(items) => items.iter().for_each(|(item, _)| note(item, keys)),
+                _ => {}
             }
         }
-        self.inherited.clear();
-        if matches!(key, "routes" | "clusters") {
-            note(&document.config.defaults.value.show(), &mut self.inherited);
-            note(&document.config.policies.value.show(), &mut self.inherited);
+        if self.is_whole {
+            note(&own.show(), self.own.insert(HashSet::new()));
         }
     }
 
     fn routes(&mut self, document: &Document, depth: usize) {
-        for mut route in (0..).map_while(|index| route(document, index)) {
+        let all = (0..).map_while(|index| route(document, index));
+        for (mut route, own) in all.zip(document.config.routes.iter()) {
+            self.begin_item(&own.value);
             self.set_long_values_aside(&mut route.policy);
             self.list(&[(show_route(&route), Span::DEFAULT)], depth);
         }
+        self.own = None;
+    }
+
+    fn clusters(&mut self, document: &Document) {
+        for ((name, cluster), (_, own)) in document
+            .effective
+            .clusters
+            .iter()
+            .zip(document.config.clusters.iter())
+        {
+            let _infallible = writeln!(self.out, "  {}:", quoted(name));
+            self.begin_item(&own.value);
+            if let ShownValue::Map(rows) = cluster.show() {
+                self.map(&rows, 2);
+            }
+        }
+        self.own = None;
     }
 
     /// Empties the long values of a policy, so that they are not prepared again for each route. `entry` puts them back.
@@ -335,39 +377,74 @@ impl Writer<'_> {
 
     fn map(&mut self, rows: &[(String, ShownValue, Span)], depth: usize) {
         for (key, value, span) in rows {
-            self.entry(&quoted(key), value, *span, depth);
+            self.entry(key, value, *span, depth);
         }
     }
 
     fn entry(&mut self, key: &str, value: &ShownValue, span: Span, depth: usize) {
         // A block in its short form has the position of its only value.
-        if !matches!(value, ShownValue::Map(_)) && self.anchored(key, span, depth) {
+        if !matches!(value, ShownValue::Map(_)) && self.anchored(&quoted(key), span, depth) {
             return;
         }
-        let indent = "  ".repeat(depth);
+        let is_inherited = span.is_written()
+            && (self.own.as_ref()).is_some_and(|own| !own.contains(&(key.to_owned(), span)));
+        let mark = match is_inherited || !span.is_written() {
+            true => self.mark(key, value, span, is_inherited),
+            false => String::new(),
+        };
+        let start = format!("{}{}:", "  ".repeat(depth), quoted(key));
+        // The mark of an inherited block covers its keys, and shares are never inherited.
+        let own = self.own.take_if(|_| is_inherited || key == SHARES);
         match value {
-            ShownValue::Map(rows) if key == SHARES && !rows.is_empty() => {
-                let _infallible = writeln!(self.out, "{indent}{key}:");
-                let mut shares = rows.clone();
-                shorten_shares(&mut shares);
-                self.map(&shares, depth + 1);
-            }
             ShownValue::Map(rows) if !rows.is_empty() => {
-                match span.is_written() && !self.inherited.contains(&span) {
-                    true => self.out.extend([&*indent, key, ":\n"]),
-                    false => self.line(&format!("{indent}{key}:"), span),
+                self.out.extend([&*start, &*mark, "\n"]);
+                if key == SHARES {
+                    let mut shares = rows.clone();
+                    shorten_shares(&mut shares);
+                    self.map(&shares, depth + 1);
+                } else {
+                    self.map(rows, depth + 1);
                 }
-                self.map(rows, depth + 1);
             }
             ShownValue::List(items)
                 if items
                     .iter()
                     .any(|(item, _)| matches!(item, ShownValue::Map(_) | ShownValue::List(_))) =>
             {
-                let _infallible = writeln!(self.out, "{indent}{key}:");
+                self.out.extend([&*start, &*mark, "\n"]);
                 self.list(items, depth + 1);
             }
-            single => self.line(&format!("{indent}{key}: {}", self.scalar(single, span)), span),
+            single if mark.is_empty() => self.line(&format!("{start} {}", self.scalar(single, span)), span),
+            single => {
+                let _infallible = writeln!(self.out, "{start} {}{mark}", self.scalar(single, span));
+            }
+        }
+        self.own = own.or(self.own.take());
+    }
+
+    /// The comment for a key that is not written here.
+    fn mark(&self, key: &str, value: &ShownValue, span: Span, is_inherited: bool) -> String {
+        let origin = match (is_inherited, self.origin) {
+            (true, true) => format!("{}, inherited", self.found.sources.origin(span)),
+            (true, false) => "inherited".to_owned(),
+            (false, _) => self.found.sources.origin(span),
+        };
+        self.checksum(value, span).with_key(key).comment(&origin)
+    }
+
+    fn checksum(&self, shown: &ShownValue, span: Span) -> Checksum {
+        match shown {
+            ShownValue::List(items) => {
+                Checksum::of_parts(items.iter().map(|(item, span)| self.checksum(item, *span)))
+            }
+            ShownValue::Map(rows) => Checksum::of_parts(
+                rows.iter()
+                    .map(|(key, value, span)| self.checksum(value, *span).with_key(key)),
+            ),
+            single => {
+                let text = self.scalar(single, span);
+                Checksum::of_text(serde_json::from_str::<String>(&text).as_deref().unwrap_or(&text))
+            }
         }
     }
 
@@ -389,12 +466,8 @@ impl Writer<'_> {
 
     fn line(&mut self, text: &str, span: Span) {
         self.out.push_str(text);
-        let mark = if span.is_written() { "" } else { MARK };
-        if self.origin || !span.is_written() {
-            let _infallible = write!(self.out, "  # {}{mark}", self.found.sources.origin(span));
-        }
-        if self.inherited.contains(&span) {
-            self.out.extend(["  ", INHERITED, MARK]);
+        if self.origin {
+            let _infallible = write!(self.out, "  # {}", self.found.sources.origin(span));
         }
         self.out.push('\n');
     }

@@ -1,102 +1,103 @@
-//! Defaults in the output of `config show` that is read as a configuration.
+//! Defaults and inherited values in the output of `config show` that is read as a configuration.
 //!
-//! A written key displaces an automatic rule, even with the value of its default. So `config show` marks each default with a
-//! comment, which other readers of YAML ignore, and likewise what a route or cluster inherits.
-//! Here a marked key is left out again, if that gives it the value on its line.
+//! A written key displaces an automatic rule and what `defaults` say, even with the value that it would have anyway. So
+//! `config show` marks the keys that were not written with a comment, which other readers of YAML ignore, and they are left out
+//! again here. The comment has a checksum, which tells an edit of the value from a change of its default.
 //!
-//! Invariant: a key has the value that its line shows, marked or not.
+//! Invariant: a key counts as written unless it is as `config show` has marked it.
 
-use std::collections::{HashMap, HashSet};
+use bellwether_core::hash;
 
-use super::diagnostic::{Diagnostics, FileId, SourceFiles, Span};
-use super::read::ConfigReader;
-use super::table::{Cx, Lower as _, ShownValue};
+use super::diagnostic::{FileId, SourceFiles, Span};
 use super::yaml::{Key, Node, NodeKind};
-use super::{Config, effective, show};
 
-/// End of the comment, after one of `ORIGINS`.
-pub(crate) const MARK: &str = ", unless changed";
-const ORIGINS: [&str; 3] = ["# default", "# profile", INHERITED];
-pub(crate) const INHERITED: &str = "# inherited";
+/// The comment between the origin of a value and its checksum.
+const MARK: &str = ", unless changed (";
+const DIGITS: usize = 6;
 
-/// The marked lines of a configuration.
-pub(crate) struct MarkedLines {
-    /// In ascending order, each with its origin.
-    lines: Vec<(Span, &'static str)>,
-    /// Marked keys whose value is not the default.
-    changed: HashSet<Span>,
+/// Checksum of the texts in a value, which does not depend on quotes and layout.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Checksum(u64);
+
+impl Checksum {
+    pub(crate) const fn of_text(text: &str) -> Self {
+        Self(hash::of_key(text.as_bytes()))
+    }
+
+    pub(crate) fn of_parts(parts: impl IntoIterator<Item = Self>) -> Self {
+        let bytes: Vec<u8> = parts.into_iter().flat_map(|part| part.0.to_le_bytes()).collect();
+        Self(hash::of_key(&bytes))
+    }
+
+    pub(crate) fn with_key(self, key: &str) -> Self {
+        Self::of_parts([Self::of_text(key), self])
+    }
+
+    fn of_node(node: &Node) -> Self {
+        match &node.kind {
+            NodeKind::Empty => Self(0),
+            NodeKind::Scalar(scalar) => Self::of_text(&scalar.text),
+            NodeKind::List(items) => Self::of_parts(items.iter().map(Self::of_node)),
+            NodeKind::Map(entries) => Self::of_parts(
+                entries
+                    .iter()
+                    .map(|(key, value)| Self::of_node(value).with_key(&key.name)),
+            ),
+        }
+    }
+
+    const fn short(self) -> u64 {
+        self.0 >> (64 - 4 * DIGITS)
+    }
+
+    /// The comment for a value with this origin.
+    pub(crate) fn comment(self, origin: &str) -> String {
+        format!("  # {origin}{MARK}{:0DIGITS$x})", self.short())
+    }
 }
+
+/// The marked lines of a configuration in ascending order, with their checksums.
+pub(crate) struct MarkedLines(Vec<(Span, u64)>);
 
 impl MarkedLines {
     /// None if there are none.
     pub(crate) fn of(sources: &SourceFiles) -> Option<Self> {
-        let mut lines = Vec::new();
+        let mut marked = Vec::new();
         for (file, source) in (0..).map(FileId).zip(sources.iter()) {
-            for (at, _) in source.text.match_indices(MARK) {
-                let (before, after) = (&source.text[..at], &source.text[at + MARK.len()..]);
-                let after = after.trim_start_matches([' ', '\t', '\r']);
-                if let Some(origin) = ORIGINS.into_iter().find(|origin| before.ends_with(origin))
-                    && (after.is_empty() || after.starts_with('\n'))
-                {
-                    let start = before.rfind('\n').map_or(0, |end| end + 1);
-                    lines.push((Span::new(file, start, at), origin));
+            if !source.text.contains(MARK) {
+                continue;
+            }
+            let mut start = 0;
+            for line in source.text.split_inclusive('\n') {
+                let digits = line.rsplit_once(MARK).and_then(|(_, rest)| rest.get(..DIGITS));
+                if let Some(Ok(checksum)) = digits.map(|digits| u64::from_str_radix(digits, 16)) {
+                    marked.push((Span::new(file, start, start + line.len()), checksum));
                 }
+                start += line.len();
             }
         }
-        let changed = HashSet::new();
-        (!lines.is_empty()).then_some(Self { lines, changed })
+        (!marked.is_empty()).then_some(Self(marked))
     }
 
-    /// The tree without the marked keys that have their default.
-    pub(crate) fn leave_out(mut self, root: &Node, reader: &ConfigReader, out: &Diagnostics) -> Node {
-        // A default can depend on a changed key, so the comparison is repeated.
-        loop {
-            let bare = self.without_defaults(root, false);
-            let mut ignored = out.clone();
-            let shown = Config::lower(&bare, &mut Cx::new(&mut ignored, reader)).map(|mut config| {
-                effective::apply_profile(&mut config);
-                let effective = effective::resolve(&config, &mut ignored);
-                show::in_force(config, effective)
-            });
-            let known = self.changed.len();
-            self.find_changed(root, shown.as_ref());
-            if self.changed.len() == known {
-                return bare;
-            }
-        }
+    fn is_unchanged(&self, key: &Key, value: &Node) -> bool {
+        let next = self.0.partition_point(|(line, _)| line.part(0, 0) <= key.span);
+        self.0[..next].last().is_some_and(|(line, checksum)| {
+            line.contains(key.span) && Checksum::of_node(value).with_key(&key.name).short() == *checksum
+        })
     }
 
-    /// Origin in the mark of a key, unless its value has been changed.
-    fn mark(&self, key: &Key) -> Option<&'static str> {
-        let next = self
-            .lines
-            .partition_point(|(line, _)| line.part(0, 0) <= key.span);
-        let (line, origin) = self.lines[..next].last()?;
-        (line.contains(key.span) && !self.changed.contains(&key.span)).then_some(*origin)
-    }
-
-    /// An inherited block with a changed key is written as a whole, because not every block is merged: then `keeps_inherited`.
-    fn without_defaults(&self, node: &Node, keeps_inherited: bool) -> Node {
+    /// The tree without the keys that are as they were marked.
+    pub(crate) fn leave_out(&self, node: &Node) -> Node {
         let kind = match &node.kind {
-            NodeKind::List(items) => NodeKind::List(
-                items
-                    .iter()
-                    .map(|item| self.without_defaults(item, keeps_inherited))
-                    .collect(),
-            ),
+            NodeKind::List(items) => NodeKind::List(items.iter().map(|item| self.leave_out(item)).collect()),
             NodeKind::Map(entries) => {
-                let kept = entries.iter().filter_map(|(key, value)| {
-                    let mark = self
-                        .mark(key)
-                        .filter(|origin| !keeps_inherited || *origin != INHERITED);
-                    let bare = self.without_defaults(value, keeps_inherited);
-                    match (mark, has_keys(&bare)) {
-                        (Some(_), false) => None,
-                        (Some(INHERITED), true) => Some((key.clone(), self.without_defaults(value, true))),
-                        _ => Some((key.clone(), bare)),
-                    }
-                });
-                NodeKind::Map(kept.collect())
+                let kept = entries
+                    .iter()
+                    .filter(|(key, value)| !self.is_unchanged(key, value));
+                NodeKind::Map(
+                    kept.map(|(key, value)| (key.clone(), self.leave_out(value)))
+                        .collect(),
+                )
             }
             NodeKind::Empty | NodeKind::Scalar(_) => return node.clone(),
         };
@@ -104,59 +105,6 @@ impl MarkedLines {
             span: node.span,
             kind,
         }
-    }
-
-    fn find_changed(&mut self, node: &Node, shown: Option<&ShownValue>) {
-        match &node.kind {
-            NodeKind::List(items) => {
-                let shown = match shown {
-                    Some(ShownValue::List(shown)) if shown.len() == items.len() => &shown[..],
-                    _ => &[],
-                };
-                for (index, item) in items.iter().enumerate() {
-                    self.find_changed(item, shown.get(index).map(|(item, _)| item));
-                }
-            }
-            NodeKind::Map(entries) => {
-                let rows = match shown {
-                    Some(ShownValue::Map(rows)) => &rows[..],
-                    _ => &[],
-                };
-                let by_key: HashMap<&str, _> = rows.iter().map(|(key, value, _)| (&**key, value)).collect();
-                for (key, value) in entries.iter() {
-                    let shown = by_key.get(&*key.name).copied();
-                    if self.mark(key).is_some()
-                        && !has_keys(value)
-                        && shown.is_none_or(|shown| !is_same(value, shown))
-                    {
-                        self.changed.insert(key.span);
-                    }
-                    self.find_changed(value, shown);
-                }
-            }
-            NodeKind::Empty | NodeKind::Scalar(_) => {}
-        }
-    }
-}
-
-fn has_keys(node: &Node) -> bool {
-    matches!(&node.kind, NodeKind::Map(entries) if !entries.is_empty())
-}
-
-fn is_same(node: &Node, shown: &ShownValue) -> bool {
-    match (&node.kind, shown) {
-        (NodeKind::Scalar(scalar), ShownValue::Text(text) | ShownValue::Verbatim(text)) => {
-            *scalar.text == **text
-        }
-        (NodeKind::List(items), ShownValue::List(shown)) => {
-            items.len() == shown.len()
-                && items
-                    .iter()
-                    .zip(shown)
-                    .all(|(item, (shown, _))| is_same(item, shown))
-        }
-        (NodeKind::Map(entries), ShownValue::Map(rows)) => entries.is_empty() && rows.is_empty(),
-        _ => false,
     }
 }
 
@@ -185,7 +133,12 @@ clusters: { app: { endpoints: [127.0.0.1:1], slow_start: 10s } }
 
     #[test]
     fn a_shown_default_stays_a_default_and_a_written_one_written() {
-        for (from, to) in [("\n", "\n"), ("\n", " \r\n"), ("  #", " #")] {
+        for (from, to) in [
+            ("\n", "\n"),
+            ("\n", " \r\n"),
+            ("  #", " #"),
+            (")\n", ") and more\n"),
+        ] {
             let document = edited(from, to);
             let cluster = &document.effective.clusters[0].1;
             assert!(cluster.slow_start.is_written());
@@ -211,15 +164,35 @@ clusters: { app: { endpoints: [127.0.0.1:1], slow_start: 10s } }
     }
 
     #[test]
-    fn a_line_keeps_its_value_when_its_default_changes() {
-        let document = edited("scope: endpoint", "scope: route");
-        let breaker = document.effective.policies[0]
-            .circuit_breaker
-            .value
-            .as_ref()
-            .unwrap();
-        assert_eq!(breaker.open_duration.value, Duration::from_secs(5));
-        assert_eq!(breaker.consecutive_failures.value, Some(5));
+    fn a_guard_that_is_added_to_or_changed_in_the_defaults_holds() {
+        let admitted = |text: &str| format!("{:?}", read(text).effective.policies[0].allow.0[0].client_ip);
+        let open = show::yaml(&read(FILE), None, false).unwrap();
+        assert!(admitted(&(open + "defaults: { route: { allow: 10.1.0.0/16 } }")).contains("10.1.0.0"));
+        let file = format!("{FILE}defaults: {{ route: {{ allow: [10.1.0.0/16, 10.2.0.0/16] }} }}");
+        let shown = show::yaml(&read(&file), None, false).unwrap();
+        let (routes, defaults) = shown.split_at(shown.find("\ndefaults:").unwrap());
+        let edit = |text: &str| text.replace("10.1.0.0", "10.3.0.0");
+        for text in [routes.to_owned() + &edit(defaults), edit(routes) + defaults] {
+            assert!(admitted(&text).contains("10.3.0.0"), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_alias_of_a_value_in_a_policy_is_not_inherited() {
+        let file = "listeners: { web: ':8080' }\npolicies: { p: { allow: &own 10.1.0.0/16 } }\nroutes: [{ allow: *own, direct_response: {} }]";
+        let shown = show::yaml(&read(file), None, false).unwrap();
+        assert_eq!(read(&shown).effective.policies[0].allow.0.len(), 1);
+    }
+
+    #[test]
+    fn a_page_that_keeps_the_status_of_its_error_shows_none() {
+        let file =
+            format!("{FILE}defaults: {{ route: {{ fallback: {{ direct_response: {{ body: sorry }} }} }} }}");
+        let shown = show::yaml(&read(&file), None, false).unwrap();
+        assert!(
+            shown.contains("body: sorry") && !shown.contains(" status: 200"),
+            "{shown}"
+        );
     }
 
     #[test]
@@ -243,11 +216,14 @@ clusters: { app: { endpoints: [127.0.0.1:1], slow_start: 10s } }
 
     #[test]
     fn another_comment_marks_nothing() {
-        for comment in ["", "# default", "# default, unless changed by us"] {
-            let document = edited(
-                "queue_timeout: 1s  # default, unless changed",
-                &format!("queue_timeout: 1s  {comment}"),
-            );
+        let shown = show::yaml(&read(FILE), None, false).unwrap();
+        let line = shown
+            .lines()
+            .find(|line| line.contains("queue_timeout"))
+            .unwrap()
+            .trim();
+        for comment in ["", "# default", "# default, unless changed (by us)"] {
+            let document = edited(line, &format!("queue_timeout: 1s  {comment}"));
             assert!(
                 document.effective.clusters[0].1.limits.queue_timeout.is_written(),
                 "{comment}"

@@ -257,7 +257,7 @@ fn without_state(mut text: &str) -> String {
             "breaker" => after.starts_with(" Breaker "),
             "state" | "buckets" | "seed" | "writer" | "queue" | "stores" | "recorder" => true,
             // The index of the route to a login service.
-            "route" => after.bytes().nth(1).is_some_and(|sign| sign.is_ascii_digit()),
+            "route" => after.as_bytes().get(1).is_some_and(u8::is_ascii_digit),
             name => name.ends_with("metrics"),
         };
         if is_state {

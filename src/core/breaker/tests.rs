@@ -1060,11 +1060,11 @@ fn a_row_goes_on_in_another_process() {
 }
 
 /// A breaker with ten probes and no ramp, at the end of its open time.
-fn before_ten_probes(settings: BreakerSettings) -> World {
+fn before_ten_probes(settings: &BreakerSettings) -> World {
     let mut world = World::new(BreakerSettings {
         probes: 10,
         ramp: None,
-        ..settings
+        ..*settings
     });
     world.calls(10, FAILURE);
     world.calls(20, AttemptOutcome::Slow);
@@ -1097,7 +1097,7 @@ fn probes_are_judged_by_the_rules_that_open_the_breaker() {
         (with(half, None, Some(2)), ".FF", Open),
         (with(None, None, Some(2)), ".F", Open),
     ] {
-        let mut world = before_ten_probes(settings);
+        let mut world = before_ten_probes(&settings);
         for probe in probes.chars() {
             let outcome = match probe {
                 'F' => FAILURE,
@@ -1113,7 +1113,7 @@ fn probes_are_judged_by_the_rules_that_open_the_breaker() {
 #[test]
 fn too_few_probes_are_judged_by_their_rate_in_the_end() {
     for (good, state) in [(1, BreakerState::Open), (2, BreakerState::Closed)] {
-        let mut world = before_ten_probes(rates());
+        let mut world = before_ten_probes(&rates());
         world.call(FAILURE);
         world.calls(good, AttemptOutcome::Success);
         world.wait(60_000);

@@ -105,7 +105,8 @@ fn what_routes_inherit_is_kept_once() {
         accepted(&config, &[("page", &page)]);
         let (code, shown) = run("config show", &config, &[("page", &page)]);
         assert_eq!((code, shown.matches("10.0.39.15/32").count()), (Some(0), 1));
-        assert_eq!(shown.matches("allow: *allow-").count(), 1_999);
+        // In all routes but the first, and in `defaults`.
+        assert_eq!(shown.matches("allow: *allow-").count(), 2_000);
     }
 }
 
