@@ -53,6 +53,18 @@ impl Cluster {
         event_cx: EventContext<'_>,
         think: impl FnOnce() -> (Opinion, &'static str, String),
     ) -> AvailabilityChange {
+        self.state_opinion(index, source, event_cx, think, || self.weigh(event_cx))
+    }
+
+    /// `on_change` is called if the endpoint leaves or returns.
+    fn state_opinion(
+        &self,
+        index: usize,
+        source: OpinionSource,
+        event_cx: EventContext<'_>,
+        think: impl FnOnce() -> (Opinion, &'static str, String),
+        on_change: impl FnOnce(),
+    ) -> AvailabilityChange {
         let arbiter = &self.endpoints[index].state.arbiter;
         let mut grounds = ("", String::new());
         let change = arbiter.set_to(source, event_cx.now, || {
@@ -74,7 +86,7 @@ impl Cluster {
             grounds = (reason, evidence.clone());
             (opinion, reason, evidence)
         });
-        if self.count(index, source, change, event_cx) {
+        if self.count_then(index, source, change, event_cx, on_change) {
             let (from, to) = (change.before.opinion_of(source), change.after.opinion_of(source));
             let (reason, evidence) = grounds;
             self.report(index, from.name(), to.name(), reason, evidence, event_cx);
@@ -146,6 +158,17 @@ impl Cluster {
         change: AvailabilityChange,
         event_cx: EventContext<'_>,
     ) -> bool {
+        self.count_then(index, source, change, event_cx, || self.weigh(event_cx))
+    }
+
+    fn count_then(
+        &self,
+        index: usize,
+        source: OpinionSource,
+        change: AvailabilityChange,
+        event_cx: EventContext<'_>,
+        on_change: impl FnOnce(),
+    ) -> bool {
         let is_news = change.before != change.after;
         let state = &self.endpoints[index].state;
         if change.is_return() {
@@ -177,7 +200,7 @@ impl Cluster {
             leadership.group.queue_effects(vec![Effect::Probe(member)]);
         }
         if change.is_removal() || change.is_return() {
-            self.weigh(event_cx);
+            on_change();
         }
         is_news
     }
@@ -258,17 +281,19 @@ impl Cluster {
         if !self.endpoints.iter().any(stays) {
             return;
         }
+        // Weighing reads all endpoints, so it is done once.
+        let mut has_changed = false;
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             if listed.contains(&endpoint.state.id) {
                 continue;
             }
-            let said = SourceOpinion {
-                source: OpinionSource::Discovery,
-                opinion: Opinion::Down,
-                reason: reason::NOT_LISTED,
-                evidence: String::new(),
-            };
-            self.say(index, said, event_cx);
+            let gone = || (Opinion::Down, reason::NOT_LISTED, String::new());
+            self.state_opinion(index, OpinionSource::Discovery, event_cx, gone, || {
+                has_changed = true
+            });
+        }
+        if has_changed {
+            self.weigh(event_cx);
         }
     }
 }
