@@ -429,7 +429,7 @@ impl Writer<'_> {
             (true, false) => "inherited".to_owned(),
             (false, _) => self.found.sources.origin(span),
         };
-        self.checksum(value, span).with_key(key).comment(&origin)
+        self.checksum(value, span).with_key(key, true).comment(&origin)
     }
 
     fn checksum(&self, shown: &ShownValue, span: Span) -> Checksum {
@@ -439,7 +439,7 @@ impl Writer<'_> {
             }
             ShownValue::Map(rows) => Checksum::of_parts(
                 rows.iter()
-                    .map(|(key, value, span)| self.checksum(value, *span).with_key(key)),
+                    .map(|(key, value, span)| self.checksum(value, *span).with_key(key, !span.is_written())),
             ),
             single => {
                 let text = self.scalar(single, span);

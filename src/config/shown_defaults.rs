@@ -29,21 +29,9 @@ impl Checksum {
         Self(hash::of_key(&bytes))
     }
 
-    pub(crate) fn with_key(self, key: &str) -> Self {
-        Self::of_parts([Self::of_text(key), self])
-    }
-
-    fn of_node(node: &Node) -> Self {
-        match &node.kind {
-            NodeKind::Empty => Self(0),
-            NodeKind::Scalar(scalar) => Self::of_text(&scalar.text),
-            NodeKind::List(items) => Self::of_parts(items.iter().map(Self::of_node)),
-            NodeKind::Map(entries) => Self::of_parts(
-                entries
-                    .iter()
-                    .map(|(key, value)| Self::of_node(value).with_key(&key.name)),
-            ),
-        }
+    /// A key of a block that loses its mark changes the block.
+    pub(crate) fn with_key(self, key: &str, is_marked: bool) -> Self {
+        Self::of_parts([Self::of_text(key), Self(is_marked.into()), self])
     }
 
     const fn short(self) -> u64 {
@@ -79,11 +67,28 @@ impl MarkedLines {
         (!marked.is_empty()).then_some(Self(marked))
     }
 
-    fn is_unchanged(&self, key: &Key, value: &Node) -> bool {
+    /// Checksum in the comment on the line of a key.
+    fn mark(&self, key: &Key) -> Option<u64> {
         let next = self.0.partition_point(|(line, _)| line.part(0, 0) <= key.span);
-        self.0[..next].last().is_some_and(|(line, checksum)| {
-            line.contains(key.span) && Checksum::of_node(value).with_key(&key.name).short() == *checksum
-        })
+        let (line, checksum) = self.0[..next].last()?;
+        line.contains(key.span).then_some(*checksum)
+    }
+
+    fn checksum(&self, node: &Node) -> Checksum {
+        match &node.kind {
+            NodeKind::Empty => Checksum(0),
+            NodeKind::Scalar(scalar) => Checksum::of_text(&scalar.text),
+            NodeKind::List(items) => Checksum::of_parts(items.iter().map(|item| self.checksum(item))),
+            NodeKind::Map(entries) => Checksum::of_parts(
+                (entries.iter())
+                    .map(|(key, value)| self.checksum(value).with_key(&key.name, self.mark(key).is_some())),
+            ),
+        }
+    }
+
+    fn is_unchanged(&self, key: &Key, value: &Node) -> bool {
+        self.mark(key)
+            .is_some_and(|mark| mark == self.checksum(value).with_key(&key.name, true).short())
     }
 
     /// The tree without the keys that are as they were marked.
