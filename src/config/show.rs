@@ -1,6 +1,6 @@
 //! Output of the effective configuration with all defaults, as YAML that can be read again with the same result.
 //!
-//! What is not written has a [mark](super::shown_defaults) as a comment, and other values can have their origin: `file:line`. A secret that `${…}` has filled in is
+//! What is not written has a mark as a comment, and other values can have their origin: `file:line`. A secret that `${…}` has filled in is
 //! shown as it is written, any other as stars, so the output is readable as a configuration, but may have other secrets.
 
 use std::collections::{HashMap, HashSet};
