@@ -289,7 +289,7 @@ impl Cluster {
             }
             let gone = || (Opinion::Down, reason::NOT_LISTED, String::new());
             self.state_opinion(index, OpinionSource::Discovery, event_cx, gone, || {
-                has_changed = true
+                has_changed = true;
             });
         }
         if has_changed {
