@@ -157,8 +157,9 @@ impl<T: PlaceOwner> PlaceOwner for std::sync::Arc<T> {
 pub struct Seat<H: PlaceOwner> {
     owner: H,
     class: RequestClass,
+    /// The lower of its two limits. Both would make the context of every request larger.
     limit: u32,
-    class_limit: u32,
+    is_limit_of_class: bool,
     wakes: bool,
 }
 
@@ -181,8 +182,8 @@ impl<H: PlaceOwner> Seat<H> {
         Some(Self {
             owner,
             class,
-            limit,
-            class_limit,
+            limit: limit.min(class_limit),
+            is_limit_of_class: class_limit < limit,
             wakes: true,
         })
     }
@@ -190,7 +191,10 @@ impl<H: PlaceOwner> Seat<H> {
     /// True if no further place is free.
     pub fn is_last(&self) -> bool {
         let places = self.owner.places();
-        places.in_flight() >= self.limit || places.of(self.class).in_flight() >= self.class_limit
+        match self.is_limit_of_class {
+            true => self.class == RequestClass::Brief && places.of(self.class).in_flight() >= self.limit,
+            false => places.in_flight() >= self.limit,
+        }
     }
 
     /// Counts the exchange as long-lasting from now on (a tunnel or an endless stream). It keeps its place, but leaves the
@@ -198,7 +202,6 @@ impl<H: PlaceOwner> Seat<H> {
     pub fn lasts(&mut self) {
         if self.class == RequestClass::Brief && self.owner.places().move_to_lasting(u32::MAX) {
             self.class = RequestClass::Lasting;
-            self.class_limit = u32::MAX;
             self.owner.freed();
         }
     }
