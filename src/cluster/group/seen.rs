@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::group::consistency::StalenessBound;
+use bellwether_core::group::epoch::EpochKind;
 use bellwether_core::group::token::{GroupId, Past, TokenEntry};
 use bellwether_core::group::{
     ConsistencyLevel, Epoch, GroupEvent, Leader, Lineage, Need, Operation, Position,
@@ -104,7 +105,7 @@ impl Seen {
             return leadership.group.sessions.forget(self.number);
         }
         // The epoch of an authenticated token counts, also for a proxy that has seen less.
-        if let Some(epoch) = entry.epoch
+        if let Some(epoch) = entry.epoch.filter(is_shared)
             && (leadership.group.snapshot().view.highest_like(epoch)).is_none_or(|known| known < epoch)
         {
             leadership.apply(GroupEvent::TokenEpoch(epoch), now);
@@ -220,7 +221,11 @@ impl Seen {
         leader: Option<Leader>,
         (lineage, position): (Lineage, Position),
     ) -> Past {
-        let mut seen = TokenEntry::new(self.group, lineage, leader.map(|leader| leader.epoch));
+        let mut seen = TokenEntry::new(
+            self.group,
+            lineage,
+            leader.map(|leader| leader.epoch).filter(is_shared),
+        );
         match operation {
             Operation::Read => seen.read = Some(position),
             Operation::Write => seen.written = Some(position),
@@ -236,7 +241,11 @@ impl Seen {
         // The session stays on its history, so that the next position shows whether that was lost.
         let mut seen = self.entry.clone().unwrap_or_else(|| {
             let lineage = leadership.group.snapshot().view.lineage;
-            TokenEntry::new(self.group, lineage.unwrap_or(Lineage::of("", "")), epoch)
+            TokenEntry::new(
+                self.group,
+                lineage.unwrap_or(Lineage::of("", "")),
+                epoch.filter(is_shared),
+            )
         });
         seen.pinned = true;
         (self.has_news, self.is_newly_pinned) = (true, true);
@@ -271,4 +280,9 @@ impl Seen {
         self.entry = all;
         past
     }
+}
+
+/// False for this proxy's own count of leaders, which means nothing to another one.
+fn is_shared(epoch: &Epoch) -> bool {
+    epoch.kind != EpochKind::Proxy
 }

@@ -499,7 +499,9 @@ impl GroupState {
                     .abandoned
                     .iter()
                     .any(|over| over.kind == epoch.kind && *over >= epoch);
+                // Another proxy's own count says nothing about that of this one.
                 if !is_over
+                    && epoch.kind != EpochKind::Proxy
                     && self.raise(epoch, now)
                     && let Some(leader) = self.leader
                 {
@@ -1143,7 +1145,8 @@ impl GroupState {
         }
         let missed = self.members[claim.member.index()].missed_until(settings);
         let same = self.leader.filter(|leader| {
-            let counted = claim.epoch.is_none() && leader.epoch.kind == EpochKind::Proxy;
+            // After a candidate that never led, it needs a new count, or all its writes would seem to be those of a former leader.
+            let counted = claim.epoch.is_none() && self.highest_of(EpochKind::Proxy) == Some(leader.epoch);
             leader.member == claim.member && (counted || claim.epoch == Some(leader.epoch))
         });
         if let Some(leader) = same {

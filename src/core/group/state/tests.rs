@@ -354,6 +354,30 @@ fn a_restarted_proxy_refuses_the_old_leader() {
 }
 
 #[test]
+fn a_leader_without_epochs_always_has_the_highest_count() {
+    let is_current = |scene: &Scene| {
+        scene.state.leader.map(|leader| leader.epoch) == scene.state.highest_of(EpochKind::Proxy)
+    };
+    let mut scene = Scene::new();
+    scene.settings.takeover_delay = Some(secs(5));
+    scene.says(A, Role::Leader, None);
+    scene.step(GroupEvent::TokenEpoch(Epoch::new(EpochKind::Proxy, 7)));
+    assert_eq!(
+        scene.state.highest_of(EpochKind::Proxy),
+        Some(Epoch::new(EpochKind::Proxy, 1))
+    );
+    for (member, role) in [
+        (A, Role::Follower),
+        (B, Role::Leader),
+        (B, Role::Follower),
+        (A, Role::Leader),
+    ] {
+        scene.says(member, role, None);
+    }
+    assert!(scene.leader() == Some(A) && is_current(&scene));
+}
+
+#[test]
 fn a_token_of_another_proxy_deposes_a_leader_that_is_over() {
     let mut scene = Scene::quorum();
     scene.says_with_quorum(A, Role::Leader, term(5));
