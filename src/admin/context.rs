@@ -11,7 +11,9 @@ use super::order_gate::OrderGate;
 use super::overrides::Overrides;
 use super::readiness::Readiness;
 use super::security::Security;
+use super::sessions::Predecessor;
 use super::status::board::StatusBoard;
+use super::switchover::Resumes;
 use bellwether_config::read::ConfigRecording;
 use bellwether_config::{Document, show};
 use bellwether_net::clock::Clock;
@@ -72,6 +74,8 @@ pub struct AdminState {
     /// Closed during a replacement.
     pub orders: OrderGate,
     pub(super) overrides: Overrides,
+    pub(super) predecessor: Predecessor,
+    pub(super) resumes: Resumes,
     /// Limit of live event streams.
     pub(super) streams: Arc<Semaphore>,
 }
@@ -82,6 +86,8 @@ impl Default for AdminState {
             status: StatusBoard::default(),
             orders: OrderGate::default(),
             overrides: Overrides::default(),
+            predecessor: Predecessor::default(),
+            resumes: Resumes::default(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         }
     }

@@ -49,6 +49,7 @@ const PATHS: &[&str] = &[
     "POST /api/v1/leaders/{cluster}/resume",
     "POST /api/v1/leaders/{cluster}/move",
     "POST /api/v1/leaders/{cluster}/accept-epoch",
+    "GET /api/v1/sessions",
     "GET /api/v1/transactions",
     "GET /api/v1/transactions/{id}",
     "POST /api/v1/transactions/{id}/{command}",

@@ -21,8 +21,11 @@ use serde::{Deserialize, Serialize};
 use super::content::{LimitedContent, read, said};
 use super::context::AdminContext;
 use super::problem::{self, Problem};
+use super::sessions::{Order, give};
+use super::switchover::Drain;
 use bellwether_cluster::Cluster;
 use bellwether_cluster::group::{Group, GroupSnapshot, Leadership};
+use bellwether_cluster::postgres::SessionView;
 use bellwether_config::units::Scalar as _;
 use bellwether_telemetry::{EventDetails, EventKind, Label as _, LeaderChange};
 
@@ -503,6 +506,9 @@ struct Paused {
     open_connections: usize,
     /// Time after which a waiting write fails, also in a pause.
     max_wait_seconds: f64,
+    /// Sessions of PostgreSQL that have something which no other server can be given.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ending_sessions: Vec<SessionView>,
 }
 
 /// Holds writes for a planned switchover.
@@ -521,67 +527,85 @@ pub(super) async fn pause(
     if most.is_zero() || most > MAX_PAUSE {
         return Err(Problem::new(400, "`max` is above 0 and at most 10m"));
     }
-    let now = context.clock.now();
-    with(&context, &name, |cluster, leadership| {
-        let Some(limits) = &leadership.hold else {
+    let (is_postgres, max_wait) = with(&context, &name, |cluster, leadership| {
+        if leadership.hold.is_none() {
             return Err(Problem::new(409, format!("cluster `{name}` holds nothing"))
                 .help("`leader.hold` is off in the configuration"));
-        };
-        leadership.group.queue.pause(limits, most, now);
+        }
         let evidence = format!("for {} at most: {reason}", most.written());
         push_event(&context, cluster, "paused", evidence);
-        Ok(())
+        Ok((cluster.is_postgres(), leadership.max_wait()))
     })?;
-    if let Some(cluster) = context
-        .cell
-        .load()
-        .cluster_named(&name)
-        .filter(|cluster| cluster.is_postgres())
-        && let Some(leadership) = &cluster.leadership
-    {
-        end_of_transactions(&context, cluster, leadership, most).await?;
+    give(&context, Some(&name), Order::HoldAll(most)).await;
+    let mut ending_sessions = Vec::new();
+    if is_postgres {
+        // A command that is interrupted must not leave the pause half done.
+        let draining = tokio::spawn(end_of_transactions(
+            Arc::clone(&context),
+            name.clone(),
+            most,
+            max_wait,
+        ));
+        draining
+            .await
+            .map_err(|error| Problem::new(500, error.to_string()))??;
+        ending_sessions = give(&context, Some(&name), Order::List).await.sessions;
+        ending_sessions.retain(|session| session.bond_in_pause.is_some());
     }
     with(&context, &name, |cluster, leadership| {
         Ok(problem::ok(&Paused {
             group: view(cluster, leadership, context.clock.now()),
             open_connections: leadership.group.queue.open_writers(),
-            max_wait_seconds: leadership.max_wait().as_secs_f64(),
+            max_wait_seconds: max_wait.as_secs_f64(),
+            ending_sessions,
         }))
     })
 }
 
 /// Waits until no session of PostgreSQL has a transaction. If that takes too long, the pause ends before it makes others fail.
 async fn end_of_transactions(
-    context: &AdminContext,
-    cluster: &Cluster,
-    leadership: &Leadership,
+    context: Arc<AdminContext>,
+    name: String,
     pause: Duration,
+    max_wait: Duration,
 ) -> Result<(), Problem> {
-    let limit = pause.min(leadership.max_wait()).min(Duration::from_mins(1)) * 4 / 5;
-    let until = context.clock.now().plus(limit);
-    while let open @ 1.. = cluster.open_transactions() {
-        if context.clock.now() >= until {
-            leadership.group.queue.resume();
-            leadership.update_queue(context.clock.now());
-            let why = format!("transactions are still open after {} ({open})", limit.written());
-            push_event(context, cluster, "resumed", why.clone());
-            return Err(Problem::new(409, format!("the pause has ended: {why}"))
-                .help("find them in pg_stat_activity, or raise `--max` and `leader.hold`"));
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
+    let limit = pause.min(max_wait).min(Duration::from_mins(1)) * 4 / 5;
+    let (began, resumes) = (context.clock.now(), context.kept.resumes.count());
+    let mut drain = Drain::new(began, began.plus(pause));
+    loop {
+        let (census, now) = (
+            give(&context, Some(&name), Order::Count).await.census,
+            context.clock.now(),
+        );
+        let why = if context.kept.resumes.count() != resumes {
+            "writes were resumed meanwhile".to_owned()
+        } else if drain.is_done(census) {
+            give(&context, Some(&name), Order::PrepareToMove).await;
+            return Ok(());
+        } else if now.since(began) >= limit {
+            format!(
+                "transactions are still open after {} ({})",
+                limit.written(),
+                census.busy
+            )
+        } else {
+            if let Some(order) = drain.next(census, now) {
+                give(&context, Some(&name), order).await;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            continue;
+        };
+        give(&context, Some(&name), Order::Release).await;
+        return with(&context, &name, |cluster, _| {
+            push_event(&context, cluster, "resumed", why.clone());
+            Err(Problem::new(409, format!("the pause has ended: {why}"))
+                .help("find the transactions with `bellwether sessions`, or raise `--max` and `leader.hold`"))
+        });
     }
-    // By this position the sessions will know that the next primary has their commits.
-    _ = tokio::time::timeout(
-        leadership.sources.timeout,
-        hear_all(&leadership.group, context.clock.now()),
-    )
-    .await;
-    cluster.note_position();
-    Ok(())
 }
 
 /// Waits until every member has answered a question that was sent after `since`.
-async fn hear_all(group: &Group, since: Moment) {
+pub(super) async fn hear_all(group: &Group, since: Moment) {
     let _asked_often = group.poll_fast();
     let mut news = group.subscribe();
     let has_answered = |member| {
@@ -605,21 +629,12 @@ pub(super) async fn resume(
     State(context): State<Arc<AdminContext>>,
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
-    let asked = with(&context, &name, |_, leadership| {
-        let sources = &leadership.sources;
-        Ok(sources
-            .question
-            .is_some()
-            .then(|| (Arc::clone(&leadership.group), sources.timeout)))
-    })?;
-    // The leader may have moved a moment ago, and the former one still run. A member that is down does not answer.
-    if let Some((group, timeout)) = asked {
-        _ = tokio::time::timeout(timeout, hear_all(&group, context.clock.now())).await;
-    }
+    with(&context, &name, |_, _| Ok(()))?;
+    context.kept.resumes.add();
+    give(&context, Some(&name), Order::PrepareToResume).await;
+    give(&context, Some(&name), Order::Release).await;
     let now = context.clock.now();
     with(&context, &name, |cluster, leadership| {
-        leadership.group.queue.resume();
-        leadership.update_queue(now);
         push_event(&context, cluster, "resumed", String::new());
         Ok(problem::ok(&view(cluster, leadership, now)))
     })

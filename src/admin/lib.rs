@@ -42,8 +42,10 @@ mod readiness;
 mod seats;
 mod security;
 mod serve;
+mod sessions;
 mod status;
 mod stores;
+mod switchover;
 mod tap;
 #[cfg(test)]
 mod tests;
@@ -74,6 +76,7 @@ pub use postgres::explain_statement;
 pub use readiness::{Awaited, Readiness};
 pub use security::{AdminToken, Security};
 pub use serve::serve;
+pub use sessions::{follow_predecessor, obey_successor};
 pub use status::board::StatusBoard;
 pub use status::monitor::monitor;
 pub use stores::{ClusterStoresView, StoreView, StoresView};
@@ -98,6 +101,7 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/breakers/{*id}", get(breakers::breaker))
         .route("/leaders", get(leaders::list))
         .route("/leaders/{cluster}", get(leaders::leader))
+        .route("/sessions", get(sessions::list))
         .route("/fleet", get(fleet::show))
         .route("/fleet/replace", post(fleet::replace))
         .merge(replication_routes())

@@ -64,6 +64,7 @@ const fn why(result: PostgresRead) -> Option<&'static str> {
         PostgresRead::Behind => "no replica was fresh enough",
         PostgresRead::NoReplica => "no replica could be used",
         PostgresRead::ReplicaError => "a replica failed to answer",
+        PostgresRead::NewSession => "their sessions end before a login at a replica would pay off",
         _ => return None,
     })
 }
@@ -105,7 +106,7 @@ fn explanation((listener, tcp): (&str, &Tcp), statement: &str, catalog: Option<&
         .or_else(|| (level >= ConsistencyLevel::Leader).then(|| "`consistency` is `leader`".to_owned()));
     let in_transaction = match verdict.uses_transaction_time {
         true => "in a transaction it goes to the primary, because it uses the time of that",
-        false => "inside a transaction: only under READ COMMITTED, and before any write or SET",
+        false => "inside a transaction: only under READ COMMITTED, and before any write",
     };
     let unchecked =
         "functions and tables are not checked, and may need the primary: add `--live --database NAME`";

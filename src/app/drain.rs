@@ -26,6 +26,8 @@ use bellwether_telemetry::{DrainState, EventDetails, EventKind, ReloadTrigger};
 
 /// Interval at which a drain checks whether it is finished.
 const DRAIN_STEP: Duration = Duration::from_millis(20);
+/// Time before the end of a replaced process in which sessions of PostgreSQL finish their transactions.
+const LAST_TRANSACTIONS: Duration = Duration::from_secs(5);
 /// Time limit for a worker to follow orders, which normally takes microseconds.
 const OBEDIENCE: Duration = Duration::from_secs(1);
 
@@ -104,6 +106,7 @@ impl Supervisor {
         if leaving == Leaving::Replaced {
             // The new process answers the watchdog from now on.
             self.watchdog = None;
+            self.keep_sessions(ends - (max / 10).min(LAST_TRANSACTIONS));
             for address in self.sockets.quic.unsteered() {
                 (self.workers.iter()).for_each(|worker| worker.send(WorkerOrder::CloseQuic(address)));
             }
@@ -132,6 +135,25 @@ impl Supervisor {
             }
         }
         self.finish(leaving, ends).await
+    }
+
+    /// Lets sessions of PostgreSQL stay, so that their pools can retire them. After `until` they end between two transactions.
+    fn keep_sessions(&self, until: Instant) {
+        for cluster in self
+            .cell
+            .load()
+            .clusters
+            .iter()
+            .filter(|cluster| cluster.is_postgres())
+        {
+            cluster.keep_sessions(true);
+            let cluster = Arc::clone(cluster);
+            tokio::spawn(async move {
+                tokio::time::sleep_until(until).await;
+                cluster.keep_sessions(false);
+                cluster.settle_sessions(false).await;
+            });
+        }
     }
 
     /// Waits for transactions and copies of writes, which can run without a connection, and ends the workers.
@@ -339,6 +361,13 @@ impl Supervisor {
                 return;
             }
         }
+        let ((link, linked), admin) = (oneshot::channel(), Arc::clone(&self.admin));
+        handover.link = Some(link);
+        tokio::spawn(async move {
+            bellwether_admin::obey_successor(admin, linked.await.ok()?)
+                .await
+                .ok()
+        });
         let successor = self.successor.clone();
         let outcome = self.outbox.replaced.clone();
         let started = tokio::spawn(async move {

@@ -146,10 +146,14 @@ impl RunningProxy {
     pub fn report_ready(&mut self) {
         // Before the old process is told, so that no new connection reaches it after it has ended.
         self.supervisor.sockets.quic.steer();
-        if let Some(inherited) = self.supervisor.sockets.inherited.take()
-            && let Err(error) = tokio::task::block_in_place(|| inherited.report_ready())
-        {
-            tracing::warn!(%error, "the previous process was not told that this one serves");
+        if let Some(inherited) = self.supervisor.sockets.inherited.take() {
+            let link = inherited.link();
+            match tokio::task::block_in_place(|| inherited.report_ready()).and(link) {
+                Ok(link) => bellwether_admin::follow_predecessor(&self.supervisor.admin, link),
+                Err(error) => {
+                    tracing::warn!(%error, "the previous process was not told that this one serves")
+                }
+            }
         }
         for Operators {
             listener,

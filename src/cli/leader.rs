@@ -80,6 +80,14 @@ pub fn run(args: &LeaderArgs) -> ExitCode {
                 counted(open, "open connection")
             )
         });
+        let ending = answer["ending_sessions"].as_array().filter(|all| !all.is_empty());
+        let ending = ending.map_or_else(String::new, |all| {
+            format!(
+                "\n{} will end in a switchover. To keep them, resume instead.\n{}",
+                counted(all.len() as u64, "session"),
+                super::sessions::table(all, "bond_in_pause")
+            )
+        });
         let max_wait = answer["max_wait_seconds"].as_f64();
         if let Some(seconds) = max_wait.filter(|seconds| *seconds < args.max.as_secs_f64()) {
             super::check::complain(&format!(
@@ -88,7 +96,7 @@ pub fn run(args: &LeaderArgs) -> ExitCode {
             ));
         }
         let group: GroupView = understood(answer)?;
-        let printed = client::print(&(text(&group) + &unpaused));
+        let printed = client::print(&(text(&group) + &unpaused + &ending));
         // Exit code 7 means that there is no leader. It is not used after a command, which was successful.
         if group.leader.is_none() && args.order.is_none() {
             return Ok(ExitCode::from(7));

@@ -17,6 +17,7 @@ mod preflight;
 pub mod reload;
 pub mod run;
 pub mod schema;
+mod sessions;
 pub mod status;
 pub mod stores;
 mod tap;
@@ -59,6 +60,8 @@ enum Job {
     Explain(explain::ExplainArgs),
     /// Show the leader of a cluster and the evidence for it; pause writes for a switchover
     Leader(leader::LeaderArgs),
+    /// List the sessions of PostgreSQL: client, role, database, servers, state, and what binds them
+    Sessions(sessions::SessionsArgs),
     /// List transactions, show one, or retry, undo or skip its steps
     Transaction(transaction::TransactionArgs),
     /// Show the writes that endpoints of replicated clusters lack
@@ -117,6 +120,7 @@ pub fn main() -> ExitCode {
         Some(Job::Capture(args)) => capture::run(&args),
         Some(Job::Explain(args)) => explain::run(&args),
         Some(Job::Leader(args)) => leader::run(&args),
+        Some(Job::Sessions(args)) => sessions::run(&args),
         Some(Job::Copies(args)) => copies::run(&args),
         Some(Job::Stores(args)) => stores::run(&args),
         Some(Job::Fleet(args)) => fleet::run(&args),

@@ -4,8 +4,11 @@ use bellwether_core::group::consistency::{OnStale, ReadFrom};
 use bellwether_core::group::{Operation, ReadPolicy};
 
 use super::{CompileContext, allow, breaker, policy};
+use bellwether_config::edge::AllowList;
 use bellwether_config::policy::OnLost;
 use bellwether_config::postgres::ListenerPostgres;
+use bellwether_config::units::Cidr;
+use bellwether_snapshot::edge::AllowedNetworks;
 use bellwether_snapshot::postgres::{CapturedPostgres, Postgres};
 use bellwether_snapshot::{LeaderTerms, OnLeaderChange, Tcp, TcpTarget};
 
@@ -35,7 +38,7 @@ pub(super) fn connections(
             },
             on_leader_change: OnLeaderChange::Close,
         },
-        allow: allow::networks(Some(&written.allow.0).filter(|networks| !networks.is_empty())),
+        allow: networks(&written.allow),
         metrics,
     })
 }
@@ -48,7 +51,16 @@ pub(super) fn sessions(written: &ListenerPostgres, cx: &CompileContext<'_>) -> P
         .collect();
     settings.is_strict = written.consistency.on_lost.value == OnLost::Reject;
     settings.breaker = breaker::of_postgres(written, cx);
+    let roles = written.later().allow_roles.iter().flat_map(|roles| roles.iter());
+    settings.roles = roles
+        .map(|(role, allowed)| (role.value.clone(), networks(allowed)))
+        .collect();
+    settings.trust = (written.later().trust.as_ref()).map(|trusted| allow::networks(Some(trusted)));
     settings
+}
+
+fn networks(allowed: &AllowList<Cidr>) -> AllowedNetworks {
+    allow::networks(Some(&allowed.0).filter(|networks| !networks.is_empty()))
 }
 
 pub(super) fn captured(cx: &mut CompileContext<'_>) -> Option<CapturedPostgres> {

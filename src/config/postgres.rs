@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::edge::AllowList;
 use super::policy::{BreakerScope, CircuitBreaker, ConsistencyPolicy, OnLost};
-use super::table::{Map, Sp, object};
+use super::table::{Many, Map, Sp, object};
 use super::units::{Cidr, MaxStaleness, Secret};
 use super::{Config, effective};
 
@@ -23,6 +23,12 @@ object! {
         idle_timeout: Sp<Option<Duration>> = "off" in (1, u32::MAX);
         /// for connections to each endpoint but the primary
         circuit_breaker: Sp<Option<CircuitBreaker>> = "off";
+    }
+    later LaterListenerPostgres in users {
+        /// role → addresses from which it may log in, besides `allow`; `"*"` stands for all other roles
+        allow_roles: Option<Sp<Map<AllowList<Cidr>>>> = none;
+        /// addresses that need no password where the server asks for none; the proxy's own never does
+        trust: Option<Sp<Many<Cidr>>> = none;
     }
 }
 

@@ -1,62 +1,195 @@
-//! The names in a database that a replica would treat otherwise than the primary, mostly without an error.
+//! What the names of a database do. Functions, views, policies and triggers are judged by what they call, as statements are.
 //!
-//! Schemas do not count: a name is marked if anything of that name is.
+//! Schemas do not count: a name does whatever anything of that name does.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasherDefault, Hasher};
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Only the primary gives the right result.
-pub(crate) const PRIMARY: u8 = 1;
-/// The result depends on when the transaction began.
-pub(crate) const TIME: u8 = 2;
-/// Code that may change the session unseen.
-pub(crate) const HIDDEN: u8 = 4;
-/// A table with a trigger that does.
-pub(crate) const HIDDEN_IF_WRITTEN: u8 = 8;
+use crate::effects::{
+    DEFINES, DERIVED, DIFFERS, Effects, HIDDEN, SETS, SETS_ANY, SETS_LOCALLY, TIMED, UNKNOWN, VOLATILE,
+};
+use crate::sql::{self, Name, Traits};
 
-/// Marked names of one database.
+/// Every inspection asks for each of them.
+const MAX_SETTINGS: usize = 256;
+
+/// Effects of a name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Marks {
+    pub(crate) anywhere: Effects,
+    /// Before a parenthesis.
+    pub(crate) called: Effects,
+    /// In a statement that writes.
+    pub(crate) written: Effects,
+}
+
+/// Every word of every statement is looked up, and the keys come from the database.
+#[derive(Default)]
+struct NameHasher(u64);
+
+impl Hasher for NameHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxh3_64(bytes);
+    }
+
+    fn write_usize(&mut self, _length: usize) {}
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+/// The names of one database.
 #[derive(Debug, Default)]
 pub struct Catalog {
-    /// Marks of a name anywhere, and before a parenthesis.
-    names: HashMap<Box<[u8]>, (u8, u8)>,
-    operators: Vec<(String, u8)>,
+    names: HashMap<Box<[u8]>, Marks, BuildHasherDefault<NameHasher>>,
+    operators: Vec<(String, Effects)>,
+    /// Settings with a dot that definitions read or set. `pg_settings` does not list most of them.
+    pub(crate) settings: BTreeSet<Name>,
     /// Equal for equal content.
     pub(crate) version: u64,
 }
 
 impl Catalog {
-    /// The query whose rows are to be [added](Self::add). It needs no privilege.
-    pub const QUERY: &str = include_str!("catalog.sql");
+    /// The query for [`Self::of`]. It needs no privilege.
+    pub const DEFINITIONS: &str = include_str!("catalog.sql");
 
-    /// Adds a row.
+    /// A much cheaper query, whose one value changes when the result of [`Self::DEFINITIONS`] may have.
+    pub const FINGERPRINT: &str = include_str!("fingerprint.sql");
+
+    /// The query whose rows are to be [added](Self::add). It marks more names than [`Self::DEFINITIONS`].
+    pub const QUERY: &str = include_str!("released.sql");
+
+    /// Judges the rows of [`Self::DEFINITIONS`], which takes a moment if there is much code.
+    #[must_use]
+    pub fn of(rows: &[[&str; 4]]) -> Self {
+        let mut catalog = Self::default();
+        let fixed: Vec<_> = (rows.iter().filter(|[kind, ..]| *kind == "fixed"))
+            .map(|[_, name, ..]| name.as_bytes())
+            .collect();
+        let (mut users, mut due) = (HashMap::<Name, Vec<usize>>::new(), BTreeSet::new());
+        for (index, row @ [kind, _, _, code]) in rows.iter().enumerate() {
+            let hash = (row.iter()).fold(0, |hash, column| xxh3_64_with_seed(column.as_bytes(), hash));
+            catalog.version = catalog.version.wrapping_add(hash);
+            match *kind {
+                "known" => code
+                    .split(' ')
+                    .for_each(|name| _ = catalog.mark("function", name, 0, 0)),
+                "fixed" | "version" => {}
+                _ => {
+                    for name in sql::names(code) {
+                        users.entry(name).or_default().push(index);
+                    }
+                    for name in Traits::of_code(code, &catalog).settings {
+                        if name.contains(&b'.')
+                            && !fixed.contains(&&*name)
+                            && catalog.settings.len() < MAX_SETTINGS
+                        {
+                            catalog.settings.insert(name);
+                        }
+                    }
+                    due.insert(index);
+                }
+            }
+        }
+        let defined: Vec<usize> = due.iter().copied().collect();
+        // Marks only grow, so this ends.
+        while let Some(index) = due.pop_first() {
+            let [kind, name, nature, code] = rows[index];
+            let (effects, written) = catalog.judge(nature, code);
+            match (catalog.mark(kind, name, effects, written), kind) {
+                (false, _) => {}
+                (true, "operator") => {
+                    due.extend(defined.iter().filter(|other| rows[**other][3].contains(name)))
+                }
+                (true, _) => due.extend(users.get(name.as_bytes()).into_iter().flatten()),
+            }
+        }
+        catalog
+    }
+
+    /// Effects of a definition, and those of a write to it.
+    fn judge(&self, nature: &str, code: &str) -> (Effects, Effects) {
+        let traits = Traits::of_code(code, self);
+        // The next load sees what a function has defined. Its calls must not cause one each.
+        let mut effects = traits.effects & !(DEFINES | UNKNOWN);
+        if traits.has(SETS | SETS_LOCALLY) {
+            effects |= DIFFERS;
+        }
+        for name in traits.settings.iter().filter(|_| traits.has(SETS)) {
+            effects |= match name.contains(&b'.') {
+                true if self.settings.contains(name) => 0,
+                true => HIDDEN,
+                false => SETS_ANY,
+            };
+        }
+        let effects = match nature {
+            "plain" => effects,
+            "immutable" => effects & !(DIFFERS | VOLATILE) | DERIVED,
+            "derived" => effects | DERIVED,
+            "volatile" => effects | DERIVED | VOLATILE,
+            "differs" => effects | DIFFERS,
+            _ => effects | HIDDEN,
+        };
+        (effects, traits.if_written)
+    }
+
+    /// True if that is news.
+    fn mark(&mut self, kind: &str, name: &str, effects: Effects, written: Effects) -> bool {
+        if kind == "operator" {
+            let is_new = effects
+                & !self
+                    .operators
+                    .iter()
+                    .find(|(known, _)| known == name)
+                    .map_or(0, |(_, all)| *all)
+                != 0;
+            match self.operators.iter_mut().find(|(known, _)| known == name) {
+                Some((_, all)) => *all |= effects,
+                None if is_new => self.operators.push((name.to_owned(), effects)),
+                None => {}
+            }
+            return is_new;
+        }
+        let marks = self.names.entry(name.as_bytes().into()).or_default();
+        let before = *marks;
+        match kind {
+            "function" => marks.called |= effects,
+            "written" => marks.written |= effects,
+            _ => (marks.anywhere, marks.written) = (marks.anywhere | effects, marks.written | written),
+        }
+        *marks != before
+    }
+
+    /// Adds a row of [`Self::QUERY`].
     pub fn add(&mut self, kind: &str, name: &str, marks: u8) {
         self.version = self
             .version
             .wrapping_add(xxh3_64(format!("{kind} {marks} {name}").as_bytes()));
-        if kind == "operator" {
-            return self.operators.push((name.to_owned(), marks));
-        }
-        let (anywhere, called) = self.names.entry(name.as_bytes().into()).or_default();
-        *called |= marks;
-        if kind == "word" {
-            *anywhere |= marks;
-        }
+        let of = |bit: u8, effects| if marks & bit == 0 { 0 } else { effects };
+        self.mark(
+            kind,
+            name,
+            of(1, DIFFERS) | of(2, TIMED) | of(4, HIDDEN),
+            of(8, HIDDEN),
+        );
     }
 
-    pub(crate) fn of_name(&self, name: &[u8], is_called: bool) -> u8 {
-        self.names.get(name).map_or(
-            0,
-            |(anywhere, called)| if is_called { *called } else { *anywhere },
-        )
+    pub(crate) fn of_name(&self, name: &[u8]) -> Marks {
+        self.names.get(name).copied().unwrap_or(Marks {
+            called: UNKNOWN,
+            ..Marks::default()
+        })
     }
 
-    /// Marks of the operators with which a text begins.
-    pub(crate) fn of_signs(&self, text: &str) -> u8 {
+    /// Effects of the operators with which a text begins.
+    pub(crate) fn of_signs(&self, text: &str) -> Effects {
         let found = self
             .operators
             .iter()
             .filter(|(name, _)| text.starts_with(name) || (name == "<>" && text.starts_with("!=")));
-        found.fold(0, |all, (_, marks)| all | marks)
+        found.fold(0, |all, (_, effects)| all | effects)
     }
 }

@@ -1,53 +1,63 @@
--- Marks, as in catalog.rs: 1 primary, 2 time, 4 hidden, 8 hidden if written. Objects from OID 16384 on are not built in.
-with recursive functions as (
-    select oid, proname, prosrc, provolatile, proparallel, oid >= 16384 as is_added,
-        oid >= 16384 and prosrc ~* ('set_config|advisory_lock|\m(listen|temp|temporary)\s|'
-            || '(^|;|''|\mbegin|\mthen|\melse|\mloop)(\s|--[^\n]*\n)*(re)?set\s') as changes_session,
-        coalesce(probin ~ '(uuid-ossp|pgcrypto)$', false) as is_harmless
-    from pg_proc
-), views as (
-    select ev_class, ev_action::text as tree from pg_rewrite where ev_class >= 16384
-        and ev_class not in (select oid from pg_class where relkind = 'm')
-), uses (kind, id, used_kind, used) as (
-    select distinct 'r', ev_class, case found[1] when 'relid' then 'r' else 'f' end, found[2]::oid
-    from views, regexp_matches(tree, ':(relid|funcid|opfuncid|aggfnoid|winfnoid) (\d+)', 'g') found
-    union all select 'r', inhparent, 'r', inhrelid from pg_inherits
-    union all select 'f', aggfnoid::oid, 'f', unnest(array[aggtransfn, aggfinalfn, aggmtransfn, aggminvtransfn, aggmfinalfn])::oid
-    from pg_aggregate where aggfnoid::oid >= 16384
-    union all select 'f', caller.oid, 'f', called.oid
-    from (select distinct oid, lower((regexp_matches(case prosrc when '' then pg_get_functiondef(oid) else prosrc end,
-        '(\w+)"?\s*\(', 'g'))[1]) as name from functions where is_added and provolatile = 's') caller
-    join functions called on lower(called.proname) = caller.name
-    union all select 'o', oid, 'f', oprcode::oid from pg_operator where oid >= 16384
-    union all select 't', casttarget, 'f', castfunc from pg_cast where oid >= 16384 and casttarget >= 16384
-    union all select 't', contypid, 'f', found[1]::oid
-    from pg_constraint, regexp_matches(conbin::text, 'funcid (\d+)', 'g') found where contypid >= 16384
-), marked (kind, id, marks) as (
-    select * from (
-        select 'f', oid, case
-            when changes_session or (is_added and provolatile = 'v' and not is_harmless) then 5
-            when is_added then (provolatile <> 'i')::int
-            when proname in ('set_config', 'setseed') or proname like 'pg%advisory_lock%' then 5
-            when provolatile = 'v' or proparallel <> 's' or proname like 'pg\_%' or proname like 'txid\_%'
-                or proname = 'current_setting' then 1
-            when proname in ('now', 'transaction_timestamp', 'age', 'current_timestamp', 'current_date', 'current_time',
-                'localtimestamp', 'localtime') then 2
-            else 0 end as marks
-        from functions
-        union all select 'r', oid, 1 from pg_class
-        where relkind not in ('i', 't') and (oid < 16384 or relkind in ('S', 'f') or relpersistence = 'u' or relrowsecurity)
-        union all select 'r', ev_class, 2 from views where tree like '%SQLVALUEFUNCTION%'
-        union all select 'r', tgrelid, 8 from pg_trigger join functions on functions.oid = tgfoid where changes_session
-    ) own where marks > 0
-    union select uses.kind, uses.id, marks from marked join uses on (used_kind, used) = (marked.kind, marked.id)
+-- Rows for `Catalog::of`: kind, name, nature and code. Objects from OID 16384 on are not built in.
+with functions as (
+    select p.oid, proname, prosrc, provolatile, proparallel, proargdefaults, lanname in ('sql', 'plpgsql') as is_readable,
+        lanname in ('c', 'internal') as is_compiled, coalesce(probin ~ '(uuid-ossp|pgcrypto)$', false) as is_harmless,
+        -- A function of a row can be called like a column.
+        case when pronargs - pronargdefaults <= 1 and typtype in ('c', 'p') then 'word' else 'function' end as kind
+    from pg_proc p join pg_language l on l.oid = prolang left join pg_type t on t.oid = proargtypes[0]
+    where p.oid >= 16384 and pronamespace not in (select oid from pg_namespace where nspname like 'pg\_temp\_%')
+), relations as (
+    select oid, relname, relkind, relpersistence, relrowsecurity, relispartition from pg_class
+    where oid >= 16384 and relpersistence <> 't' and relkind not in ('i', 'I', 't')
+), trees (kind, name, nature, tree, relation, is_view) as (
+    select case ev_type when '1' then 'word' else 'written' end, relname, 'derived', ev_action, ev_class, ev_type = '1'
+    from pg_rewrite join relations r on r.oid = ev_class where relkind <> 'm'
+    union all select case when polcmd in ('r', '*') and is_using then 'word' else 'written' end, relname, 'derived', tree, polrelid, null
+    from pg_policy join relations r on r.oid = polrelid and relrowsecurity,
+        lateral (values (polqual, true), (polwithcheck, false)) parts (tree, is_using) where tree is not null
+    union all select 'written', relname, 'plain', adbin, adrelid, null from pg_attrdef join relations r on r.oid = adrelid
+    where not relispartition and adbin::text ~ 'funcid (2078|\d{5,}) '
+    union all select 'word', typname, 'plain', conbin, 0, null from pg_constraint join pg_type t on t.oid = contypid
+    where contypid >= 16384 and conbin is not null
 )
--- A function of a row can be called like a column.
-select case when pronargs - pronargdefaults <= 1 and p.oid >= 16384 and t.typtype in ('c', 'p') then 'word' else 'function' end,
-    proname::text, marks
-from marked join pg_proc p on (kind, id) = ('f', p.oid) left join pg_type t on t.oid = proargtypes[0]
-where p.oid >= 16384 or proname not like 'pg\_%' and proname <> 'set_config'
-union select 'word', relname::text, marks from marked join pg_class on (kind, id) = ('r', oid) where oid >= 16384
-union select 'word', typname::text, marks from marked join pg_type on (kind, id) = ('t', oid)
-union select 'operator', oprname::text, marks from marked join pg_operator on (kind, id) = ('o', oid)
+select 'known', '', '', string_agg(distinct name, ' ') from (
+    select proname::text from pg_proc union all select word from pg_get_keywords()
+    union all select relname::text from relations where not relispartition) names (name)
+union all select 'fixed', name, '', '' from pg_settings where name like '%.%' and context <> 'user'
+union all select distinct 'function', proname::text, 'differs', '' from pg_proc
+where oid < 16384 and (provolatile = 'v' or proparallel <> 's' or proname like 'txid\_%')
+    and proname not like 'pg\_%' and proname <> 'set_config'
+union all select kind, proname::text, case
+        when is_readable then case provolatile when 'i' then 'immutable' when 's' then 'derived' else 'volatile' end
+        when provolatile = 'v' and not is_harmless then 'opaque'
+        when provolatile = 'i' or (is_compiled and provolatile = 's' and proparallel = 's') then 'plain'
+        else 'differs' end,
+    concat(pg_get_expr(proargdefaults, 0), '; ', case
+        when is_readable and prosrc = '' then substring(pg_get_functiondef(oid) from '\n(?:BEGIN ATOMIC|RETURN)\s.*')
+        when is_readable then prosrc
+        when not is_compiled and provolatile = 's' then 'current_setting()' end)
+from functions
+union all select 'word', relname::text, 'differs', '' from relations where relkind in ('S', 'f') or relpersistence = 'u'
+-- A tree names all that is called, casts included, and needs no lock. Only the names of settings need the text.
+union all select kind, name::text, nature, concat_ws(' ',
+    (select string_agg(distinct case when found[1] <> 'relid' then (select format('%I()', proname) from pg_proc where oid = found[2]::oid)
+            when found[2]::oid < 16384 then 'pg_class' else (select quote_ident(relname) from pg_class where oid = found[2]::oid) end, ' ')
+        from regexp_matches(tree::text, ':(relid|funcid|opfuncid|aggfnoid|winfnoid) (\d+)', 'g') found
+        where found[2] not in ('0', '2077', '2078', '3294')),
+    case when tree::text ~ 'SQLVALUEFUNCTION :op [0-8] ' then 'now()' end,
+    case when tree::text ~ 'funcid (2077|2078|3294) ' then coalesce(
+        case when is_view then pg_get_viewdef(relation) when is_view is null then pg_get_expr(tree, relation) end, 'set_config()') end)
+from trees
+union all select 'word', parent.relname::text, 'plain', string_agg(quote_ident(child.relname), ' ')
+from pg_inherits join relations parent on parent.oid = inhparent join relations child on child.oid = inhrelid group by 2
+union all select distinct 'written', relname::text, 'plain', format('%I()', proname)
+from pg_trigger join relations r on r.oid = tgrelid join functions f on f.oid = tgfoid
+union all select 'function', f.proname::text, 'plain', format('%I()', part.proname)
+from pg_aggregate join functions f on f.oid = aggfnoid
+    join pg_proc part on part.oid in (aggtransfn, aggfinalfn, aggmtransfn, aggminvtransfn, aggmfinalfn)
+union all select distinct 'operator', oprname::text, 'plain', format('%I()', proname)
+from pg_operator o join pg_proc p on p.oid = oprcode where o.oid >= 16384
+union all select 'word', typname::text, 'plain', format('%I()', proname)
+from pg_cast join pg_type t on t.oid = casttarget join functions f on f.oid = castfunc where casttarget >= 16384
 -- Gives the catalog another version when the server's settings may have changed.
-union select 'word', pg_conf_load_time()::text, 0
+union all select 'version', pg_conf_load_time()::text, '', ''

@@ -3,6 +3,7 @@
 //! Nothing here reads a socket or a clock. [`Session`] takes the bytes of a client and its servers, and says what it needs next.
 
 mod catalog;
+mod effects;
 pub mod frame;
 pub mod password;
 mod report;
@@ -12,5 +13,5 @@ pub mod startup;
 
 pub use catalog::Catalog;
 pub use report::Report;
-pub use session::{Conditions, Greeting, Loss, News, Peer, Role, Session, Step};
+pub use session::{Conditions, Greeting, Hindrance, Loss, News, Peer, Role, Session, Step};
 pub use sql::{Obstacle, Verdict, judge};

@@ -40,10 +40,35 @@ fn decoded(text: &str) -> Option<Key> {
 }
 
 /// Salt and number of iterations of a role.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Salt {
     bytes: Vec<u8>,
     iterations: NonZeroU32,
+}
+
+impl Salt {
+    /// One for a password that no server is asked about.
+    #[must_use]
+    pub fn new(random: &[u8]) -> Self {
+        Self {
+            bytes: random.to_vec(),
+            iterations: NonZeroU32::MIN.saturating_add(4095),
+        }
+    }
+
+    /// That in a value of `pg_authid.rolpassword`.
+    #[must_use]
+    pub fn of_verifier(text: &str) -> Option<Self> {
+        let (iterations, bytes) = text
+            .strip_prefix("SCRAM-SHA-256$")?
+            .split_once('$')?
+            .0
+            .split_once(':')?;
+        Some(Self {
+            bytes: BASE64.decode(bytes).ok()?,
+            iterations: iterations.parse().ok()?,
+        })
+    }
 }
 
 /// What a server stores of a password.
@@ -71,18 +96,10 @@ impl Verifier {
     /// Derives it from a password, which takes milliseconds.
     #[must_use]
     pub fn of(password: &str, salt: &Salt) -> Self {
-        let password = stringprep::saslprep(password).unwrap_or(password.into());
-        let mut salted = Key::default();
-        pbkdf2::derive(
-            pbkdf2::PBKDF2_HMAC_SHA256,
-            salt.iterations,
-            &salt.bytes,
-            password.as_bytes(),
-            &mut salted,
-        );
+        let keys = Keys::of(password, salt);
         Self {
-            stored: hash(&sign(&salted, "Client Key")),
-            server: sign(&salted, "Server Key"),
+            stored: hash(&keys.client),
+            server: keys.server,
         }
     }
 }
@@ -94,11 +111,33 @@ pub struct Keys {
     server: Key,
 }
 
+impl Keys {
+    /// Derives them from a password, which takes milliseconds.
+    #[must_use]
+    pub fn of(password: &str, salt: &Salt) -> Self {
+        let password = stringprep::saslprep(password).unwrap_or(password.into());
+        let mut salted = Key::default();
+        pbkdf2::derive(
+            pbkdf2::PBKDF2_HMAC_SHA256,
+            salt.iterations,
+            &salt.bytes,
+            password.as_bytes(),
+            &mut salted,
+        );
+        Self {
+            client: sign(&salted, "Client Key"),
+            server: sign(&salted, "Server Key"),
+        }
+    }
+}
+
 /// The proxy's side of a login to a server.
 pub struct ClientExchange {
     header: &'static str,
     binding: Vec<u8>,
     nonce: String,
+    /// The first message without its header.
+    bare: String,
 }
 
 /// A server's first message.
@@ -116,13 +155,37 @@ impl ClientExchange {
             header: if binding.is_some() { BOUND } else { "n,," },
             binding: binding.unwrap_or_default(),
             nonce: BASE64.encode(random),
+            bare: format!("n=,r={}", BASE64.encode(random)),
         }
+    }
+
+    /// Begins with a client's `SASLInitialResponse`, so that the client could also go on itself. None if that binds a channel.
+    #[must_use]
+    pub fn following(mut initial: &[u8]) -> Option<Self> {
+        let mechanism = crate::frame::text(&mut initial);
+        let first = str::from_utf8(initial.get(4..)?)
+            .ok()
+            .filter(|_| mechanism == SCRAM)?;
+        let (header, bare) = ["n,,", "y,,"]
+            .into_iter()
+            .find_map(|header| Some((header, first.strip_prefix(header)?)))?;
+        Some(Self {
+            header,
+            binding: Vec::new(),
+            nonce: bare
+                .strip_prefix("n=")?
+                .split(',')
+                .nth(1)?
+                .strip_prefix("r=")?
+                .to_owned(),
+            bare: bare.to_owned(),
+        })
     }
 
     /// Content of the `SASLInitialResponse`.
     #[must_use]
     pub fn first(&self) -> Vec<u8> {
-        let first = format!("{}n=,r={}", self.header, self.nonce);
+        let first = format!("{}{}", self.header, self.bare);
         let mechanism = if self.header == BOUND { SCRAM_PLUS } else { SCRAM };
         [
             mechanism,
@@ -148,7 +211,7 @@ impl ClientExchange {
             "c={},r={nonce}",
             BASE64.encode([self.header.as_bytes(), &self.binding].concat())
         );
-        let transcript = format!("n=,r={},{message},{without_proof}", self.nonce);
+        let transcript = format!("{},{message},{without_proof}", self.bare);
         (salt.iterations.get() <= MAX_ITERATIONS).then_some(Challenge {
             salt,
             without_proof,
@@ -259,18 +322,7 @@ mod tests {
             bytes: b"salt".to_vec(),
             iterations: NonZeroU32::MIN,
         };
-        let mut salted = Key::default();
-        pbkdf2::derive(
-            pbkdf2::PBKDF2_HMAC_SHA256,
-            salt.iterations,
-            &salt.bytes,
-            password.as_bytes(),
-            &mut salted,
-        );
-        let keys = Keys {
-            client: sign(&salted, "Client Key"),
-            server: sign(&salted, "Server Key"),
-        };
+        let keys = Keys::of(password, &salt);
         let client = ClientExchange::new(b"one", client_sees.map(<[u8]>::to_vec));
         let (server, challenge) = ServerExchange::begin(&client.first(), server_has, &salt, b"two")?;
         let (proof, expected) = client.challenge(challenge.as_bytes())?.prove(&keys);

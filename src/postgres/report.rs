@@ -35,6 +35,11 @@ impl Report {
         "the new primary has refused the settings of this session",
         "The statement has not been executed. Connect again.",
     );
+    pub(crate) const NOT_INSPECTED: Self = Self::fixed(
+        "40001",
+        "the primary has not told the proxy the settings of this transaction",
+        "The statement has not been executed. Repeat the transaction; the server's log has the cause.",
+    );
     pub(crate) const REPLICA_LOST: Self = Self::fixed(
         "40001",
         "the replica was lost in the middle of the result",
@@ -65,6 +70,16 @@ impl Report {
             message: message.replace('\0', " ").into(),
             hint,
         }
+    }
+
+    /// The end of a session that cannot go on at another server without `what`.
+    #[must_use]
+    pub fn lost(what: &str) -> Self {
+        Self::new(
+            "08006",
+            &format!("the session has lost its server, and with it {what}"),
+            "Connect again.",
+        )
     }
 
     pub(crate) fn with_unknown_outcome(&self) -> Self {

@@ -1,8 +1,10 @@
 //! Settings of a listener for PostgreSQL, beside those that it shares with [TCP listeners](super::Tcp).
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use super::edge::AllowedNetworks;
 use super::{Listener, Tcp};
 use bellwether_cluster::active_breaker::BreakerSpec;
 use bellwether_remote::Password;
@@ -17,6 +19,19 @@ pub struct Postgres {
     pub is_strict: bool,
     /// Breaker of each endpoint.
     pub breaker: Option<BreakerSpec>,
+    /// Addresses by role; `*` stands for all other roles.
+    pub roles: HashMap<String, AllowedNetworks>,
+    /// Addresses that need no password where the server asks for none.
+    pub trust: Option<AllowedNetworks>,
+}
+
+impl Postgres {
+    /// True if a role may log in from this address.
+    #[must_use]
+    pub fn admits(&self, role: &str, client: IpAddr) -> bool {
+        let rule = self.roles.get(role).or_else(|| self.roles.get("*"));
+        rule.is_none_or(|networks| networks.admit_indexed(client))
+    }
 }
 
 /// What an outbound listener has for each cluster with `service.postgres`: its name, and the settings of a listener.

@@ -116,6 +116,8 @@ labels! {
         NoReplica = "no_replica",
         /// A replica has failed to answer it.
         ReplicaError = "replica_error",
+        /// Its session was expected to end before a second login had paid off.
+        NewSession = "new_session",
     }
 
     /// Fate of a session of PostgreSQL that has lost its primary.

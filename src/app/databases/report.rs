@@ -62,6 +62,8 @@ pub(super) struct Facts {
     position_as_source: Option<String>,
     /// PostgreSQL: a part of the question that fails.
     pub(super) lacks: Option<String>,
+    /// PostgreSQL: a replica that cancels long reads.
+    pub(super) lacks_feedback: bool,
     /// SQL: it has no connection for another client.
     pub(super) is_full: bool,
 }
@@ -190,6 +192,12 @@ impl Report {
         let parent = self.facts.parent.as_ref().map(|parent| Lineage::of("", parent));
         (other.said.epoch.is_some() && self.said.epoch > other.said.epoch)
             || (parent.is_some() && parent == other.said.lineage)
+    }
+
+    /// True unless both have a position, and the other is not within its own.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        (self.said.position.as_ref().zip(other.said.position.as_ref()))
+            .is_none_or(|(own, theirs)| own.covers(theirs))
     }
 
     pub(super) fn is_replica(&self) -> bool {

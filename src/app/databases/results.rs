@@ -72,6 +72,9 @@ impl Databases {
                                 .filter(own)
                                 .for_each(|index| cluster.logged_in(index, event_cx));
                         }
+                        for id in server.endpoints.iter().filter(|_| cluster.is_postgres()) {
+                            cluster.set_lacks_feedback(*id, report.facts.lacks_feedback);
+                        }
                         self.hear_database(key, report, now);
                         LeaderProbe::Answered
                     }
@@ -196,15 +199,35 @@ impl Databases {
             .or(server.report.as_ref());
         report.name_history(source.and_then(|source| source.said.lineage));
         // Patroni answers for a database that is stopped or starting.
-        if server.link == Link::Detached || report.said.role == Role::Candidate {
+        if matches!(server.link, Link::Detached | Link::Ahead) || report.said.role == Role::Candidate {
             report.said.role = Role::Reserved;
         }
         if awaits_turn {
             report.said.role = Role::Candidate;
         }
+        let has_gone_back =
+            |before: &Report| before.is_primary && before.shares_history(&report) && !report.covers(before);
+        if report.is_primary
+            && !self.settings.has_patroni
+            && server.report.as_ref().is_some_and(has_gone_back)
+        {
+            self.detach_replicas_ahead_of(&report);
+        }
         server.news = Some(report.said.clone());
         server.report = Some(report);
         self.servers.insert(key, server);
+    }
+
+    /// A primary whose position has gone back, as after `RESET MASTER`, gives out numbers that its replicas seem to have.
+    fn detach_replicas_ahead_of(&mut self, primary: &Report) {
+        for other in self.servers.values_mut() {
+            if let Some(report) =
+                (other.report.as_mut()).filter(|report| report.is_replica() && !primary.covers(report))
+            {
+                report.said.role = Role::Reserved;
+                (other.link, other.news) = (Link::Ahead, Some(report.said.clone()));
+            }
+        }
     }
 
     pub(super) fn fail(

@@ -263,7 +263,7 @@ impl Server {
                 ),
                 "Start the present primary, or promote that replica. To give up its data, run `bellwether leader CLUSTER accept-epoch`.",
             ),
-            _ if self.link == Link::Detached => {
+            _ if matches!(self.link, Link::Detached | Link::Ahead) => {
                 trouble("does not follow the primary", remedy_for_detached(engine))
             }
             _ if self.report.as_ref().is_some_and(|report| report.facts.is_full) => trouble(

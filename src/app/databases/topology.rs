@@ -58,6 +58,7 @@ impl Others<'_> {
             .filter(|primary| primary.said.cluster_id == replica.said.cluster_id);
         match (primary, before) {
             _ if !replica.is_replica() => Link::Unknown,
+            (Some(primary), Link::Ahead) if !primary.covers(replica) => Link::Ahead,
             (Some(primary), _) if self.follows(replica, primary) => Link::Follows,
             // The replica may be the first to notice that the primary has crashed.
             (Some(_), Link::Follows) if !replica.facts.is_linked => Link::LostAt(replica.said.received_at),
@@ -115,6 +116,8 @@ pub(super) enum Link {
     LostAt(Moment),
     /// It does not, and so gets no reads.
     Detached,
+    /// The same, because it has a position from which the primary has gone back.
+    Ahead,
 }
 
 pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
@@ -123,7 +126,7 @@ pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
             "It gets no reads until it does. Check its `primary_conninfo` and its log. If it does stream from the primary, GRANT pg_monitor to `leader.user`."
         }
         Engine::Mysql => {
-            "It gets no traffic until it does; see its source and threads in `SHOW REPLICA STATUS`. To make it the primary, run `STOP REPLICA; RESET REPLICA ALL; SET GLOBAL read_only = 0`."
+            "It gets no traffic until it does; see its source and threads in `SHOW REPLICA STATUS`. Only if it is to replace the primary, run `STOP REPLICA; RESET REPLICA ALL; SET GLOBAL read_only = 0`."
         }
         _ => {
             "It gets no reads until it does. Check its `replicaof` and `masterauth`, or wait until it has synchronized."

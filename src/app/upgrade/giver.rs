@@ -14,6 +14,7 @@ use std::time::Duration;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -80,6 +81,8 @@ pub struct Handover {
     pub(crate) key_sets: Vec<KeySet>,
     /// Socket of `svid_relay` for the new process.
     pub(crate) svid_relay: Option<StdUnixStream>,
+    /// Gets the connection to the new process once that serves.
+    pub(crate) link: Option<oneshot::Sender<StdUnixStream>>,
     /// Time limit for the new process to become ready.
     pub wait_limit: Duration,
 }
@@ -95,6 +98,7 @@ impl Handover {
             breaker_reasons: BTreeMap::new(),
             key_sets: Vec::new(),
             svid_relay: None,
+            link: None,
             wait_limit: TIME_LIMIT,
         }
     }
@@ -171,9 +175,10 @@ impl Handover {
         }
     }
 
-    async fn exchange(self, mut peer: UnixStream, child: &mut Starting) -> Result<(), NotReplaced> {
+    async fn exchange(mut self, mut peer: UnixStream, child: &mut Starting) -> Result<(), NotReplaced> {
         // A process that refuses sends its reason and closes without reading the rest, so a failed write is not conclusive.
         let sent = self.send(&mut peer).await;
+        let link = self.link.take();
         // The new process has its own duplicates. These would keep a socket open after the workers have closed it.
         drop(self);
         match answer(&mut peer).await {
@@ -183,6 +188,9 @@ impl Handover {
                 // order of sending.
                 drop(systemd::main_pid(child.id()));
                 peer.write_all(&[GO]).await?;
+                if let (Some(link), Ok(peer)) = (link, peer.into_std()) {
+                    drop(link.send(peer));
+                }
                 Ok(())
             }
             Ok(SuccessorAnswer::Failed(reason)) => Err(NotReplaced::Refused(reason)),

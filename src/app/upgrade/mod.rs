@@ -20,6 +20,7 @@
 //!  |   tells systemd the new main process             |
 //!  |-- go ------------------------------------------->|  tells systemd that it is ready
 //!  |   stops accepting, drains, exits                 |
+//!  |<------------------ pauses, and lists of sessions |
 //! ```
 //!
 //! With an `identity`, the socket of `svid_relay` travels with the first byte. Earlier versions read that byte without room for

@@ -167,6 +167,11 @@ impl Inherited {
         keys
     }
 
+    /// The connection to the old process, for use after [`Self::report_ready`].
+    pub(crate) fn link(&self) -> io::Result<StdUnixStream> {
+        self.peer.try_clone()
+    }
+
     /// State from the old process.
     pub fn state(&self) -> &[u8] {
         &self.state

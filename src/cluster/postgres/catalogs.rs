@@ -1,6 +1,6 @@
 //! The catalog of each database that is in use, loaded again after DDL and every few seconds.
 //!
-//! No connection is kept for that, because it would block `DROP DATABASE`.
+//! No connection is kept for that, because it would block `DROP DATABASE`. While none can be opened, the last catalog is kept.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -46,6 +46,9 @@ pub struct LoadedCatalog {
     not_before: Moment,
     due: Moment,
     valid_until: Moment,
+    /// Empty until a load has succeeded.
+    fingerprint: String,
+    has_failed: bool,
 }
 
 impl SharedCatalog {
@@ -55,6 +58,13 @@ impl SharedCatalog {
         let is_current =
             now < loaded.valid_until && loaded.definitions == self.definitions.load(Ordering::Acquire);
         (loaded, is_current)
+    }
+
+    /// True if a catalog that is not current is the best that can be had, and no DDL has passed the proxy since.
+    pub fn is_kept(&self, loaded: &LoadedCatalog) -> bool {
+        loaded.has_failed
+            && !loaded.fingerprint.is_empty()
+            && loaded.definitions == self.definitions.load(Ordering::Acquire)
     }
 
     /// Takes note of DDL, before its client learns of the commit.
@@ -92,8 +102,9 @@ impl SharedCatalog {
                 wheel.sleep_until(wheel.now().plus(INTERVAL / 10)).await;
             }
         };
+        let last = self.loaded.load_full();
         let result = tokio::select! {
-            result = within(TIME_LIMIT, cluster.load_catalog(&self.database, began)) => result,
+            result = within(TIME_LIMIT, cluster.load_changed(&self.database, &last.fingerprint, began)) => result,
             () = replaced => Err(Failure::silent()),
         };
         let now = wheel.now();
@@ -107,10 +118,12 @@ impl SharedCatalog {
             trouble.map(|failure| &*failure.what),
         );
         match result {
-            Ok(catalog) => {
+            Ok((fingerprint, catalog)) => {
                 let interval = (took * USUAL_PAUSE).clamp(INTERVAL, TIME_LIMIT);
                 LoadedCatalog {
-                    catalog: Arc::new(catalog),
+                    catalog: catalog.map_or_else(|| Arc::clone(&last.catalog), Arc::new),
+                    fingerprint,
+                    has_failed: false,
                     definitions,
                     not_before: now.plus(took * PAUSE_AFTER_DDL),
                     due: now.plus(interval),
@@ -118,7 +131,8 @@ impl SharedCatalog {
                 }
             }
             Err(failure) => {
-                let mut kept = LoadedCatalog::clone(&self.loaded.load());
+                let mut kept = LoadedCatalog::clone(&last);
+                kept.has_failed = true;
                 kept.due = now.plus(if is_outage(&failure) {
                     INTERVAL / 10
                 } else {
@@ -163,13 +177,23 @@ impl Cluster {
     /// # Errors
     /// There is none, or it cannot be asked.
     pub async fn load_catalog(&self, database: &str, now: Moment) -> Result<Catalog, Failure> {
+        Ok(self.load_changed(database, "", now).await?.1.unwrap_or_default())
+    }
+
+    /// The fingerprint of a catalog, and the catalog unless that is the `known` one.
+    async fn load_changed(
+        &self,
+        database: &str,
+        known: &str,
+        now: Moment,
+    ) -> Result<(String, Option<Catalog>), Failure> {
         let connection = PostgresConnection::open(
             self,
             self.primary(now).ok_or_else(Failure::silent)?,
             Some(database),
         )
         .await?;
-        let catalog = connection.catalog().await;
+        let catalog = connection.catalog(known).await;
         connection.close().await;
         catalog
     }

@@ -3,6 +3,7 @@
 mod catalogs;
 mod commits;
 mod positions;
+mod roles;
 mod sessions;
 mod troubles;
 
@@ -15,7 +16,8 @@ use bellwether_core::Moment;
 pub use self::catalogs::{LoadedCatalog, SharedCatalog};
 pub use self::commits::LastCommit;
 pub use self::positions::PositionSource;
-pub use self::sessions::{Cancel, Registration};
+pub use self::roles::{Habit, LoginKey, NewestKey, SharedRole};
+pub use self::sessions::{Activity, Cancel, Census, Registration, SessionOrder, SessionView};
 use crate::Cluster;
 use crate::connect::{self, ConnectError};
 use crate::group::database::{DatabaseSettings, Failure, FailureKind, PostgresConnection};
@@ -31,6 +33,8 @@ pub(crate) struct Shared {
     sessions: sessions::Sessions,
     catalogs: catalogs::Catalogs,
     troubles: troubles::Troubles,
+    roles: roles::Roles,
+    positions: positions::Positions,
     last_positions: commits::LastPositions,
     asynchronous_commits: AtomicU64,
     verifiers: tokio::sync::Mutex<Option<Arc<VerifierSource>>>,

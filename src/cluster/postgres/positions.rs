@@ -1,18 +1,19 @@
-//! The position of a server on demand. Each worker has its own connection, and one question serves all who wait.
+//! The position of a server on demand. All workers share one connection, and one question serves all who wait.
 //!
 //! Invariant: [`PositionSource::ask`] returns the answer to a question that was sent after its call.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::rc::{Rc, Weak};
-use std::sync::Arc;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::group::Lineage;
 use bellwether_core::status::PostgresTrouble;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{QUESTION, is_outage};
@@ -30,29 +31,45 @@ const WHILE_BEHIND: Duration = Duration::from_millis(200);
 type Key = (u64, Lineage, bool);
 
 thread_local! {
-    static SOURCES: RefCell<BTreeMap<Key, Weak<PositionSource>>> = RefCell::default();
+    static SOURCES: RefCell<BTreeMap<Key, Rc<PositionSource>>> = RefCell::default();
 }
 
-/// One server in one role.
+#[derive(Default)]
+pub(super) struct Positions(Mutex<BTreeMap<Key, Weak<Questions>>>);
+
+/// One server in one role, as a worker uses it.
 #[derive(Debug)]
 pub struct PositionSource {
+    questions: Arc<Questions>,
     /// The endpoint, in the latest snapshot that has used it.
-    server: RefCell<(Arc<Cluster>, usize)>,
+    server: RefCell<(Weak<Cluster>, usize)>,
+    wheel: Wheel,
+}
+
+#[derive(Debug, Default)]
+struct Questions {
     is_primary: bool,
-    /// Numbers of questions.
-    wanted: Cell<u64>,
-    sent: Cell<u64>,
-    answered: Cell<u64>,
-    position: Cell<Option<u64>>,
-    /// A position for which a read has waited in vain.
-    missed: Cell<Option<u64>>,
-    is_failing: Cell<bool>,
+    state: Mutex<State>,
     wake: Notify,
     news: Notify,
 }
 
+#[derive(Debug, Default)]
+struct State {
+    /// The endpoint, while a task asks it. That runs on the worker that has needed it first.
+    server: Option<(Arc<Cluster>, usize)>,
+    /// Numbers of questions.
+    wanted: u64,
+    sent: u64,
+    answered: u64,
+    position: Option<u64>,
+    /// A position for which a read has waited in vain.
+    missed: Option<u64>,
+    is_failing: bool,
+}
+
 impl PositionSource {
-    /// That of an endpoint on this worker. It connects when it is first asked.
+    /// That of an endpoint. It connects when it is first asked.
     #[must_use]
     pub fn of(
         cluster: &Arc<Cluster>,
@@ -62,52 +79,80 @@ impl PositionSource {
         wheel: &Wheel,
     ) -> Rc<Self> {
         let key = (cluster.endpoints[index].state.id, lineage, is_primary);
-        SOURCES.with_borrow_mut(|all| {
-            if let Some(known) = all.get(&key).and_then(Weak::upgrade) {
-                if !Arc::ptr_eq(&known.server.borrow().0, cluster) {
-                    known.server.replace((Arc::clone(cluster), index));
+        SOURCES.with_borrow_mut(|own| {
+            if let Some(known) = own.get(&key) {
+                if known.server.borrow().0.as_ptr() != Arc::as_ptr(cluster) {
+                    known.server.replace((Arc::downgrade(cluster), index));
+                    (known.questions.state.lock().server.iter_mut())
+                        .for_each(|server| *server = (Arc::clone(cluster), index));
                 }
-                return known;
+                return Rc::clone(known);
             }
-            let new = Rc::new(Self {
-                server: RefCell::new((Arc::clone(cluster), index)),
-                is_primary,
-                wanted: Cell::new(0),
-                sent: Cell::new(0),
-                answered: Cell::new(0),
-                position: Cell::new(None),
-                missed: Cell::new(None),
-                is_failing: Cell::new(false),
-                wake: Notify::new(),
-                news: Notify::new(),
-            });
+            own.retain(|_, other| Rc::strong_count(other) > 1 || other.server.borrow().0.strong_count() > 0);
+            let mut all = cluster.state.postgres.positions.0.lock();
             all.retain(|_, other| other.strong_count() > 0);
-            all.insert(key, Rc::downgrade(&new));
-            tokio::task::spawn_local(Rc::clone(&new).run(wheel.timer()));
-            new
+            let questions = all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+                Arc::new(Questions {
+                    is_primary,
+                    ..Questions::default()
+                })
+            });
+            all.insert(key, Arc::downgrade(&questions));
+            Rc::clone(own.entry(key).or_insert(Rc::new(Self {
+                questions,
+                server: RefCell::new((Arc::downgrade(cluster), index)),
+                wheel: wheel.clone(),
+            })))
         })
     }
 
     /// The position; none if the server does not tell it.
     pub async fn ask(&self) -> Option<u64> {
-        let number = self.sent.get() + 1;
-        if self.wanted.replace(number) < number {
-            self.wake.notify_one();
+        let number = self.want()?;
+        loop {
+            let news = self.questions.news.notified();
+            match &*self.questions.state.lock() {
+                state if state.answered >= number => return state.position,
+                state if state.is_failing || state.server.is_none() => return None,
+                _ => {}
+            }
+            news.await;
         }
-        while self.answered.get() < number && !self.is_failing.get() {
-            self.news.notified().await;
+    }
+
+    /// Asks for the next question, and returns its number.
+    fn want(&self) -> Option<u64> {
+        let mut state = self.questions.state.lock();
+        let number = state.sent + 1;
+        let (is_new, is_first) = (
+            std::mem::replace(&mut state.wanted, number) < number,
+            state.server.is_none(),
+        );
+        if is_first {
+            let (cluster, index) = &*self.server.borrow();
+            state.server = Some((cluster.upgrade()?, *index));
         }
-        self.position.get().filter(|_| self.answered.get() >= number)
+        drop(state);
+        if is_first {
+            tokio::task::spawn_local(Asker(Arc::clone(&self.questions)).run(self.wheel.timer()));
+        } else if is_new {
+            self.questions.wake.notify_one();
+        }
+        Some(number)
     }
 
     /// True while a replica has not passed a position that it has missed.
     pub fn is_behind(&self) -> bool {
-        self.position.get() < self.missed.get()
+        let state = self.questions.state.lock();
+        state.position < state.missed
     }
 
     /// True if a replica has replayed so far, or does within the `limit`.
     pub async fn reaches(&self, position: u64, limit: Duration) -> bool {
-        if self.position.get() < Some(position) && !limit.is_zero() {
+        if self.questions.state.lock().position >= Some(position) {
+            return true;
+        }
+        if !limit.is_zero() {
             let catching_up = async {
                 while self.ask().await.is_some_and(|replayed| replayed < position) {
                     // Until the next millisecond.
@@ -116,58 +161,76 @@ impl PositionSource {
             };
             _ = tokio::time::timeout(limit, catching_up).await;
         }
-        let has_reached = self.position.get() >= Some(position);
-        if !has_reached {
-            self.missed.set(self.missed.get().max(Some(position)));
-            self.wake.notify_one();
+        let has_reached = self.questions.state.lock().position >= Some(position);
+        if !has_reached && self.want().is_some() {
+            let mut state = self.questions.state.lock();
+            state.missed = state.missed.max(Some(position));
         }
         has_reached
     }
+}
 
-    async fn run(self: Rc<Self>, timer: Timer) {
-        let wheel = timer.wheel();
+/// The task that asks. Another begins when it has ended, also with its worker.
+struct Asker(Arc<Questions>);
+
+impl Drop for Asker {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        let server = state.server.take();
+        (state.position, state.missed, state.is_failing) = (None, None, false);
+        drop((state, server));
+        self.0.news.notify_waiters();
+    }
+}
+
+impl Asker {
+    async fn run(self, timer: Timer) {
+        let (wheel, questions) = (timer.wheel(), &*self.0);
         let (mut connection, mut used) = (None::<PostgresConnection>, wheel.now());
-        loop {
+        let look = || {
+            let state = questions.state.lock();
+            Some((
+                state.server.clone()?,
+                state.wanted > state.sent,
+                state.position < state.missed,
+            ))
+        };
+        while let Some(((cluster, index), is_wanted, is_behind)) = look() {
             let idle = wheel.recent().since(used);
-            if let Some(connection) = connection.take_if(|_| self.is_shutting_down()) {
+            if let Some(connection) =
+                connection.take_if(|_| cluster.is_shutting_down(index) || (idle >= IDLE && !is_wanted))
+            {
                 connection.close().await;
+                continue;
             }
-            if self.wanted.get() > self.sent.get() {
+            if is_wanted {
                 used = wheel.now();
             } else if idle >= IDLE {
-                self.missed.set(None);
-                if let Some(connection) = connection.take() {
-                    connection.close().await;
-                }
-                if Rc::strong_count(&self) == 1 {
-                    return;
-                }
-                used = wheel.now();
-                continue;
+                return;
             } else {
-                let pause = if self.is_behind() {
-                    (idle / 4).min(WHILE_BEHIND) + Duration::from_millis(1)
-                } else if connection.is_some() {
-                    LOOK_FOR_SHUTDOWN
-                } else {
-                    IDLE
+                let pause = match is_behind {
+                    true => (idle / 4).min(WHILE_BEHIND) + Duration::from_millis(1),
+                    false => LOOK_FOR_SHUTDOWN,
                 };
-                if until(&timer, wheel.recent().plus(pause), self.wake.notified())
+                if until(&timer, wheel.recent().plus(pause), questions.wake.notified())
                     .await
                     .is_some()
-                    || !self.is_behind()
+                    || !is_behind
                 {
                     continue;
                 }
             }
-            self.sent.set(self.sent.get() + 1);
-            let position = self.answer(&mut connection, &timer).await;
-            self.position.set(position);
-            self.answered.set(self.sent.get());
-            self.is_failing.set(position.is_none());
-            self.news.notify_waiters();
+            questions.state.lock().sent += 1;
+            let position = self.answer((&cluster, index), &mut connection, &timer).await;
+            let is_wanted = {
+                let mut state = questions.state.lock();
+                (state.position, state.answered, state.is_failing) =
+                    (position, state.sent, position.is_none());
+                state.wanted > state.sent
+            };
+            questions.news.notify_waiters();
             // Reads that arrive while these are sent on can share the next question.
-            if self.wanted.get() > self.sent.get() {
+            if is_wanted {
                 tokio::task::yield_now().await;
             }
             if position.is_none() {
@@ -176,23 +239,20 @@ impl PositionSource {
         }
     }
 
-    fn is_shutting_down(&self) -> bool {
-        let (cluster, index) = &*self.server.borrow();
-        cluster.is_shutting_down(*index)
-    }
-
     /// A kept connection that fails says nothing about its server, so a new one is tried.
-    async fn answer(&self, kept: &mut Option<PostgresConnection>, timer: &Timer) -> Option<u64> {
+    async fn answer(
+        &self,
+        (cluster, index): (&Cluster, usize),
+        kept: &mut Option<PostgresConnection>,
+        timer: &Timer,
+    ) -> Option<u64> {
         let now = timer.wheel().recent();
-        let asynchronous = self
-            .server
-            .borrow()
-            .0
+        let asynchronous = cluster
             .state
             .postgres
             .asynchronous_commits
             .load(Ordering::Acquire);
-        let ask = async |connection: &mut PostgresConnection| match self.is_primary {
+        let ask = async |connection: &mut PostgresConnection| match self.0.is_primary {
             true => connection.committed(asynchronous, now).await,
             false => connection.replayed().await,
         };
@@ -202,9 +262,8 @@ impl PositionSource {
             return Some(position);
         }
         *kept = None;
-        let (cluster, index) = self.server.borrow().clone();
         let anew = Box::pin(async {
-            let mut connection = PostgresConnection::open(&cluster, index, None).await?;
+            let mut connection = PostgresConnection::open(cluster, index, None).await?;
             let position = ask(&mut connection).await?;
             *kept = Some(connection);
             Ok::<_, Failure>(position)

@@ -1,11 +1,12 @@
-//! The open sessions, for a cancel to find its own, and for a pause to wait for their transactions.
+//! The open sessions: for a cancel to find its own, for a pause to wait for their transactions, and for operators to see.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering, fence};
 use std::task::{Context, Poll};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Shared;
@@ -13,11 +14,100 @@ use crate::Cluster;
 
 /// The key that the client knows, and a number that makes it unique.
 type Key = (Vec<u8>, usize);
-/// Whether the session is busy, and where it takes cancels.
-type Entry = (Arc<AtomicBool>, mpsc::Sender<Cancel>);
+type Entry = (Arc<Shown>, mpsc::Sender<SessionOrder>);
 
 #[derive(Default)]
-pub(super) struct Sessions(Mutex<BTreeMap<Key, Entry>>);
+pub(super) struct Sessions {
+    all: Mutex<BTreeMap<Key, Entry>>,
+    holds_transactions: AtomicBool,
+    outlast_drain: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Shown {
+    is_busy: AtomicBool,
+    activity: AtomicU8,
+    view: Mutex<SessionView>,
+}
+
+/// What a session does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Activity {
+    /// Nothing.
+    #[default]
+    Idle,
+    /// Its statement waits for a primary, or for the end of a pause.
+    Waiting,
+    /// A server has its statement.
+    Active,
+    /// The same between `BEGIN` and its end.
+    ActiveInTransaction,
+    /// Its transaction waits for the client.
+    IdleInTransaction,
+}
+
+impl Activity {
+    const ALL: [Self; 5] = [
+        Self::Idle,
+        Self::Waiting,
+        Self::Active,
+        Self::ActiveInTransaction,
+        Self::IdleInTransaction,
+    ];
+}
+
+/// A session as operators see it. It has nothing of any statement.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SessionView {
+    /// Name of its listener.
+    pub listener: String,
+    /// Name of its cluster.
+    pub cluster: String,
+    /// Address of the client.
+    pub client: String,
+    /// The role that has logged in.
+    pub role: String,
+    /// Name of the database.
+    pub database: String,
+    /// The `application_name` of the login.
+    pub application: String,
+    /// Address of its primary, while it has a connection there.
+    pub member: Option<String>,
+    /// The same for its replica.
+    pub replica: Option<String>,
+    /// What it does.
+    pub state: Activity,
+    /// What it would lose in a crash of the primary.
+    pub bond: Option<String>,
+    /// What it would lose even in a paused switchover.
+    pub bond_in_pause: Option<String>,
+    /// True if it has a `LISTEN`.
+    pub listens: bool,
+}
+
+/// Sessions that keep a pause from being complete.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Census {
+    /// Those with a statement or a transaction at the primary.
+    pub busy: usize,
+    /// Those between `BEGIN` and its end.
+    pub in_transaction: usize,
+    /// Those of them that wait for their client.
+    pub idle_in_transaction: usize,
+}
+
+impl std::ops::AddAssign for Census {
+    fn add_assign(&mut self, other: Self) {
+        self.busy += other.busy;
+        self.in_transaction += other.in_transaction;
+        self.idle_in_transaction += other.idle_in_transaction;
+    }
+}
 
 /// A request to cancel. Its sender waits until this is dropped.
 #[derive(Debug)]
@@ -25,87 +115,184 @@ pub struct Cancel {
     _done: oneshot::Sender<()>,
 }
 
+/// What a session is asked to do.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum SessionOrder {
+    /// Cancel its statement.
+    Cancel(Cancel),
+    /// Get a primary if it has none, and in a pause have that asked for its state. The sender waits until this is dropped.
+    Settle(oneshot::Sender<()>),
+}
+
 /// The entry of one session.
 #[derive(Debug)]
 pub struct Registration {
     shared: Arc<Shared>,
     key: Key,
-    is_busy: Arc<AtomicBool>,
-    cancels: mpsc::Receiver<Cancel>,
+    shown: Arc<Shown>,
+    orders: mpsc::Receiver<SessionOrder>,
 }
 
 impl Registration {
     /// Says whether the session has a transaction. To be set before it looks for a pause.
     pub fn set_busy(&self, is_busy: bool) {
-        // Ordering: with the fence in `open_transactions`, the session sees the pause or the pause sees the session.
-        if self.is_busy.load(Ordering::Relaxed) != is_busy {
-            self.is_busy.store(is_busy, Ordering::Relaxed);
+        // Ordering: with the fence in `census`, the session sees the pause or the pause sees the session.
+        if self.shown.is_busy.load(Ordering::Relaxed) != is_busy {
+            self.shown.is_busy.store(is_busy, Ordering::Relaxed);
             fence(Ordering::SeqCst);
         }
     }
 
-    /// The next request to cancel.
+    /// Says what it does.
+    pub fn set_activity(&self, activity: Activity) {
+        self.shown.activity.store(activity as u8, Ordering::Relaxed);
+    }
+
+    /// All else that operators see.
+    pub fn view(&self) -> MutexGuard<'_, SessionView> {
+        self.shown.view.lock()
+    }
+
+    /// The next order.
+    pub fn poll_order(&mut self, task: &mut Context<'_>) -> Poll<SessionOrder> {
+        std::task::ready!(self.orders.poll_recv(task)).map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// The next request to cancel. Other orders are dropped.
     pub fn poll_cancel(&mut self, task: &mut Context<'_>) -> Poll<Cancel> {
-        std::task::ready!(self.cancels.poll_recv(task)).map_or(Poll::Pending, Poll::Ready)
+        loop {
+            if let SessionOrder::Cancel(cancel) = std::task::ready!(self.poll_order(task)) {
+                return Poll::Ready(cancel);
+            }
+        }
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.shared.sessions.0.lock().remove(&self.key);
+        self.shared.sessions.all.lock().remove(&self.key);
+    }
+}
+
+impl Shown {
+    fn activity(&self) -> Activity {
+        Activity::ALL[usize::from(self.activity.load(Ordering::Relaxed))]
     }
 }
 
 impl Cluster {
+    fn sessions(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
+        self.state.postgres.sessions.all.lock()
+    }
+
     /// Adds a session whose client has this key.
     #[must_use]
     pub fn register_session(&self, key: &[u8]) -> Registration {
-        let (shared, is_busy) = (Arc::clone(&self.state.postgres), Arc::<AtomicBool>::default());
-        let key = (key.to_vec(), Arc::as_ptr(&is_busy).addr());
-        let (sender, cancels) = mpsc::channel(1);
-        shared
-            .sessions
-            .0
-            .lock()
-            .insert(key.clone(), (Arc::clone(&is_busy), sender));
+        let shown = Arc::<Shown>::default();
+        let key = (key.to_vec(), Arc::as_ptr(&shown).addr());
+        let (sender, orders) = mpsc::channel(1);
+        self.sessions().insert(key.clone(), (Arc::clone(&shown), sender));
         Registration {
-            shared,
+            shared: Arc::clone(&self.state.postgres),
             key,
-            is_busy,
-            cancels,
+            shown,
+            orders,
         }
     }
 
     /// Has the session with this key cancel its statement, and waits for that. False if there is none.
     pub async fn cancel_session(&self, key: &[u8]) -> bool {
         let keys = (key.to_vec(), 0)..(key.to_vec(), usize::MAX);
-        let found = self
-            .state
-            .postgres
-            .sessions
-            .0
-            .lock()
-            .range(keys)
-            .next()
-            .map(|(_, (_, session))| session.clone());
+        let found = (self.sessions().range(keys).next()).map(|(_, (_, session))| session.clone());
         let Some(session) = found else { return false };
         let (done, ended) = oneshot::channel();
-        _ = session.send(Cancel { _done: done }).await;
+        _ = session.send(SessionOrder::Cancel(Cancel { _done: done })).await;
         _ = ended.await;
         true
+    }
+
+    /// Has all sessions [settle](SessionOrder::Settle), or those that listen, and waits for that. The caller limits the time.
+    pub async fn settle_sessions(&self, only_listeners: bool) {
+        let chosen: Vec<_> = (self.sessions().values())
+            .filter(|(shown, _)| !only_listeners || shown.view.lock().listens)
+            .map(|(_, session)| session.clone())
+            .collect();
+        let mut all = Vec::new();
+        for session in chosen {
+            let (done, settled) = oneshot::channel();
+            _ = session.send(SessionOrder::Settle(done)).await;
+            all.push(settled);
+        }
+        for settled in all {
+            _ = settled.await;
+        }
     }
 
     /// Number of sessions of PostgreSQL that have a statement or a transaction at the primary.
     #[must_use]
     pub fn open_transactions(&self) -> usize {
+        self.census().busy
+    }
+
+    /// Counts them more closely.
+    #[must_use]
+    pub fn census(&self) -> Census {
         fence(Ordering::SeqCst);
+        let mut census = Census::default();
+        for (shown, _) in self.sessions().values() {
+            let activity = shown.activity();
+            census += Census {
+                busy: shown.is_busy.load(Ordering::Relaxed).into(),
+                in_transaction: matches!(
+                    activity,
+                    Activity::ActiveInTransaction | Activity::IdleInTransaction
+                )
+                .into(),
+                idle_in_transaction: (activity == Activity::IdleInTransaction).into(),
+            };
+        }
+        census
+    }
+
+    /// All sessions of PostgreSQL.
+    #[must_use]
+    pub fn session_views(&self) -> Vec<SessionView> {
+        let all: Vec<_> = self
+            .sessions()
+            .values()
+            .map(|(shown, _)| Arc::clone(shown))
+            .collect();
+        let view = |shown: &Arc<Shown>| SessionView {
+            state: shown.activity(),
+            ..shown.view.lock().clone()
+        };
+        all.iter().map(view).collect()
+    }
+
+    /// Lets `BEGIN` wait while logins and single statements go on, or ends that.
+    pub fn hold_transactions(&self, holds: bool) {
+        (self.state.postgres.sessions.holds_transactions).store(holds, Ordering::Relaxed);
+    }
+
+    /// True while it does.
+    #[must_use]
+    pub fn holds_transactions(&self) -> bool {
         self.state
             .postgres
             .sessions
-            .0
-            .lock()
-            .values()
-            .filter(|(is_busy, _)| is_busy.load(Ordering::Relaxed))
-            .count()
+            .holds_transactions
+            .load(Ordering::Relaxed)
+    }
+
+    /// Lets sessions stay although their listener drains, or ends that.
+    pub fn keep_sessions(&self, keeps: bool) {
+        (self.state.postgres.sessions.outlast_drain).store(keeps, Ordering::Relaxed);
+    }
+
+    /// True while they do.
+    #[must_use]
+    pub fn keeps_sessions(&self) -> bool {
+        self.state.postgres.sessions.outlast_drain.load(Ordering::Relaxed)
     }
 }

@@ -93,7 +93,10 @@ fn keys(postgres: &ListenerPostgres, out: &mut Diagnostics) {
 fn relayed_tls(listener: &Listener, postgres: &ListenerPostgres, cluster: &Cluster, out: &mut Diagnostics) {
     if listener.tls.value.is_some()
         && cluster.tls.value.is_some()
-        && postgres.users.is_none()
+        && postgres
+            .users
+            .as_ref()
+            .is_none_or(|users| users.iter().next().is_none())
         && !logs_in(cluster)
     {
         out.push(
@@ -158,7 +161,7 @@ fn servers(postgres: &ListenerPostgres, declared: &Sp<String>, cluster: &Cluster
         (ConsistencyPolicy::Leader, None) => {}
         (ConsistencyPolicy::Leader, Some(_)) => out.push(
             Diagnostic::warning("W0517", format!("the proxy has no login of its own at `{name}`"))
-                .at(cluster.leader.key, "a session then ends with its primary, or is inspected after each transaction")
+                .at(cluster.leader.key, "a session then ends with its primary")
                 .help(add_login),
         ),
         _ => out.push(refusal("reads on replicas need positions and the catalog").also(declared.span, "the proxy cannot ask these servers").help(add_login)),

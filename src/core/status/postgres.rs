@@ -6,7 +6,7 @@ use super::finding::{Finding, Impact};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum PostgresTrouble {
-    /// The server has admitted a role without a password.
+    /// The server would admit a role without a password, and the proxy cannot check one.
     Trust,
     /// The proxy cannot repeat the login of a role.
     Login,
@@ -18,6 +18,16 @@ pub enum PostgresTrouble {
     Replica,
     /// An endpoint refuses the question for its position.
     Position,
+    /// Sessions of a role have logged in with a password that has changed since.
+    Password,
+    /// Replicas cancel long reads.
+    Feedback,
+    /// A function only reads, but is declared volatile.
+    Volatile,
+    /// A role has a short `idle_in_transaction_session_timeout`.
+    IdleTimeout,
+    /// The reads of a listener seldom find a replica in time.
+    Behind,
 }
 
 impl PostgresTrouble {
@@ -27,9 +37,9 @@ impl PostgresTrouble {
         let (cause, title, does, you) = match self {
             Self::Trust => (
                 "postgres_trust",
-                format!("{cluster} trusts the proxy: anybody can log in as {subject}"),
-                "Admits every client that the server admits.",
-                "Require scram-sha-256 for the address of the proxy in pg_hba.conf.".to_owned(),
+                format!("logins of {subject} at {cluster} are refused, because nobody checks their password"),
+                "Admits such a role only from its own address.",
+                "Give the role a password that the proxy can read, or name it in `postgres.users`. To admit clients without one, name their addresses in `postgres.trust`.".to_owned(),
             ),
             Self::Login => (
                 "postgres_login",
@@ -40,7 +50,7 @@ impl PostgresTrouble {
             Self::Catalog => (
                 "postgres_catalog",
                 format!("the catalog of database {subject} in {cluster} cannot be read"),
-                "Sends its reads to the primary, and inspects its sessions after each transaction.",
+                "Sends the reads that it cannot judge to the primary. A crash of that ends their sessions.",
                 "Let `leader.user` connect to this database, by GRANT CONNECT and in pg_hba.conf.".to_owned(),
             ),
             Self::Full => (
@@ -59,13 +69,49 @@ impl PostgresTrouble {
                 "postgres_position",
                 format!("{subject} of {cluster} does not tell its position"),
                 "Sends reads to the primary.",
-                "Allow `leader.user` one connection for each worker of each proxy, and three more for each proxy.".to_owned(),
+                "Allow `leader.user` four connections for each proxy.".to_owned(),
+            ),
+            Self::Password => (
+                "postgres_password",
+                format!("sessions of {subject} cannot log in at other members of {cluster}"),
+                "Keeps them on the primary. They end in a failover, unless a client has logged in with the new password.",
+                "Open one session of this role through each proxy, or write the new password into `postgres.users`.".to_owned(),
+            ),
+            Self::Feedback => (
+                "postgres_feedback",
+                format!("a vacuum can cancel long reads on the replicas of {cluster}"),
+                "Repeats a read at the primary only within the first 64 KiB of its result.",
+                format!("Run this at {subject}: ALTER SYSTEM SET hot_standby_feedback = on; SELECT pg_reload_conf();"),
+            ),
+            Self::Volatile => (
+                "postgres_volatile",
+                format!("reads with {subject} stay on the primary of {cluster}"),
+                "Sends volatile functions to the primary.",
+                "Declare the function STABLE if it is, or add the comment /* bellwether: replica */ to the statement.".to_owned(),
+            ),
+            Self::IdleTimeout => (
+                "postgres_idle_timeout",
+                format!("reads in transactions of {subject} stay on the primary of {cluster}"),
+                "Keeps them there, because a transaction seems idle while a replica answers.",
+                "Turn idle_in_transaction_session_timeout off for this role, or raise it to an hour.".to_owned(),
+            ),
+            Self::Behind => (
+                "postgres_behind",
+                format!("most reads of {subject} stay on the primary of {cluster}"),
+                "Sends a read to a replica only if that is fresh enough in time.",
+                "Find out why the replicas lag, or raise `wait_for_replica` or `max_staleness` in `consistency`.".to_owned(),
             ),
         };
         let impact = match self {
-            Self::Trust | Self::Login => Impact::Later,
+            Self::Trust => Impact::Rejecting,
+            Self::Login | Self::Password | Self::Feedback => Impact::Later,
             Self::Full => Impact::Refusing,
-            Self::Catalog | Self::Replica | Self::Position => Impact::Covered,
+            Self::Catalog
+            | Self::Replica
+            | Self::Position
+            | Self::Volatile
+            | Self::IdleTimeout
+            | Self::Behind => Impact::Covered,
         };
         let mut finding = Finding::new(cause, &format!("{cluster}/{subject}"), impact, title);
         finding.cluster = Some(cluster.to_owned());

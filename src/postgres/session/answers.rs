@@ -3,9 +3,14 @@
 use bytes::Buf as _;
 
 use super::link::{Link, Owed, Own, Subject};
-use super::{Conditions, PIECE, Role, Session, Transaction};
+use super::repeat::is_fatal;
+use super::{Conditions, Hindrance, PIECE, Role, Session, Transaction, Unit};
+use crate::effects::{
+    CHANGES_SESSION, DEFINES, DERIVED, HIDDEN, HIDES, ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES, SETS,
+    SETS_ANY, SETS_LOCALLY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, releases,
+};
 use crate::frame::{self, Message};
-use crate::sql::{self, Kind, Traits};
+use crate::sql::{Kind, Traits};
 use crate::{Obstacle, Report};
 
 impl Session {
@@ -16,6 +21,11 @@ impl Session {
         else {
             return;
         };
+        if role == Role::Primary && link.peer.rest.0 == 0 && link.own.is_empty() {
+            link.peer
+                .input
+                .advance(self.unanswered.broken_off(&link.peer.input));
+        }
         while !self.has_ended && link.last_words.is_none() && link.peer.pass_rest(Some(&mut self.client)) {
             let mut input = std::mem::take(&mut link.peer.input);
             let taken = self.take_messages(&mut link, role, &input, conditions);
@@ -47,18 +57,19 @@ impl Session {
             };
             let field = |kind| frame::field(message.content(), kind);
             let is_passed = match message.kind() {
-                b'E' if message.missing() == 0
-                    && [b'V', b'S']
-                        .iter()
-                        .any(|kind| matches!(field(*kind), b"FATAL" | b"PANIC")) =>
-                {
+                _ if is_fatal(message) => {
                     link.last_words = Some(message.content().to_vec());
                     false
                 }
                 // The farewell of a server that crashes or stops at once.
                 b'N' if matches!(field(b'C'), b"57P01" | b"57P02") => false,
                 // Notifications wait for the end of the replica's answer.
-                _ if role == Role::Primary && self.is_at_replica() => break,
+                kind if role == Role::Primary
+                    && self.is_at_replica()
+                    && (link.own.is_empty() || matches!(kind, b'A' | b'S')) =>
+                {
+                    break;
+                }
                 b'A' => role == Role::Primary,
                 _ if !link.own.is_empty() => self.own_answer(link, role, message),
                 _ if self.is_untracked && role == Role::Primary => true,
@@ -69,6 +80,7 @@ impl Session {
             };
             if is_passed {
                 self.client.output.extend_from_slice(message.bytes());
+                self.unanswered.give_up();
             }
             link.peer.rest = (message.missing(), is_passed);
             taken += message.bytes().len();
@@ -98,6 +110,24 @@ impl Session {
                 link.answered();
                 return false;
             }
+            (kind @ (b't' | b'T' | b'n'), Some(Owed::Check(statement))) => {
+                if !statement.fits(message) {
+                    statement.has_changed.set(true);
+                    self.repeat_on_primary();
+                }
+                if kind != b't' {
+                    link.answered();
+                }
+                return false;
+            }
+            (b'Z', Some(Owed::Split)) => {
+                link.answered();
+                // The server would have skipped the rest.
+                if std::mem::take(&mut link.has_split_failed) {
+                    self.skip_unit();
+                }
+                return false;
+            }
             (b'1', Some(Owed::Parse(_))) => {
                 if let Some(Owed::Parse(statement)) = link.answered() {
                     self.forget(&statement.name);
@@ -108,7 +138,7 @@ impl Session {
                 let statement = self.statements.get(name).cloned();
                 match &statement {
                     Some(statement) => self.run(role, &statement.traits(conditions.catalog), conditions),
-                    None => self.run(role, &Traits::write(sql::HIDDEN), conditions),
+                    None => self.run(role, &Traits::write(HIDDEN), conditions),
                 }
                 if *is_unnamed {
                     link.bound = statement.filter(|statement| !statement.name.is_empty());
@@ -177,28 +207,48 @@ impl Session {
             return;
         }
         // `select set_config` is a `SET`.
-        if traits.kind == Kind::Read && (traits.has(sql::HIDES) || !traits.has(sql::CHANGES | sql::RELEASES))
-        {
+        if traits.kind == Kind::Read && (traits.has(HIDES | DERIVED) || !traits.has(CHANGES_SESSION)) {
             let why = self.declined.take().or_else(|| self.obstacle(traits, conditions));
-            self.state.wants_inspection |= why == Some(Obstacle::Session) && self.state.known().is_none();
             self.news.reads.push(why.or(Some(Obstacle::Protocol)));
+            if conditions.uses_replicas {
+                self.news.hindrance = self.hindrance(why, traits).or(self.news.hindrance.take());
+            }
         }
-        // Any name in it may be that of a new function.
-        let is_unseen = !conditions.is_catalog_current && matches!(traits.kind, Kind::Read | Kind::Write);
-        self.state
-            .apply(traits, traits.effects | if is_unseen { sql::UNSEEN } else { 0 });
-        for name in &traits.deallocated {
-            self.statements.remove(name);
+        // Any name in it may have got another meaning.
+        let unseen = match traits.kind {
+            _ if conditions.knows(traits) => 0,
+            _ if traits.has(UNKNOWN) => PARTS | VOLATILE | WRITES,
+            _ if traits.has(DERIVED) => PARTS | VOLATILE,
+            Kind::Read | Kind::Write => PARTS & !(SETS | SETS_ANY) | VOLATILE,
+            Kind::Neutral | Kind::Control => 0,
+        };
+        self.state.apply(traits, traits.effects | unseen);
+        self.statements.leaving.extend(traits.deallocated.iter().cloned());
+        // A replica can be given settings.
+        let needs_primary = NEEDS_PRIMARY & !(SETS | SETS_LOCALLY | releases(PREPARES)) | ISOLATES;
+        self.transaction.effects |= traits.effects | unseen & WRITES;
+        self.transaction.needs_primary |=
+            traits.kind > Kind::Read || traits.has(needs_primary) || unseen != 0;
+    }
+
+    fn hindrance(&self, why: Option<Obstacle>, traits: &Traits) -> Option<Hindrance> {
+        match why? {
+            Obstacle::Statement if traits.effects & NEEDS_PRIMARY == VOLATILE => Some(Hindrance::Volatile(
+                String::from_utf8_lossy(traits.word.as_ref()?).into_owned(),
+            )),
+            Obstacle::Transaction if self.state.found().is_impatient && !self.transaction.needs_primary => {
+                Some(Hindrance::IdleTimeout)
+            }
+            _ => None,
         }
-        let transaction = &mut self.transaction;
-        transaction.effects |= traits.effects;
-        transaction.needs_primary |= traits.kind > Kind::Read || traits.word.is_some() || is_unseen;
-        transaction.has_written |= traits.kind == Kind::Write || traits.has(sql::HIDES);
     }
 
     fn follow_primary(&mut self, message: Message<'_>) {
         match (message.kind(), message.content()) {
             (b'S', _) => self.state.tell(message),
+            (b'E', _) => self.state.failed(),
+            (b'C', b"ROLLBACK\0") => self.state.rolled_back(),
+            (b'C', b"DEALLOCATE\0") => self.statements.deallocated(),
             (b'C', b"DEALLOCATE ALL\0") => self.statements.remove_named(),
             (b'C', b"DISCARD ALL\0") => {
                 self.statements.remove_named();
@@ -207,6 +257,8 @@ impl Session {
             (b'C', tag) if self.status == b'I' || tag == b"COMMIT\0" => self.may_have_committed(),
             (b'Z', &[status]) => {
                 (self.status, self.declined) = (status, None);
+                self.state.ready(status != b'I');
+                self.statements.leaving.clear();
                 if status == b'I' {
                     self.may_have_committed();
                     self.transaction = Transaction::default();
@@ -217,22 +269,25 @@ impl Session {
     }
 
     fn may_have_committed(&mut self) {
-        let Transaction {
-            effects, has_written, ..
-        } = self.transaction;
+        let effects = self.transaction.effects;
+        let has_written = effects & WRITES != 0;
         self.news.has_written |= has_written;
-        self.news.is_asynchronous |=
-            has_written && (effects & sql::UNSYNCS != 0 || self.state.may_be_asynchronous());
-        self.news.has_defined |= effects & sql::DEFINES != 0;
+        self.news.is_asynchronous |= has_written
+            && (effects & UNSYNCS != 0 || self.starts_asynchronous || self.state.may_be_asynchronous());
+        self.news.has_defined |= effects & DEFINES != 0;
     }
 
     /// Handles the answer to an exchange of the proxy. True if the client gets the message all the same.
     fn own_answer(&mut self, link: &mut Link, role: Role, message: Message<'_>) -> bool {
         match (message.kind(), link.own.front_mut()) {
             (b'E', _) => link.has_own_failed = true,
-            (b'D', Some(Own::Inspect(findings))) => findings.add(message),
-            // The server has read its configuration again.
-            (b'S', Some(Own::Inspect(_))) => {
+            (b'D', Some(Own::Inspect(question))) => question.add(message),
+            (b'D', Some(Own::LastValue(value))) => {
+                let digits = frame::columns(message.content()).next().unwrap_or_default();
+                *value = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+            }
+            // The server has read its configuration again, or a failed transaction has undone a `SET`.
+            (b'S', Some(Own::Inspect(_) | Own::LastValue(_) | Own::Other)) if role == Role::Primary => {
                 self.state.tell(message);
                 return true;
             }
@@ -252,7 +307,15 @@ impl Session {
             std::mem::take(&mut link.has_own_failed),
             role,
         ) {
-            (Some(Own::Inspect(findings)), false, _) => self.state.inspected(*findings),
+            (Some(Own::Inspect(question)), has_failed, _) => {
+                let question = Some(*question).filter(|question| !has_failed && question.is_whole());
+                self.state.inspected(question, self.open_transaction());
+                if has_failed && self.status == b'T' && self.unit == Unit::Chosen {
+                    self.status = b'E';
+                    self.refuse(&Report::NOT_INSPECTED);
+                }
+            }
+            (Some(Own::LastValue(value)), false, _) => self.state.drew(value),
             (Some(Own::Restore), true, Role::Primary) => self.end(&Report::NOT_RESTORED),
             (Some(Own::Restore), true, Role::Replica) => link.last_words = Some(Vec::new()),
             (Some(Own::Prepare(statement)), false, Role::Replica) => {

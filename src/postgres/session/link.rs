@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
+use super::greeting::Greeting;
+use super::inspection::{self, Question, Settings};
 use super::peer::Peer;
-use super::state::{self, Findings, Greeting, SessionState};
+use super::state::SessionState;
 use super::statements::Statement;
 use crate::frame;
 use crate::sql::{Name, Traits};
@@ -14,6 +16,10 @@ pub(super) enum Owed {
     Parse(Rc<Statement>),
     /// A Parse or Close by which the proxy gives the server the unnamed statement of the session. The client does not see it.
     Repair,
+    /// A Describe after that, which shows whether a replica has the types that the client knows.
+    Check(Rc<Statement>),
+    /// A Sync by which the proxy ends what the primary has of a unit, so that a replica can take the rest.
+    Split,
     /// Of this statement, and whether to the unnamed portal.
     Bind(Name, bool),
     Describe(Subject),
@@ -45,7 +51,8 @@ pub(super) enum Subject {
 
 /// An exchange of the proxy itself, which ends with `ReadyForQuery`.
 pub(super) enum Own {
-    Inspect(Box<Findings>),
+    Inspect(Box<Question>),
+    LastValue(Option<i64>),
     Restore,
     Prepare(Rc<Statement>),
     Other,
@@ -69,6 +76,8 @@ pub(super) enum Unsynced {
     Nothing,
     /// Nothing that runs a statement.
     Preparation,
+    /// Nothing but `BEGIN`, after which a Sync ends no transaction.
+    Begin,
     Work,
 }
 
@@ -88,8 +97,10 @@ pub(super) struct Link {
     pub(super) bound: Option<Rc<Statement>>,
     /// Of a replica; the primary has all.
     pub(super) prepared: BTreeMap<Name, Rc<Statement>>,
-    /// Version of the session's settings that it has.
-    settings: Option<u64>,
+    /// The settings of the session that it has.
+    settings: Option<(u64, [Option<Settings>; 2])>,
+    /// What came before its [`Owed::Split`] has failed.
+    pub(super) has_split_failed: bool,
     /// The error with which the server has ended the connection.
     pub(super) last_words: Option<Vec<u8>>,
 }
@@ -104,7 +115,13 @@ impl Link {
 
     /// True if a statement of the client may be running, or may have run without its Sync.
     pub(super) fn is_working(&self) -> bool {
-        !self.owed.is_empty() || self.unsynced == Unsynced::Work || self.mode != Mode::Usual
+        !self.owed.is_empty() || self.unsynced >= Unsynced::Begin || self.mode != Mode::Usual
+    }
+
+    /// For a connection that is given up, and whose messages go to another.
+    pub(super) fn forget_work(&mut self) {
+        self.owed.clear();
+        (self.unsynced, self.mode) = (Unsynced::Nothing, Mode::Usual);
     }
 
     pub(super) fn is_quiet(&self) -> bool {
@@ -117,6 +134,7 @@ impl Link {
 
     /// Takes note of a message that is sent.
     pub(super) fn expect(&mut self, owed: Owed) {
+        let is_bind = |owed: &Owed| matches!(owed, Owed::Bind(..));
         match (self.mode, &owed) {
             (Mode::Skipping, Owed::Sync) => self.mode = Mode::Usual,
             (Mode::Copying, Owed::CopyEnd) => return self.mode = Mode::Usual,
@@ -125,13 +143,29 @@ impl Link {
             _ => {}
         }
         self.unsynced = match owed {
-            Owed::Sync | Owed::Query(_) => Unsynced::Nothing,
+            Owed::Sync | Owed::Split | Owed::Query(_) => Unsynced::Nothing,
+            Owed::Execute
+                if self.unsynced == Unsynced::Begin && self.owed.iter().rev().take(2).any(is_bind) =>
+            {
+                Unsynced::Begin
+            }
             Owed::Bind(..) | Owed::Execute => Unsynced::Work,
             Owed::CopyEnd => self.unsynced,
             _ => self.unsynced.max(Unsynced::Preparation),
         };
         self.has_unnamed |= owed.replaces_unnamed();
         self.owed.push_back(owed);
+    }
+
+    /// Ends the present unit without the client.
+    pub(super) fn split(&mut self) {
+        inspection::sync(&mut self.peer.output);
+        self.expect(Owed::Split);
+    }
+
+    /// True if the server will send a `ReadyForQuery` without another message.
+    pub(super) fn has_unit_under_way(&self) -> bool {
+        (self.owed.iter()).any(|owed| matches!(owed, Owed::Sync | Owed::Query(_)))
     }
 
     /// Takes the first message as answered.
@@ -164,10 +198,14 @@ impl Link {
         self.mode = Mode::Usual;
         if !matches!(self.owed.front(), None | Some(Owed::Query(_))) {
             let mut is_unsure = false;
-            while let Some(skipped) = self.owed.pop_front_if(|next| !matches!(next, Owed::Sync)) {
+            while let Some(skipped) = self
+                .owed
+                .pop_front_if(|next| !matches!(next, Owed::Sync | Owed::Split))
+            {
                 is_unsure |= skipped.replaces_unnamed();
             }
             self.has_unnamed &= !is_unsure || self.owed.iter().any(Owed::replaces_unnamed);
+            self.has_split_failed = matches!(self.owed.front(), Some(Owed::Split));
             if self.owed.is_empty() {
                 self.mode = Mode::Skipping;
             }
@@ -176,12 +214,21 @@ impl Link {
 
     /// Gives it the settings of the session, unless it has them.
     pub(super) fn restore(&mut self, state: &SessionState) {
-        let before = self.settings.replace(state.version);
-        if before != self.settings {
-            let exchanges = state.restore(&self.greeting, before.is_none(), &mut self.peer.output);
+        let wanted = (state.told_changes, state.settings());
+        let has =
+            (self.settings.as_ref()).map(|(told, settings)| (*told, settings.each_ref().map(Option::as_ref)));
+        if has != Some(wanted) {
+            let exchanges = inspection::restore(state, &self.greeting, has.is_none(), &mut self.peer.output);
+            self.settings = Some((wanted.0, wanted.1.map(Option::<&Settings>::cloned)));
             self.own.extend((0..exchanges).map(|_| Own::Restore));
             self.has_unnamed = false;
         }
+    }
+
+    /// Takes note of an exchange of the proxy, whose Sync also ends what the client has prepared.
+    pub(super) fn begin_own(&mut self, own: Own) {
+        self.unsynced = Unsynced::Nothing;
+        self.own.push_back(own);
     }
 
     pub(super) fn prepare(&mut self, statement: &Rc<Statement>) {
@@ -200,8 +247,9 @@ impl Link {
 
     /// Makes the server refuse another level of isolation, as it does after a read.
     pub(super) fn take_snapshot(&mut self) {
-        state::run(&mut self.peer.output, "select $1::text, $2::text", &[[b"", b""]]);
-        self.own.push_back(Own::Other);
+        inspection::run(&mut self.peer.output, "select", &[[]]);
+        inspection::sync(&mut self.peer.output);
+        self.begin_own(Own::Other);
     }
 
     /// Makes the open transaction fail, as an error of its own statement would have.

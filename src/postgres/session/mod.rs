@@ -4,24 +4,32 @@
 //! routed is one Query, or the messages up to a Sync, while no answer is owed. What the session has is changed only by answers,
 //! so in their order and only if the server has got that far.
 //!
-//! Invariants: nothing that the primary has got is sent again. A read is repeated only while its client has seen no byte of the
-//! answer. A session goes on at another primary only with all that it had.
+//! Invariants: nothing that may have written is sent again. Anything else is repeated only while its client has seen no byte of
+//! the answer. A session goes on at another server only with all that it had.
 
 mod answers;
+mod greeting;
+mod inspection;
 mod link;
 mod peer;
 mod reads;
+mod repeat;
 mod requests;
+#[cfg(test)]
+mod simulation;
 mod state;
 mod statements;
 
-use self::link::Link;
+pub use self::greeting::Greeting;
+use self::link::{Link, Own};
 pub use self::peer::Peer;
-pub use self::state::Greeting;
+use self::reads::Read;
+use self::repeat::Unanswered;
 use self::state::SessionState;
 use self::statements::Statements;
+use crate::effects::{BEGINS, DERIVED, DIFFERS, Effects, LISTENS, NEEDS_PRIMARY, RECALLS, UNKNOWN};
 use crate::frame;
-use crate::sql::{Name, Traits};
+use crate::sql::Traits;
 use crate::{Catalog, Obstacle, Report};
 
 /// Size of a full buffer, of the longest message that is passed on in one piece, and of what is kept back of a replica's answer.
@@ -65,6 +73,7 @@ pub enum Loss {
 /// What holds outside the session at one moment.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Conditions<'a> {
     /// Names of the database, as last loaded.
     pub catalog: &'a Catalog,
@@ -74,6 +83,10 @@ pub struct Conditions<'a> {
     pub uses_replicas: bool,
     /// True while transactions wait, so that a pipeline has to come to an end.
     pub is_held: bool,
+    /// True if the names are old because no others can be loaded, but nothing is known to have been defined since.
+    pub is_catalog_kept: bool,
+    /// True while the session is likely to end before an inspection or a second login has paid off.
+    pub is_brief: bool,
 }
 
 impl<'a> Conditions<'a> {
@@ -85,7 +98,15 @@ impl<'a> Conditions<'a> {
             is_catalog_current: false,
             uses_replicas: false,
             is_held: false,
+            is_catalog_kept: false,
+            is_brief: false,
         }
+    }
+
+    /// True if the catalog proves what a statement does. An old one says nothing about functions, views and policies.
+    const fn knows(&self, traits: &Traits) -> bool {
+        !traits.is_older_than(self.catalog)
+            && (self.is_catalog_current || (self.is_catalog_kept && !traits.has(DERIVED | UNKNOWN)))
     }
 }
 
@@ -101,6 +122,18 @@ pub struct News {
     pub is_asynchronous: bool,
     /// The catalog may have changed.
     pub has_defined: bool,
+    /// What has kept one of the reads on the primary, if an operator can remove that.
+    pub hindrance: Option<Hindrance>,
+}
+
+/// A needless cause for a read on the primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Hindrance {
+    /// This name is or calls a function that only reads, but is declared volatile.
+    Volatile(String),
+    /// The session has a short `idle_in_transaction_session_timeout`.
+    IdleTimeout,
 }
 
 /// State of the unit at the beginning of the client's input.
@@ -111,9 +144,10 @@ enum Unit {
     ForPrimary,
     /// For the primary, with leave.
     Admitted,
-    /// A read of so many bytes, and its prepared statement if that has a name.
-    Offered(usize, Name),
-    /// The replica is brought into the state for it.
+    Offered(Read),
+    /// The replica may have it, once the primary has answered what came before, and told the settings.
+    Chosen,
+    /// The replica is brought into the state for a read of so many bytes.
     Preparing(usize),
     /// The replica has it. It stays in the input for as long as it can be repeated.
     Tentative(usize),
@@ -126,9 +160,8 @@ enum Unit {
 /// What the open transaction has done.
 #[derive(Default)]
 struct Transaction {
-    effects: u8,
+    effects: Effects,
     needs_primary: bool,
-    has_written: bool,
     /// A replica has answered, so the primary may think that nothing has been read.
     has_read_elsewhere: bool,
 }
@@ -147,6 +180,14 @@ pub struct Session {
     unit: Unit,
     /// Of the unit's text, if that has been read already.
     lexed: Option<Traits>,
+    /// Effects of the statement that waits, while transactions are held.
+    next: Effects,
+    unanswered: Unanswered,
+    prepares_to_move: bool,
+    /// Its primary has not been given the `lastval` of the one before.
+    lacks_last_value: bool,
+    /// Its login has named `synchronous_commit`.
+    starts_asynchronous: bool,
     /// Why the shell or a replica has left the unit to the primary.
     declined: Option<Obstacle>,
     /// What ties the session to its server for good.
@@ -162,11 +203,10 @@ pub struct Session {
 }
 
 impl Session {
-    /// Begins after the primary's first `ReadyForQuery`.
+    /// Begins after the primary's first `ReadyForQuery`. Whether it uses replicas, the [`Conditions`] say.
     #[must_use]
-    pub fn new(primary: Greeting, uses_replicas: bool) -> Self {
-        let mut state = SessionState::new(primary.clone());
-        state.wants_inspection = uses_replicas;
+    pub fn new(primary: Greeting, _uses_replicas: bool) -> Self {
+        let state = SessionState::new(primary.clone());
         Self {
             client: Peer::default(),
             primary: Some(Link::new(primary)),
@@ -177,6 +217,11 @@ impl Session {
             transaction: Transaction::default(),
             unit: Unit::New,
             lexed: None,
+            next: 0,
+            unanswered: Unanswered::default(),
+            prepares_to_move: false,
+            lacks_last_value: false,
+            starts_asynchronous: false,
             declined: None,
             pinned: None,
             is_untracked: false,
@@ -191,6 +236,21 @@ impl Session {
     /// Keeps the session at its server, without which it would lose `what`.
     pub const fn pin(&mut self, what: &'static str) {
         self.pinned = Some(what);
+    }
+
+    /// Takes note that the options of its login may have turned `synchronous_commit` off.
+    pub const fn suspect_asynchronous(&mut self) {
+        self.starts_asynchronous = true;
+    }
+
+    /// Allows one more inspection that no read needs, or that is costly. To be called every few seconds.
+    pub const fn earn_inspection(&mut self) {
+        self.state.earn();
+    }
+
+    /// Has the primary asked for all that a planned switchover can carry over, as soon as there is no transaction.
+    pub const fn prepare_to_move(&mut self) {
+        self.prepares_to_move = true;
     }
 
     /// Only passes messages on from now, as replication needs it.
@@ -221,7 +281,8 @@ impl Session {
 
     /// Takes all that can be passed on.
     pub fn advance(&mut self, conditions: &Conditions<'_>) -> Step {
-        self.state.follow(conditions.catalog);
+        self.state
+            .follow(conditions.catalog, conditions.is_catalog_current);
         self.take_answers(Role::Replica, conditions);
         if self.replica.as_ref().is_some_and(|replica| replica.is_gone()) {
             self.lose_replica();
@@ -247,9 +308,9 @@ impl Session {
             );
         }
         // The answer that has just come may be that to DDL.
-        let is_catalog_current = conditions.is_catalog_current && !self.news.has_defined;
         let step = self.take_requests(&Conditions {
-            is_catalog_current,
+            is_catalog_current: conditions.is_catalog_current && !self.news.has_defined,
+            is_catalog_kept: conditions.is_catalog_kept && !self.news.has_defined,
             ..*conditions
         });
         if self.has_ended
@@ -310,7 +371,51 @@ impl Session {
     /// What the session would lose with its server.
     #[must_use]
     pub fn bond(&self) -> Option<&'static str> {
-        self.pinned.or(self.state.bond()).or(self
+        self.bond_but_for(0)
+    }
+
+    /// What it would lose although it [leaves](Self::leave_primary) in a pause.
+    #[must_use]
+    pub fn bond_in_pause(&self) -> Option<&'static str> {
+        self.bond_but_for(LISTENS)
+    }
+
+    /// True if it has a `LISTEN`.
+    #[must_use]
+    pub fn listens(&self) -> bool {
+        !self.state.channels.is_empty()
+    }
+
+    /// True between `BEGIN` and its end.
+    #[must_use]
+    pub const fn has_transaction(&self) -> bool {
+        self.status != b'I'
+    }
+
+    /// True while the primary has a statement of the client.
+    #[must_use]
+    pub fn is_at_primary(&self) -> bool {
+        self.is_untracked
+            || self
+                .primary
+                .as_ref()
+                .is_some_and(|primary| !primary.owed.is_empty())
+    }
+
+    /// True if the statement that is held is a `BEGIN`.
+    #[must_use]
+    pub const fn waits_to_begin(&self) -> bool {
+        self.next & BEGINS != 0
+    }
+
+    /// True if it only asks for the ID that the session has just drawn, which another server would not know.
+    #[must_use]
+    pub const fn waits_to_recall(&self) -> bool {
+        self.next & RECALLS != 0 && self.next & (NEEDS_PRIMARY | BEGINS) & !(RECALLS | DIFFERS) == 0
+    }
+
+    fn bond_but_for(&self, keeps: Effects) -> Option<&'static str> {
+        self.pinned.or(self.state.bond(keeps)).or(self
             .statements
             .is_incomplete
             .then_some("more prepared statements than the proxy keeps"))
@@ -327,6 +432,7 @@ impl Session {
             return;
         }
         self.client.shrink();
+        self.unanswered.shrink();
         for link in self.primary.iter_mut().chain(&mut self.replica) {
             link.peer.shrink();
             link.owed.shrink_to(8);
@@ -342,8 +448,12 @@ impl Session {
             self.statements
                 .named()
                 .for_each(|statement| link.prepare(statement));
-            // Its defaults may differ.
-            self.state.wants_inspection |= self.state.known().is_some();
+            if self.listens() {
+                inspection::listen(&self.state.channels, &mut link.peer.output);
+                link.begin_own(Own::Restore);
+            }
+            self.state.moved();
+            (self.lacks_last_value, self.is_primary_spared) = (self.state.last_value.is_some(), false);
         }
         *self.link(role) = Some(link);
     }
@@ -357,7 +467,12 @@ impl Session {
     pub fn refuse(&mut self, report: &Report) {
         report.write(&mut self.client.output, b'E', b"ERROR");
         self.fail_transaction();
+        self.skip_unit();
+    }
+
+    fn skip_unit(&mut self) {
         (self.unit, self.lexed, self.declined, self.is_cancelled) = (Unit::Refused, None, None, false);
+        self.next = 0;
     }
 
     fn fail_transaction(&mut self) {
@@ -374,11 +489,10 @@ impl Session {
 
     /// Cancels a statement that waits here. For one that runs, it returns the server and the key for that.
     pub fn cancel(&mut self) -> Option<(Role, Vec<u8>)> {
-        let is_at_primary = self.is_untracked
-            || self
-                .primary
-                .as_ref()
-                .is_some_and(|primary| !primary.owed.is_empty());
+        // The rest of a unit that the primary has begun cannot be refused here.
+        let is_begun = self.primary.as_ref().is_some_and(|primary| primary.is_working());
+        let is_at_primary = (self.is_untracked || is_begun) && self.unit != Unit::Chosen;
+        self.unanswered.give_up();
         self.is_cancelled = !is_at_primary && !self.client.input.is_empty();
         let role = is_at_primary
             .then_some(Role::Primary)
@@ -388,9 +502,24 @@ impl Session {
 
     /// Gives up the connection to the primary. True if the session can go on with another.
     pub fn lose_primary(&mut self, loss: Loss) -> bool {
+        self.give_up_primary(loss, 0)
+    }
+
+    /// The same while nobody can write. A session that [listens](Self::listens) needs its next primary before anybody does.
+    pub fn leave_primary(&mut self) -> bool {
+        self.give_up_primary(Loss::Server, LISTENS)
+    }
+
+    fn give_up_primary(&mut self, loss: Loss, keeps: Effects) -> bool {
         let Some(primary) = &mut self.primary else {
             return true;
         };
+        let repeated = self.unanswered.take().filter(|_| primary.is_working());
+        if let Some(bytes) = &repeated {
+            primary.forget_work();
+            self.client.put_back(bytes);
+            (self.unit, self.lexed) = (Unit::New, None);
+        }
         if let Some(error) = primary.last_words.take().filter(|_| loss == Loss::Session) {
             self.end_with(&error);
         } else if primary.is_working() || primary.peer.is_inside_message() || self.client.is_inside_message()
@@ -398,12 +527,8 @@ impl Session {
             self.end(&Report::UNKNOWN_OUTCOME);
         } else if self.status != b'I' {
             self.end(&Report::ROLLED_BACK);
-        } else if let Some(what) = self.bond() {
-            self.end(&Report::new(
-                "08006",
-                &format!("the session has lost its server, and with it {what}"),
-                "Connect again.",
-            ));
+        } else if let Some(what) = self.bond_but_for(keeps) {
+            self.end(&Report::lost(what));
         } else if self.unit == Unit::Admitted {
             self.unit = Unit::ForPrimary;
         }

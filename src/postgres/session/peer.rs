@@ -63,6 +63,13 @@ impl Peer {
         self.output.advance(count);
     }
 
+    /// Makes bytes that were taken from the input its beginning again.
+    pub(super) fn put_back(&mut self, bytes: &[u8]) {
+        let rest = std::mem::replace(&mut self.input, bytes.into());
+        self.input.extend_from_slice(&rest);
+        (self.is_starved, self.has_grown) = (false, true);
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.output().len() >= PIECE
     }

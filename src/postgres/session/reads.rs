@@ -1,82 +1,124 @@
 //! Reads on the replica: which units they are, and their way back to the primary.
 //!
 //! A transaction always lives on the primary. Under READ COMMITTED each statement takes a new snapshot anyway, so its reads can
-//! go to a replica one by one until it does anything else.
+//! go to a replica one by one until it does anything else than read or set.
 
 use std::rc::Rc;
 
 use bytes::Buf as _;
 
+use super::link::Unsynced;
+use super::state::Readiness;
 use super::statements;
-use super::{Conditions, PIECE, Session, Unit};
+use super::{Conditions, PIECE, Role, Session, Unit};
+use crate::effects::{Effects, TIMED, WANTS_REPLICA};
 use crate::frame::{self, Message};
-use crate::sql::{self, Kind, Name, Traits};
+use crate::sql::{Kind, Name, Traits};
 use crate::{Obstacle, Report};
 
+/// A unit that a replica can answer.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Read {
+    length: usize,
+    /// Its prepared statement, if that has a name.
+    name: Name,
+    effects: Effects,
+}
+
 impl Session {
-    /// Why the session or the text keeps a read from replicas.
-    pub(super) fn obstacle(&self, traits: &Traits, conditions: &Conditions<'_>) -> Option<Obstacle> {
-        let known = self
-            .state
-            .known()
-            .filter(|known| !known.needs_primary && self.pinned.is_none());
-        let is_open = self.status != b'I';
-        Some(match known {
-            _ if !conditions.uses_replicas => Obstacle::Consistency,
-            _ if traits.word.is_some() => Obstacle::Statement,
-            _ if is_open
-                && (self.status == b'E' || self.transaction.needs_primary || traits.has(sql::TIMED)) =>
-            {
-                Obstacle::Transaction
-            }
-            _ if !conditions.is_catalog_current => Obstacle::Catalog,
-            None => Obstacle::Session,
-            Some(known) if is_open && known.needs_whole_transactions => Obstacle::Transaction,
-            Some(_) if traits.statements > 1 => Obstacle::Protocol,
-            Some(_) => return None,
-        })
+    /// Effects of the open transaction, if there is one.
+    pub(super) fn open_transaction(&self) -> Option<Effects> {
+        (self.status != b'I').then_some(self.transaction.effects)
     }
 
-    fn is_for_replica(&self, traits: &Traits, conditions: &Conditions<'_>) -> bool {
-        traits.kind == Kind::Read && self.obstacle(traits, conditions).is_none()
+    /// Why the session or the text keeps a read from replicas.
+    pub(super) fn obstacle(&self, traits: &Traits, conditions: &Conditions<'_>) -> Option<Obstacle> {
+        if !conditions.uses_replicas {
+            return Some(Obstacle::Consistency);
+        }
+        let (is_open, found) = (self.status != b'I', self.state.found());
+        Some(
+            match self.state.readiness(traits.effects, self.open_transaction()) {
+                _ if traits.needs_primary() => Obstacle::Statement,
+                _ if is_open
+                    && (self.status == b'E' || self.transaction.needs_primary || traits.has(TIMED)) =>
+                {
+                    Obstacle::Transaction
+                }
+                _ if !conditions.knows(traits) => Obstacle::Catalog,
+                _ if self.pinned.is_some() => Obstacle::Session,
+                Readiness::No => Obstacle::Session,
+                Readiness::Ready if is_open && (found.keeps_snapshot || found.is_impatient) => {
+                    Obstacle::Transaction
+                }
+                _ if traits.statements > 1 => Obstacle::Protocol,
+                _ if conditions.is_brief && !traits.has(WANTS_REPLICA) => Obstacle::NewSession,
+                _ => return None,
+            },
+        )
     }
 
     /// Decides about the unit with which the input begins. It stays new while it may become a read: no server answers before a
     /// Sync or a Flush.
     pub(super) fn plan(&mut self, input: &[u8], conditions: &Conditions<'_>) -> Unit {
-        let (mut length, mut last, mut name) = (0, None, Name::new());
+        let mut read = Read::default();
+        let (mut portal, mut has_parsed, mut has_executed, mut is_flushed) = (None, false, false, false);
+        let is_synced = (self.primary.as_ref()).is_none_or(|primary| primary.unsynced == Unsynced::Nothing);
         loop {
-            let message = match Message::first(&input[length..], PIECE) {
-                Ok(None) => return Unit::New,
-                Ok(Some(message)) if length + message.bytes().len() <= PIECE => message,
+            let message = match Message::first(&input[read.length..], PIECE) {
+                Ok(None) if !is_flushed => return Unit::New,
+                Ok(Some(message)) if read.length + message.bytes().len() <= PIECE => message,
                 _ => return Unit::ForPrimary,
             };
-            length += message.bytes().len();
-            let fits = match (last, message.kind(), message.content()) {
-                (None, b'Q', _) | (None, b'P', [0, ..]) => {
+            let (is_first, mut content) = (read.length == 0, message.content());
+            read.length += message.bytes().len();
+            let mut takes = |session: &Self, traits: &Traits| {
+                read.effects |= traits.effects;
+                traits.kind == Kind::Read && session.obstacle(traits, conditions).is_none()
+            };
+            let fits = match (message.kind(), content) {
+                (kind @ b'Q', _) | (kind @ b'P', [0, ..]) if is_first && (is_synced || kind == b'P') => {
                     let traits = self.lex(message, conditions);
-                    let fits = self.is_for_replica(&traits, conditions);
-                    self.lexed = Some(traits);
+                    let fits = takes(self, &traits);
+                    (self.lexed, has_parsed) = (Some(traits), true);
                     fits
                 }
-                (None, b'B', [0, rest @ ..]) => {
-                    name = statements::name(&mut &*rest);
-                    self.statements.get(&name).is_some_and(|statement| {
-                        statement.parse.is_some()
-                            && !statement.has_changed.get()
-                            && self.is_for_replica(&statement.traits(conditions.catalog), conditions)
-                    })
+                (b'P', [0, ..]) if has_parsed => takes(self, &self.traits_of(message, conditions)),
+                (b'B', _) => {
+                    let (bound, name) = (frame::text(&mut content), statements::name(&mut content));
+                    let is_prepared = (has_parsed && name.is_empty())
+                        || ((portal.is_none() || name == read.name)
+                            && self
+                                .upcoming(self.primary.as_deref(), &name)
+                                .is_some_and(|statement| {
+                                    statement.parse.is_some()
+                                        && !statement.has_changed.get()
+                                        && takes(self, &statement.traits(conditions.catalog))
+                                }));
+                    if !name.is_empty() {
+                        read.name = name;
+                    }
+                    portal = Some(bound);
+                    // In a transaction a portal outlasts the unit.
+                    is_prepared && (bound.is_empty() || self.status == b'I')
                 }
-                (Some(b'P'), b'D', b"S\0") | (Some(b'B'), b'D', b"P\0") => continue,
-                (Some(b'P'), b'B', [0, 0, ..]) | (Some(b'E'), b'S', []) => true,
-                // In a transaction the client could ask for further rows.
-                (Some(b'B'), b'E', [0, limit @ ..]) => self.status == b'I' || limit == [0; 4],
+                (b'D', b"S\0") => has_parsed,
+                (b'D' | b'C', [b'P', name @ .., 0]) => portal == Some(name),
+                (b'E', _) => {
+                    has_executed = true;
+                    portal == Some(frame::text(&mut content)) && (self.status == b'I' || content == [0; 4])
+                }
+                (b'H', []) => {
+                    is_flushed = true;
+                    !is_first
+                }
+                (b'S', []) => has_executed,
                 _ => false,
             };
             match message.kind() {
                 _ if !fits => return Unit::ForPrimary,
-                b'Q' | b'S' => return Unit::Offered(length, name),
-                kind => last = Some(kind),
+                b'Q' | b'S' => return Unit::Offered(read),
+                _ => {}
             }
         }
     }
@@ -88,7 +130,48 @@ impl Session {
 
     /// Lets the read go to the replica.
     pub fn use_replica(&mut self) {
-        let (Unit::Offered(length, name), Some(replica)) = (&self.unit, &mut self.replica) else {
+        let (Unit::Offered(read), Some(_)) = (&self.unit, &self.replica) else {
+            return self.decline(Obstacle::NoReplica);
+        };
+        let read = read.clone();
+        if let Some(primary) = &mut self.primary
+            && primary.unsynced != Unsynced::Nothing
+        {
+            primary.split();
+            self.unit = Unit::Chosen;
+        } else if self.state.readiness(read.effects, self.open_transaction()) == Readiness::Ready {
+            self.prepare_replica(&read);
+        } else {
+            self.unit = Unit::Chosen;
+        }
+    }
+
+    /// Goes on with a read that has waited for the primary, whose answers may have changed everything.
+    pub(super) fn check_chosen_read(&mut self, conditions: &Conditions<'_>) {
+        let is_asked = (self.primary.as_ref())
+            .is_some_and(|primary| !primary.owed.is_empty() || !primary.own.is_empty());
+        if self.unit != Unit::Chosen || is_asked {
+            return;
+        }
+        if self.is_cancelled {
+            return self.refuse(&Report::CANCELLED);
+        }
+        let input = std::mem::take(&mut self.client.input);
+        let planned = self.plan(&input, conditions);
+        self.client.input = input;
+        let Unit::Offered(read) = planned else {
+            self.unit = Unit::ForPrimary;
+            return;
+        };
+        match self.state.readiness(read.effects, self.open_transaction()) {
+            Readiness::Ready => self.prepare_replica(&read),
+            Readiness::Ask(parts) if self.primary.is_some() => self.inspect(parts, true, conditions),
+            _ => self.decline(Obstacle::Session),
+        }
+    }
+
+    fn prepare_replica(&mut self, read: &Read) {
+        let Some(replica) = &mut self.replica else {
             return self.decline(Obstacle::NoReplica);
         };
         replica.restore(&self.state);
@@ -97,9 +180,9 @@ impl Session {
                 .get(&known.name)
                 .is_some_and(|own| Rc::ptr_eq(own, known))
         };
-        if !name.is_empty()
-            && !replica.prepared.get(name).is_some_and(is_current)
-            && let Some(statement) = self.statements.get(name)
+        if !read.name.is_empty()
+            && !replica.prepared.get(&read.name).is_some_and(is_current)
+            && let Some(statement) = self.statements.get(&read.name)
         {
             let closed: Vec<_> = replica
                 .prepared
@@ -110,7 +193,7 @@ impl Session {
             }
             replica.prepare(statement);
         }
-        self.unit = Unit::Preparing(*length);
+        self.unit = Unit::Preparing(read.length);
     }
 
     /// Sends the read once the replica is ready for it.
@@ -130,7 +213,7 @@ impl Session {
         let input = std::mem::take(&mut self.client.input);
         let mut rest = &input[..length];
         while let Ok(Some(message)) = Message::first(rest, PIECE) {
-            self.send(&mut replica, message, conditions);
+            self.send(&mut replica, Role::Replica, message, conditions);
             rest = &rest[message.bytes().len()..];
         }
         self.client.input = input;

@@ -1,13 +1,17 @@
 //! The messages of the client.
 
+use std::rc::Rc;
+
 use bytes::Buf as _;
 
+use super::inspection;
 use super::link::{Link, Mode, Owed, Own, Subject, Unsynced};
 use super::statements::{self, Statement};
-use super::{Conditions, PIECE, Session, Step, Unit};
+use super::{Conditions, PIECE, Role, Session, Step, Unit};
 use crate::Report;
+use crate::effects::{BEGINS, DEFINES, Effects, HIDDEN, ISOLATES, NEEDS_PRIMARY, PARTS, RECALLS, WRITES};
 use crate::frame::{self, Message};
-use crate::sql::{self, Kind, Traits};
+use crate::sql::{Kind, Traits};
 
 /// Longest text of SQL that is read to its end.
 const MAX_TEXT: usize = 1 << 20;
@@ -23,8 +27,13 @@ impl Session {
             {
                 return Step::Wait;
             }
+            self.check_chosen_read(conditions);
             self.send_prepared_read(conditions);
-            if self.is_at_replica() || self.is_primary_occupied() {
+            // A switchover does not wait for the replica, so neither does its inspection.
+            if self.prepares_to_move && self.is_at_replica() {
+                self.is_primary_occupied(conditions);
+            }
+            if self.is_at_replica() || self.unit == Unit::Chosen || self.is_primary_occupied(conditions) {
                 return Step::Wait;
             }
             let input = std::mem::take(&mut self.client.input);
@@ -38,15 +47,40 @@ impl Session {
     }
 
     /// True while the primary answers the proxy. Begins an inspection that is due.
-    fn is_primary_occupied(&mut self) -> bool {
+    fn is_primary_occupied(&mut self, conditions: &Conditions<'_>) -> bool {
         let Some(primary) = &mut self.primary else {
+            self.prepares_to_move = false;
             return false;
         };
-        if self.state.wants_inspection && self.status == b'I' && primary.is_quiet() && self.pinned.is_none() {
-            self.state.inspect(&mut primary.peer.output);
-            primary.own.push_back(Own::Inspect(Box::default()));
+        if self.status != b'I' || primary.is_working() || !primary.own.is_empty() {
+            return !primary.own.is_empty();
         }
-        !primary.own.is_empty()
+        let due = if std::mem::take(&mut self.prepares_to_move) && self.pinned.is_none() {
+            if self.state.has_drawn() {
+                inspection::ask_last_value(&mut primary.peer.output);
+                primary.begin_own(Own::LastValue(None));
+            }
+            self.state.due_in_pause(conditions.is_catalog_current)
+        } else if primary.is_quiet() && !conditions.is_brief && self.pinned.is_none() {
+            self.state
+                .due(conditions.uses_replicas, conditions.is_catalog_current)
+        } else {
+            None
+        };
+        if let Some(parts) = due {
+            self.inspect(parts, false, conditions);
+        }
+        self.primary
+            .as_ref()
+            .is_some_and(|primary| !primary.own.is_empty())
+    }
+
+    pub(super) fn inspect(&mut self, parts: Effects, is_for_read: bool, conditions: &Conditions<'_>) {
+        if let Some(primary) = &mut self.primary {
+            let mut question = self.state.question(parts, is_for_read, conditions.catalog);
+            question.send(&mut primary.peer.output);
+            primary.begin_own(Own::Inspect(Box::new(question)));
+        }
     }
 
     /// Handles the first message. Returns the number of bytes that are done with.
@@ -93,7 +127,10 @@ impl Session {
         }
         self.route(message, input, conditions)?;
         let mut primary = self.primary.take().ok_or(Step::Primary)?;
-        self.send(&mut primary, message, conditions);
+        if self.status == b'I' && !primary.is_working() {
+            self.unanswered.begin();
+        }
+        self.send(&mut primary, Role::Primary, message, conditions);
         (self.primary, self.unit, self.is_primary_spared) = (Some(primary), Unit::New, false);
         self.client.rest = (message.missing(), true);
         Ok(message.bytes().len())
@@ -113,29 +150,104 @@ impl Session {
         if self.unit == Unit::New
             && conditions.uses_replicas
             && self.pinned.is_none()
-            && primary.is_none_or(Link::is_quiet)
+            && primary.is_none_or(|primary| primary.mode == Mode::Usual && primary.unsynced < Unsynced::Work)
         {
             self.unit = self.plan(input, conditions);
-            if self.unit == Unit::New {
-                self.client.is_starved = true;
-                return Err(Step::Wait);
+            self.client.is_starved = self.unit == Unit::New;
+            // The read has to see what came before it.
+            if matches!(self.unit, Unit::Offered(_))
+                && self.primary.as_deref().is_some_and(Link::has_unit_under_way)
+            {
+                (self.unit, self.lexed) = (Unit::New, None);
+            }
+            match self.unit {
+                Unit::New => return Err(Step::Wait),
+                Unit::Offered(_) => return Err(Step::Replica),
+                _ => {}
             }
         }
-        if self
-            .lexed
-            .as_ref()
-            .is_some_and(|traits| traits.has(sql::ISOLATES))
-            && std::mem::take(&mut self.transaction.has_read_elsewhere)
-            && let Some(primary) = &mut self.primary
+        if matches!(self.unit, Unit::Offered(_)) {
+            return Err(Step::Replica);
+        }
+        let is_admitted = self.is_untracked || self.is_busy();
+        let may_need_more = self.transaction.has_read_elsewhere || self.lacks_last_value;
+        if !self.is_untracked && (may_need_more || (!is_admitted && conditions.is_held)) {
+            self.next = self.effects_of(message, conditions);
+        }
+        match &mut self.primary {
+            _ if !is_admitted => return Err(Step::Primary),
+            Some(primary) if may_need_more && !primary.is_working() => {
+                if self.next & ISOLATES != 0 && std::mem::take(&mut self.transaction.has_read_elsewhere) {
+                    primary.take_snapshot();
+                } else if self.next & RECALLS != 0
+                    && self.status != b'E'
+                    && std::mem::take(&mut self.lacks_last_value)
+                    && let Some(value) = self.state.last_value
+                {
+                    inspection::restore_last_value(value, &mut primary.peer.output);
+                    primary.begin_own(Own::Other);
+                }
+                if !primary.own.is_empty() {
+                    return Err(Step::Wait);
+                }
+            }
+            // The proxy's own statement can only follow the answers to a pipeline.
+            Some(primary)
+                if self.lacks_last_value
+                    && self.next & RECALLS != 0
+                    && primary.mode == Mode::Usual
+                    && primary.unsynced < Unsynced::Work =>
+            {
+                if primary.unsynced != Unsynced::Nothing {
+                    primary.split();
+                }
+                return Err(Step::Wait);
+            }
+            _ => {}
+        }
+        self.next = 0;
+        Ok(())
+    }
+
+    /// Effects of the statement in a message, if it has one.
+    fn effects_of(&mut self, message: Message<'_>, conditions: &Conditions<'_>) -> Effects {
+        match message.kind() {
+            b'Q' | b'P' => {
+                let traits = self.lex(message, conditions);
+                self.lexed.insert(traits).effects
+            }
+            b'B' => {
+                let mut content = message.content();
+                frame::text(&mut content);
+                let statement = self.upcoming(self.primary.as_deref(), &statements::name(&mut content));
+                statement.map_or(WRITES, |statement| statement.traits(conditions.catalog).effects)
+            }
+            _ => 0,
+        }
+    }
+
+    /// The statement that a name will have once the primary has answered; none if that is not known.
+    pub(super) fn upcoming<'a>(
+        &'a self,
+        primary: Option<&'a Link>,
+        name: &[u8],
+    ) -> Option<&'a Rc<Statement>> {
+        /// Keeps a long pipeline from taking quadratic time.
+        const MOST: usize = 16;
+        for (count, owed) in primary
+            .iter()
+            .flat_map(|primary| primary.owed.iter().rev())
+            .enumerate()
         {
-            primary.take_snapshot();
-            return Err(Step::Wait);
+            match owed {
+                Owed::Parse(statement) if *statement.name == *name => return Some(statement),
+                Owed::Close(Subject::Statement(closed)) if **closed == *name => return None,
+                Owed::Query(_) if name.is_empty() => return None,
+                _ if count >= MOST => return None,
+                _ => {}
+            }
         }
-        match self.unit {
-            Unit::Offered(..) => Err(Step::Replica),
-            _ if self.is_untracked || self.is_busy() => Ok(()),
-            _ => Err(Step::Primary),
-        }
+        self.statements.get(name)
     }
 
     /// Tells the client that a unit has ended which the primary has not seen.
@@ -144,26 +256,56 @@ impl Session {
         (self.unit, self.is_cancelled) = (Unit::New, false);
     }
 
-    pub(super) fn send(&mut self, link: &mut Link, message: Message<'_>, conditions: &Conditions<'_>) {
-        if !self.is_untracked
-            && let Some(owed) = self.owed_for(message, conditions)
-        {
+    pub(super) fn send(
+        &mut self,
+        link: &mut Link,
+        role: Role,
+        message: Message<'_>,
+        conditions: &Conditions<'_>,
+    ) {
+        let owed = (!self.is_untracked)
+            .then(|| self.owed_for(message, conditions))
+            .flatten();
+        let mut only_begins = false;
+        if role == Role::Primary && (self.unanswered.wants_more() || link.unsynced < Unsynced::Begin) {
+            let is_harmless = match &owed {
+                Some(Owed::Query(Some(traits))) => is_harmless(traits, conditions),
+                Some(Owed::Bind(name, _)) => self.upcoming(Some(link), name).is_some_and(|statement| {
+                    let traits = statement.traits(conditions.catalog);
+                    only_begins = traits.effects == BEGINS && link.unsynced < Unsynced::Begin;
+                    is_harmless(&traits, conditions)
+                }),
+                _ => matches!(message.kind(), b'P' | b'D' | b'E' | b'C' | b'S' | b'H') && !self.is_untracked,
+            };
+            self.unanswered.add(message, is_harmless);
+        }
+        if let Some(owed) = owed {
             if let Owed::Bind(name, _) | Owed::Describe(Subject::Statement(name)) = &owed
                 && name.is_empty()
                 && !link.has_unnamed
             {
-                let repair = self
-                    .statements
-                    .get(name)
-                    .map_or(Some(CLOSE_UNNAMED), |unnamed| unnamed.parse.as_deref());
-                if let Some(repair) = repair {
-                    link.peer.output.extend_from_slice(repair);
-                    link.expect(Owed::Repair);
-                }
+                self.repair_unnamed(link, role);
             }
             link.expect(owed);
+            if only_begins && link.mode == Mode::Usual {
+                link.unsynced = Unsynced::Begin;
+            }
         }
         link.peer.output.extend_from_slice(message.bytes());
+    }
+
+    /// Gives a server the unnamed statement of the session.
+    fn repair_unnamed(&self, link: &mut Link, role: Role) {
+        let unnamed = self.statements.get(b"");
+        let Some(repair) = unnamed.map_or(Some(CLOSE_UNNAMED), |unnamed| unnamed.parse.as_deref()) else {
+            return;
+        };
+        link.peer.output.extend_from_slice(repair);
+        link.expect(Owed::Repair);
+        if let Some(unnamed) = unnamed.filter(|unnamed| role == Role::Replica && unnamed.is_described()) {
+            frame::write(&mut link.peer.output, b'D', &[b"S\0"]);
+            link.expect(Owed::Check(Rc::clone(unnamed)));
+        }
     }
 
     fn owed_for(&mut self, message: Message<'_>, conditions: &Conditions<'_>) -> Option<Owed> {
@@ -200,21 +342,31 @@ impl Session {
 
     /// Traits of a Query or a Parse.
     pub(super) fn lex(&mut self, message: Message<'_>, conditions: &Conditions<'_>) -> Traits {
-        self.lexed.take().unwrap_or_else(|| {
-            let text = text_of(message);
-            let mut traits = Traits::of(text, conditions.catalog);
-            if message.missing() > 0 || !self.state.told.can_lex(text) {
-                traits.kind = Kind::Write;
-                // The rest of a script may set anything.
-                traits.effects |= if message.missing() > 0 && traits.statements > 1 {
-                    sql::HIDDEN | sql::DEFINES
-                } else {
-                    sql::UNSEEN
-                };
-            }
-            traits
-        })
+        (self.lexed.take())
+            .filter(|traits| !traits.is_older_than(conditions.catalog))
+            .unwrap_or_else(|| self.traits_of(message, conditions))
     }
+
+    pub(super) fn traits_of(&self, message: Message<'_>, conditions: &Conditions<'_>) -> Traits {
+        let text = text_of(message);
+        let mut traits = Traits::of(text, conditions.catalog);
+        if message.missing() > 0 || !self.state.told.can_lex(text) {
+            traits.kind = Kind::Write;
+            // The rest of a script may set anything.
+            traits.effects |= if message.missing() > 0 && traits.statements > 1 {
+                HIDDEN | DEFINES
+            } else {
+                PARTS | WRITES
+            };
+        }
+        traits
+    }
+}
+
+/// True for what a replica could have answered, and for what leaves nothing outside its session, such as `BEGIN`.
+fn is_harmless(traits: &Traits, conditions: &Conditions<'_>) -> bool {
+    traits.kind == Kind::Neutral
+        || (traits.kind == Kind::Read && !traits.has(NEEDS_PRIMARY) && conditions.knows(traits))
 }
 
 fn text_of(message: Message<'_>) -> &[u8] {

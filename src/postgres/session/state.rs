@@ -1,138 +1,76 @@
 //! What a session has at its primary. The server is asked for that, because `SET` can fail or be rolled back.
 //!
-//! Invariant: a client's text reaches the proxy's own statements only as a parameter.
+//! It is asked when the answer matters, and only for what may have changed: before a read goes to a replica, in a pause, and
+//! otherwise as far as a small budget goes. A crash ends a session of which something is not known.
 
-use std::fmt::Write as _;
+use std::rc::Rc;
 
-use bytes::BytesMut;
-
+use super::greeting::Greeting;
+use super::inspection::{Findings, Question, ROLES, Settings};
 use crate::Catalog;
-use crate::frame::{self, Message};
-use crate::sql::{self, Name, Traits};
+use crate::effects::{
+    CURSORS, Effects, HIDES, LISTENS, LOCKS, PARTS, PREPARES, READS_ANY, READS_SETTINGS, SETS, SETS_ANY,
+    SETS_LOCALLY, TEMPORARY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, released,
+};
+use crate::frame::Message;
+use crate::sql::{Name, Traits};
 
-const INSPECT: &str = include_str!("inspect.sql");
-const RESET: &str = "set session authorization default; reset role; reset all\0";
-/// Values travel as the hexadecimal digits of the database's encoding, because that of the client is among them.
-const SET: &str = "select pg_catalog.set_config($1, pg_catalog.convert_from(pg_catalog.decode($2, 'hex'), pg_catalog.getdatabaseencoding()), false)";
-/// Own statements have a name, because a Query would destroy the client's unnamed one.
-const OWN: &[u8] = b"bellwether/own\0";
-/// Set last and in this order, because they take privileges away.
-const ROLES: [&[u8]; 2] = [b"session_authorization", b"role"];
-/// Settings by which clients write and read values. Every server gets those that the client was told.
-const FORMATS: [&[u8]; 5] = [
-    b"client_encoding",
-    b"standard_conforming_strings",
-    b"DateStyle",
-    b"IntervalStyle",
-    b"TimeZone",
-];
-const MAX_CUSTOM_NAMES: usize = 256;
-const MAX_SETTINGS_BYTES: usize = 1 << 20;
+const MAX_NAMES: usize = 512;
+/// Inspections that a session can save up, and those of them that are kept for its reads.
+const MAX_CREDIT: u8 = 12;
+const KEPT_FOR_READS: u8 = 2;
+/// `pg_settings` takes a millisecond, and listing locks stops the whole server for a moment.
+const COSTLY: Effects = SETS_ANY | LOCKS;
+const SETS_SOMETHING: Effects = SETS | SETS_LOCALLY;
 
-/// What a server has said at the login.
-#[derive(Clone, Default)]
-pub struct Greeting {
-    formats: [Name; FORMATS.len()],
-    key: Name,
-    is_standby: bool,
+/// Whether a replica can be brought into the state of the session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readiness {
+    Ready,
+    /// After an inspection of these parts.
+    Ask(Effects),
+    No,
 }
 
-impl Greeting {
-    /// Takes note of a message.
-    pub fn note(&mut self, message: Message<'_>) {
-        let mut content = message.content();
-        match message.kind() {
-            b'K' => self.key = content.into(),
-            b'S' => {
-                let (name, value) = (frame::text(&mut content), frame::text(&mut content));
-                self.is_standby |= (name, value) == (b"in_hot_standby", b"on");
-                if let Some(index) = FORMATS.iter().position(|known| *known == name) {
-                    self.formats[index] = value.into();
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Process ID and secret, for a cancel.
-    #[must_use]
-    pub fn key(&self) -> &[u8] {
-        &self.key
-    }
-
-    /// True if the server was in recovery. Those before version 14 do not tell.
-    #[must_use]
-    pub const fn is_standby(&self) -> bool {
-        self.is_standby
-    }
-
-    /// True if the lexer reads a text as the server does.
-    pub(super) fn can_lex(&self, text: &[u8]) -> bool {
-        let [encoding, standard_strings, ..] = &self.formats;
-        (&**encoding == b"UTF8" || text.is_ascii())
-            && (&**standard_strings == b"on" || !text.contains(&b'\\'))
-    }
-}
-
-/// The result of an inspection.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(super) struct Findings {
-    settings: Vec<(Name, Vec<u8>)>,
-    /// What no other server would have.
-    held: Option<&'static str>,
-    is_too_large: bool,
-    /// The client has set something that `RESET ALL` would undo.
-    has_own_settings: bool,
-    pub(super) needs_primary: bool,
-    /// A transaction keeps its snapshot, or would be ended for seeming idle.
-    pub(super) needs_whole_transactions: bool,
-    pub(super) is_asynchronous: bool,
-}
-
-impl Findings {
-    pub(super) fn add(&mut self, row: Message<'_>) {
-        let mut columns = frame::columns(row.content());
-        let size: usize = self.settings.iter().map(|(_, value)| value.len()).sum();
-        match columns
-            .next()
-            .zip(columns.next())
-            .filter(|_| size < MAX_SETTINGS_BYTES)
-        {
-            Some((b"", b"temporary")) => (self.held, self.needs_primary) = (Some("a temporary object"), true),
-            Some((b"", b"lock")) => self.held = Some("an advisory lock"),
-            Some((b"", b"listen")) => self.held = Some("a LISTEN"),
-            Some((b"", b"cursor")) => self.held = Some("a held cursor"),
-            Some((b"", b"prepare")) => self.held = Some("a statement from PREPARE"),
-            Some((b"", b"asynchronous")) => self.is_asynchronous = true,
-            Some((b"", b"serializable")) => self.needs_primary = true,
-            Some((b"", _)) => self.needs_whole_transactions = true,
-            Some((name, value)) => {
-                let is_unset = value.is_empty() && name.contains(&b'.');
-                self.has_own_settings |=
-                    columns.next() == Some(b"session") && !is_unset && !ROLES.contains(&name);
-                self.settings.push((name.into(), value.into()));
-            }
-            None => self.is_too_large = true,
-        }
-    }
-}
-
-#[derive(Default)]
 pub(super) struct SessionState {
-    /// What the client was told.
+    /// What the client was told, and the number of its changes.
     pub(super) told: Greeting,
+    pub(super) told_changes: u64,
     /// Of the last inspection.
-    findings: Option<Findings>,
-    /// Effects since then; `HIDES` outlasts inspections.
-    effects: u8,
-    /// Names of settings that `pg_settings` does not list.
-    custom: Vec<Name>,
-    /// Counts changes of the settings; 0 for those of a new connection.
-    pub(super) version: u64,
-    /// True if the client may have set something, and so a reset may change something.
+    findings: Findings,
+    /// Of an inspection after a `SET` in the open transaction.
+    in_transaction: Option<Findings>,
+    /// What its login has given it; none until all settings have been listed.
+    defaults: Option<Settings>,
+    /// The parts in which it has something that no other server would have.
+    held: Effects,
+    pub(super) channels: Vec<Name>,
+    /// The parts that may have changed since they were asked for, with `HIDES`, `UNSYNCS` and `VOLATILE`.
+    pending: Effects,
+    /// What its temporary functions do, which no catalog has.
+    temporary_code: Effects,
+    /// Settings that it has set.
+    names: Vec<Name>,
+    /// The server has answered for all present names, so that the question will not fail a transaction.
+    is_proven: bool,
+    /// The server's own values may have changed.
+    is_stale: bool,
+    /// Code that nobody has seen may have set what the catalog names.
+    has_written: bool,
+    /// It has called something that the catalog lacks, and no current one has been seen since.
+    is_ahead_of_catalog: bool,
+    /// The client may have set something, and so `RESET ALL` may change something.
     is_altered: bool,
-    pub(super) wants_inspection: bool,
+    is_resetting: bool,
+    /// The statement that runs sets something.
+    is_setting: bool,
+    has_failed: bool,
+    spent: u8,
+    /// What `lastval` gave at the last inspection in a pause, and whether it may have changed since.
+    pub(super) last_value: Option<i64>,
+    has_drawn: bool,
     /// Version of the catalog that was last seen.
     catalog: u64,
 }
@@ -145,150 +83,248 @@ impl SessionState {
         }
     }
 
-    pub(super) fn apply(&mut self, traits: &Traits, mut effects: u8) {
-        for name in &traits.settings {
-            match self.custom.len() < MAX_CUSTOM_NAMES && name.len() <= 256 {
-                _ if self.custom.contains(name) => {}
-                true => self.custom.push(name.clone()),
-                false => effects |= sql::HIDES,
+    /// Takes note of a statement that begins to run at the primary.
+    pub(super) fn apply(&mut self, traits: &Traits, mut effects: Effects) {
+        self.is_setting = effects & SETS_SOMETHING != 0;
+        if self.is_setting {
+            self.in_transaction = None;
+            for name in &traits.settings {
+                effects |= self.learn(name);
             }
         }
-        if effects & sql::CHANGES != 0 || (effects & sql::RELEASES != 0 && self.is_altered) {
-            self.effects |= effects | sql::CHANGES;
-            self.is_altered = true;
-            // A session that stays bound anyway is asked only when a read needs it.
-            self.wants_inspection |= self.effects & sql::HIDES == 0;
+        if effects & TEMPORARY != 0 {
+            self.temporary_code |= effects & PARTS;
+        }
+        let mut releases = released(effects) & self.held;
+        if releases & TEMPORARY != 0 {
+            releases |= self.temporary_code;
+        }
+        if released(effects) & SETS != 0 && self.is_altered {
+            (releases, self.is_resetting) = (releases | SETS, true);
+        }
+        if effects & (SETS | SETS_ANY) != 0 {
+            (self.is_altered, self.is_resetting) = (true, false);
+        }
+        self.pending |= releases | effects & (PARTS | HIDES | VOLATILE);
+        if effects & SETS != 0 {
+            self.pending |= effects & UNSYNCS;
+        }
+        self.has_written |= effects & (WRITES | VOLATILE) != 0;
+        self.has_drawn |= effects & WRITES != 0;
+        self.is_ahead_of_catalog |= effects & UNKNOWN != 0;
+    }
+
+    fn learn(&mut self, name: &Name) -> Effects {
+        match self.names.len() < MAX_NAMES {
+            _ if self.names.contains(name) => {}
+            true => {
+                self.names.push(name.clone());
+                self.is_proven = false;
+            }
+            false => return HIDES,
+        }
+        0
+    }
+
+    /// Takes note of an error. The name of a `SET` that fails may be one that the role cannot read either.
+    pub(super) fn failed(&mut self) {
+        self.is_resetting = false;
+        if std::mem::take(&mut self.is_setting) {
+            self.names.retain(|name| name.contains(&b'.'));
+            self.pending |= SETS_ANY;
         }
     }
 
-    /// A new catalog may mean that the server has read its configuration again.
-    pub(super) fn follow(&mut self, catalog: &Catalog) {
-        self.wants_inspection |= std::mem::replace(&mut self.catalog, catalog.version) != catalog.version
-            && self.known().is_some();
+    /// A `RESET ALL` before it is undone.
+    pub(super) const fn rolled_back(&mut self) {
+        self.is_resetting = false;
+    }
+
+    /// Takes note of a `ReadyForQuery` that the client gets.
+    pub(super) fn ready(&mut self, is_in_transaction: bool) {
+        self.is_setting = false;
+        self.is_altered &= !std::mem::take(&mut self.is_resetting) || is_in_transaction;
+        if !is_in_transaction {
+            self.in_transaction = None;
+        }
+    }
+
+    /// A new catalog may name other settings, or mean that the server has read its configuration again.
+    pub(super) fn follow(&mut self, catalog: &Catalog, is_current: bool) {
+        self.is_ahead_of_catalog &= !is_current;
+        if std::mem::replace(&mut self.catalog, catalog.version) != catalog.version {
+            (self.is_proven, self.is_stale, self.in_transaction) = (false, true, None);
+        }
     }
 
     /// After `DISCARD ALL`.
     pub(super) fn discard(&mut self) {
-        self.effects &= !sql::HIDES;
-        self.wants_inspection |= self.is_altered;
-        if let Some(findings) = self
-            .findings
-            .as_mut()
-            .filter(|findings| findings.settings.iter().any(|(name, _)| ROLES.contains(&&**name)))
-        {
-            findings.settings.retain(|(name, _)| !ROLES.contains(&&**name));
-            self.version += 1;
+        let has_role =
+            (self.findings.own.iter()).any(|(name, value)| **name == *ROLES[1] && value != b"6e6f6e65");
+        if std::mem::take(&mut self.is_altered) || has_role || self.pending & (SETS | SETS_ANY) != 0 {
+            (self.findings.own, self.is_stale) = (Settings::default(), true);
+        }
+        (self.held, self.pending, self.temporary_code) = (0, 0, 0);
+        self.is_ahead_of_catalog = false;
+        (self.channels, self.last_value, self.has_drawn) = (Vec::new(), None, false);
+    }
+
+    /// Takes note of another connection to a primary, which gets what is known.
+    pub(super) fn moved(&mut self) {
+        self.is_stale = true;
+        self.is_altered |= self.defaults.is_some();
+        if std::mem::take(&mut self.has_drawn) {
+            self.last_value = None;
         }
     }
 
-    /// The findings, if nothing has happened since.
-    pub(super) fn known(&self) -> Option<&Findings> {
-        self.findings
-            .as_ref()
-            .filter(|_| self.effects & sql::CHANGES == 0)
+    pub(super) const fn earn(&mut self) {
+        self.spent = self.spent.saturating_sub(1);
     }
 
-    pub(super) fn may_be_asynchronous(&self) -> bool {
-        self.effects & sql::UNSYNCS != 0
-            || self
-                .findings
-                .as_ref()
-                .is_some_and(|findings| findings.is_asynchronous)
+    /// `transaction` has the effects of the open transaction, if there is one.
+    pub(super) fn readiness(&self, read: Effects, transaction: Option<Effects>) -> Readiness {
+        if self.held & !self.pending & TEMPORARY != 0 || (read & READS_ANY != 0 && self.pending & HIDES != 0)
+        {
+            return Readiness::No;
+        }
+        let has_set = transaction.is_some_and(|effects| effects & SETS_SOMETHING != 0);
+        let parts =
+            self.pending & (SETS_ANY | TEMPORARY) | if self.defaults.is_some() { 0 } else { SETS_ANY };
+        let is_known = parts == 0
+            && (self.in_transaction.is_some()
+                || !(has_set
+                    || self.is_stale
+                    || self.pending & SETS != 0
+                    || (read & (READS_SETTINGS | READS_ANY) != 0 && self.has_written)));
+        let can_pay = self.spent < MAX_CREDIT || (parts & COSTLY == 0 && !self.has_failed);
+        match transaction {
+            _ if is_known && self.found().is_serializable => Readiness::No,
+            _ if is_known => Readiness::Ready,
+            Some(_) if !self.is_proven || (has_set && parts != 0) => Readiness::No,
+            _ if can_pay => Readiness::Ask(parts),
+            _ => Readiness::No,
+        }
     }
 
-    /// What the session would lose with its server.
-    pub(super) fn bond(&self) -> Option<&'static str> {
-        let held = self.findings.as_ref().and_then(|findings| findings.held);
-        held.or(
-            (self.effects & sql::HIDES != 0).then_some("whatever DO, CALL, a function or a trigger has left")
-        )
-        .or((self.effects & sql::CHANGES != 0).then_some("its latest changes"))
+    /// The parts that are worth asking for between two transactions.
+    pub(super) fn due(&self, uses_replicas: bool, is_catalog_current: bool) -> Option<Effects> {
+        let is_bound = self.pending & HIDES != 0 || self.held & !self.pending != 0;
+        let for_reads = uses_replicas && (!self.is_proven || self.pending & (SETS_ANY | TEMPORARY) != 0);
+        // The next catalog may name more settings.
+        let parts = self.pending & PARTS;
+        let for_failover = parts != 0 && !is_bound && (is_catalog_current || parts & COSTLY == 0);
+        let first = if uses_replicas && self.defaults.is_none() {
+            SETS_ANY
+        } else {
+            0
+        };
+        match self.spent < MAX_CREDIT - KEPT_FOR_READS {
+            true if for_failover => Some(parts | first),
+            true if for_reads => Some(parts & (SETS_ANY | TEMPORARY) | first),
+            _ => None,
+        }
     }
 
-    pub(super) fn inspect(&mut self, out: &mut BytesMut) {
-        self.wants_inspection = false;
-        let roles = ROLES.into_iter().filter(|_| self.is_altered || self.version > 0);
-        let names: Vec<_> = self.custom.iter().map(|name| &**name).chain(roles).collect();
-        // Listing locks stops the whole server for a moment.
-        let may_lock = self.effects & sql::LOCKS != 0;
-        run(
-            out,
-            INSPECT,
-            &[[&names.join(&b' '), if may_lock { b"t" } else { b"f" }]],
-        );
+    /// The parts to ask for before a planned switchover. Code that has run may have done more than its text shows.
+    pub(super) fn due_in_pause(&self, is_catalog_current: bool) -> Option<Effects> {
+        // The question would lack the names of the settings that this code has set.
+        if self.is_ahead_of_catalog && !is_catalog_current {
+            return None;
+        }
+        let parts = if self.pending & VOLATILE == 0 {
+            self.pending & PARTS
+        } else {
+            PARTS
+        };
+        (parts != 0).then_some(parts)
     }
 
-    pub(super) fn inspected(&mut self, mut found: Findings) {
-        if found.is_too_large {
+    pub(super) const fn has_drawn(&self) -> bool {
+        self.has_drawn
+    }
+
+    pub(super) const fn drew(&mut self, value: Option<i64>) {
+        if value.is_some() {
+            self.last_value = value;
+        }
+        self.has_drawn = false;
+    }
+
+    /// `is_free` for a question that a read needs, and that costs less than that read.
+    pub(super) fn question(&mut self, parts: Effects, is_free: bool, catalog: &Catalog) -> Question {
+        if !is_free || parts & COSTLY != 0 {
+            self.spent = (self.spent + 1).min(MAX_CREDIT);
+        }
+        Question::new(parts, &self.names, catalog)
+    }
+
+    /// Takes the answer; none if the inspection has failed. `transaction` as for [`Self::readiness`].
+    pub(super) fn inspected(&mut self, question: Option<Question>, transaction: Option<Effects>) {
+        self.has_failed = question.is_none();
+        let Some(mut question) = question else {
+            self.spent = MAX_CREDIT;
+            return;
+        };
+        let mut hides = 0;
+        for name in std::mem::take(&mut question.listed) {
+            hides |= self.learn(&name);
+        }
+        let (parts, found) = (question.parts, question.findings(&self.names));
+        let is_current = question.catalog == self.catalog;
+        if transaction.is_some_and(|effects| effects & SETS_SOMETHING != 0) {
+            self.in_transaction = is_current.then_some(found);
             return;
         }
-        found
-            .settings
-            .sort_by_key(|(name, _)| ROLES.iter().position(|role| **role == **name));
-        self.version += u64::from(found.settings != self.settings());
-        self.effects &= sql::HIDES | found.held.map_or(0, |_| sql::LOCKS);
-        self.is_altered = found.held.is_some() || found.has_own_settings;
-        self.findings = Some(found);
+        if parts & SETS_ANY != 0 {
+            self.defaults = Some(Rc::from(question.defaults));
+        }
+        if parts & LISTENS != 0 {
+            self.channels = question.channels;
+        }
+        self.held = self.held & !parts | question.held;
+        self.temporary_code &= if self.held & TEMPORARY == 0 { 0 } else { PARTS };
+        let answered = parts | SETS | UNSYNCS | if parts == PARTS { VOLATILE } else { 0 };
+        self.pending = self.pending & !answered | hides;
+        (self.is_proven, self.is_stale, self.has_written) = (is_current, !is_current, false);
+        self.findings = found;
     }
 
-    fn settings(&self) -> &[(Name, Vec<u8>)] {
-        self.findings.as_ref().map_or(&[], |findings| &findings.settings)
+    pub(super) fn found(&self) -> &Findings {
+        self.in_transaction.as_ref().unwrap_or(&self.findings)
     }
 
-    /// Gives another server the settings. Returns the number of exchanges.
-    pub(super) fn restore(&self, server: &Greeting, is_new: bool, out: &mut BytesMut) -> usize {
-        if !is_new {
-            frame::write(out, b'Q', &[RESET.as_bytes()]);
-        }
-        let formats = self.told.formats.each_ref().map(|value| {
-            value.iter().fold(String::new(), |mut digits, byte| {
-                _ = write!(digits, "{byte:02x}");
-                digits
-            })
-        });
-        let differing =
-            (0..FORMATS.len()).filter(|index| self.told.formats[*index] != server.formats[*index]);
-        let mut all: Vec<_> = differing
-            .map(|index| [FORMATS[index], formats[index].as_bytes()])
-            .collect();
-        all.extend(self.settings().iter().map(|(name, value)| [&**name, &**value]));
-        if !all.is_empty() {
-            run(out, SET, &all);
-        }
-        usize::from(!is_new) + usize::from(!all.is_empty())
+    /// What another server has to be given, in this order.
+    pub(super) fn settings(&self) -> [Option<&Settings>; 2] {
+        [self.defaults.as_ref(), Some(&self.found().own)]
+    }
+
+    pub(super) const fn may_be_asynchronous(&self) -> bool {
+        self.pending & UNSYNCS != 0 || self.findings.is_asynchronous
+    }
+
+    /// What the session would lose with its server. `keeps` are the parts that can be carried over.
+    pub(super) fn bond(&self, keeps: Effects) -> Option<&'static str> {
+        [
+            (self.held & TEMPORARY, "a temporary object"),
+            (self.held & LOCKS, "an advisory lock"),
+            (self.held & CURSORS, "a held cursor"),
+            (self.held & PREPARES, "a statement from PREPARE"),
+            (self.held & LISTENS & !keeps, "a LISTEN"),
+            (
+                self.pending & HIDES,
+                "whatever DO, CALL, a function or a trigger has left",
+            ),
+            (self.pending & PARTS, "its latest changes"),
+        ]
+        .into_iter()
+        .find_map(|(parts, what)| (parts != 0).then_some(what))
     }
 
     /// Takes note of a `ParameterStatus` that the client gets.
     pub(super) fn tell(&mut self, message: Message<'_>) {
         let before = self.told.formats.clone();
         self.told.note(message);
-        self.version += u64::from(before != self.told.formats);
+        self.told_changes += u64::from(before != self.told.formats);
     }
-}
-
-/// Runs a statement once for each pair of parameters.
-pub(super) fn run(out: &mut BytesMut, statement: &str, parameters: &[[&[u8]; 2]]) {
-    // It is left over if it has failed.
-    frame::write(out, b'C', &[b"S", OWN]);
-    frame::write(out, b'P', &[OWN, statement.as_bytes(), &[0; 3]]);
-    for pair @ [first, second] in parameters {
-        let lengths = pair.map(|value| (value.len() as u32).to_be_bytes());
-        frame::write(
-            out,
-            b'B',
-            &[
-                &[0],
-                OWN,
-                &[0, 0, 0, 2],
-                &lengths[0],
-                first,
-                &lengths[1],
-                second,
-                &[0, 0],
-            ],
-        );
-        frame::write(out, b'E', &[&[0; 5]]);
-    }
-    frame::write(out, b'C', &[b"S", OWN]);
-    frame::write(out, b'S', &[]);
 }

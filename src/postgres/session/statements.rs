@@ -1,7 +1,7 @@
 //! The client's prepared statements, kept so that another server can get them under the same names.
 
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -79,6 +79,11 @@ impl Statement {
         known.get() == Some(hash)
     }
 
+    /// True if the client knows any of its types.
+    pub(super) fn is_described(&self) -> bool {
+        self.shape.iter().any(|known| known.get().is_some())
+    }
+
     fn size(&self) -> usize {
         self.parse.as_ref().map_or(0, |parse| parse.len())
     }
@@ -97,6 +102,8 @@ pub(super) struct Statements {
     bytes: usize,
     /// The primary has one that is not kept here.
     pub(super) is_incomplete: bool,
+    /// Named by a `DEALLOCATE` of the present unit, which may yet fail.
+    pub(super) leaving: VecDeque<Name>,
 }
 
 impl Statements {
@@ -134,8 +141,16 @@ impl Statements {
         }
     }
 
+    /// Takes note of a `DEALLOCATE` that has succeeded.
+    pub(super) fn deallocated(&mut self) {
+        if let Some(name) = self.leaving.pop_front() {
+            self.remove(&name);
+        }
+    }
+
     pub(super) fn remove_named(&mut self) {
         *self = Self {
+            leaving: std::mem::take(&mut self.leaving),
             unnamed: self.unnamed.take(),
             ..Self::default()
         };

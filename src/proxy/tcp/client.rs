@@ -31,6 +31,11 @@ pub(super) trait Caller: WaitingClient {
     async fn greet(&mut self, io: Io, cluster: &Cluster, index: usize)
     -> Result<Self::Greeted, ConnectError>;
 
+    /// True if it sends nothing yet, and would rather fail than wait for a leader.
+    fn goes_out_of_turn(&self) -> bool {
+        false
+    }
+
     /// True if the client has closed during a wait.
     async fn has_given_up(&mut self, wheel: &Wheel) -> bool;
 

@@ -188,6 +188,8 @@ struct ConnectionCx {
     reason: Option<Reason>,
     /// Details of the reason, for the log.
     cause: Option<Box<str>>,
+    /// Role and database of a session of PostgreSQL, for the log.
+    login: Option<Box<[String; 2]>>,
     timeline: LazyTimeline,
 }
 
@@ -211,6 +213,7 @@ impl ConnectionCx {
                 false => LazyTimeline::default(),
             },
             named: None,
+            login: None,
             worker,
             listener,
             tcp,
@@ -273,6 +276,9 @@ impl ConnectionCx {
         let mut retries = RetryState::new(None, false);
         let mut waiting = None;
         let mut placement = self.placement(&cluster);
+        if let Some(placement) = placement.as_mut().filter(|_| client.goes_out_of_turn()) {
+            placement.go_out_of_turn();
+        }
         loop {
             self.phase = Phase::Queue;
             let mut among = None;
@@ -707,12 +713,20 @@ impl ConnectionCx {
             .iter()
             .map(|(_, template)| template.render(&values))
             .collect();
-        let fields: Vec<(&str, &[u8])> = world
+        let mut fields: Vec<(&str, &[u8])> = world
             .access_fields
             .iter()
             .zip(&rendered)
             .map(|((name, _), value)| (&**name, &**value))
             .collect();
+        for (name, value) in ["role", "database"]
+            .into_iter()
+            .zip(self.login.iter().flat_map(|login| login.iter()))
+        {
+            if fields.iter().all(|(written, _)| *written != name) {
+                fields.push((name, value.as_bytes()));
+            }
+        }
         let carried = self.carried.get();
         let started = self.worker.since_epoch(self.started);
         let record = AccessRecord {

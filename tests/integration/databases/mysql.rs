@@ -178,6 +178,23 @@ async fn gtids_keep_reads_from_a_replica_that_reports_no_lag_and_writes_from_a_f
 }
 
 #[tokio::test]
+async fn a_replica_gets_no_reads_after_its_primary_has_reset_its_gtids() {
+    let mut authority = Authority::new("databases");
+    let issued = authority.issue("server", &["db.test"]);
+    let (a, b) = tokio::join!(MariaDb::start(&issued), MariaDb::start(&issued));
+    b.follow(&a);
+    let site = Site::new(&[("a", a.port.address()), ("b", b.port.address())]);
+    let routes = "{ cluster: app, consistency: read_your_writes }";
+    let proxy = proxy(&site.config(routes, "preset: mysql, user: root")).await;
+    a.sql("create database one; create database two; create database three");
+    reads_go_to(&proxy, "/", "b").await;
+    b.sql("stop slave; change master to master_delay = 3600; start slave");
+    reads_go_to(&proxy, "/", "b").await;
+    a.sql("reset master; create database four");
+    assert_eq!(get(proxy.web(), "/").await.text(), "a");
+}
+
+#[tokio::test]
 async fn tcp_checks_finish_the_handshake_of_mariadb() {
     let mut authority = Authority::new("databases");
     let server = MariaDb::start(&authority.issue("server", &["db.test"])).await;

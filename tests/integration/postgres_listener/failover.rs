@@ -1,28 +1,10 @@
 use rustix::process::Signal;
 
-use super::client::{Client, execute, parse, query, sync};
-use super::{FRESH, config, pair, reach_replica};
+use super::client::{execute, parse, query, sync};
+use super::{FRESH, PAUSE, RESUME, config, pair, reach_replica, session, waiting};
 use crate::support::group::group;
-use crate::support::proxy::{Proxy, proxy};
+use crate::support::proxy::proxy;
 use crate::support::{eventually, eventually_async};
-
-const PAUSE: &str = "/api/v1/leaders/app/pause";
-
-async fn waiting(proxy: &Proxy, count: u32) {
-    eventually_async("statements wait", || async {
-        group(proxy).await["hold"]["waiting"] == count
-    })
-    .await;
-}
-
-async fn session(proxy: &Proxy, statements: &[&str]) -> Client {
-    let client = Client::new(proxy.web()).await;
-    // The last one is answered after the proxy has inspected the session.
-    for statement in statements.iter().chain(&[""]) {
-        assert!(!client.query(statement).await.contains("ERROR"), "{statement}");
-    }
-    client
-}
 
 #[tokio::test]
 async fn a_crash_ends_only_sessions_that_lose_something() {
@@ -63,7 +45,7 @@ async fn a_crash_ends_only_sessions_that_lose_something() {
         "listen c",
         "declare c cursor with hold for select 1",
         "prepare p as select 1",
-        "do 'begin end'",
+        "do 'begin execute chr(32); end'",
     ] {
         bound.push((statement, session(&proxy, &[statement]).await));
     }
@@ -106,6 +88,25 @@ async fn a_crash_ends_only_sessions_that_lose_something() {
 }
 
 #[tokio::test]
+async fn a_crash_repeats_a_read_but_no_write() {
+    let (mut primary, replica) = pair(None, "").await;
+    let proxy = proxy(&config([&primary, &replica], "")).await;
+    let (reader, writer) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
+    let holder = super::Client::new(primary.address()).await;
+    holder.query("begin; lock t").await;
+    reader.send(&query("select count(*) from t")).await;
+    writer.send(&query("insert into t values (1)")).await;
+    eventually("both wait", || {
+        primary.sql("select count(*) from pg_stat_activity where wait_event_type = 'Lock'") == "2"
+    })
+    .await;
+    primary.crash();
+    assert_eq!(writer.answer().await, "FATAL 08007");
+    replica.sql("select pg_promote()");
+    assert_eq!(reader.answer().await, "0");
+}
+
+#[tokio::test]
 async fn a_paused_switchover_fails_nothing() {
     let (mut primary, replica) = pair(None, "").await;
     let proxy = proxy(&config([&primary, &replica], "consistency: { on_lost: reject }")).await;
@@ -133,7 +134,7 @@ async fn a_paused_switchover_fails_nothing() {
     assert_eq!(cancelled.answer().await, "ERROR 57014");
     primary.stop();
     replica.sql("select pg_promote()");
-    proxy.admin_post("/api/v1/leaders/app/resume", "{}").await;
+    proxy.admin_post(RESUME, "{}").await;
     assert_eq!(open.answer().await, "");
     for client in [&idle, &cancelled] {
         assert_eq!(client.query("table t").await, "1, 2");

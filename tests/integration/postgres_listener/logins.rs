@@ -6,16 +6,17 @@ use crate::support::eventually_async;
 use crate::support::pki::Authority;
 use crate::support::proxy::{Proxy, proxy};
 
-const ROLES: &str = "create role open login; create role shop login password 'hünter2'; create role expired login password 'hünter2' valid until '2001-01-01';
+pub(super) const ROLES: &str = "create role open login; create role shop login password 'hünter2'; create role expired login password 'hünter2' valid until '2001-01-01';
     set password_encryption = md5; create role old login password 'hünter2'";
 
 fn psql(proxy: &Proxy, options: &str) -> String {
-    let target = format!(
-        "host=127.0.0.1 port={} dbname=postgres password=hünter2 {options}",
-        proxy.web().port()
-    );
+    psql_at(proxy.web().port(), options)
+}
+
+pub(super) fn psql_at(port: u16, options: &str) -> String {
+    let target = format!("host=127.0.0.1 port={port} dbname=postgres password=hünter2 {options}");
     let output = Command::new("psql")
-        .args(["-XAtwc", "select 'in'", &target])
+        .args(["-XAtwc", "select 'in' /* bellwether: replica */", &target])
         .output()
         .unwrap();
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
@@ -73,7 +74,6 @@ async fn the_primary_decides_and_one_login_serves_all_members() {
     ] {
         reaches_replica(&proxy, options).await;
     }
-    status_has(&proxy, "anybody can log in as open").await;
     refuses_wrong_passwords(&proxy);
     assert!(psql(&proxy, "user=open sslmode=disable").contains("requires TLS"));
     primary.sql("alter role shop password 'new'");

@@ -1,18 +1,28 @@
 //! The listener for PostgreSQL, with real servers.
 
 mod client;
+mod costs;
 mod failover;
 mod logins;
 mod reads;
+mod rights;
+mod switchover;
 
 pub(crate) use self::client::Client;
 use crate::support::eventually_async;
+use crate::support::group::group;
 use crate::support::pki::Issued;
 use crate::support::postgres::Postgres;
 use crate::support::proxy::{Proxy, Start};
 
+const PAUSE: &str = "/api/v1/leaders/app/pause";
+const RESUME: &str = "/api/v1/leaders/app/resume";
+
 /// With a long wait, so that a busy machine sends no read to the primary.
 const FRESH: &str = "consistency: { policy: read_your_writes, wait_for_replica: 2s }";
+
+/// Also in a new session.
+const FOR_REPLICA: &str = "select 1 /* bellwether: replica */";
 
 /// A primary that is set up as the manual says, and its replica. `plain` logs in with a password in clear text.
 pub(crate) async fn pair(tls: Option<&Issued>, schema: &str) -> (Postgres, Postgres) {
@@ -56,8 +66,24 @@ async fn reads(proxy: &Proxy, result: &str) -> f64 {
 async fn reach_replica(proxy: &Proxy, client: &Client) {
     let before = reads(proxy, "replica").await;
     eventually_async("a replica answers", || async {
-        client.query("select 1").await;
+        client.query(FOR_REPLICA).await;
         reads(proxy, "replica").await > before
+    })
+    .await;
+}
+
+async fn session(proxy: &Proxy, statements: &[&str]) -> Client {
+    let client = Client::new(proxy.web()).await;
+    // The last one is answered after the proxy has inspected the session.
+    for statement in statements.iter().chain(&[""]) {
+        assert!(!client.query(statement).await.contains("ERROR"), "{statement}");
+    }
+    client
+}
+
+async fn waiting(proxy: &Proxy, count: u32) {
+    eventually_async("statements wait", || async {
+        group(proxy).await["hold"]["waiting"] == count
     })
     .await;
 }

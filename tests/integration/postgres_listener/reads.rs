@@ -1,7 +1,7 @@
 use bellwether_core::Prng;
 
 use super::client::{Client, execute, message, parse, query, sync};
-use super::{FRESH, config, pair, reach_replica, reads, status_has};
+use super::{FOR_REPLICA, FRESH, config, pair, reach_replica, reads, session, status_has};
 use crate::support::proxy::proxy;
 use crate::support::{eventually, eventually_async};
 
@@ -54,6 +54,7 @@ async fn what_a_replica_would_get_wrong_stays_on_the_primary() {
             "begin; set local timezone = 'Asia/Tokyo'",
             "select to_timestamp(0)",
         ),
+        ("", "select swallow() /* bellwether: replica */"),
         (
             "create or replace view fresh as select pg_is_in_recovery()",
             "table fresh",
@@ -166,7 +167,7 @@ async fn a_full_replica_is_passed_over() {
     reach_replica(&proxy, &Client::new(proxy.web()).await).await;
     let before = reads(&proxy, "no_replica").await;
     eventually_async("its breaker opens", || async {
-        Client::new(proxy.web()).await.query("select 1").await;
+        Client::new(proxy.web()).await.query(FOR_REPLICA).await;
         proxy
             .metrics()
             .await
@@ -176,6 +177,78 @@ async fn a_full_replica_is_passed_over() {
     .await;
     assert_eq!(reads(&proxy, "no_replica").await, before);
     status_has(&proxy, "refuses sessions").await;
+}
+
+const TENANTS: &str = "
+    create extension pg_trgm; create role clerk;
+    create function tenant() returns text stable language plpgsql as 'begin return current_setting(''app.tenant'', true); end';
+    create function enter(text) returns void language plpgsql as 'begin perform set_config(''app.tenant'', $1, false); end';
+    create table notes as select name, name || ' note' note from unnest(array['a', 'b', 'c', 'd', 'e']) name;
+    alter table notes enable row level security; grant select on notes to clerk;
+    create policy own on notes using (name = tenant());
+    create function careless() returns int language sql as 'select 7'";
+
+#[tokio::test]
+async fn a_tenant_reads_only_its_rows_on_a_replica() {
+    let (primary, replica) = pair(None, TENANTS).await;
+    let proxy = proxy(&config([&primary, &replica], FRESH)).await;
+    let client = session(&proxy, &["set role clerk"]).await;
+    reach_replica(&proxy, &client).await;
+    let read = "select name from notes where note % note";
+    for (before, rows) in [
+        ("", ""),
+        ("set app.tenant = 'a'", "a"),
+        ("select set_config('app.tenant', 'b', false)", "b"),
+        ("select enter('c')", "c"),
+        ("begin; set local app.tenant = 'd'", "d"),
+        ("select set_config('app.tenant', 'e', true)", "e"),
+        ("commit", "c"),
+        ("begin; set app.tenant = 'a'; rollback", "c"),
+        ("reset all", ""),
+    ] {
+        client.query(before).await;
+        let earlier = reads(&proxy, "replica").await;
+        assert_eq!(client.query(read).await, rows, "{before}");
+        assert_eq!(reads(&proxy, "replica").await, earlier + 1.0, "{before}");
+    }
+
+    let earlier = reads(&proxy, "replica").await;
+    for statement in ["select careless()", "select 7 /* bellwether: primary */"] {
+        assert_eq!(client.query(statement).await, "7");
+    }
+    assert_eq!(reads(&proxy, "replica").await, earlier);
+    assert_eq!(
+        client.query("select careless() -- bellwether: replica").await,
+        "7"
+    );
+    assert_eq!(reads(&proxy, "replica").await, earlier + 1.0);
+    status_has(&proxy, "reads with careless stay on the primary").await;
+    status_has(&proxy, "hot_standby_feedback").await;
+}
+
+#[tokio::test]
+async fn reads_reach_a_replica_as_drivers_send_them() {
+    let (primary, replica) = pair(None, "").await;
+    let proxy = proxy(&config([&primary, &replica], FRESH)).await;
+    let client = session(&proxy, &[]).await;
+    reach_replica(&proxy, &client).await;
+    let earlier = reads(&proxy, "replica").await;
+    let with_begin = [
+        parse("", "begin read only"),
+        execute(""),
+        parse("", "select 2"),
+        execute(""),
+        sync(),
+    ];
+    assert_eq!(client.ask(&with_begin).await, "2");
+    client.query("commit").await;
+
+    client
+        .send(&[parse("", "select 3"), message(b'D', "S\0"), message(b'H', "")].concat())
+        .await;
+    while client.next().await.unwrap().0 != b'T' {}
+    assert_eq!(client.ask(&[execute(""), sync()]).await, "3");
+    assert_eq!(reads(&proxy, "replica").await, earlier + 2.0);
 }
 
 /// Messages that end with one `ReadyForQuery`.

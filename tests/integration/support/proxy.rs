@@ -37,6 +37,16 @@ enum Process {
     Heir(u32),
 }
 
+/// A process that has a successor. It ends with this.
+pub(crate) struct Replaced(Child);
+
+impl Drop for Replaced {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
 /// How a proxy is to be started.
 #[derive(Debug)]
 pub(crate) struct Start {
@@ -401,6 +411,18 @@ impl Proxy {
     /// Lets the process start its successor, and waits until that one serves and the old one has ended. Returns the new
     /// one, and how the old one ended.
     pub(crate) async fn replace(mut self) -> (Self, ExitStatus) {
+        let mut old = self.begin_replacement().await;
+        let mut status = None;
+        eventually("the old process ends", || {
+            status = old.0.try_wait().expect("our child");
+            status.is_some()
+        })
+        .await;
+        (self, status.expect("ended"))
+    }
+
+    /// The same without the wait for the old process, which it returns.
+    pub(crate) async fn begin_replacement(&mut self) -> Replaced {
         let old = self.pid();
         let said = self.output.0.lock().stderr.len();
         self.signal(Signal::USR2);
@@ -410,21 +432,14 @@ impl Proxy {
             heir.is_some()
         })
         .await;
-        let heir = heir.expect("found");
-        let Process::Child(child) = &mut self.process else {
+        let heir = Process::Heir(heir.expect("found"));
+        let Process::Child(child) = std::mem::replace(&mut self.process, heir) else {
             panic!("only a process that we started can be asked how it ended")
         };
-        let mut status = None;
-        eventually("the old process ends", || {
-            status = child.try_wait().expect("our child");
-            status.is_some()
-        })
-        .await;
-        let output = self.output.clone();
-        eventually("the successor is ready", || output.is_ready(said)).await;
-        self.process = Process::Heir(heir);
+        let replaced = Replaced(child);
+        eventually("the successor is ready", || self.output.is_ready(said)).await;
         self.read_banner(said);
-        (self, status.expect("ended"))
+        replaced
     }
 
     /// Writes the configuration anew. The listeners keep the addresses that they have.

@@ -35,7 +35,9 @@ pub(super) const ALL: [&Part; 9] = [
     &Part {
         name: "`synchronous_commit`, so that sessions can miss asynchronous commits",
         sql: "json_build_object('is_asynchronous', current_setting('synchronous_commit') = 'off' or exists (
-            select from pg_db_role_setting where setconfig::text ~* 'synchronous_commit=(off|false|no|0)'))",
+            select from pg_db_role_setting where setconfig::text ~* 'synchronous_commit=(off|false|no|0)'),
+            'lacks_feedback', pg_is_in_recovery() and current_setting('hot_standby_feedback') = 'off'
+                and current_setting('max_standby_streaming_delay') <> '-1')",
     },
     &Part {
         name: "its timeline, which tells a former primary from the present one",

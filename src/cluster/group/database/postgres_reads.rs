@@ -19,6 +19,11 @@ const REPLAYED: &str = "select pg_last_wal_replay_lsn()";
 const PRIVILEGES: &str = "select has_table_privilege('pg_authid', 'select'), exists (
     select from pg_proc p join pg_namespace n on n.oid = pronamespace where (nspname, proname) = ('bellwether', 'verifier')
         and has_schema_privilege(n.oid, 'usage') and has_function_privilege(p.oid, 'execute'))";
+/// A server that asks for no password does not look whether that has expired.
+const STORED: &str =
+    "select rolpassword from pg_authid where rolname = $1::name and (rolvaliduntil < now()) is not true";
+const STORED_BY_FUNCTION: &str = "select bellwether.verifier($1::name)
+    where not exists (select from pg_roles where rolname = $1::name and rolvaliduntil < now())";
 /// Time after which `synchronous_commit` of the server and its roles is read again.
 const SETTINGS_LAST: Duration = Duration::from_secs(1);
 
@@ -132,8 +137,8 @@ impl PostgresConnection {
                         .any(|row| matches!(row.try_get::<usize, _>(column), Ok(true)))
                 };
                 let query = match (may(0), may(1)) {
-                    (true, _) => "select rolpassword from pg_authid where rolname = $1::name",
-                    (_, true) => "select bellwether.verifier($1::name)",
+                    (true, _) => STORED,
+                    (_, true) => STORED_BY_FUNCTION,
                     _ => return Err(Failure::privilege("`leader.user` cannot read verifiers", "")),
                 };
                 self.verifier_query.get_or_init(|| query)
@@ -144,17 +149,23 @@ impl PostgresConnection {
             .map_or(Ok(None), |row| row.try_get(0).map_err(failed))
     }
 
-    pub(crate) async fn catalog(&self) -> Result<Catalog, Failure> {
-        let mut catalog = Catalog::default();
-        for row in self.rows(Catalog::QUERY, &[]).await? {
-            let marks: i32 = row.try_get(2).map_err(failed)?;
-            catalog.add(
-                row.try_get(0).map_err(failed)?,
-                row.try_get(1).map_err(failed)?,
-                u8::try_from(marks).unwrap_or(u8::MAX),
-            );
+    /// The fingerprint of the catalog, and the catalog unless that is the `known` one.
+    pub(crate) async fn catalog(&self, known: &str) -> Result<(String, Option<Catalog>), Failure> {
+        let rows = self.rows(Catalog::FINGERPRINT, &[]).await?;
+        let fingerprint = rows
+            .first()
+            .map_or(Ok(""), |row| row.try_get(0))
+            .map_err(failed)?;
+        if fingerprint == known {
+            return Ok((fingerprint.to_owned(), None));
         }
-        Ok(catalog)
+        let rows = self.rows(Catalog::DEFINITIONS, &[]).await?;
+        let judging = tokio::task::spawn_blocking(move || {
+            let columns = |row| [0, 1, 2, 3].map(|column| Row::try_get(row, column).unwrap_or_default());
+            Catalog::of(&rows.iter().map(columns).collect::<Vec<_>>())
+        });
+        let catalog = judging.await.map_err(Failure::not_understood)?;
+        Ok((fingerprint.to_owned(), Some(catalog)))
     }
 
     /// Says goodbye, so that the server logs no lost connection.

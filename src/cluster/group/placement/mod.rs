@@ -54,6 +54,7 @@ pub struct Placement {
     /// The leader that did not accept the last connection, and when.
     missed: Option<(Member, Moment)>,
     has_waited: bool,
+    is_out_of_turn: bool,
 }
 
 /// Endpoints that may get the next attempt.
@@ -107,7 +108,13 @@ impl Placement {
             passed: Vec::new(),
             missed: None,
             has_waited: false,
+            is_out_of_turn: false,
         }
+    }
+
+    /// Lets it pass the queue and a pause, and never wait. For a connection that carries no write yet.
+    pub const fn go_out_of_turn(&mut self) {
+        (self.is_out_of_turn, self.routing.leader_deadline) = (true, Moment::ZERO);
     }
 
     /// Settings and state of the group.
@@ -138,7 +145,7 @@ impl Placement {
         client: &mut impl WaitingClient,
         mut now: Moment,
     ) -> Result<Placed, Unplaced> {
-        let mut is_released = self.pass.is_some();
+        let mut is_released = self.pass.is_some() || self.is_out_of_turn;
         let missed = self.missed.take();
         // The endpoints that did not accept may have been replaced.
         let mut later = missed

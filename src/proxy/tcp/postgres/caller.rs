@@ -10,7 +10,8 @@ use bellwether_postgres::startup::Startup;
 use bellwether_postgres::{Role, frame};
 use bytes::Bytes;
 
-use super::server::{Credentials, Login, LoginError};
+use super::credentials::Credentials;
+use super::server::{Login, LoginError};
 use super::socket::{MAX_LOGIN_MESSAGE, Socket};
 use super::{TOO_MANY_CONNECTIONS, report_refusal};
 use crate::tcp::client::Caller;
@@ -19,13 +20,18 @@ use bellwether_cluster::connect::ConnectError;
 use bellwether_cluster::group::queue::WaitingClient;
 use bellwether_net::Io;
 use bellwether_net::wheel::Wheel;
+use bellwether_remote::Password;
 
 pub(super) struct SessionCaller<'a> {
     pub(super) client: &'a mut Socket,
     pub(super) startup: &'a Startup,
     /// None for the first login, which only begins here.
     pub(super) credentials: Option<&'a Credentials>,
+    /// The role's password in the configuration.
+    pub(super) written: Option<Password>,
     pub(super) role: Role,
+    /// True while no statement waits for the connection.
+    pub(super) is_idle: bool,
 }
 
 impl Caller for SessionCaller<'_> {
@@ -41,7 +47,9 @@ impl Caller for SessionCaller<'_> {
         let greeting = async {
             let mut login = Box::new(Login::begin(io, self.startup).await?);
             if let Some(credentials) = self.credentials {
-                login.repeat(credentials).await?;
+                login
+                    .repeat(credentials, (&self.startup.user(), self.written.as_ref()))
+                    .await?;
             }
             match self.role == Role::Primary && login.greeting.is_standby() {
                 true => Err(io::Error::other("it has become a replica").into()),
@@ -64,6 +72,10 @@ impl Caller for SessionCaller<'_> {
             Ok(Err(LoginError::Unavailable(error))) => Err(ConnectError::Failed(error)),
             Ok(Err(LoginError::ClientGone)) | Err(_) => Err(ConnectError::Timeout),
         }
+    }
+
+    fn goes_out_of_turn(&self) -> bool {
+        self.is_idle
     }
 
     async fn has_given_up(&mut self, _: &Wheel) -> bool {

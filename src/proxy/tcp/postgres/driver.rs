@@ -12,22 +12,30 @@ use std::time::Duration;
 use bellwether_core::group::{ConsistencyLevel, Lineage};
 use bellwether_core::{Moment, Phase, Reason};
 use bellwether_postgres::startup::Startup;
-use bellwether_postgres::{Conditions, Obstacle, Report, Role, Session, Step};
+use bellwether_postgres::{Conditions, Report, Role, Session, Step};
 use tokio::io::AsyncWriteExt as _;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::credentials::Credentials;
 use super::replica::Reads;
-use super::server::Credentials;
+use super::report::Tally;
 use super::{BRIEF, LoggedIn, NOT_ALLOWED, STOPPING, Socket, cancel_at, cluster_of};
 use crate::permit::ConnectionPermit;
 use crate::tcp::{Connected, ConnectionCx};
-use bellwether_cluster::Cluster;
-use bellwether_cluster::postgres::{Cancel, LastCommit, Registration, SharedCatalog};
+use bellwether_cluster::postgres::{
+    Cancel, Habit, LastCommit, Registration, SessionOrder, SharedCatalog, SharedRole,
+};
+use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_net::wheel::Timer;
-use bellwether_telemetry::{Direction, PostgresRead};
+use bellwether_telemetry::Direction;
 use bellwether_wire::DrainMember;
 
 const TICK: Duration = Duration::from_secs(1);
+/// For a session that listens and has no primary: notifications are lost until it has.
+const QUICK_TICK: Duration = Duration::from_millis(20);
+/// Interval at which a session earns an inspection.
+const INSPECTION: Duration = Duration::from_secs(10);
 /// Time after its last bytes for which a session keeps its replica, and the catalog current.
 pub(super) const IN_USE: Duration = Duration::from_mins(1);
 const IDLE: Report = Report::fixed(
@@ -48,16 +56,22 @@ impl Server {
     }
 
     pub(super) fn leads(&self, now: Moment) -> bool {
-        let Connected { cluster, index, .. } = &self.connected;
-        cluster.is_led_by(&cluster.endpoints[*index], now)
+        self.connected.cluster.is_led_by(self.endpoint(), now)
+    }
+
+    pub(super) fn endpoint(&self) -> &Endpoint {
+        &self.connected.cluster.endpoints[self.connected.index]
     }
 }
 
 enum Event {
     Step(Step),
     Cancel(Cancel),
+    /// It has no primary although there is one.
+    Reconnect,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Driver {
     pub(super) cx: ConnectionCx,
     pub(super) session: Session,
@@ -66,6 +80,16 @@ pub(super) struct Driver {
     pub(super) replica: Option<Server>,
     pub(super) startup: Startup,
     pub(super) credentials: Option<Credentials>,
+    is_trusted: bool,
+    role: Arc<SharedRole>,
+    /// Of the sessions before it.
+    habit: Habit,
+    pub(super) tally: Tally,
+    /// Time at which it has last earned an inspection.
+    earned: Moment,
+    /// It is time to look whether it lacks a primary, and who waits for that.
+    pub(super) is_due: bool,
+    pub(super) settling: Option<oneshot::Sender<()>>,
     /// As of the snapshot with this version.
     pub(super) cluster: Arc<Cluster>,
     version: u64,
@@ -103,6 +127,8 @@ impl Driver {
         let LoggedIn {
             startup,
             credentials,
+            is_trusted,
+            role,
             login,
             connected,
         } = logged_in;
@@ -117,10 +143,20 @@ impl Driver {
         } else if credentials.is_none() {
             session.pin("its login");
         }
+        if startup.names_commit_mode() {
+            session.suspect_asynchronous();
+        }
         let timer = wheel.timer();
         timer.set(wheel.recent().plus(TICK));
         (cx.reason, cx.cause) = (None, None);
-        Box::new(Self {
+        let mut driver = Box::new(Self {
+            is_trusted,
+            habit: role.habit(),
+            role,
+            tally: Tally::default(),
+            earned: wheel.recent(),
+            is_due: false,
+            settling: None,
             catalog: cluster.catalog(&startup.database(), wheel.recent()),
             permit: ConnectionPermit::new(
                 &cx.worker,
@@ -151,7 +187,9 @@ impl Driver {
             cut,
             timer,
             cx,
-        })
+        });
+        driver.introduce();
+        driver
     }
 
     pub(super) async fn run(&mut self) {
@@ -164,14 +202,19 @@ impl Driver {
                 Event::Step(Step::Primary) => Box::pin(self.wait_for_primary()).await,
                 Event::Step(Step::Lost(loss)) => Box::pin(self.examine(loss)).await,
                 Event::Step(Step::End) => return Box::pin(self.close()).await,
+                Event::Reconnect => Box::pin(self.reconnect()).await,
                 Event::Cancel(_sender_waits) => Box::pin(self.cancel()).await,
             }
         }
     }
 
     fn poll(&mut self, task: &mut Context<'_>) -> Poll<Event> {
-        if let Poll::Ready(cancel) = self.registration.poll_cancel(task) {
-            return Poll::Ready(Event::Cancel(cancel));
+        while let Poll::Ready(order) = self.registration.poll_order(task) {
+            match order {
+                SessionOrder::Cancel(cancel) => return Poll::Ready(Event::Cancel(cancel)),
+                SessionOrder::Settle(done) => self.settle(done),
+                _ => {}
+            }
         }
         self.review(task);
         let mut readable = [true; 3];
@@ -183,21 +226,38 @@ impl Driver {
             }
             self.registration.set_busy(self.session.is_busy());
             let has_written = self.write(task);
-            if step != Step::Wait {
-                return Poll::Ready(Event::Step(step));
-            }
-            if self.read(&mut readable, task) || (has_written && self.session.has_input()) {
+            if step == Step::Wait
+                && (self.read(&mut readable, task) || (has_written && self.session.has_input()))
+            {
                 continue;
             }
-            // Between transactions a client loses least. What binds a session is kept for as long as possible.
-            let is_leaving =
-                self.is_orphaned || (self.draining.poll_draining(task) && self.session.bond().is_none());
-            if !is_leaving || !self.session.is_idle() {
+            if !matches!(step, Step::Wait | Step::Primary) {
+                return Poll::Ready(Event::Step(step));
+            }
+            if std::mem::take(&mut self.is_due) && self.lacks_primary() {
+                return Poll::Ready(Event::Reconnect);
+            }
+            self.show(step == Step::Primary);
+            if self.settling.is_some() && !self.session.is_busy() {
+                self.settling = None;
+            }
+            if step == Step::Primary {
+                return Poll::Ready(Event::Step(step));
+            }
+            if !self.is_leaving(task) || !self.session.is_idle() {
                 self.was_held = false;
                 return Poll::Pending;
             }
             self.end(Reason::Draining, &STOPPING);
         }
+    }
+
+    /// Between transactions a client loses least. What binds a session is kept for as long as possible.
+    fn is_leaving(&self, task: &Context<'_>) -> bool {
+        self.is_orphaned
+            || (self.draining.poll_draining(task)
+                && !self.cluster.keeps_sessions()
+                && self.session.bond().is_none())
     }
 
     /// Applies what has changed around the session.
@@ -245,6 +305,9 @@ impl Driver {
             (self.cx.listener, self.cx.tcp, self.cluster) =
                 (Arc::clone(listener), Arc::clone(tcp), Arc::clone(cluster));
             self.timer.set(self.timer.wheel().recent());
+            if !self.cx.admits_role() || (self.is_trusted && !self.cx.trusts_client()) {
+                self.end(Reason::Denied, &NOT_ALLOWED);
+            }
         }
     }
 
@@ -275,8 +338,21 @@ impl Driver {
             self.lose_server(Reason::UpstreamReset);
         }
         self.review_replica(now);
+        self.report_hindrances(now);
         self.session.shrink();
-        self.timer.set(now.plus(TICK));
+        if now.since(self.earned) >= INSPECTION {
+            self.earned = now;
+            self.session.earn_inspection();
+        }
+        self.end_if_deaf();
+        self.is_due = self.primary.is_none();
+        self.set_tick(now);
+    }
+
+    pub(super) fn set_tick(&self, now: Moment) {
+        let is_urgent = self.primary.is_none() && self.session.listens();
+        self.timer
+            .set(now.plus(if is_urgent { QUICK_TICK } else { TICK }));
     }
 
     fn refresh_catalog(&self) {
@@ -348,15 +424,15 @@ impl Driver {
         let mut conditions = Conditions::new(&loaded.catalog);
         conditions.is_catalog_current = is_current || self.credentials.is_none();
         conditions.uses_replicas = self.cx.tcp.terms.policy.level < ConsistencyLevel::Leader;
-        conditions.is_held = self.is_held();
+        conditions.is_catalog_kept = !is_current && self.catalog.is_kept(&loaded);
+        conditions.is_held = self.is_held() || self.cluster.holds_transactions();
+        let age = self.timer.wheel().recent().since(self.cx.started);
+        conditions.is_brief = self
+            .habit
+            .expects_end(age, conditions.uses_replicas.then_some(self.tally.reads));
         let step = self.session.advance(&conditions);
-        let news = self.session.news();
-        for obstacle in &news.reads {
-            self.cx
-                .tcp
-                .metrics
-                .postgres_read(self.cx.worker.id, obstacle.map_or(PostgresRead::Replica, label));
-        }
+        let mut news = self.session.news();
+        self.count_reads(&mut news);
         if news.has_written {
             self.last_commit = self
                 .lineage
@@ -394,6 +470,9 @@ impl Driver {
     }
 
     async fn close(&mut self) {
+        let now = self.timer.wheel().now();
+        self.role.ended(now.since(self.cx.started), self.tally.reads);
+        self.report_hindrances(now);
         if let Some(failure) = self.session.failure() {
             self.cx.cause = Some(failure.message().into());
             self.cx.reason.get_or_insert(if *failure == Report::MALFORMED {
@@ -416,19 +495,5 @@ impl Driver {
             client.send(last).await.and(client.io.shutdown().await)
         })
         .await;
-    }
-}
-
-const fn label(obstacle: Obstacle) -> PostgresRead {
-    match obstacle {
-        Obstacle::Consistency => PostgresRead::Consistency,
-        Obstacle::Transaction => PostgresRead::Transaction,
-        Obstacle::Session => PostgresRead::Session,
-        Obstacle::Protocol => PostgresRead::Protocol,
-        Obstacle::Catalog => PostgresRead::Catalog,
-        Obstacle::Behind => PostgresRead::Behind,
-        Obstacle::NoReplica => PostgresRead::NoReplica,
-        Obstacle::ReplicaError => PostgresRead::ReplicaError,
-        _ => PostgresRead::Statement,
     }
 }

@@ -4,14 +4,17 @@
 //! This file leads up to the session, and [`driver`] runs it.
 
 mod caller;
+mod credentials;
 mod driver;
 mod login;
 mod primary;
 mod replica;
+mod report;
 mod server;
 mod socket;
 
 use std::future::poll_fn;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +29,10 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
 use self::caller::SessionCaller;
+use self::credentials::Credentials;
 use self::driver::Driver;
-use self::server::{ACCEPTED, Credentials, Login, LoginError};
+use self::login::Proof;
+use self::server::{ACCEPTED, Login, LoginError};
 pub(crate) use self::socket::Socket;
 use super::{Connected, ConnectionCx};
 use crate::Worker;
@@ -35,7 +40,9 @@ use crate::admission::check_overload;
 use crate::leader::tie::while_tied;
 use crate::permit::RouteRefusal;
 use bellwether_cluster::Cluster;
+use bellwether_cluster::postgres::SharedRole;
 use bellwether_net::PeerInfo;
+use bellwether_remote::Password;
 use bellwether_snapshot::{Listener, Snapshot, Tcp};
 use bellwether_wire::{Drain, LocalFuture};
 
@@ -48,7 +55,12 @@ const TOO_MANY_CONNECTIONS: &[u8] = b"53300";
 const NOT_ALLOWED: Report = Report::fixed(
     "28000",
     "the proxy does not admit this client",
-    "See `postgres.allow` and `tls` of its listener.",
+    "See `postgres.allow`, `allow_roles`, `trust` and `tls` of its listener.",
+);
+const NO_PASSWORD: Report = Report::fixed(
+    "28000",
+    "the server trusts the proxy, and the proxy has no password to check for this role",
+    "Give the role a password, or name the address of this client in `postgres.trust`. `bellwether status` says more.",
 );
 const NEEDS_TLS: Report = Report::fixed(
     "28000",
@@ -66,6 +78,9 @@ struct LoggedIn {
     startup: Startup,
     /// None if the session stays at its server.
     credentials: Option<Credentials>,
+    /// It has given no password.
+    is_trusted: bool,
+    role: Arc<SharedRole>,
     login: Box<Login>,
     connected: Connected,
 }
@@ -108,8 +123,13 @@ async fn start(
     drain: Rc<Drain>,
 ) -> Option<Box<Driver>> {
     let (draining, cut) = (drain.join(), cx.worker.cut_off.join());
+    if let Ok(Opening::Startup(startup)) = &opening {
+        cx.login = Some(Box::new([startup.user(), startup.database()]));
+    }
     let result = match (opening, cluster) {
-        _ if !cx.tcp.allow.admit_indexed(cx.client_ip) => Err((Reason::Denied, NOT_ALLOWED.into())),
+        _ if !cx.tcp.allow.admit_indexed(cx.client_ip) || !cx.admits_role() => {
+            Err((Reason::Denied, NOT_ALLOWED.into()))
+        }
         (_, None) => Err(cx.unserved(Reason::NoUpstream)),
         // Older clients send it in plain text, whatever their session has.
         (Ok(Opening::Cancel(key)), Some(cluster)) => {
@@ -145,6 +165,31 @@ async fn start(
 }
 
 impl ConnectionCx {
+    fn admits_role(&self) -> bool {
+        let rules = self.listener.postgres_of(&self.tcp).zip(self.login.as_deref());
+        rules.is_none_or(|(postgres, [role, _])| postgres.admits(role, self.client_ip))
+    }
+
+    /// True if the client needs no password where the server asks for none: the file says so, or it is on the proxy's host, and so
+    /// could go there itself.
+    fn trusts_client(&self) -> bool {
+        let client = self.client_ip.to_canonical();
+        let is_own = self.peer.proxied.is_none()
+            && ([IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()].contains(&client)
+                || self
+                    .peer
+                    .destination()
+                    .is_some_and(|own| own.ip().to_canonical() == client)
+                || (self.listener.capture.as_ref()).is_some_and(|capture| !capture.is_inbound));
+        let written = (self.listener.postgres_of(&self.tcp)).and_then(|postgres| postgres.trust.as_ref());
+        is_own || written.is_some_and(|networks| networks.admit_indexed(client))
+    }
+
+    fn written_password(&self) -> Option<Password> {
+        let [role, _] = self.login.as_deref()?;
+        self.listener.postgres_of(&self.tcp)?.users.get(role).cloned()
+    }
+
     async fn log_in(
         &mut self,
         cluster: Arc<Cluster>,
@@ -156,27 +201,30 @@ impl ConnectionCx {
             client,
             startup: &startup,
             credentials: None,
+            written: self.written_password(),
             role: Role::Primary,
+            is_idle: false,
         };
         let (mut login, mut connected) = self.reach(cluster, &mut caller).await?;
         let (cluster, role) = (Arc::clone(&connected.cluster), startup.user());
         let exchange = async {
-            let written = self
-                .listener
-                .postgres_of(&self.tcp)
-                .and_then(|postgres| postgres.users.get(&role));
             let stored = cluster.postgres_verifier(connected.index, &role);
-            let credentials =
-                login::authenticate(caller.client, &mut login, (&role, written), stored).await?;
-            login.finish().await.map(|()| credentials)
+            let client = (&mut *caller.client, self.trusts_client());
+            let proof =
+                login::authenticate(client, &mut login, (&role, caller.written.as_ref()), stored).await?;
+            match (login.finish().await, proof) {
+                // What the server says of roles and databases is not for a stranger.
+                (Err(_), Proof::Missing(_)) => Err(NO_PASSWORD.into()),
+                (finished, proof) => finished.map(|()| proof),
+            }
         };
-        let credentials = match timeout(
+        let proof = match timeout(
             LOGIN,
             while_tied(connected.tie.as_deref_mut(), Box::pin(exchange)),
         )
         .await
         {
-            Ok(Ok(Ok(credentials))) => credentials,
+            Ok(Ok(Ok(proof))) => proof,
             Ok(Ok(Err(LoginError::Refused(error)))) => return Err(self.refused(error)),
             Ok(Ok(Err(LoginError::Unavailable(_)))) => return Err(self.unserved(Reason::UpstreamReset)),
             Ok(Ok(Err(gone))) => return Err((Reason::ClientClosed, gone)),
@@ -184,22 +232,24 @@ impl ConnectionCx {
             Err(_elapsed) => return Err(self.unserved(Reason::ClientTimeout)),
         };
         let may_move = cluster.leadership.is_some() && !startup.is_replication();
-        let is_trusted = matches!(credentials, Ok(Credentials::None));
-        cluster.set_postgres_trouble(
-            PostgresTrouble::Trust,
-            &role,
-            is_trusted.then_some("has asked for no password"),
-        );
+        let (shared, is_trusted) = (cluster.postgres_role(&role), matches!(proof, Proof::None));
+        let (credentials, relayed) = match proof {
+            Proof::Key(key) => (Some(Credentials::new(Some(key), &shared)), None),
+            Proof::None => (Some(Credentials::new(None, &shared)), None),
+            Proof::Relayed(why) => (None, Some(why)),
+            Proof::Missing(why) => {
+                let why = format!("asks the proxy for no password, and {why}");
+                cluster.set_postgres_trouble(PostgresTrouble::Trust, &role, Some(&why));
+                self.cause = Some(NO_PASSWORD.message().into());
+                return Err((Reason::Unauthenticated, NO_PASSWORD.into()));
+            }
+        };
         cluster.set_postgres_trouble(
             PostgresTrouble::Login,
             &role,
-            credentials
-                .as_ref()
-                .err()
-                .filter(|_| may_move)
-                .map(String::as_str),
+            relayed.as_deref().filter(|_| may_move),
         );
-        let credentials = credentials.ok().filter(|_| may_move);
+        let credentials = credentials.filter(|_| may_move);
         if credentials.is_some() {
             if login.greeting.is_standby() {
                 drop((login, connected));
@@ -217,6 +267,8 @@ impl ConnectionCx {
         Ok(LoggedIn {
             startup,
             credentials,
+            is_trusted,
+            role: shared,
             login,
             connected,
         })

@@ -15,7 +15,8 @@ use bellwether_core::retry::RetryState;
 use bellwether_core::shed::Priority;
 use bellwether_core::{Moment, Reason};
 
-use bellwether_postgres::{Obstacle, Role};
+use bellwether_core::status::PostgresTrouble;
+use bellwether_postgres::{Obstacle, Role, frame};
 
 use super::caller::SessionCaller;
 use super::driver::{Driver, IN_USE, Server};
@@ -36,6 +37,8 @@ pub(super) struct Reads {
     opened: Moment,
     used: Moment,
     not_before: Moment,
+    /// Logins in a row that replicas have refused.
+    refusals: u8,
     /// Has answered since the connection was opened. A replica that restarts may go back behind its earlier answers.
     source: Option<Rc<PositionSource>>,
 }
@@ -53,6 +56,10 @@ impl Driver {
 
     async fn find_replica(&mut self) -> Result<(), Obstacle> {
         let now = self.cx.worker.tools.wheel.recent();
+        // The primary decides whether a session goes on.
+        if self.lacks_primary() {
+            return Err(Obstacle::Session);
+        }
         let among = self.candidates(now)?;
         let present = self
             .replica
@@ -170,7 +177,9 @@ impl Driver {
         self.reads = Reads {
             opened: now,
             used: now,
-            not_before: now.plus(CHANGE_AFTER),
+            // Each refusal is a line in the server's log.
+            not_before: now.plus((CHANGE_AFTER * (1 << self.reads.refusals.min(6))).min(IN_USE)),
+            refusals: self.reads.refusals,
             source: None,
         };
         Some(self.replica.as_ref()?.connected.index)
@@ -188,7 +197,9 @@ impl Driver {
             client: &mut self.client,
             startup: &self.startup,
             credentials: self.credentials.as_ref(),
+            written: self.cx.written_password(),
             role: Role::Replica,
+            is_idle: false,
         };
         let (mut tried, mut retries) = (Tried::new(), RetryState::new(None, false));
         while tried.len() < among.len() && !retries.needs_pause() {
@@ -204,9 +215,19 @@ impl Driver {
                 .pick(&ask, worker.tools.wheel.recent(), &mut worker.rng.borrow_mut())
                 .ok()?;
             let index = picked.index;
-            if let Ok((Ok(login), held, attempt)) =
-                self.cx.open(&cluster, picked, None, None, &mut caller).await
-            {
+            let opened = self.cx.open(&cluster, picked, None, None, &mut caller).await;
+            if let Ok((Err(error), ..)) = &opened {
+                self.reads.refusals = self.reads.refusals.saturating_add(1);
+                // One refusal may come from a replica that does not have the role yet.
+                if frame::field(error, b'C') == b"28P01" && self.reads.refusals > 1 {
+                    let why = "has another password for this role than its sessions have";
+                    cluster.set_postgres_trouble(PostgresTrouble::Password, &self.startup.user(), Some(why));
+                }
+            }
+            if let Ok((Ok(login), held, attempt)) = opened {
+                if std::mem::take(&mut self.reads.refusals) > 1 {
+                    cluster.set_postgres_trouble(PostgresTrouble::Password, &self.startup.user(), None);
+                }
                 self.session.attach(Role::Replica, login.greeting);
                 let connected = Connected {
                     cluster,

@@ -8,8 +8,10 @@ use bellwether_postgres::startup::Startup;
 use bellwether_postgres::{Greeting, Report};
 use bytes::{Buf as _, Bytes, BytesMut};
 
+use super::credentials::Credentials;
 use super::socket::{MAX_LOGIN_MESSAGE, Socket};
 use bellwether_net::Io;
+use bellwether_remote::Password;
 
 // Codes of `Authentication` messages.
 pub(super) const ACCEPTED: u32 = 0;
@@ -25,14 +27,11 @@ const OTHER_METHOD: Report = Report::fixed(
     "Give all members the same pg_hba.conf, and connect again.",
 );
 
-/// What repeats a client's login. It lives as long as the session.
-pub(super) enum Credentials {
-    None,
-    Scram(Keys),
-    /// The digits of the verifier.
-    Md5(String),
-    Cleartext(Bytes),
-}
+const OLD_PASSWORD: Report = Report::fixed(
+    "28P01",
+    "the password of this role has changed since the session began",
+    "Connect again.",
+);
 
 pub(super) enum LoginError {
     /// The server takes nobody.
@@ -135,11 +134,15 @@ impl Login {
                 .any(|offered| offered == mechanism)
     }
 
-    pub(super) async fn challenge(&mut self) -> Result<Challenge, LoginError> {
-        let exchange = ClientExchange::new(
-            &nonce()?,
-            self.socket.binding.clone().filter(|_| self.offers(SCRAM_PLUS)),
-        );
+    /// Begins SCRAM, with an exchange of its own unless it is given one.
+    pub(super) async fn challenge(&mut self, given: Option<ClientExchange>) -> Result<Challenge, LoginError> {
+        let exchange = match given {
+            Some(exchange) => exchange,
+            None => ClientExchange::new(
+                &nonce()?,
+                self.socket.binding.clone().filter(|_| self.offers(SCRAM_PLUS)),
+            ),
+        };
         self.answer(&[&exchange.first()]).await?;
         exchange
             .challenge(&self.request.1)
@@ -157,18 +160,26 @@ impl Login {
     }
 
     /// Logs in without the client.
-    pub(super) async fn repeat(&mut self, credentials: &Credentials) -> Result<(), LoginError> {
-        match (self.request.0, credentials) {
-            (ACCEPTED, _) => {}
-            (SASL, Credentials::Scram(keys)) => {
-                let challenge = self.challenge().await?;
-                self.prove(&challenge, keys).await?;
+    pub(super) async fn repeat(
+        &mut self,
+        credentials: &Credentials,
+        (role, written): (&str, Option<&Password>),
+    ) -> Result<(), LoginError> {
+        match self.request.0 {
+            ACCEPTED => {}
+            SASL if credentials.has_proof() => {
+                let challenge = self.challenge(None).await?;
+                let keys = credentials
+                    .scram(challenge.salt(), written)
+                    .await
+                    .ok_or(OLD_PASSWORD)?;
+                self.prove(&challenge, &keys).await?;
             }
-            (MD5, Credentials::Md5(digits)) => {
+            MD5 if let Some(digits) = credentials.md5(role, written) => {
                 self.answer(&[password::md5(digits.as_bytes(), &self.request.1).as_bytes(), &[0]])
                     .await?;
             }
-            (CLEARTEXT, Credentials::Cleartext(password)) => self.answer(&[password]).await?,
+            CLEARTEXT if let Some(password) = credentials.cleartext() => self.answer(&[&password]).await?,
             _ => return Err(OTHER_METHOD.into()),
         }
         self.finish().await

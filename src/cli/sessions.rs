@@ -1,0 +1,93 @@
+//! `bellwether sessions`: lists the sessions of the listeners for PostgreSQL.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use serde_json::Value;
+
+use super::client::{self, AdminArgs};
+
+/// Headings, and the fields of the admin API.
+const COLUMNS: [(&str, &str); 7] = [
+    ("CLIENT", "client"),
+    ("ROLE", "role"),
+    ("DATABASE", "database"),
+    ("APPLICATION", "application"),
+    ("MEMBER", "member"),
+    ("REPLICA", "replica"),
+    ("STATE", "state"),
+];
+
+/// Lists sessions.
+#[derive(Debug, Args)]
+pub(crate) struct SessionsArgs {
+    /// Name of the cluster; all by default
+    cluster: Option<String>,
+    /// Format of the output
+    #[arg(short, long, default_value = "text", value_parser = ["text", "json"])]
+    output: String,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+pub(crate) fn run(args: &SessionsArgs) -> ExitCode {
+    client::run(&args.admin, async |client| {
+        let mut answer = client.get("/api/v1/sessions").await?.done()?;
+        if let Some(cluster) = &args.cluster {
+            // Refuses a name that no cluster has.
+            client
+                .get(&format!("/api/v1/clusters/{}", client::escaped(cluster)))
+                .await?
+                .done()?;
+            (answer["sessions"].as_array_mut().into_iter())
+                .for_each(|all| all.retain(|session| session["cluster"] == **cluster));
+        }
+        Ok(client::print(
+            &match answer["sessions"].as_array().filter(|all| !all.is_empty()) {
+                _ if args.output == "json" => format!("{answer:#}\n"),
+                Some(all) => table(all, "bond"),
+                None => "there are no sessions of PostgreSQL\n".to_owned(),
+            },
+        ))
+    })
+}
+
+/// A line for each session, with one of its bonds at the end. Names come from clients, so they are escaped.
+pub(crate) fn table(sessions: &[Value], bond: &str) -> String {
+    let columns: Vec<_> = COLUMNS.into_iter().chain([("BOND", bond)]).collect();
+    let cell = |value: &Value| {
+        value
+            .as_str()
+            .filter(|text| !text.is_empty())
+            .unwrap_or("-")
+            .escape_debug()
+            .to_string()
+    };
+    let mut rows = vec![
+        columns
+            .iter()
+            .map(|(heading, _)| (*heading).to_owned())
+            .collect::<Vec<_>>(),
+    ];
+    rows.extend(
+        sessions
+            .iter()
+            .map(|session| columns.iter().map(|(_, field)| cell(&session[*field])).collect()),
+    );
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .max()
+            .unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..columns.len()).map(width).collect();
+    let line = |row: &Vec<String>| {
+        let cells: Vec<_> = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:<width$}"))
+            .collect();
+        cells.join("  ").trim_end().to_owned() + "\n"
+    };
+    rows.iter().map(line).collect()
+}

@@ -1,0 +1,147 @@
+//! What the sessions of one role learn from each other: its newest key, and whether they end soon.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bellwether_postgres::password::{Keys, Salt};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::Cluster;
+
+/// A session is brief if it ends within this time.
+const BRIEF: Duration = Duration::from_secs(1);
+/// So many reads cost the primary more than a login costs a replica.
+const WORTH_A_LOGIN: u32 = 16;
+/// Roles without a session that are remembered.
+const MOST: usize = 1024;
+
+#[derive(Default)]
+pub(super) struct Roles(Mutex<HashMap<String, Arc<SharedRole>>>);
+
+/// What repeats a login.
+#[derive(Clone)]
+#[non_exhaustive]
+pub enum LoginKey {
+    /// It is valid for as long as the role has this salt.
+    Scram(Salt, Keys),
+    /// The digits of the verifier.
+    Md5(String),
+    /// The client's message.
+    Cleartext(Bytes),
+}
+
+/// Shows no content.
+impl std::fmt::Debug for LoginKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LoginKey")
+    }
+}
+
+/// The key that the primary has accepted last. It is forgotten with the last session of its role.
+#[derive(Debug)]
+pub struct NewestKey(Arc<Mutex<LoginKey>>);
+
+impl NewestKey {
+    /// The key.
+    #[must_use]
+    pub fn get(&self) -> LoginKey {
+        self.0.lock().clone()
+    }
+}
+
+/// One role.
+#[derive(Debug, Default)]
+pub struct SharedRole {
+    key: Mutex<Weak<Mutex<LoginKey>>>,
+    habit: Mutex<Habit>,
+}
+
+/// How the last sessions of a role have lived.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Habit {
+    /// Brief sessions in a row.
+    streak: u8,
+    /// Reads up to which the next one is expected to end; 0 if they have enough for a replica.
+    reads: u32,
+}
+
+impl Habit {
+    /// True if a session will probably end soon. `reads` are those so far, if it could use a replica.
+    #[must_use]
+    pub fn expects_end(self, age: Duration, reads: Option<u32>) -> bool {
+        self.streak >= 2 && age < BRIEF && reads.is_none_or(|reads| reads < self.reads)
+    }
+
+    fn after(self, age: Duration, reads: u32) -> Self {
+        match age < BRIEF {
+            true => Self {
+                streak: self.streak.saturating_add(1),
+                reads: if reads < WORTH_A_LOGIN {
+                    self.reads.max(reads).max(1)
+                } else {
+                    0
+                },
+            },
+            false => Self::default(),
+        }
+    }
+}
+
+impl SharedRole {
+    /// Takes note of a key that the primary has just accepted.
+    pub fn accepted(&self, key: &LoginKey) -> NewestKey {
+        let mut known = self.key.lock();
+        let shared = known
+            .upgrade()
+            .unwrap_or_else(|| Arc::new(Mutex::new(key.clone())));
+        *shared.lock() = key.clone();
+        *known = Arc::downgrade(&shared);
+        NewestKey(shared)
+    }
+
+    /// What to expect of a new session.
+    pub fn habit(&self) -> Habit {
+        *self.habit.lock()
+    }
+
+    /// Takes note of a session that has ended.
+    pub fn ended(&self, age: Duration, reads: u32) {
+        let mut habit = self.habit.lock();
+        *habit = habit.after(age, reads);
+    }
+}
+
+impl Cluster {
+    /// A role that has logged in.
+    #[must_use]
+    pub fn postgres_role(&self, name: &str) -> Arc<SharedRole> {
+        let mut all = self.state.postgres.roles.0.lock();
+        if let Some(known) = all.get(name) {
+            return Arc::clone(known);
+        }
+        if all.len() % MOST == MOST - 1 {
+            all.retain(|_, role| Arc::strong_count(role) > 1);
+        }
+        Arc::clone(all.entry(name.to_owned()).or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_is_expected_to_end_like_those_before_it() {
+        let (soon, late) = (BRIEF / 10, BRIEF * 2);
+        let one = Habit::default().after(soon, 1);
+        assert!(!one.expects_end(soon, Some(0)));
+        let two = one.after(soon, 3);
+        assert!(two.expects_end(soon, Some(2)));
+        assert!(!two.expects_end(soon, Some(3)) && !two.expects_end(late, Some(0)));
+        let busy = two.after(soon, WORTH_A_LOGIN);
+        assert!(!busy.expects_end(soon, Some(0)) && busy.expects_end(soon, None));
+        assert!(!two.after(late, 1).expects_end(soon, None));
+    }
+}

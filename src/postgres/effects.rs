@@ -1,0 +1,68 @@
+//! What a statement, a function or a relation may do or need, as bits.
+
+pub(crate) type Effects = u32;
+
+// Parts of a session that may change. The server can be asked for each by itself.
+
+/// Settings whose names are known.
+pub(crate) const SETS: Effects = 1;
+/// Any setting that `pg_settings` lists.
+pub(crate) const SETS_ANY: Effects = 1 << 1;
+pub(crate) const TEMPORARY: Effects = 1 << 2;
+/// Advisory locks of the session.
+pub(crate) const LOCKS: Effects = 1 << 3;
+pub(crate) const LISTENS: Effects = 1 << 4;
+/// Cursors `WITH HOLD`.
+pub(crate) const CURSORS: Effects = 1 << 5;
+/// Statements from `PREPARE`.
+pub(crate) const PREPARES: Effects = 1 << 6;
+pub(crate) const PARTS: Effects = (1 << 7) - 1;
+
+/// May only take from these parts.
+pub(crate) const fn releases(parts: Effects) -> Effects {
+    parts << 7
+}
+
+/// The parts from which these effects may take.
+pub(crate) const fn released(effects: Effects) -> Effects {
+    effects >> 7 & PARTS
+}
+
+/// May leave state for which the server cannot be asked.
+pub(crate) const HIDES: Effects = 1 << 14;
+/// May add to the catalog.
+pub(crate) const DEFINES: Effects = 1 << 15;
+/// May turn `synchronous_commit` off.
+pub(crate) const UNSYNCS: Effects = 1 << 16;
+/// Uses the time of its transaction.
+pub(crate) const TIMED: Effects = 1 << 17;
+/// Chooses how its transaction is isolated.
+pub(crate) const ISOLATES: Effects = 1 << 18;
+/// Changes a setting until the end of its transaction.
+pub(crate) const SETS_LOCALLY: Effects = 1 << 19;
+/// May give another result on a replica.
+pub(crate) const DIFFERS: Effects = 1 << 20;
+/// Depends on settings that the catalog names.
+pub(crate) const READS_SETTINGS: Effects = 1 << 21;
+/// May depend on any setting.
+pub(crate) const READS_ANY: Effects = 1 << 22;
+/// Was judged by a definition, which may be replaced.
+pub(crate) const DERIVED: Effects = 1 << 23;
+/// Calls something that the catalog does not have.
+pub(crate) const UNKNOWN: Effects = 1 << 24;
+pub(crate) const WRITES: Effects = 1 << 25;
+/// Asks for the last value that its session has drawn from a sequence.
+pub(crate) const RECALLS: Effects = 1 << 26;
+/// Runs code that is not declared stable.
+pub(crate) const VOLATILE: Effects = 1 << 27;
+pub(crate) const BEGINS: Effects = 1 << 28;
+// Its comment asks for a server.
+pub(crate) const WANTS_PRIMARY: Effects = 1 << 29;
+pub(crate) const WANTS_REPLICA: Effects = 1 << 30;
+
+/// May do anything to its session.
+pub(crate) const HIDDEN: Effects = PARTS | HIDES | UNSYNCS | WRITES;
+pub(crate) const CHANGES_SESSION: Effects = PARTS | releases(PARTS) | HIDES | SETS_LOCALLY;
+/// Needs the primary, whatever its comment says.
+pub(crate) const NEVER_ON_REPLICA: Effects = CHANGES_SESSION | WRITES | RECALLS | WANTS_PRIMARY;
+pub(crate) const NEEDS_PRIMARY: Effects = NEVER_ON_REPLICA | DIFFERS | VOLATILE;

@@ -1,0 +1,15 @@
+-- Changes with every row that catalog.sql reads, but not with temporary objects.
+with lasting as (select oid, xmin from pg_class where oid >= 16384 and relpersistence <> 't')
+select concat_ws(' ', pg_conf_load_time(), count(*), sum(hashtext(oid || ' ' || xmin))) from (
+    select oid, xmin from lasting
+    union all select oid, xmin from pg_proc
+    where oid >= 16384 and pronamespace not in (select oid from pg_namespace where nspname like 'pg\_temp\_%')
+    union all select oid, xmin from pg_rewrite where ev_class in (select oid from lasting)
+    union all select oid, xmin from pg_trigger where tgrelid in (select oid from lasting)
+    union all select oid, xmin from pg_attrdef where adrelid in (select oid from lasting)
+    union all select inhrelid, xmin from pg_inherits where inhrelid in (select oid from lasting)
+    union all select oid, xmin from pg_policy
+    union all select oid, xmin from pg_constraint where contypid >= 16384
+    union all select oid, xmin from pg_operator where oid >= 16384
+    union all select oid, xmin from pg_cast where oid >= 16384
+) objects

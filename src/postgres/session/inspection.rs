@@ -1,0 +1,261 @@
+//! The proxy's own statements in a client's session: those that ask what it has, and those that give that to another server.
+//!
+//! Invariant: a client's text reaches them only as a parameter, or as a name that the server has quoted.
+
+use std::fmt::Write as _;
+use std::rc::Rc;
+
+use bytes::{BufMut as _, BytesMut};
+
+use super::greeting::{FORMATS, Greeting};
+use super::state::SessionState;
+use crate::Catalog;
+use crate::effects::{CURSORS, Effects, LISTENS, LOCKS, PREPARES, SETS_ANY, TEMPORARY};
+use crate::frame::{self, Message};
+use crate::sql::Name;
+
+/// Own statements have a name, because a Query would destroy the client's unnamed one.
+const OWN: &[u8] = b"bellwether/own\0";
+/// Set last and in this order, because they take privileges away.
+pub(super) const ROLES: [&[u8]; 2] = [b"session_authorization", b"role"];
+/// These decide where reads may go. They are copied only if the client has set them.
+const FACTS: [&[u8]; 4] = [
+    b"synchronous_commit",
+    b"default_transaction_isolation",
+    b"transaction_isolation",
+    b"idle_in_transaction_session_timeout",
+];
+const MAX_BYTES: usize = 1 << 20;
+
+/// Values travel as the hexadecimal digits of the database's encoding, because that of the client is among them.
+const NAMED: &str = "select name, 'named', pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name, true), pg_catalog.getdatabaseencoding()), 'hex')
+from pg_catalog.unnest(pg_catalog.string_to_array($1, ' ')) name";
+/// Rows of the same columns for each part.
+const PARTS: [(Effects, &str); 6] = [
+    // A later login may get other defaults.
+    (
+        SETS_ANY,
+        "pg_catalog.lower(name), source, pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name), pg_catalog.getdatabaseencoding()), 'hex')
+from pg_catalog.pg_settings where (source = 'session' or context = 'user' and source in ('user', 'database', 'database user'))
+and name not in ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')",
+    ),
+    (
+        TEMPORARY,
+        "'', 'temporary', '' where pg_catalog.pg_my_temp_schema() <> 0 and exists (select from pg_catalog.pg_depend
+where refclassid = 2615 and refobjid = pg_catalog.pg_my_temp_schema() and objid is distinct from pg_catalog.to_regclass('pg_temp.bellwether_lastval'))",
+    ),
+    (
+        LOCKS,
+        "'', 'lock', '' where exists (select from pg_catalog.pg_lock_status() where locktype = 'advisory' and pid = pg_catalog.pg_backend_pid())",
+    ),
+    (LISTENS, "pg_catalog.quote_ident(channel), 'listen', '' from pg_catalog.pg_listening_channels() channel"),
+    (CURSORS, "'', 'cursor', '' where exists (select from pg_catalog.pg_cursor() where is_holdable)"),
+    (PREPARES, "'', 'prepare', '' where exists (select from pg_catalog.pg_prepared_statement() where from_sql)"),
+];
+/// Asked alone, `lastval` would put an error into the server's log for each session that has drawn nothing.
+const KEEP_LAST_VALUE: &str = "do $$ begin perform pg_catalog.set_config('bellwether.lastval', pg_catalog.lastval()::text, true); exception when others then null; end $$";
+const LAST_VALUE: &str = "select pg_catalog.current_setting('bellwether.lastval', true)";
+
+const RESET: &str = "set session authorization default; reset role; reset all\0";
+/// What the server has anyway may be beyond the rights of the role.
+const SET: &str = "select pg_catalog.set_config($1, value, false) from pg_catalog.convert_from(pg_catalog.decode($2, 'hex'), pg_catalog.getdatabaseencoding()) value
+where value is distinct from pg_catalog.current_setting($1, true)";
+
+/// Names with the digits of their values.
+pub(super) type Settings = Rc<[(Name, Vec<u8>)]>;
+
+/// The settings of a session, and what follows from them.
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(super) struct Findings {
+    pub(super) own: Settings,
+    pub(super) is_asynchronous: bool,
+    pub(super) is_serializable: bool,
+    pub(super) keeps_snapshot: bool,
+    /// The server would end a transaction that seems idle while a replica answers.
+    pub(super) is_impatient: bool,
+}
+
+/// An inspection, with the rows that have come.
+#[derive(Default)]
+pub(super) struct Question {
+    pub(super) parts: Effects,
+    /// Version of the catalog whose settings are among the names.
+    pub(super) catalog: u64,
+    names: Vec<u8>,
+    values: Vec<(Name, Vec<u8>)>,
+    /// Settings that the client has set, according to the server.
+    pub(super) listed: Vec<Name>,
+    pub(super) defaults: Vec<(Name, Vec<u8>)>,
+    pub(super) held: Effects,
+    pub(super) channels: Vec<Name>,
+    bytes: usize,
+}
+
+impl Question {
+    pub(super) fn new(parts: Effects, own: &[Name], catalog: &Catalog) -> Self {
+        let mut all: Vec<&[u8]> = own.iter().chain(&catalog.settings).map(|name| &**name).collect();
+        all.extend([&b"search_path"[..]].into_iter().chain(FACTS).chain(ROLES));
+        Self {
+            parts,
+            catalog: catalog.version,
+            names: all.join(&b' '),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn send(&mut self, out: &mut BytesMut) {
+        let asked = PARTS.iter().filter(|(part, _)| self.parts & part != 0);
+        let text = asked.fold(NAMED.to_owned(), |text, (_, sql)| {
+            text + "\nunion all select " + sql
+        });
+        run(out, &text, &[[&std::mem::take(&mut self.names)]]);
+        sync(out);
+    }
+
+    pub(super) fn add(&mut self, row: Message<'_>) {
+        self.bytes += if row.missing() == 0 {
+            row.bytes().len()
+        } else {
+            MAX_BYTES
+        };
+        let mut columns = frame::columns(row.content());
+        // A setting that does not exist has no value.
+        let (Some(name), Some(source), Some(value), true) =
+            (columns.next(), columns.next(), columns.next(), self.is_whole())
+        else {
+            return;
+        };
+        match source {
+            b"temporary" => self.held |= TEMPORARY,
+            b"lock" => self.held |= LOCKS,
+            b"cursor" => self.held |= CURSORS,
+            b"prepare" => self.held |= PREPARES,
+            b"listen" => {
+                self.held |= LISTENS;
+                self.channels.push(name.into());
+            }
+            b"named" => self.values.push((name.into(), value.into())),
+            b"session" => {
+                self.listed.push(name.into());
+                self.values.push((name.into(), value.into()));
+            }
+            _ => self.defaults.push((name.into(), value.into())),
+        }
+    }
+
+    pub(super) const fn is_whole(&self) -> bool {
+        self.bytes < MAX_BYTES
+    }
+
+    /// `own` are the settings that the client has set.
+    pub(super) fn findings(&mut self, own: &[Name]) -> Findings {
+        let mut values = std::mem::take(&mut self.values);
+        let [commit, default_isolation, isolation, timeout] = FACTS.map(|fact| {
+            let digits = values
+                .iter()
+                .find(|(name, _)| **name == *fact)
+                .map_or(&[][..], |(_, digits)| digits);
+            let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
+            digits
+                .chunks(2)
+                .filter_map(byte)
+                .map(char::from)
+                .collect::<String>()
+        });
+        values.retain(|(name, _)| !FACTS.contains(&&**name) || own.contains(name));
+        let place = |name: &Name| ROLES.iter().position(|role| **role == **name);
+        values.sort_by(|(one, _), (other, _)| (place(one), one).cmp(&(place(other), other)));
+        values.dedup_by(|(one, _), (other, _)| one == other);
+        // The server shows a time in the largest unit that fits.
+        let minutes = timeout
+            .strip_suffix("min")
+            .and_then(|number| number.parse::<u32>().ok());
+        Findings {
+            own: values.into(),
+            is_asynchronous: commit == "off",
+            is_serializable: default_isolation == "serializable",
+            keeps_snapshot: [default_isolation, isolation]
+                .iter()
+                .any(|level| !level.starts_with("read ")),
+            is_impatient: timeout.ends_with('s') || minutes.is_some_and(|minutes| minutes < 60),
+        }
+    }
+}
+
+/// Asks for `lastval`, in one exchange.
+pub(super) fn ask_last_value(out: &mut BytesMut) {
+    run(out, KEEP_LAST_VALUE, &[[]]);
+    run(out, LAST_VALUE, &[[]]);
+    sync(out);
+}
+
+/// Lets `lastval` give this value, unless the session has drawn another one. Only `nextval` can do that. One exchange.
+pub(super) fn restore_last_value(value: i64, out: &mut BytesMut) {
+    let text = format!(
+        "do $$ begin perform pg_catalog.lastval(); exception when others then begin
+create temp sequence bellwether_lastval minvalue {} start {value}; perform pg_catalog.nextval('pg_temp.bellwether_lastval');
+exception when others then null; end; end $$",
+        i64::MIN
+    );
+    run(out, &text, &[[]]);
+    sync(out);
+}
+
+/// Gives another server the settings. Returns the number of exchanges.
+pub(super) fn restore(state: &SessionState, server: &Greeting, is_new: bool, out: &mut BytesMut) -> usize {
+    if !is_new {
+        frame::write(out, b'Q', &[RESET.as_bytes()]);
+    }
+    let formats = state.told.formats.each_ref().map(|value| {
+        value.iter().fold(String::new(), |mut digits, byte| {
+            _ = write!(digits, "{byte:02x}");
+            digits
+        })
+    });
+    let differing = (0..FORMATS.len()).filter(|index| state.told.formats[*index] != server.formats[*index]);
+    let mut all: Vec<_> = differing
+        .map(|index| [FORMATS[index], formats[index].as_bytes()])
+        .collect();
+    let settings = state
+        .settings()
+        .into_iter()
+        .flatten()
+        .flat_map(|settings| settings.iter());
+    all.extend(settings.map(|(name, value)| [&**name, &**value]));
+    if !all.is_empty() {
+        run(out, SET, &all);
+        sync(out);
+    }
+    usize::from(!is_new) + usize::from(!all.is_empty())
+}
+
+/// Listens on channels whose names the server has quoted, in one exchange.
+pub(super) fn listen(channels: &[Name], out: &mut BytesMut) {
+    for channel in channels {
+        run(out, [b"listen ", &**channel].concat(), &[[]]);
+    }
+    sync(out);
+}
+
+/// Runs a statement once for each row of parameters.
+pub(super) fn run<const N: usize>(out: &mut BytesMut, statement: impl AsRef<[u8]>, rows: &[[&[u8]; N]]) {
+    // It is left over if it has failed.
+    frame::write(out, b'C', &[b"S", OWN]);
+    frame::write(out, b'P', &[OWN, statement.as_ref(), &[0; 3]]);
+    for row in rows {
+        let mut values = Vec::new();
+        values.put_u32(N as u32);
+        for value in row {
+            values.put_u32(value.len() as u32);
+            values.put_slice(value);
+        }
+        frame::write(out, b'B', &[&[0], OWN, &values, &[0, 0]]);
+        frame::write(out, b'E', &[&[0; 5]]);
+    }
+    frame::write(out, b'C', &[b"S", OWN]);
+}
+
+pub(super) fn sync(out: &mut BytesMut) {
+    frame::write(out, b'S', &[]);
+}

@@ -1,0 +1,199 @@
+use super::*;
+use crate::effects::{DERIVED, READS_ANY, READS_SETTINGS, SETS_LOCALLY, VOLATILE};
+
+fn catalog() -> Catalog {
+    Catalog::of(&[
+        [
+            "known",
+            "",
+            "",
+            "count f lower set_config current_setting pg_advisory_unlock_all",
+        ],
+        ["fixed", "cron.host", "", ""],
+        ["function", "random", "differs", ""],
+        ["function", "mine", "opaque", ""],
+        ["word", "Seq", "differs", ""],
+        ["operator", "===", "plain", "chance()"],
+        ["operator", "%", "plain", "similar()"],
+        ["function", "similar", "plain", ""],
+        // Each is listed before what it uses.
+        ["word", "notes", "derived", "tenant()"],
+        [
+            "function",
+            "tenant",
+            "immutable",
+            "select current_setting('App.Tenant'::text, true)",
+        ],
+        [
+            "function",
+            "host",
+            "derived",
+            "select current_setting('cron.host')",
+        ],
+        ["function", "compare", "derived", "select 1 === 2"],
+        ["function", "chance", "derived", "select random()"],
+        [
+            "function",
+            "label",
+            "derived",
+            "begin return case when true then lower($1) else '' end; end",
+        ],
+        ["function", "report", "volatile", "select count(*) from t"],
+        [
+            "function",
+            "add_job",
+            "volatile",
+            "begin update jobs set a = 1; perform pg_notify('a', ''); end",
+        ],
+        [
+            "function",
+            "audit",
+            "volatile",
+            "begin execute format('insert into %I values ($1)', name) using new; end",
+        ],
+        ["function", "run", "volatile", "begin execute $1; end"],
+        [
+            "function",
+            "enter",
+            "volatile",
+            "begin if true then set app.user = 1; end if; end",
+        ],
+        ["function", "tune", "volatile", "set work_mem = 64"],
+        ["function", "log", "volatile", "insert into audited values (1)"],
+        ["word", "over_audited", "derived", "audited"],
+        ["written", "audited", "plain", "take()"],
+        [
+            "function",
+            "take",
+            "volatile",
+            "begin perform pg_advisory_lock(1); end",
+        ],
+    ])
+}
+
+fn traits(text: &str) -> Traits {
+    Traits::of(text.as_bytes(), &catalog())
+}
+
+#[test]
+fn reads_are_told_from_all_else() {
+    let is_read = |text| judge(text, &catalog()).needs_primary.is_none();
+    for text in [
+        "(SELECT 1);",
+        "/* a /* b */ update */ table t",
+        "select 'insert', $a$;delete$a$, \"update\"",
+        "select random, share, seq from audited where a = 1",
+        "select label(a), pg_catalog.lower(b) from notes where c % 'd'",
+        "select current_setting('app.tenant')",
+        "/* bellwether: replica */ select random(), report()",
+        "select random() --Bellwether:Replica",
+        "select '/* bellwether: primary */'",
+    ] {
+        assert!(is_read(text), "{text}");
+    }
+    for text in [
+        "",
+        "select 1; select 2",
+        "select 1 for key share",
+        "with a as (delete from t) select 1",
+        "select 1 into t",
+        "select RANDOM /**/ ()",
+        "table \"Seq\"",
+        "select a===b",
+        "select compare()",
+        "select report()",
+        "select host()",
+        "select current_setting('port')",
+        "select current_setting('app.tenant' || 's')",
+        "select E'\\'', pg_sleep(1) --'",
+        "select U&\"a\"()",
+        "select * from pg_catalog.pg_locks",
+        "select 1 /* bellwether: primary */",
+        "select 1 /* bellwether: primary */ /* bellwether: replica */",
+        "/* bellwether: replica */ select add_job()",
+        "/* bellwether: replica */ select take()",
+        "/* bellwether: replica */ select pg_advisory_xact_lock(1)",
+        "/* bellwether: replica */ select set_config('a.b', '', true)",
+        "/* bellwether: replica */ select lastval()",
+    ] {
+        assert!(!is_read(text), "{text}");
+    }
+}
+
+#[test]
+fn effects_on_the_session_are_found() {
+    let all_released = releases(SETS | LOCKS | CURSORS | LISTENS);
+    let sequelize = "CREATE OR REPLACE FUNCTION pg_temp.t(OUT r \"t\") RETURNS RECORD AS $f_1$ BEGIN INSERT INTO t VALUES (1) RETURNING * INTO r; END $f_1$ LANGUAGE plpgsql";
+    for (text, effects, setting) in [
+        ("SET SESSION App.\"Tenant\" TO 1", SETS, Some("app.tenant")),
+        ("set local.a = 1", SETS, Some("local.a")),
+        ("set local a.b = 1", SETS_LOCALLY, Some("a.b")),
+        ("reset time zone", SETS, Some("timezone")),
+        ("set transaction read only", 0, None),
+        (
+            "set local synchronous_commit = off",
+            SETS_LOCALLY | UNSYNCS,
+            Some("synchronous_commit"),
+        ),
+        ("select set_config('a.b', f(1, true), false)", SETS, Some("a.b")),
+        ("select set_config('a.b', $1, true)", SETS_LOCALLY, Some("a.b")),
+        ("select set_config($1, $2, false)", HIDDEN, None),
+        (
+            "SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *; RESET ALL;",
+            all_released,
+            None,
+        ),
+        ("deallocate pdo_1", releases(PREPARES), None),
+        ("select pg_advisory_xact_lock(1)", 0, None),
+        ("update t set temp = 1", 0, None),
+        ("select mine()", HIDDEN, None),
+        ("select add_job(), audit()", 0, None),
+        ("select run('')", HIDDEN, None),
+        ("select enter()", SETS, None),
+        ("select tune()", SETS | SETS_ANY, None),
+        ("table over_audited", 0, None),
+        ("delete from over_audited", LOCKS, None),
+        ("select log()", LOCKS, None),
+        ("call add_job()", 0, None),
+        ("call absent()", HIDDEN, None),
+        (sequelize, TEMPORARY, None),
+        ("create temp table t ()", TEMPORARY, None),
+        ("create table temp ()", TEMPORARY | DEFINES, None),
+        ("create view v as select pg_temp.f()", TEMPORARY | DEFINES, None),
+        ("do $$ begin delete from t; end $$", 0, None),
+        ("do 'begin set a.b = ''c''; end'", SETS, Some("a.b")),
+        (
+            "do $$ begin execute 'create view v as select 1'; end $$",
+            TEMPORARY | DEFINES,
+            None,
+        ),
+        ("do $$ begin execute 'set ' || a; end $$", HIDDEN | DEFINES, None),
+        ("do $$ pass $$ language plpython3u", HIDDEN | DEFINES, None),
+    ] {
+        let relevant = (crate::effects::CHANGES_SESSION | UNSYNCS | DEFINES) & !WRITES;
+        let found = traits(text);
+        assert_eq!(
+            (
+                found.effects & relevant,
+                found.settings.first().map(|name| &**name)
+            ),
+            (effects & relevant, setting.map(str::as_bytes)),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn the_catalog_names_the_settings_that_its_code_uses() {
+    let names: Vec<_> = catalog()
+        .settings
+        .iter()
+        .map(|name| name.escape_ascii().to_string())
+        .collect();
+    assert_eq!(names, ["app.tenant", "app.user"]);
+    assert_eq!(traits("table notes").effects, READS_SETTINGS | DERIVED);
+    assert_eq!(
+        traits("select audit()").effects,
+        DIFFERS | READS_ANY | WRITES | DERIVED | VOLATILE
+    );
+}

@@ -1,0 +1,121 @@
+//! What a session tells others: its place for `sessions`, and the causes of its reads on the primary.
+
+use std::time::Duration;
+
+use bellwether_core::Moment;
+use bellwether_core::status::PostgresTrouble;
+use bellwether_postgres::{Hindrance, News, Obstacle};
+
+use super::driver::{Driver, Server};
+use bellwether_cluster::postgres::Activity;
+use bellwether_telemetry::PostgresRead;
+
+/// Time over which reads are judged, and the least number of them. A short lag is no problem.
+const WINDOW: Duration = Duration::from_secs(10);
+const ENOUGH: u32 = 10;
+
+#[derive(Default)]
+pub(super) struct Tally {
+    pub(super) reads: u32,
+    /// Start of the window, the reads before it, and those in it that have found no replica in time.
+    window: (Moment, u32),
+    behind: u32,
+    hindrance: Option<Hindrance>,
+    /// What `sessions` has: primary and replica, bonds, and whether it listens.
+    shown: ([Option<u64>; 2], [Option<&'static str>; 2], bool),
+}
+
+impl Driver {
+    pub(super) fn count_reads(&mut self, news: &mut News) {
+        for obstacle in &news.reads {
+            (self.cx.tcp.metrics)
+                .postgres_read(self.cx.worker.id, obstacle.map_or(PostgresRead::Replica, label));
+            self.tally.reads = self.tally.reads.saturating_add(1);
+            self.tally.behind = self
+                .tally
+                .behind
+                .saturating_add((*obstacle == Some(Obstacle::Behind)).into());
+        }
+        if news.hindrance.is_some() {
+            self.tally.hindrance = news.hindrance.take();
+        }
+    }
+
+    pub(super) fn report_hindrances(&mut self, now: Moment) {
+        let (cluster, tally) = (&self.cluster, &mut self.tally);
+        match tally.hindrance.take() {
+            Some(Hindrance::Volatile(name)) => {
+                let why =
+                    "has a function that seems only to read, but is declared volatile, which is the default";
+                cluster.set_postgres_trouble(PostgresTrouble::Volatile, &name, Some(why));
+            }
+            Some(Hindrance::IdleTimeout) => {
+                let why = "has an idle_in_transaction_session_timeout below an hour";
+                cluster.set_postgres_trouble(PostgresTrouble::IdleTimeout, &self.startup.user(), Some(why));
+            }
+            _ => {}
+        }
+        if now.since(tally.window.0) >= WINDOW {
+            let reads = tally.reads - tally.window.1;
+            if reads >= ENOUGH && tally.behind > reads / 2 {
+                let why = "had no replica that was fresh enough for over half of the reads of a session";
+                cluster.set_postgres_trouble(PostgresTrouble::Behind, &self.cx.listener.name, Some(why));
+            }
+            (tally.window, tally.behind) = ((now, tally.reads), 0);
+        }
+    }
+
+    /// Fills in what never changes.
+    pub(super) fn introduce(&mut self) {
+        self.tally.window.0 = self.cx.started;
+        let mut view = self.registration.view();
+        (view.listener, view.cluster) = (self.cx.listener.name.to_string(), self.cluster.name.to_string());
+        view.client = (self.cx.peer.client()).map_or_else(|| "local".to_owned(), |client| client.to_string());
+        (view.role, view.database) = (self.startup.user(), self.startup.database());
+        view.application = self.startup.application();
+    }
+
+    /// To be called before every wait.
+    pub(super) fn show(&mut self, is_waiting: bool) {
+        let session = &self.session;
+        let is_active = session.is_at_primary() || session.is_at_replica();
+        self.registration
+            .set_activity(match (is_active, session.has_transaction()) {
+                _ if is_waiting => Activity::Waiting,
+                (true, true) => Activity::ActiveInTransaction,
+                (true, false) => Activity::Active,
+                (false, true) => Activity::IdleInTransaction,
+                (false, false) => Activity::Idle,
+            });
+        let servers = [&self.primary, &self.replica].map(Option::as_ref);
+        let bond = session.bond();
+        let bonds = [bond, bond.and_then(|_| session.bond_in_pause())];
+        let shown = (
+            servers.map(|server| server.map(|server| server.endpoint().state.id)),
+            bonds,
+            session.listens(),
+        );
+        if std::mem::replace(&mut self.tally.shown, shown) != shown {
+            let mut view = self.registration.view();
+            [view.member, view.replica] =
+                servers.map(|server| server.map(Server::endpoint).map(|at| at.label.to_string()));
+            [view.bond, view.bond_in_pause] = bonds.map(|bond| bond.map(str::to_owned));
+            view.listens = session.listens();
+        }
+    }
+}
+
+const fn label(obstacle: Obstacle) -> PostgresRead {
+    match obstacle {
+        Obstacle::Consistency => PostgresRead::Consistency,
+        Obstacle::Transaction => PostgresRead::Transaction,
+        Obstacle::Session => PostgresRead::Session,
+        Obstacle::Protocol => PostgresRead::Protocol,
+        Obstacle::Catalog => PostgresRead::Catalog,
+        Obstacle::Behind => PostgresRead::Behind,
+        Obstacle::NoReplica => PostgresRead::NoReplica,
+        Obstacle::ReplicaError => PostgresRead::ReplicaError,
+        Obstacle::NewSession => PostgresRead::NewSession,
+        _ => PostgresRead::Statement,
+    }
+}
