@@ -24,6 +24,7 @@ pub async fn monitor(context: Arc<AdminContext>, cancel: CancellationToken) {
     let mut seconds = tokio::time::interval(INTERVAL);
     seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut marked = 0;
+    let mut is_early = !context.readiness.missing().is_empty();
     while cancel.run_until_cancelled(seconds.tick()).await.is_some() {
         // Also for subjects that come and go between two scrapes.
         let version = context.cell.version();
@@ -34,6 +35,17 @@ pub async fn monitor(context: Arc<AdminContext>, cancel: CancellationToken) {
             write(&context, line);
         }
         context.kept.status.judged.send_replace(false);
+        // A `status` just after `wait` must not get the verdict of a proxy that has heard nobody.
+        if std::mem::take(&mut is_early) {
+            let ready = async {
+                while !context.readiness.missing().is_empty() {
+                    tokio::time::sleep(INTERVAL / 100).await;
+                }
+            };
+            if tokio::time::timeout(INTERVAL, ready).await.is_ok() {
+                seconds.reset_immediately();
+            }
+        }
     }
     context.kept.status.judged.send_replace(true);
 }
