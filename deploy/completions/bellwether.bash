@@ -67,6 +67,9 @@ _bellwether() {
             bellwether,schema)
                 cmd="bellwether__subcmd__schema"
                 ;;
+            bellwether,sessions)
+                cmd="bellwether__subcmd__sessions"
+                ;;
             bellwether,status)
                 cmd="bellwether__subcmd__status"
                 ;;
@@ -107,7 +110,7 @@ _bellwether() {
 
     case "${cmd}" in
         bellwether)
-            opts="-h -V --help --version run demo check config status events tap breaker endpoint explain leader transaction copies stores fleet capture schema reload drain undrain quit wait log-level version"
+            opts="-h -V --help --version run demo check config status events tap breaker endpoint explain leader sessions transaction copies stores fleet capture schema reload drain undrain quit wait log-level version"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -823,6 +826,48 @@ _bellwether() {
                 return 0
             fi
             case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__sessions)
+            opts="-o -c -h --output --admin --admin-token-file --admin-ca --config --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --output)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -o)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                --admin)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin-token-file)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin-ca)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                -c)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 *)
                     COMPREPLY=()
                     ;;

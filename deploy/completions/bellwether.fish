@@ -37,6 +37,7 @@ complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "breaker" -d '
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "endpoint" -d 'Take an endpoint out of service for some time, or put it back'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "explain" -d 'Show the route that a request takes, and the reasons against earlier ones'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "leader" -d 'Show the leader of a cluster and the evidence for it; pause writes for a switchover'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "sessions" -d 'List the sessions of PostgreSQL: client, role, database, servers, state, and what binds them'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "transaction" -d 'List transactions, show one, or retry, undo or skip its steps'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "copies" -d 'Show the writes that endpoints of replicated clusters lack'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "stores" -d 'Show the stores of registers, or report that a change of them has copied every key'
@@ -146,6 +147,13 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l admin-t
 complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand sessions" -s o -l output -d 'Format of the output' -r -f -a "text\t''
+json\t''"
+complete -c bellwether -n "__fish_bellwether_using_subcommand sessions" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand sessions" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand sessions" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand sessions" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand sessions" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l reason -d 'Reason, which is recorded in the history' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l if-state -d 'Refuse the command unless the transaction is still in this state' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand transaction" -l state -d 'List transactions in this state: open, stuck, doing, confirming, undoing, done, undone or unknown' -r

@@ -71,7 +71,7 @@ impl Habit {
     /// True if a session will probably end soon. `reads` are those so far, if it could use a replica.
     #[must_use]
     pub fn expects_end(self, age: Duration, reads: Option<u32>) -> bool {
-        self.streak >= 2 && age < BRIEF && reads.is_none_or(|reads| reads < self.reads)
+        self.streak >= 2 && age < BRIEF && reads.is_none_or(|reads| self.reads > 0 && reads <= self.reads)
     }
 
     fn after(self, age: Duration, reads: u32) -> Self {
@@ -138,8 +138,11 @@ mod tests {
         let one = Habit::default().after(soon, 1);
         assert!(!one.expects_end(soon, Some(0)));
         let two = one.after(soon, 3);
-        assert!(two.expects_end(soon, Some(2)));
-        assert!(!two.expects_end(soon, Some(3)) && !two.expects_end(late, Some(0)));
+        assert!(
+            two.expects_end(soon, Some(3)),
+            "nothing is prepared after its last read"
+        );
+        assert!(!two.expects_end(soon, Some(4)) && !two.expects_end(late, Some(0)));
         let busy = two.after(soon, WORTH_A_LOGIN);
         assert!(!busy.expects_end(soon, Some(0)) && busy.expects_end(soon, None));
         assert!(!two.after(late, 1).expects_end(soon, None));

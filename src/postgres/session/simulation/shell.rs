@@ -139,9 +139,11 @@ impl<'a> Shell<'a> {
             shell.advance()?;
             // Some reads go on in a pause before its switchover comes.
             let may_switch = shell.conditions.is_held && !shell.session.is_busy() && !shell.outcome.has_ended;
+            let is_asked =
+                !shell.outcome.has_ended && !shell.is_dead[0] && !shell.servers[0].input.is_empty();
             if may_switch && (!has_happened || shell.rng.below(3) == 0) {
                 shell.switch_over()?;
-            } else if !has_happened {
+            } else if !has_happened && !is_asked {
                 shell.outcome.events = count;
                 return shell.finish();
             }
