@@ -7,20 +7,24 @@ import dataclasses
 import itertools
 import json
 import math
+import os
+import re
 import signal
 import time
 import uuid
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, Self
 
 import yaml
 
-from lab import NOTICE, Proxy, family, free_ports, send_signal
-from stack import PATIENCE, DirectWay, Stack, User, Way
+from lab import NOTICE, Proxy, free_ports, send_signal
+from stack import PATIENCE, DirectWay, Foreign, Stack, User, Way
 
 WORKERS = (1, 16)
-# Seconds between two rounds of a user.
-PAUSE = 0.6
+DRAIN_MAX = 8
+# In the last tenth of it, a process that was replaced ends its sessions between two transactions.
+SESSIONS_STAY = 0.9 * DRAIN_MAX
 
 
 class GuideProxy(Proxy):
@@ -34,8 +38,8 @@ class GuideProxy(Proxy):
         self.level = level
         (self.cluster,) = config["clusters"]
         self.session_keys = ["the first key of all proxies of this test"]
-        #: The process that has replaced the one that we started.
-        self.successor = 0
+        #: What an event adds to the section `leader`.
+        self.leader_settings: dict[str, str] = {}
         #: What `status` has said, and when.
         self.overviews: list[tuple[float, dict[str, Any]]] = []
 
@@ -55,20 +59,39 @@ class GuideProxy(Proxy):
         else:
             cluster["endpoints"] = self.stack.database.members
         self.stack.database.adapt(cluster["leader"])
+        cluster["leader"].update(self.leader_settings)
         config["admin"] = {"address": f"127.0.0.1:{self.admin}"}
         config["telemetry"] = {"access_log": {"format": "json", "output": str(self.access)}}
         # A busy test machine is no overload, and a replacement must not take a minute.
         config["runtime"] = {
-            "worker_threads": self.workers, "session_keys": self.session_keys, "overload": "off", "drain": {"min": "2s", "max": "8s"},
+            "worker_threads": self.workers, "session_keys": self.session_keys, "overload": "off",
+            "drain": {"min": "2s", "max": f"{DRAIN_MAX}s"},
         }
         draft = self.path.with_suffix(".new")
         draft.write_text(yaml.safe_dump(config, sort_keys=False).replace("read_your_writes", self.level))
         draft.replace(self.path)
 
+    def successor(self) -> int | None:
+        """The process that has replaced the one that we started. That may have ended already, so only its log knows."""
+        found = re.search(r"replaced by a new process.*?pid\W+(\d+)", self.program.log.read_text(errors="replace"))
+        return int(found[1]) if found else None
+
     async def __aexit__(self, *_: object) -> None:
-        if self.successor:
-            send_signal([self.successor], signal.SIGKILL)
         await self.program.kill()
+        if successor := self.successor():
+            send_signal([successor], signal.SIGKILL)
+
+    def local_ports(self) -> set[int]:
+        """Those of its TCP connections."""
+        sockets = set()
+        for descriptor in Path(f"/proc/{self.successor() or self.program.process.pid}/fd").iterdir():
+            with contextlib.suppress(OSError):
+                sockets.add(os.readlink(descriptor))
+        table = map(str.split, Path("/proc/net/tcp").read_text().splitlines()[1:])
+        return {int(row[1].partition(":")[2], 16) for row in table if f"socket:[{row[9]}]" in sockets}
+
+    def address(self) -> str:
+        return f"127.0.0.1:{self.ports[self.stack.listener]}"
 
     async def command(self, *words: object) -> str:
         return await self.lab.run(self.lab.binary, *words, "--admin", f"http://127.0.0.1:{self.admin}")
@@ -78,14 +101,9 @@ class GuideProxy(Proxy):
         await self.command("reload")
 
     async def replace(self) -> None:
-        pid = self.program.process.pid
-        send_signal([pid], signal.SIGUSR2)
-
-        async def children() -> list[int]:
-            return family(pid)[1:]
-
-        self.successor = (await self.lab.until("new process", children))[-1]
+        send_signal([self.program.process.pid], signal.SIGUSR2)
         await asyncio.wait_for(self.program.process.wait(), 120)
+        assert self.successor(), self.program.said()
 
     async def watch(self, is_calm: Callable[[], bool]) -> None:
         # Its first judgement is from before it has asked the members.
@@ -111,7 +129,7 @@ class ProxyWay(Way):
     def address(self) -> str:
         """In the order A, B, B, A, so that each proxy gets writes, and the other one the read that follows."""
         self.proxy = self.proxies[next(self.turns) // 2 % len(self.proxies)]
-        return f"127.0.0.1:{self.proxy.ports[self.proxy.stack.listener]}"
+        return self.proxy.address()
 
 
 @dataclasses.dataclass
@@ -123,6 +141,7 @@ class Operation:
     ended: float = math.inf
     error: str = ""
     is_stale: bool = False
+    is_foreign: bool = False
     proxy: GuideProxy | None = None
 
 
@@ -193,6 +212,7 @@ class Cell:
                 operation.is_stale = await act() is False and self.stack.writes
         except Exception as error:  # noqa: BLE001 -- each client has errors of its own
             operation.error = " ".join(f"{type(error).__name__} {error}".split())[:160]
+            operation.is_foreign = isinstance(error, Foreign)
         operation.ended = time.monotonic()
         operation.proxy = user.way.proxy
         return operation
@@ -230,7 +250,7 @@ class Cell:
             await asyncio.sleep(after)
             while not self.is_finished:
                 await self.round(user)
-                await asyncio.sleep(PAUSE)
+                await asyncio.sleep(self.stack.pause)
 
         self.loops.append(asyncio.create_task(work()))
 

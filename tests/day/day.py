@@ -4,30 +4,28 @@ import argparse
 import asyncio
 import contextlib
 import functools
-import importlib
 import json
-import pkgutil
+import math
 import sys
 import time
 from pathlib import Path
 
 import rules
 import stacks
-from cell import PAUSE, Cell
+from cell import Cell
 from databases import Database
 from databases.mariadb import MariaDb
-from databases.postgresql import Patroni, Postgres
+from databases.postgresql import Patroni, PatroniSql, Postgres, PostgresSql
 from databases.sentinel import Sentinel
 from events import EVENTS, Day, Event
 from lab import Lab, Refused, run_parts
-from stack import Site, Stack
+from stack import Site, Stack, find_stacks
 
-for module in pkgutil.iter_modules(stacks.__path__):
-    importlib.import_module(f"stacks.{module.name}")
-
-STACKS = {stack.name: stack for stack in Stack.__subclasses__()}
-DATABASES = {database.name: database for database in (Postgres, Patroni, MariaDb, Sentinel)}
-QUICK = {"postgres": ["nothing", "busy", "stall"], "sentinel": ["stall"]}
+STACKS = find_stacks(stacks)
+DATABASES = {database.name: database for database in (Postgres, Patroni, PostgresSql, PatroniSql, MariaDb, Sentinel)}
+QUICK = {"postgres": ["nothing", "busy", "stall"], "postgres-sql": ["paused-switchover"], "sentinel": ["stall"]}
+# They need no other language.
+QUICK_SQL = ("asyncpg", "tenants")
 LEGEND = """ok: all rules hold. In capitals: the rules that are broken: H no harm, L the level holds, P it pays, S `status` is true.
 A number: a rule cannot be kept, for the reason below. FILE: the proxy refuses the guide's file. -: does not apply. ?: did not run."""
 
@@ -95,7 +93,7 @@ async def run_event(lab: Lab, table: Table, database: Database, event: Event, ch
         await asyncio.gather(*(cell.rounds(cell.users, 1) for cell in day.cells))
         for cell in day.cells:
             for number, user in enumerate(cell.users):
-                cell.keep_working(user, after=number * PAUSE / len(cell.users))
+                cell.keep_working(user, after=number * cell.stack.pause / len(cell.users))
         await asyncio.sleep(1)
         began = time.monotonic()
         async with day.resources:
@@ -114,7 +112,15 @@ async def run_event(lab: Lab, table: Table, database: Database, event: Event, ch
         print(f"        {event.name} took {time.monotonic() - began:.0f} s", flush=True)
 
 
-async def run_database(table: Table, kind: type[Database], kinds: list[type[Stack]], events: list[Event], lab: Lab) -> None:
+def groups(chosen: list[Stack], most: int) -> list[list[Stack]]:
+    """As few as possible, of about one size."""
+    count = math.ceil(len(chosen) / most)
+    return [chosen[first::count] for first in range(count)]
+
+
+async def run_database(
+    table: Table, kind: type[Database], kinds: list[type[Stack]], events: list[Event], together: int | None, lab: Lab
+) -> None:
     database = kind(lab)
     chosen = [stack(lab, database) for stack in kinds]
     for stack in chosen:
@@ -135,7 +141,8 @@ async def run_database(table: Table, kind: type[Database], kinds: list[type[Stac
         for site in sites.values():
             await asyncio.gather(*map(site.start, site.instances))
         for event in events:
-            await run_event(lab, table, database, event, [stack for stack in chosen if event.applies(stack)])
+            for group in groups([stack for stack in chosen if event.applies(stack)], together or database.most_stacks or len(chosen)):
+                await run_event(lab, table, database, event, group)
 
 
 def main() -> int:
@@ -144,15 +151,19 @@ def main() -> int:
     for option, names in (("--databases", DATABASES), ("--stacks", STACKS), ("--events", EVENTS)):
         parser.add_argument(option, nargs="+", choices=names, default=list(names), metavar="NAME", help=f"of {', '.join(names)}")
     parser.add_argument("--quick", action="store_true", help="only the slice for continuous integration")
+    parser.add_argument("--together", type=int, metavar="N", help="the most stacks that go through an event at once (all; 4 with SQL)")
     parser.add_argument("--keep", action="store_true", help="keep configurations, logs, and the record of each cell")
     options = parser.parse_args()
+    if options.together is not None and options.together < 1:
+        parser.error("--together must be at least 1")
     table = Table()
     parts = {}
     for name in options.databases:
         kinds = [STACKS[stack] for stack in options.stacks if name in STACKS[stack].databases]
+        kinds = [kind for kind in kinds if not (options.quick and kind.has_sessions) or kind.name in QUICK_SQL]
         events = [EVENTS[event] for event in options.events if not options.quick or event in QUICK.get(name, [])]
         if kinds and events:
-            parts[name] = functools.partial(run_database, table, DATABASES[name], kinds, events)
+            parts[name] = functools.partial(run_database, table, DATABASES[name], kinds, events, options.together)
     if not parts:
         parser.error("that leaves no cell")
     began = time.monotonic()

@@ -9,13 +9,16 @@ import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterator
 
-from cell import Cell, GuideProxy, ProxyWay
+from cell import SESSIONS_STAY, Cell, GuideProxy, ProxyWay
 from databases import Database, frozen
+from driver import Instance
 from lab import Answer, Clients
-from stack import Site, Stack
+from stack import PATIENCE, Failed, Site, Stack
 
 STALL = 8
 WRITES_A_SECOND = 20
+# Enough for each of 16 workers to get one.
+CROWD = 64
 
 
 @dataclasses.dataclass
@@ -34,6 +37,8 @@ class Day:
     under_way: int | None = None
     #: Asynchronous replication may lose the writes that began before this moment.
     replicated_from: float = -math.inf
+    #: No session of a `postgres` listener may end before this moment.
+    drained_from: float = -math.inf
     #: The reads by which the share of the replicas is measured once. Without a number, it may take time to return.
     reads: int | None = None
     #: Ends when the cells have been measured.
@@ -67,7 +72,7 @@ class Event:
     with_patroni: bool
 
     def applies(self, stack: Stack) -> bool:
-        if stack.database.name == "patroni" and not self.with_patroni:
+        if stack.database.has_patroni and not self.with_patroni:
             return False
         return all(hasattr(stack.database, method) for method in self.needs) and bool(self.suits(stack))
 
@@ -95,7 +100,7 @@ async def nothing(_: Day) -> None:
     await asyncio.sleep(3)
 
 
-@event(suits=lambda stack: stack.name == "fastapi", with_patroni=True)
+@event(suits=lambda stack: stack.name in ("fastapi", "asyncpg"), with_patroni=True)
 async def busy(day: Day) -> None:
     """Others write all the time, also while the share of the replica and the level are measured."""
     (cell,) = day.cells
@@ -109,7 +114,27 @@ async def busy(day: Day) -> None:
     day.reads = 200
 
 
-@event(suits=has_instances)
+@event(suits=lambda stack: stack.name == "asyncpg")
+async def crowd(day: Day) -> None:
+    """Many sessions read through the proxy with 16 workers, and stay while its own connections are counted."""
+    (cell,) = day.cells
+    sessions = []
+    for _ in range(CROWD):
+        sessions.append(await day.database.connect(cell.proxies[-1].address(), "shop"))
+        day.resources.callback(sessions[-1].terminate)
+    for _ in range(4):
+        await asyncio.sleep(0.5)
+        await asyncio.gather(*(session.fetch(f"SELECT max(id) FROM {cell.stack.table}") for session in sessions))
+
+
+async def deploy_users(day: Day) -> None:
+    for users in zip(*(cell.users for cell in day.cells if cell.stack.has_sessions), strict=True):
+        for user in users:
+            user.deploy()
+        await asyncio.sleep(0.2)
+
+
+@event(suits=lambda stack: has_instances(stack) or stack.has_sessions)
 async def deploy(day: Day) -> None:
     """Each instance is taken out of service, for the proxies and the direct clients alike, and started anew."""
 
@@ -125,11 +150,31 @@ async def deploy(day: Day) -> None:
                 await proxy.command("endpoint", proxy.cluster, instance.address, "undrain")
 
     await asyncio.gather(*(roll(site, member) for site in day.sites for member in day.database.members))
+    await deploy_users(day)
 
 
-@event(suits=has_instances)
+async def freeze_in_write(cell: Cell) -> None:
+    """It is no user of the cell, because its own wait is no harm."""
+    instance = cell.stack.user(cell.stack, ProxyWay(cell.proxies, 0))
+    try:
+        await instance.log_in()
+        writing = asyncio.create_task(instance.write(uuid.uuid4().hex))
+        await asyncio.sleep(cell.stack.linger_ms / 2000)
+        with frozen(instance.driver.program.process.pid):
+            await asyncio.sleep(STALL)
+        await asyncio.wait_for(writing, PATIENCE)
+    except (Failed, TimeoutError) as error:
+        cell.fault("harm", f"the write of the frozen instance has failed: {error!r}")
+    finally:
+        await instance.close()
+
+
+@event(suits=lambda stack: has_instances(stack) or stack.user is Instance)
 async def frozen_instance(day: Day) -> None:
-    """The one that has had the most writes."""
+    """The one that has had the most writes. Behind a `postgres` listener, one that is in the middle of a write."""
+    if not day.sites:
+        await asyncio.gather(*map(freeze_in_write, day.cells))
+        return
     writes = sum((cell.posts() for cell in day.cells), collections.Counter())
     with contextlib.ExitStack() as freezes:
         for site in day.sites:
@@ -190,6 +235,9 @@ async def app_password(day: Day) -> None:
     """The instances learn it by a deploy."""
     day.database.password = uuid.uuid4().hex
     await day.database.set_password("shop", day.database.password)
+    if any(cell.stack.has_sessions for cell in day.cells):
+        # Sessions from before must go on until then.
+        await asyncio.sleep(3)
     await deploy(day)
 
 
@@ -236,9 +284,20 @@ async def switchover(day: Day) -> None:
 @event("switch_over", with_patroni=True)
 async def paused_switchover(day: Day) -> None:
     """The steps of the guide."""
+
+    async def pause(cell: Cell, proxy: GuideProxy) -> None:
+        try:
+            await proxy.command("leader", proxy.cluster, "pause", "--max", "60s")
+        except RuntimeError as error:
+            cell.fault("harm", f"the pause has failed: {' '.join(str(error).partition(': ')[2].split())[:200]}")
+
     day.under_way = 0
+    for proxy in day.proxies:
+        if proxy.stack.has_sessions and not day.database.has_patroni:
+            proxy.leader_settings["hold"] = "60s"
+            await proxy.reload()
     with day.without_primary():
-        await asyncio.gather(*(proxy.command("leader", proxy.cluster, "pause", "--max", "60s") for proxy in day.proxies))
+        await asyncio.gather(*(pause(cell, proxy) for cell in day.cells for proxy in cell.proxies))
         # The longest write that was sent before the pause is a stream.
         await asyncio.sleep(2)
         await day.database.switch_over()
@@ -282,7 +341,20 @@ async def reload(day: Day) -> None:
 
 @event("lagging")
 async def replacement(day: Day) -> None:
+    async def witness(cell: Cell, proxy: GuideProxy) -> None:
+        """Pools hide that an idle session has ended."""
+
+        def ended(_: object) -> None:
+            if (early := day.drained_from - time.monotonic()) > 0:
+                cell.fault("harm", f"an idle session has ended {early:.1f} s before the last tenth of `drain.max`")
+
+        session = await day.database.connect(proxy.address(), "shop")
+        session.add_termination_listener(ended)
+        day.resources.callback(session.terminate)
+
+    await asyncio.gather(*(witness(cell, proxy) for cell in day.cells if cell.stack.has_sessions for proxy in cell.proxies))
     async with day.database.lagging(1):
+        day.drained_from = time.monotonic() + SESSIONS_STAY
         await asyncio.gather(*(proxy.replace() for proxy in day.proxies))
 
 

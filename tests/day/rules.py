@@ -16,7 +16,6 @@ from lab import EXTRA, NOTICE
 RULES = {"harm": "H", "brief harm": "H", "level": "L", "pay": "P", "status": "S"}
 # A reader on a TCP port may be moved to the primary, and back.
 BRIEF = 2
-LEAST_SHARE = 0.8
 # A replica that was ejected or rebuilt has this long to get its share again.
 RETURN = 45
 # For each proxy, whatever its number of workers.
@@ -66,6 +65,14 @@ def union(spans: list[Span]) -> list[Span]:
     return merged
 
 
+def judge_sessions(day: Day, cell: Cell, failed: list[Operation]) -> None:
+    if early := [each for each in failed if each.ended < day.drained_from]:
+        cell.fault("harm", f"{len(early)} errors before the last tenth of `drain.max`: {summary(early)}")
+    complaints = [text for user in cell.users if not user.way.is_direct for at, text in user.complaints if at >= day.span[0]]
+    if complaints and day.under_way == 0:
+        cell.fault("harm", f"{len(complaints)} errors in the background, first: {complaints[0][:160]}")
+
+
 def judge_harm(day: Day, cell: Cell, proxied: list[Operation], direct: list[Operation]) -> None:
     failed = [each for each in proxied if each.error]
     most = max(collections.Counter(each.user for each in failed).values(), default=0)
@@ -77,6 +84,8 @@ def judge_harm(day: Day, cell: Cell, proxied: list[Operation], direct: list[Oper
             cell.fault(rule, f"{len(own)} errors while the direct clients had none: {summary(own)}")
     elif most > day.under_way:
         cell.fault(rule, f"{len(failed)} errors, where each user may have {day.under_way}: {summary(failed)}")
+    if cell.stack.has_sessions:
+        judge_sessions(day, cell, failed)
     excused = union([*troubles(direct), *([day.outage] if day.outage else [])])
     wait = max(each.ended - each.began - sum(overlap(each, span) for span in excused) for each in proxied)
     if wait > EXTRA:
@@ -95,6 +104,8 @@ async def judge_level(day: Day, cell: Cell, proxied: list[Operation]) -> None:
     reads = [each for each in proxied if each.kind == "read"]
     if stale := [each for each in reads if each.is_stale and stored[each.key]]:
         cell.fault("level", f"{len(stale)} of {len(reads)} reads were stale")
+    if foreign := [each for each in cell.operations if each.is_foreign]:
+        cell.fault("level", f"{len(foreign)} reads have shown a row of another tenant")
 
 
 def alarms(overview: dict[str, Any]) -> bool:
@@ -142,9 +153,10 @@ async def replica_share(day: Day, cell: Cell) -> tuple[int, int]:
 
     before = await executed()
     if day.reads:
-        operations = await cell.rounds(cell.users, day.reads // sum(not user.way.is_direct for user in cell.users))
+        each = cell.stack.reads_per_write if cell.stack.has_sessions else 1
+        operations = await cell.rounds(cell.users, day.reads // each // sum(not user.way.is_direct for user in cell.users), each)
     else:
-        operations = await cell.rounds(cell.users, 2, reads=3)
+        operations = await cell.rounds(cell.users, 2, cell.stack.reads_per_write)
     at_primary, at_replica = (later - earlier for earlier, later in zip(before, await executed(), strict=True))
     reads = collections.Counter(each.user.way.is_direct for each in operations if each.kind == "read" and not each.error)
     # A read that was repeated at the primary has saved it nothing.
@@ -158,7 +170,7 @@ async def measure_share(day: Day, cell: Cell) -> None:
     until = time.monotonic() + (0 if day.reads else RETURN)
     while True:
         served, reads = await replica_share(day, cell)
-        is_enough = served >= LEAST_SHARE * reads > 0
+        is_enough = served >= cell.stack.least_share * reads > 0
         if is_enough or time.monotonic() > until:
             break
         await asyncio.sleep(1)
@@ -168,7 +180,7 @@ async def measure_share(day: Day, cell: Cell) -> None:
 
 
 async def measure_pay(day: Day) -> None:
-    """All proxies log in as one user, so their own load is judged for all cells together."""
+    """All proxies log in as one user, so their statements are judged for all cells together."""
 
     def operations() -> int:
         return sum(not each.user.way.is_direct for cell in day.cells for each in cell.operations)
@@ -177,13 +189,14 @@ async def measure_pay(day: Day) -> None:
     operations_before = operations()
     _, statements_before = await day.database.proxy_load()
     await asyncio.gather(*(measure_share(day, cell) for cell in day.cells))
-    connections, statements = await day.database.proxy_load()
+    ports, statements = await day.database.proxy_load()
     statements -= statements_before
     count = operations() - operations_before
     most = MOST_STATEMENTS_PER_OPERATION * count + MOST_STATEMENTS_PER_SECOND * len(day.proxies) * (time.monotonic() - began + 1)
     for cell in day.cells:
-        if connections > MOST_CONNECTIONS * len(day.proxies):
-            cell.fault("pay", f"{len(day.proxies)} proxies keep {connections} connections to the primary")
+        for proxy in cell.proxies:
+            if (connections := len(ports & proxy.local_ports())) > MOST_CONNECTIONS:
+                cell.fault("pay", f"a proxy with {proxy.workers} workers keeps {connections} connections of its own to the primary")
         if statements > most:
             cell.fault("pay", f"the proxies sent the primary {statements} statements of their own for {count} operations")
 
@@ -202,7 +215,9 @@ def judge_spread(day: Day, cell: Cell) -> None:
 async def measure_level(day: Day) -> None:
     """The users go on while the replica lags, until the control has shown that this makes a read stale."""
     cells = [cell for cell in day.cells if cell.stack.writes and cell.stack.uses_replicas]
-    if not cells:
+    # Their sessions may be too short for a replica at any level, so they have no control.
+    brief = [cell for cell in day.cells if cell.stack.has_sessions and cell not in cells]
+    if not cells and not brief:
         return
 
     async def new_control(cell: Cell) -> Any:
@@ -215,6 +230,8 @@ async def measure_level(day: Day) -> None:
             reads = [each for each in await cell.rounds([*cell.users, control], rounds) if each.kind == "read"]
             if any(each.is_stale for each in reads if each.user is control):
                 break
+            # A young session may stay on the primary.
+            await asyncio.sleep(0.2)
         else:
             cell.fault("level", "the control has had no stale read")
         ours = [each.is_stale for each in reads if each.user in users]
@@ -224,7 +241,7 @@ async def measure_level(day: Day) -> None:
     controls = await asyncio.gather(*map(new_control, cells))
     await day.database.caught_up()
     async with day.database.lagging(1):
-        await asyncio.gather(*map(measure, cells, controls))
+        await asyncio.gather(*map(measure, cells, controls), *(cell.rounds(cell.users, 2) for cell in brief))
 
 
 async def judge(day: Day, cell: Cell) -> None:

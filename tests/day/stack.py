@@ -2,11 +2,14 @@
 
 import asyncio
 import dataclasses
+import importlib
 import itertools
+import pkgutil
 import re
 import signal
 import sys
 from pathlib import Path
+from types import ModuleType
 from typing import Any, ClassVar
 
 import aiohttp
@@ -122,12 +125,21 @@ class Failed(Exception):
     """A response that is no success."""
 
 
+class Foreign(Exception):
+    """The user has seen what belongs to somebody else."""
+
+
 class User:
     """Does one thing at a time. Whatever it raises is an error that a user would see."""
 
     def __init__(self, stack: Any, way: Way) -> None:
         self.stack = stack
         self.way = way
+        #: Errors that belong to no operation, and when they came.
+        self.complaints: list[tuple[float, str]] = []
+
+    def deploy(self) -> None:
+        """For a user that is an instance of the application itself: new connections, with the present password."""
 
     async def log_in(self) -> None:
         pass
@@ -183,6 +195,13 @@ class Stack:
     writes = True
     #: False if the listener leads only to the primary.
     uses_replicas = True
+    least_share = 0.8
+    #: While that share is measured.
+    reads_per_write = 3
+    #: Seconds between two rounds of a user.
+    pause = 0.6
+    #: True behind a `postgres` listener.
+    has_sessions = False
     #: Why a rule cannot be kept, by event and rule.
     limits: ClassVar[dict[tuple[str, str], str]] = {}
 
@@ -206,6 +225,13 @@ class Stack:
     def read_statement(self) -> str:
         """A pattern for LIKE that matches one statement of each read, and no other."""
         return f"SELECT count(*) FROM {self.table} WHERE%"
+
+
+def find_stacks(package: ModuleType) -> dict[str, type[Stack]]:
+    """Those that the files of a package define, by name."""
+    modules = [importlib.import_module(each.name) for each in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")]
+    own = [each for module in modules for each in vars(module).values() if isinstance(each, type) and each.__module__ == module.__name__]
+    return {each.name: each for each in own if issubclass(each, Stack)}
 
 
 async def accepts(instance: Instance) -> bool:

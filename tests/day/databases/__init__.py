@@ -30,6 +30,9 @@ class Database:
     #: The application's, and the proxy's.
     password = "first"
     proxy_password = "secret"
+    has_patroni = False
+    #: How many stacks go through an event at once, if not all.
+    most_stacks: int | None = None
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
@@ -58,9 +61,9 @@ class Database:
         """Puts our addresses and passwords into the section `leader` of a guide."""
         leader["password"] = leader["password"].replace("secret", self.proxy_password)
 
-    async def proxy_load(self) -> tuple[int, int]:
-        """The connections that the proxies' own user has to the primary, and its statements so far."""
-        return 0, 0
+    async def proxy_load(self) -> tuple[set[int], int]:
+        """The ports from which the proxies' own user is connected to the primary, and its statements so far."""
+        return set(), 0
 
 
 class Link:

@@ -91,11 +91,11 @@ class MariaDb(Database):
         source = "performance_schema.events_statements_summary_by_digest"
         return int((await self.rows(member, f"SELECT coalesce(sum(count_star), 0) FROM {source} WHERE digest_text LIKE '{pattern}'"))[0][0])
 
-    async def proxy_load(self) -> tuple[int, int]:
-        ((connections, statements),) = await self.rows(self.primary, """SELECT
-            (SELECT count(*) FROM information_schema.processlist WHERE user = 'bellwether'),
-            (SELECT sum(count_star) FROM performance_schema.events_statements_summary_by_user_by_event_name WHERE user = 'bellwether')""")
-        return connections, int(statements or 0)
+    async def proxy_load(self) -> tuple[set[int], int]:
+        clients = await self.rows(self.primary, "SELECT host FROM information_schema.processlist WHERE user = 'bellwether'")
+        ((statements,),) = await self.rows(self.primary, """
+            SELECT sum(count_star) FROM performance_schema.events_statements_summary_by_user_by_event_name WHERE user = 'bellwether'""")
+        return {int(row[0].rpartition(":")[2]) for row in clients}, int(statements or 0)
 
     @contextlib.asynccontextmanager
     async def lagging(self, seconds: int) -> AsyncIterator[None]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import shutil
 import signal
 import time
@@ -14,7 +15,7 @@ import postgres
 import programs
 from databases import Database, Link, frozen
 from etcd import Etcd
-from lab import free_ports, send_signal
+from lab import ROOT, free_ports, send_signal
 
 STATISTICS = {"shared_preload_libraries": "pg_stat_statements"}
 SESSIONS = "FROM pg_stat_activity WHERE usename = '{}'"
@@ -29,12 +30,16 @@ def host(member: str) -> str:
 
 class Cluster(Database):
     servers: postgres.Servers
+    settings: dict[str, object] = STATISTICS
+
+    async def create_proxy_role(self) -> None:
+        await self.rows(self.primary, f"CREATE ROLE bellwether LOGIN PASSWORD '{self.proxy_password}'")
 
     async def prepare(self) -> None:
         self.members = [f"{each}:{self.servers.sql}" for each in self.servers.hosts]
         self.primary = self.members[0]
+        await self.create_proxy_role()
         for statement in (
-            f"CREATE ROLE bellwether LOGIN PASSWORD '{self.proxy_password}'",
             f"CREATE ROLE shop LOGIN PASSWORD '{self.password}'",
             "CREATE ROLE others LOGIN",
             "GRANT ALL ON SCHEMA public TO shop",
@@ -55,16 +60,25 @@ class Cluster(Database):
     async def rows(self, member: str, statement: str) -> list[Any]:
         return await self.servers.query(host(member), statement)
 
+    async def script(self, statements: str) -> None:
+        connection = await self.connect(self.primary, "postgres")
+        try:
+            await connection.execute(statements)
+        finally:
+            await connection.close()
+
     async def caught_up(self) -> None:
         await self.servers.replayed(host(self.primary))
 
-    async def executed(self, member: str, pattern: str, user: str = "shop") -> int:
-        where = f"userid = '{user}'::regrole AND query LIKE '{pattern}'"
+    async def executed(self, member: str, pattern: str, user: str = "") -> int:
+        """By `user`, or else by the application in any of its roles."""
+        roles = f"= '{user}'" if user else "NOT IN ('postgres', 'bellwether')"
+        where = f"userid::regrole::text {roles} AND query LIKE '{pattern}'"
         return int((await self.rows(member, f"SELECT coalesce(sum(calls), 0) FROM pg_stat_statements WHERE {where}"))[0][0])
 
-    async def proxy_load(self) -> tuple[int, int]:
-        connections = await self.rows(self.primary, f"SELECT pid {SESSIONS.format('bellwether')}")
-        return len(connections), await self.executed(self.primary, "%", "bellwether")
+    async def proxy_load(self) -> tuple[set[int], int]:
+        connections = await self.rows(self.primary, f"SELECT client_port {SESSIONS.format('bellwether')}")
+        return {row[0] for row in connections}, await self.executed(self.primary, "%", "bellwether")
 
 
 class Postgres(Cluster):
@@ -73,7 +87,7 @@ class Postgres(Cluster):
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         programs.postgres()
-        self.servers = postgres.Streaming(self.lab, "0", wal_keep_size="256MB", **STATISTICS)
+        self.servers = postgres.Streaming(self.lab, "0", wal_keep_size="256MB", **self.settings)
         # On the command line it could not be changed later.
         del self.servers.settings["recovery_min_apply_delay"]
         async with self.servers:
@@ -188,12 +202,13 @@ class Patroni(Cluster):
     """With Patroni's default times, for which the preset is made."""
 
     name = "patroni"
+    has_patroni = True
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         python, packages = await programs.patroni(self.lab)
         etcd = await Etcd(self.lab, programs.debian("etcd", "etcd-server"), "etcd", count=1).started()
-        self.servers = postgres.Patroni(self.lab, python, packages, "sql", etcd, count=2, parameters=STATISTICS)
+        self.servers = postgres.Patroni(self.lab, python, packages, "sql", etcd, count=2, parameters=self.settings)
         # A frozen agent would lose its key, so only the way to its API hangs.
         (self.api,) = free_ports(1)
         self.links = {each: Link(each, self.servers.agent) for each in self.servers.hosts}
@@ -215,10 +230,23 @@ class Patroni(Cluster):
 
     @contextlib.asynccontextmanager
     async def lagging(self, _: int) -> AsyncIterator[None]:
-        """Patroni would take a delay out of the settings again."""
-        await self.rows(self.replica, "SELECT pg_wal_replay_pause()")
-        yield
-        await self.rows(self.replica, "SELECT pg_wal_replay_resume()")
+        """Patroni would take a delay out of the settings again. It also ends a pause, once in each of its loops."""
+        connection = await self.connect(self.replica, "postgres")
+        is_over = False
+
+        async def keep_paused() -> None:
+            while not is_over:
+                await connection.execute("SELECT pg_wal_replay_pause()")
+                await asyncio.sleep(0.2)
+
+        pausing = asyncio.create_task(keep_paused())
+        try:
+            yield
+        finally:
+            is_over = True
+            await pausing
+            await connection.execute("SELECT pg_wal_replay_resume()")
+            await connection.close()
 
     def api_hanging(self) -> contextlib.AbstractAsyncContextManager[None]:
         return self.links[host(self.primary)].silent()
@@ -251,3 +279,30 @@ class Patroni(Cluster):
         await self.lab.until("replica", streams, 120)
 
     rebuild = follow
+
+
+class BehindListener(Cluster):
+    """Prepared as the guide to the `postgres` listener says. The name gives its stacks a run of their own."""
+
+    # Some pools open ten connections at once. Sequelize's temporary functions would push the reads out of the statistics.
+    settings = STATISTICS | {"hot_standby_feedback": "on", "max_connections": 250, "pg_stat_statements.track_utility": "off"}
+    # All at once would take more than these connections, and more than two cores.
+    most_stacks = 4
+
+    async def create_proxy_role(self) -> None:
+        steps = self.lab.folder / "guide.sql"
+        steps.write_text(re.search(r"^```sql\n(.*?)^```", (ROOT / "docs/postgres.md").read_text(), re.DOTALL | re.MULTILINE)[1])
+        environment = self.environment(self.primary) | {"PGUSER": "postgres"}
+        await self.lab.run(programs.postgres() / "psql", "-X", "-v", "ON_ERROR_STOP=1", "-f", steps, **environment)
+
+    async def prepare(self) -> None:
+        await super().prepare()
+        await self.rows(self.primary, "GRANT CREATE ON DATABASE postgres TO shop")
+
+
+class PostgresSql(BehindListener, Postgres):
+    name = "postgres-sql"
+
+
+class PatroniSql(BehindListener, Patroni):
+    name = "patroni-sql"

@@ -1,4 +1,4 @@
-"""Each file here has one subclass of `Stack`, which is found by itself."""
+"""Each file here has subclasses of `Stack`, which are found by themselves."""
 
 # For every stack.
 LIMITS = {

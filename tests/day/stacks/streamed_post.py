@@ -26,4 +26,6 @@ class Stream(Stack):
     application = Uvicorn
     user = Chat
     table = "stream"
-    limits = UVICORN_LIMITS
+    limits = UVICORN_LIMITS | {
+        ("frozen-instance", "status"): "A body that has stalled cannot be told from server-sent events, which may be silent for long.",
+    }

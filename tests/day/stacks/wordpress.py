@@ -7,6 +7,7 @@ import shutil
 import signal
 from typing import Any
 
+import apache
 import programs
 from stack import SITES, Failed, HttpUser, Instance, Site, Stack, accepts
 
@@ -24,8 +25,7 @@ class Apache(Site):
     graceful = signal.SIGWINCH
 
     async def prepare(self) -> None:
-        self.apache = programs.debian("apache2", "apache2")
-        php = programs.debian_file("lib/apache2/modules/libphp*.so", "libapache2-mod-php")
+        apache.install()
         programs.debian_file("lib/php/*/mysqli.so", "php-mysql")
         theme = programs.debian_file("share/wordpress/wp-content/themes/twentytwentythree", "wordpress-theme-twentytwentythree")
         programs.debian_file("share/wordpress/wp-load.php", "wordpress")
@@ -33,26 +33,10 @@ class Apache(Site):
         root = shutil.copytree(theme.parents[2], self.lab.folder / "wordpress", ignore=shutil.ignore_patterns(".htaccess"))
         shutil.copy(SITES / "wp-config.php", root)
         await self.lab.run(programs.debian("php", "php-cli"), "-r", INSTALL, root, **self.environment(self.database.primary))
-        modules = "\n".join(f"LoadModule {name}_module {php.parent}/mod_{name}.so" for name in ("mpm_prefork", "authz_core", "dir"))
-        (self.lab.folder / "apache.conf").write_text(f"""{modules}
-            LoadModule php_module {php}
-            ServerName {HOST}
-            User www-data
-            Group www-data
-            ErrorLog apache.log
-            StartServers 2
-            MinSpareServers 1
-            DocumentRoot {root}
-            DirectoryIndex index.php
-            <FilesMatch "\\.php$">
-                SetHandler application/x-httpd-php
-            </FilesMatch>
-        """)
+        apache.write_config(self.lab, HOST, root)
 
     def command(self, port: int) -> list[object]:
-        # Apache signals its whole process group, and with NO_DETACH that is one of its own.
-        own = ["-C", f"Listen 127.0.0.1:{port}", "-C", f"PidFile apache-{port}.pid"]
-        return [self.apache, "-DNO_DETACH", "-d", self.lab.folder, "-f", "apache.conf", *own]
+        return apache.command(self.lab, port)
 
     async def is_ready(self, instance: Instance) -> bool:
         return await accepts(instance)

@@ -1,0 +1,14 @@
+"""asyncpg's pool, which resets a session after each use."""
+
+import sys
+
+from driver import PROGRAMS, SqlStack
+
+
+class Asyncpg(SqlStack):
+    name = "asyncpg"
+    table = "asyncpg_notes"
+    clients = 8
+
+    async def install(self) -> None:
+        self.command = [sys.executable, PROGRAMS / "asyncpg_notes.py"]
