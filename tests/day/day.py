@@ -72,6 +72,9 @@ def write_record(lab: Lab, cell: Cell, began: float) -> None:
         result = each.error or ("stale" if each.is_stale else "ok")
         way = each.proxy.name if each.proxy else "direct"
         lines.append((each.began, f"{way} {each.kind} {each.key} {each.ended - each.began:.2f} s {result}"))
+    for user in cell.users:
+        way = user.way.proxy.name if user.way.proxy else "direct"
+        lines.extend((at, f"{way} in the background: {text}") for at, text in user.complaints)
     for proxy in cell.proxies:
         lines.extend((at, f"{proxy.name} status {json.dumps(overview)}") for at, overview in proxy.overviews)
     (lab.folder / f"{cell.name}.record").write_text("".join(f"{at - began:7.2f} {text}\n" for at, text in sorted(lines)))

@@ -117,6 +117,8 @@ def alarms(overview: dict[str, Any]) -> bool:
 def judge_status(day: Day, cell: Cell, proxied: list[Operation], direct: list[Operation]) -> None:
     # Of all proxies, because a user who hangs at one cannot try the other.
     reasons = [*troubles(proxied), *([day.outage] if day.outage else [])]
+    # A worker that is refused a connection has an error too, though no operation shows it.
+    reasons += [(at - NOTICE, at) for user in cell.users if not user.way.is_direct for at, _ in user.complaints]
     for number, proxy in enumerate(cell.proxies, 1):
         own = [each for each in proxied if each.proxy is proxy]
         for began, ended in troubles(own):
