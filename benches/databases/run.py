@@ -8,10 +8,12 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/systems"))
 sys.path += [str(Path(__file__).resolve().parents[1] / folder) for folder in ("common", "compare")]
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/day"))
 
 import costs
 import five_drivers
 import freshness
+import primary
 import sentinel
 import sessions
 import transfers
@@ -24,6 +26,7 @@ PARTS = {
     "freshness": lambda lab, options: freshness.measure(lab, 4000 if options.quick else 100_000),
     "transfers": lambda lab, options: transfers.measure(lab, options.rounds * (1 if options.quick else 3)),
     "cpu": lambda lab, options: costs.measure(lab, costs.cpu, options.quick),
+    "primary": primary.measure,
     "memory": lambda lab, options: costs.measure(lab, costs.memory, options.quick),
     "barrier": lambda lab, options: costs.measure(lab, costs.barrier, options.quick),
 }
@@ -35,10 +38,16 @@ def main() -> int:
     parser.add_argument("--only", choices=PARTS, nargs="+", default=["postgres", "sentinel"], help="the parts to run (postgres sentinel)")
     parser.add_argument("--quick", action="store_true", help="small sizes, to see that a part works")
     parser.add_argument("--rounds", type=int, default=1, help="how often each fault happens (1)")
+    for option, names in (("--stacks", primary.STACKS), ("--cases", primary.CASES)):
+        listed = f"for `primary`, of {', '.join(names)}"
+        parser.add_argument(option, nargs="+", choices=names, default=list(names), metavar="NAME", help=listed)
+    parser.add_argument("--seconds", type=float, default=2, help="for `primary`: how long each side of each figure is measured (2)")
     parser.add_argument("--keep", action="store_true", help="keep configurations and logs")
     options = parser.parse_args()
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
+    if not options.seconds > 0:
+        parser.error("--seconds must be above 0")
     parts = {name: functools.partial(PARTS[name], options=options) for name in options.only}
     return asyncio.run(run_parts(str(options.binary.resolve()), parts, sentinel.RATE, options.keep))
 
