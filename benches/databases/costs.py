@@ -7,9 +7,10 @@ import itertools
 import re
 import statistics
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import programs
-from lab import Lab
+from lab import Lab, Program
 from measure import cpu_seconds, resident_kib
 from one_port import LOGIN, SqlProxy, connect, prepare
 from postgres import Streaming
@@ -20,9 +21,14 @@ LEVELS = {level: level for level in ("leader", "eventual", "read_your_writes")}
 # Clients, and the most CPU as a multiple of PgBouncer's.
 CPU_GOALS = {"leader": (8, 1.2), "read_your_writes": (16, 1.6)}
 MOST_OF_PGPOOL = 0.5
+LONG_STATEMENT = 2000
+MOST_WITH_LONG_STATEMENTS = 1.5
 MOST_SESSION_KIB = 32
 MOST_RESULT_KIB = 4096
 ROUND_TRIP = 0.002
+
+# A proxy and its port.
+Side = tuple[Program, int]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -35,38 +41,68 @@ class Size:
 QUICK = Size(rounds=1, sessions=30, result_mb=50)
 
 
-async def pgbench(port: int, protocol: str, clients: int) -> tuple[int, float]:
+async def pgbench(port: int, protocol: str, clients: int, script: Path | None = None) -> tuple[int, float]:
     """Queries in a second, and their mean time in ms. Its role needs no password, whose hashing would count as CPU for queries."""
     report = await Lab.run(
-        programs.postgres() / "pgbench", "-nS", "-T1", "-M", protocol, "-c", clients, "-h127.0.0.1", "-p", port, "-Upostgres", "postgres")
+        programs.postgres() / "pgbench", "-n", f"-f{script}" if script else "-S", "-T1", "-M", protocol, "-c", clients,
+        "-h127.0.0.1", "-p", port, "-Upostgres", "postgres")
     return int(re.findall(r"actually processed: (\d+)", report)[0]), float(re.findall(r"latency average = (\S+)", report)[0])
+
+
+async def long_script(servers: Streaming) -> Path:
+    """A lookup as an ORM writes it, with every column by its full name. In the simple protocol the key is a literal, so texts differ."""
+    columns = [f"{kind}_{field}" for kind in ("billing", "shipping", "contact", "company", "previous") for field in (
+        "first_name", "last_name", "street", "postal_code", "city", "country", "phone", "email", "verified_at", "updated_at")]
+    names = ", ".join(f'"shop_customers"."{column}"' for column in ("id", *columns))
+    statement = f'SELECT {names} FROM "shop_customers" WHERE "shop_customers"."id" = :id ORDER BY "shop_customers"."id" ASC LIMIT 1'
+    assert len(statement) >= LONG_STATEMENT, len(statement)
+    for step in (
+        f"CREATE TABLE shop_customers (id int PRIMARY KEY, {', '.join(f'{column} text' for column in columns)})",
+        "INSERT INTO shop_customers SELECT generate_series(1, 100000)",
+    ):
+        await servers.query(servers.hosts[0], step)
+    await servers.replayed(servers.hosts[0])
+    script = servers.lab.folder / "long.sql"
+    script.write_text(f"\\set id random(1, 100000)\n{statement};\n")
+    return script
+
+
+async def compare_cpu(
+    lab: Lab, title: str, sides: dict[str, Side], goals: dict[str, float], size: Size, clients: int, script: Path | None = None
+) -> None:
+    for _, port in sides.values():
+        await pgbench(port, "simple", clients, script)
+    for protocol in ("simple", "extended"):
+        used: dict[str, list[float]] = {side: [] for side in sides}
+        for order in itertools.islice(itertools.cycle(itertools.permutations(sides)), size.rounds):
+            for side in order:
+                program, port = sides[side]
+                before = cpu_seconds(program.process.pid)
+                queries, _ = await pgbench(port, protocol, clients, script)
+                used[side].append((cpu_seconds(program.process.pid) - before) / queries * 1e6)
+        figures = ", ".join(f"{side} {statistics.median(turns):.1f} µs" for side, turns in used.items())
+        print(f"CPU per query, {title}, {clients} clients, {protocol}: {figures}")
+        for peer, goal in goals.items():
+            ratios = [ours / theirs for ours, theirs in zip(used["Bellwether"], used[peer], strict=True)]
+            ratio = statistics.median(ratios)
+            lab.check(f"at most {goal} times {peer}'s", ratio <= goal, f"{ratio:.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
 
 
 async def cpu(servers: Streaming, size: Size) -> None:
     lab = servers.lab
+    script = await long_script(servers)
     for level, (clients, most) in CPU_GOALS.items():
         async with (
             SqlProxy(servers, "cpu", {level: level}, threads=1) as proxy,
             pgbouncer(servers) as bouncer,
             pgpool(servers, uses_replica=level != "leader") as pool,
         ):
-            sides = {"Bellwether": (proxy.program, proxy.ports[level]), "PgBouncer": bouncer, "Pgpool-II": pool}
-            for _, port in sides.values():
-                await pgbench(port, "simple", clients)
-            for protocol in ("simple", "extended"):
-                used: dict[str, list[float]] = {side: [] for side in sides}
-                for order in itertools.islice(itertools.cycle(itertools.permutations(sides)), size.rounds):
-                    for side in order:
-                        program, port = sides[side]
-                        before = cpu_seconds(program.process.pid)
-                        queries, _ = await pgbench(port, protocol, clients)
-                        used[side].append((cpu_seconds(program.process.pid) - before) / queries * 1e6)
-                figures = ", ".join(f"{side} {statistics.median(turns):.1f} µs" for side, turns in used.items())
-                print(f"CPU per query, `{level}`, {clients} clients, {protocol}: {figures}")
-                for peer, goal in (("PgBouncer", most), ("Pgpool-II", MOST_OF_PGPOOL)):
-                    ratios = [ours / theirs for ours, theirs in zip(used["Bellwether"], used[peer], strict=True)]
-                    ratio = statistics.median(ratios)
-                    lab.check(f"at most {goal} times {peer}'s", ratio <= goal, f"{ratio:.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+            sides = {"Bellwether": (proxy.program, proxy.ports[level]), "PgBouncer": bouncer}
+            goals = {"PgBouncer": most, "Pgpool-II": MOST_OF_PGPOOL}
+            await compare_cpu(lab, f"`{level}`", sides | {"Pgpool-II": pool}, goals, size, clients)
+            if level == "leader":
+                goals = {"PgBouncer": MOST_WITH_LONG_STATEMENTS}
+                await compare_cpu(lab, f"`{level}`, statements of 2 kB", sides, goals, size, clients, script)
             await check_placement(proxy, level)
 
 
