@@ -53,6 +53,7 @@ async def long_script(servers: Streaming) -> Path:
     """A lookup as an ORM writes it, with every column by its full name. In the simple protocol the key is a literal, so texts differ."""
     columns = [f"{kind}_{field}" for kind in ("billing", "shipping", "contact", "company", "previous") for field in (
         "first_name", "last_name", "street", "postal_code", "city", "country", "phone", "email", "verified_at", "updated_at")]
+    columns.append("created_at")
     names = ", ".join(f'"shop_customers"."{column}"' for column in ("id", *columns))
     statement = f'SELECT {names} FROM "shop_customers" WHERE "shop_customers"."id" = :id ORDER BY "shop_customers"."id" ASC LIMIT 1'
     assert len(statement) >= LONG_STATEMENT, len(statement)
