@@ -75,6 +75,9 @@ impl Databases {
                         for id in server.endpoints.iter().filter(|_| cluster.is_postgres()) {
                             cluster.set_lacks_feedback(*id, report.facts.lacks_feedback);
                         }
+                        if report.is_primary {
+                            cluster.set_expects_asynchronous(report.facts.is_asynchronous);
+                        }
                         self.hear_database(key, report, now);
                         LeaderProbe::Answered
                     }
@@ -211,7 +214,7 @@ impl Databases {
             && !self.settings.has_patroni
             && server.report.as_ref().is_some_and(has_gone_back)
         {
-            self.detach_replicas_ahead_of(&report);
+            self.detach_replicas_ahead_of(&report, now);
         }
         server.news = Some(report.said.clone());
         server.report = Some(report);
@@ -219,13 +222,16 @@ impl Databases {
     }
 
     /// A primary whose position has gone back, as after `RESET MASTER`, gives out numbers that its replicas seem to have.
-    fn detach_replicas_ahead_of(&mut self, primary: &Report) {
+    fn detach_replicas_ahead_of(&mut self, primary: &Report, now: Moment) {
         for other in self.servers.values_mut() {
             if let Some(report) =
                 (other.report.as_mut()).filter(|report| report.is_replica() && !primary.covers(report))
             {
                 report.said.role = Role::Reserved;
-                (other.link, other.news) = (Link::Ahead, Some(report.said.clone()));
+                // With its old time it would be taken for a repetition.
+                let mut news = report.said.clone();
+                (news.sent_at, news.received_at) = (now, now);
+                (other.link, other.news) = (Link::Ahead, Some(news));
             }
         }
     }

@@ -96,8 +96,16 @@ impl Seen {
         now: Moment,
     ) {
         let remembered = leadership.group.sessions.recall(self.number, now);
-        let both = brought.into_iter().chain(remembered);
-        let joined = both.reduce(|(one, at), (other, other_at)| (one.join(&other).0, at.max(other_at)));
+        let mut is_unordered = false;
+        let joined = (brought.into_iter().chain(remembered)).reduce(|(one, at), (other, other_at)| {
+            // Without epochs only the leader knows which of two histories is the later one.
+            is_unordered = one.lineage != other.lineage && (one.epoch.is_none() || other.epoch.is_none());
+            let entry = match is_unordered {
+                true => other.after(&one, &leadership.group.snapshot().view.forks).0,
+                false => one.join(&other).0,
+            };
+            (entry, at.max(other_at))
+        });
         let Some((entry, pinned_at)) = joined else {
             return;
         };
@@ -110,7 +118,10 @@ impl Seen {
         {
             leadership.apply(GroupEvent::TokenEpoch(epoch), now);
         }
-        self.need = Needed::of(&entry, pinned_at.plus(pin), pinned_at, leadership, now);
+        self.need = match is_unordered && leadership.reports_positions() {
+            true => Needed::Barrier,
+            false => Needed::of(&entry, pinned_at.plus(pin), pinned_at, leadership, now),
+        };
         self.entry = Some(entry);
     }
 

@@ -1,12 +1,12 @@
 use std::process::{Command, Output};
 
 use super::{EVENTUAL, Site, asked_again, explains, reads_go_to};
-use crate::support::client::get;
+use crate::support::client::{Answer, ask, get};
 use crate::support::daemon::{Daemon, ReservedPort};
-use crate::support::eventually;
 use crate::support::group::{phase_is, write};
 use crate::support::pki::{Authority, Issued};
 use crate::support::proxy::{proxy, with};
+use crate::support::{eventually, eventually_async};
 
 struct MariaDb {
     _daemon: Daemon,
@@ -192,6 +192,55 @@ async fn a_replica_gets_no_reads_after_its_primary_has_reset_its_gtids() {
     reads_go_to(&proxy, "/", "b").await;
     a.sql("reset master; create database four");
     assert_eq!(get(proxy.web(), "/").await.text(), "a");
+}
+
+#[tokio::test]
+async fn a_token_from_the_next_primary_outweighs_what_a_proxy_remembers() {
+    let mut authority = Authority::new("databases");
+    let issued = authority.issue("server", &["db.test"]);
+    let (a, b, c) = tokio::join!(
+        MariaDb::start(&issued),
+        MariaDb::start(&issued),
+        MariaDb::start(&issued)
+    );
+    b.follow(&a);
+    c.follow(&a);
+    let site = Site::new(&[
+        ("a", a.port.address()),
+        ("b", b.port.address()),
+        ("c", c.port.address()),
+    ]);
+    let config = site.config(
+        "{ cluster: app, consistency: read_your_writes }",
+        "preset: mysql, user: root",
+    ) + "runtime: { overload: off, session_keys: 0123456789abcdef0123456789abcdef0123456789a }\n";
+    let (one, other) = (proxy(&config).await, proxy(&config).await);
+    let cookie = |answer: Answer| {
+        let cookie = answer.fields.get("set-cookie").expect("a cookie");
+        format!("cookie: {}\r\n", cookie.split(';').next().unwrap())
+    };
+    a.sql("create database one");
+    let before = cookie(write(&one, "").await);
+    eventually("both have it", || {
+        [&b, &c]
+            .iter()
+            .all(|replica| !replica.sql("show databases like 'one'").is_empty())
+    })
+    .await;
+    reads_go_to(&one, "/", "c").await;
+
+    drop(a);
+    c.sql("stop slave; change master to master_delay = 3600");
+    b.sql("stop slave; reset slave all; create database two");
+    c.follow(&b);
+    for proxy in [&one, &other] {
+        eventually_async("b leads", || async { write(proxy, "").await.text() == "b" }).await;
+    }
+    asked_again(&one).await;
+    let after = cookie(ask(other.web(), "POST", "/", &before, b"").await);
+    for _ in 0..5 {
+        assert_eq!(ask(one.web(), "GET", "/", &after, b"").await.text(), "b");
+    }
 }
 
 #[tokio::test]
