@@ -3,6 +3,7 @@
 //! Invariant: in doubt a text is no read, and may have changed its session.
 
 mod code;
+mod columns;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -77,23 +78,38 @@ pub(crate) struct Traits {
 impl Traits {
     pub(crate) fn of(text: &[u8], catalog: &Catalog) -> Self {
         let text = str::from_utf8(text).map_or_else(|_| String::from_utf8_lossy(text), Into::into);
-        let mut traits = Self {
+        match columns::judge(&text, catalog) {
+            Some((traits, rest)) => traits.continued(rest, true, catalog),
+            None => Self::new(catalog).continued(&text, false, catalog),
+        }
+    }
+
+    fn new(catalog: &Catalog) -> Self {
+        Self {
             catalog: Some(catalog.version),
             ..Self::default()
-        };
+        }
+    }
+
+    /// Adds a text. `is_in_read` if it begins in the middle of one.
+    fn continued(mut self, text: &str, mut is_in_read: bool, catalog: &Catalog) -> Self {
         let mut statement = Vec::with_capacity((text.len() / 4).clamp(16, 1024));
-        for token in tokens(&text) {
+        let mut end = |traits: &mut Self, statement: &[Token<'_>]| match std::mem::take(&mut is_in_read) {
+            true => traits.scan(statement, true, catalog),
+            false => traits.add(statement, catalog, 0),
+        };
+        for token in tokens(text) {
             match token.kind {
-                _ if token.is_comment() => traits.effects |= wish(token.text()),
+                _ if token.is_comment() => self.effects |= wish(token.text()),
                 TokenKind::Semi => {
-                    traits.add(&statement, catalog, 0);
+                    end(&mut self, &statement);
                     statement.clear();
                 }
                 _ => statement.push(token),
             }
         }
-        traits.add(&statement, catalog, 0);
-        traits
+        end(&mut self, &statement);
+        self
     }
 
     /// A text of which nothing is known but these effects.

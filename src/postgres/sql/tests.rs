@@ -168,6 +168,17 @@ fn effects_on_the_session_are_found() {
             None,
         ),
         ("do $$ begin execute 'set ' || a; end $$", HIDDEN | DEFINES, None),
+        (
+            "do $$ begin s := format('select 1 from %I', t); execute s; end $$",
+            0,
+            None,
+        ),
+        (
+            "do $$ begin s := 'select 1'; s := 'set ' || a; execute s; end $$",
+            HIDDEN | DEFINES,
+            None,
+        ),
+        ("do $$ begin execute s; end $$", HIDDEN | DEFINES, None),
         ("do $$ pass $$ language plpython3u", HIDDEN | DEFINES, None),
     ] {
         let relevant = (crate::effects::CHANGES_SESSION | UNSYNCS | DEFINES) & !WRITES;
@@ -195,5 +206,44 @@ fn the_catalog_names_the_settings_that_its_code_uses() {
     assert_eq!(
         traits("select audit()").effects,
         DIFFERS | READS_ANY | WRITES | DERIVED | VOLATILE
+    );
+}
+
+#[test]
+fn a_remembered_list_of_columns_changes_no_judgement() {
+    let (catalog, filler) = (catalog(), "t.some_column, ".repeat(10));
+    let parts = [
+        "",
+        "a,",
+        "f(1,",
+        "set_config('a.b', 'c',",
+        "true),",
+        "'x,",
+        "/* a,",
+        "*/",
+        "random(),",
+        "notes,",
+        "into x,",
+        "; delete",
+        "for update",
+        "-- bellwether: primary\n,",
+    ];
+    for (first, second, third) in (0..parts.len().pow(3)).map(|n| (n % 14, n / 14 % 14, n / 196)) {
+        let text = format!(
+            "select {filler} {} {} b from t {}",
+            parts[first], parts[second], parts[third]
+        );
+        let whole = Traits::new(&catalog).continued(&text, false, &catalog);
+        assert_eq!(
+            format!("{:?}", Traits::of(text.as_bytes(), &catalog)),
+            format!("{whole:?}"),
+            "{text}"
+        );
+    }
+    let text = format!("select {filler} notes, a from t");
+    assert!(columns::judge(&text, &catalog).is_some_and(|(traits, _)| traits.has(DERIVED)));
+    assert!(
+        !Traits::of(text.as_bytes(), &Catalog::default()).has(DERIVED),
+        "in another catalog"
     );
 }
