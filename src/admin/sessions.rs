@@ -137,6 +137,7 @@ async fn execute(context: &AdminContext, cluster: &Cluster, order: Order, reply:
             leadership.update_queue(now);
         }
         (Order::PrepareToMove, Some(leadership)) => {
+            _ = timeout(leadership.sources.timeout, cluster.check_login_keys(now)).await;
             _ = timeout(SETTLING, cluster.settle_sessions(false)).await;
             // By this position the sessions will know that the next primary has their commits.
             _ = timeout(

@@ -2,6 +2,7 @@
 with functions as (
     select p.oid, proname, prosrc, provolatile, proparallel, proargdefaults, lanname in ('sql', 'plpgsql') as is_readable,
         lanname in ('c', 'internal') as is_compiled, coalesce(probin ~ '(uuid-ossp|pgcrypto)$', false) as is_harmless,
+        prorettype = 'trigger'::regtype as is_trigger,
         -- A function of a row can be called like a column.
         case when pronargs - pronargdefaults <= 1 and typtype in ('c', 'p') then 'word' else 'function' end as kind
     from pg_proc p join pg_language l on l.oid = prolang left join pg_type t on t.oid = proargtypes[0]
@@ -29,6 +30,8 @@ where oid < 16384 and (provolatile = 'v' or proparallel <> 's' or proname like '
     and proname not like 'pg\_%' and proname <> 'set_config'
 union all select kind, proname::text, case
         when is_readable then case provolatile when 'i' then 'immutable' when 's' then 'derived' else 'volatile' end
+        -- The server can be asked for what such a trigger leaves.
+        when is_compiled and is_trigger then 'volatile'
         when provolatile = 'v' and not is_harmless then 'opaque'
         when provolatile = 'i' or (is_compiled and provolatile = 's' and proparallel = 's') then 'plain'
         else 'differs' end,

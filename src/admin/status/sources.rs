@@ -10,14 +10,32 @@ pub(super) fn beside(mut found: Vec<Finding>, snapshot: &Snapshot) -> Vec<Findin
         .listeners
         .iter()
         .flat_map(|listener| listener.all_postgres());
-    let with_reads: Vec<_> = of_postgres
-        .filter(|(_, tcp, _)| tcp.terms.policy.level < ConsistencyLevel::Leader)
-        .filter_map(|(_, tcp, _)| snapshot.cluster(*tcp.target.clusters().first()?))
+    let levels: Vec<_> = of_postgres
+        .filter_map(|(_, tcp, _)| {
+            Some((
+                snapshot.cluster(*tcp.target.clusters().first()?)?,
+                tcp.terms.policy.level,
+            ))
+        })
         .collect();
     for cluster in &snapshot.clusters {
-        found.extend(cluster.postgres_findings());
-        if with_reads.iter().any(|other| other.name == cluster.name) {
+        let of_sessions = cluster.postgres_findings();
+        // The server's refusals are what fails.
+        if of_sessions.iter().any(|finding| finding.cause == "postgres_full") {
+            found.retain(|other| {
+                other.cause != "requests_fail" || other.cluster.as_deref() != Some(&*cluster.name)
+            });
+        }
+        found.extend(of_sessions);
+        let mut levels = levels
+            .iter()
+            .filter(|(other, _)| other.name == cluster.name)
+            .map(|(_, level)| *level);
+        if levels.clone().any(|level| level < ConsistencyLevel::Leader) {
             found.extend(cluster.feedback_finding());
+        }
+        if levels.any(|level| level == ConsistencyLevel::ReadYourWrites) {
+            found.extend(cluster.asynchronous_finding());
         }
         for trouble in cluster
             .leadership

@@ -64,6 +64,8 @@ pub(super) struct Facts {
     pub(super) lacks: Option<String>,
     /// PostgreSQL: a replica that cancels long reads.
     pub(super) lacks_feedback: bool,
+    /// PostgreSQL: a setting turns `synchronous_commit` off.
+    pub(super) is_asynchronous: bool,
     /// SQL: it has no connection for another client.
     pub(super) is_full: bool,
 }

@@ -150,7 +150,7 @@ impl SharedCatalog {
 }
 
 impl Cluster {
-    fn primary(&self, now: Moment) -> Option<usize> {
+    pub(super) fn primary(&self, now: Moment) -> Option<usize> {
         self.endpoints
             .iter()
             .position(|endpoint| self.is_led_by(endpoint, now))

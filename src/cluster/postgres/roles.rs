@@ -1,9 +1,11 @@
 //! What the sessions of one role learn from each other: its newest key, and whether they end soon.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bellwether_core::Moment;
 use bellwether_postgres::password::{Keys, Salt};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -56,6 +58,7 @@ impl NewestKey {
 pub struct SharedRole {
     key: Mutex<Weak<Mutex<LoginKey>>>,
     habit: Mutex<Habit>,
+    has_new_password: AtomicBool,
 }
 
 /// How the last sessions of a role have lived.
@@ -98,7 +101,13 @@ impl SharedRole {
             .unwrap_or_else(|| Arc::new(Mutex::new(key.clone())));
         *shared.lock() = key.clone();
         *known = Arc::downgrade(&shared);
+        self.has_new_password.store(false, Ordering::Relaxed);
         NewestKey(shared)
+    }
+
+    /// True if its newest key was [found](Cluster::check_login_keys) to be of no use.
+    pub fn has_new_password(&self) -> bool {
+        self.has_new_password.load(Ordering::Relaxed)
     }
 
     /// What to expect of a new session.
@@ -114,6 +123,26 @@ impl SharedRole {
 }
 
 impl Cluster {
+    /// Asks the primary which roles have got a password that none of their sessions has. The caller limits the time.
+    pub async fn check_login_keys(&self, now: Moment) {
+        let Some(primary) = self.primary(now) else { return };
+        let all = self.state.postgres.roles.0.lock().clone();
+        for (name, role) in all {
+            let key = role.key.lock().upgrade();
+            if let Some(key) = key
+                && let Ok(stored) = self.postgres_verifier(primary, &name).await
+            {
+                let stored = stored.unwrap_or_default();
+                let is_new = match &*key.lock() {
+                    LoginKey::Scram(salt, _) => Salt::of_verifier(&stored).as_ref() != Some(salt),
+                    LoginKey::Md5(digits) => stored.strip_prefix("md5") != Some(digits),
+                    LoginKey::Cleartext(_) => false,
+                };
+                role.has_new_password.store(is_new, Ordering::Relaxed);
+            }
+        }
+    }
+
     /// A role that has logged in.
     #[must_use]
     pub fn postgres_role(&self, name: &str) -> Arc<SharedRole> {

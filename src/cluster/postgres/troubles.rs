@@ -1,6 +1,7 @@
 //! Problems that sessions have met, for the log and for `status`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bellwether_core::status::{Finding, PostgresTrouble};
@@ -18,6 +19,9 @@ pub(super) struct Troubles {
     met: Mutex<BTreeMap<(PostgresTrouble, String), (Finding, Instant)>>,
     /// IDs of the replicas that cancel long reads.
     without_feedback: Mutex<BTreeSet<u64>>,
+    /// A setting of the primary or of a role tells every proxy of asynchronous commits.
+    expects_asynchronous: AtomicBool,
+    has_asynchronous_sessions: AtomicBool,
 }
 
 impl Cluster {
@@ -65,6 +69,26 @@ impl Cluster {
         let named: Vec<&str> = named.map(|endpoint| &*endpoint.label).collect();
         let why = format!("{} has hot_standby_feedback = off", named.first()?);
         Some(PostgresTrouble::Feedback.finding(&self.name, &named.join(", "), &why, None))
+    }
+
+    /// Records whether the primary's settings show that commits may be asynchronous.
+    pub fn set_expects_asynchronous(&self, expects: bool) {
+        (self.state.postgres.troubles.expects_asynchronous).store(expects, Ordering::Relaxed);
+    }
+
+    /// Records that a session has turned `synchronous_commit` off.
+    pub fn note_asynchronous_session(&self) {
+        (self.state.postgres.troubles.has_asynchronous_sessions).store(true, Ordering::Relaxed);
+    }
+
+    /// The problem of such sessions, unless the primary's settings show them.
+    #[must_use]
+    pub fn asynchronous_finding(&self) -> Option<Finding> {
+        let (shared, user) = (&self.state.postgres.troubles, self.database()?.user.as_deref()?);
+        let is_unexpected = shared.has_asynchronous_sessions.load(Ordering::Relaxed)
+            && !shared.expects_asynchronous.load(Ordering::Relaxed);
+        let why = "has sessions that turn synchronous_commit off, but no setting that says so";
+        is_unexpected.then(|| PostgresTrouble::Asynchronous.finding(&self.name, user, why, None))
     }
 
     /// The problems that sessions have met.

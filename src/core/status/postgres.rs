@@ -28,6 +28,8 @@ pub enum PostgresTrouble {
     IdleTimeout,
     /// The reads of a listener seldom find a replica in time.
     Behind,
+    /// Sessions commit asynchronously, which other proxies cannot know.
+    Asynchronous,
 }
 
 impl PostgresTrouble {
@@ -50,7 +52,7 @@ impl PostgresTrouble {
             Self::Catalog => (
                 "postgres_catalog",
                 format!("the catalog of database {subject} in {cluster} cannot be read"),
-                "Sends the reads that it cannot judge to the primary. A crash of that ends their sessions.",
+                "Sends the reads that it cannot judge to the primary. Their sessions can end in a failover.",
                 "Let `leader.user` connect to this database, by GRANT CONNECT and in pg_hba.conf.".to_owned(),
             ),
             Self::Full => (
@@ -101,17 +103,23 @@ impl PostgresTrouble {
                 "Sends a read to a replica only if that is fresh enough in time.",
                 "Find out why the replicas lag, or raise `wait_for_replica` or `max_staleness` in `consistency`.".to_owned(),
             ),
+            Self::Asynchronous => (
+                "postgres_asynchronous",
+                format!("reads through other proxies can miss commits at {cluster}"),
+                "Lets its own reads see them.",
+                format!("If there are several proxies, run: ALTER ROLE {subject} SET synchronous_commit = off"),
+            ),
         };
         let impact = match self {
             Self::Trust => Impact::Rejecting,
-            Self::Login | Self::Password | Self::Feedback => Impact::Later,
-            Self::Full => Impact::Refusing,
-            Self::Catalog
-            | Self::Replica
-            | Self::Position
+            Self::Login
+            | Self::Password
+            | Self::Feedback
             | Self::Volatile
             | Self::IdleTimeout
-            | Self::Behind => Impact::Covered,
+            | Self::Asynchronous => Impact::Later,
+            Self::Full => Impact::Refusing,
+            Self::Catalog | Self::Replica | Self::Position | Self::Behind => Impact::Covered,
         };
         let mut finding = Finding::new(cause, &format!("{cluster}/{subject}"), impact, title);
         finding.cluster = Some(cluster.to_owned());

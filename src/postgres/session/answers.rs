@@ -6,8 +6,8 @@ use super::link::{Link, Owed, Own, Subject};
 use super::repeat::is_fatal;
 use super::{Conditions, Hindrance, PIECE, Role, Session, Transaction, Unit};
 use crate::effects::{
-    CHANGES_SESSION, DEFINES, DERIVED, HIDDEN, HIDES, ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES, SETS,
-    SETS_ANY, SETS_LOCALLY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, releases,
+    CHANGES_SESSION, DEFINES, DERIVED, DIFFERS, HIDDEN, HIDES, ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES,
+    SETS, SETS_ANY, SETS_LOCALLY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, releases,
 };
 use crate::frame::{self, Message};
 use crate::sql::{Kind, Traits};
@@ -274,6 +274,10 @@ impl Session {
         self.news.has_written |= has_written;
         self.news.is_asynchronous |= has_written
             && (effects & UNSYNCS != 0 || self.starts_asynchronous || self.state.may_be_asynchronous());
+        self.news.wants_asynchronous |= has_written
+            && (effects & (UNSYNCS | HIDES | DIFFERS) == UNSYNCS
+                || self.starts_asynchronous
+                || self.state.found().is_asynchronous);
         self.news.has_defined |= effects & DEFINES != 0;
     }
 

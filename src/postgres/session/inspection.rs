@@ -25,6 +25,13 @@ const FACTS: [&[u8]; 4] = [
     b"transaction_isolation",
     b"idle_in_transaction_session_timeout",
 ];
+/// These change results, so they are copied also where they come from the server's own files, which members need not share.
+const MEANINGS: [&[u8]; 4] = [
+    b"search_path",
+    b"default_text_search_config",
+    b"extra_float_digits",
+    b"bytea_output",
+];
 const MAX_BYTES: usize = 1 << 20;
 
 /// Values travel as the hexadecimal digits of the database's encoding, because that of the client is among them.
@@ -95,7 +102,7 @@ pub(super) struct Question {
 impl Question {
     pub(super) fn new(parts: Effects, own: &[Name], catalog: &Catalog) -> Self {
         let mut all: Vec<&[u8]> = own.iter().chain(&catalog.settings).map(|name| &**name).collect();
-        all.extend([&b"search_path"[..]].into_iter().chain(FACTS).chain(ROLES));
+        all.extend(MEANINGS.into_iter().chain(FACTS).chain(ROLES));
         Self {
             parts,
             catalog: catalog.version,

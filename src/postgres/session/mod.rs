@@ -120,6 +120,8 @@ pub struct News {
     pub has_written: bool,
     /// It need not be flushed yet.
     pub is_asynchronous: bool,
+    /// The session has asked for that in so many words.
+    pub wants_asynchronous: bool,
     /// The catalog may have changed.
     pub has_defined: bool,
     /// What has kept one of the reads on the primary, if an operator can remove that.

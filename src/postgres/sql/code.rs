@@ -78,6 +78,7 @@ impl Traits {
         }
         let ends =
             |token: &Token<'_>| token.kind == TokenKind::Semi || token.is(&["begin", "then", "else", "loop"]);
+        let mut runs_variable = false;
         for statement in all.split(ends) {
             match statement {
                 [first, second, ..] if first.is(COMMANDS) && !second.is(&[":", "=", "."]) => {
@@ -86,35 +87,49 @@ impl Traits {
                 [first, ..] if first.is(&["grant", "revoke"]) => self.effects |= WRITES,
                 _ => {
                     if let Some(at) = statement.iter().position(|token| token.is(&["execute"])) {
-                        self.add_dynamic(&statement[at + 1..], catalog, depth);
+                        runs_variable |= !self.add_dynamic(&statement[at + 1..], catalog, depth);
                     }
                 }
+            }
+        }
+        if runs_variable {
+            // Its value is put together from the strings of this code.
+            let strings = || all.iter().filter_map(Token::string);
+            let is_command = |text: &str| begins_with(text, COMMANDS) && !is_harmless(text);
+            match strings().any(|text| is_harmless(&text)) && !strings().any(|text| is_command(&text)) {
+                true => self.add_strings(&all, catalog, depth),
+                false => self.effects |= HIDDEN | DEFINES,
             }
         }
         self.scan(&all, false, catalog);
         self.statements = statements;
     }
 
-    /// Adds what follows `EXECUTE`.
-    fn add_dynamic(&mut self, expression: &[Token<'_>], catalog: &Catalog, depth: u8) {
+    /// Adds what follows `EXECUTE`. False if that does not begin with a string.
+    fn add_dynamic(&mut self, expression: &[Token<'_>], catalog: &Catalog, depth: u8) -> bool {
         let first = expression
             .iter()
             .find(|token| !token.is(&["(", "format", "pg_catalog", "."]));
-        let is_harmless = |text: &str| {
-            tokens(text)
-                .next()
-                .is_some_and(|word| word.is(HARMLESS_BEGINNINGS) || word.is(WRITING))
-        };
-        if !first
-            .and_then(Token::string)
-            .is_some_and(|text| is_harmless(&text))
-        {
-            self.effects |= HIDDEN | DEFINES;
-            return;
+        match first.and_then(Token::string) {
+            Some(text) if is_harmless(&text) => self.add_strings(expression, catalog, depth),
+            Some(_) => self.effects |= HIDDEN | DEFINES,
+            None => return false,
         }
+        true
+    }
+
+    fn add_strings(&mut self, tokens: &[Token<'_>], catalog: &Catalog, depth: u8) {
         self.effects |= DIFFERS | READS_ANY;
-        for text in expression.iter().filter_map(Token::string) {
+        for text in tokens.iter().filter_map(Token::string) {
             self.add_code(&text, catalog, depth + 1);
         }
     }
+}
+
+fn begins_with(text: &str, words: &[&str]) -> bool {
+    tokens(text).next().is_some_and(|word| word.is(words))
+}
+
+fn is_harmless(text: &str) -> bool {
+    begins_with(text, HARMLESS_BEGINNINGS) || begins_with(text, WRITING)
 }

@@ -80,6 +80,19 @@ async fn the_primary_decides_and_one_login_serves_all_members() {
     assert!(psql(&proxy, "user=shop").contains("authentication failed"));
     assert_eq!(psql(&proxy, "user=shop password=new"), "in");
 
+    let identity = format!("cert: {cert}, key: {key}, server_name:");
+    let hba = primary.sql("show hba_file");
+    primary.sql(&format!(
+        "copy (values ('local all all trust'), ('host all,replication all all trust')) to '{hba}'; select pg_reload_conf()"
+    ));
+    eventually_async("the server asks for nothing", || async {
+        psql(&proxy, "user=bellwether") == "in"
+    })
+    .await;
+    proxy.reload(&config.replace("server_name:", &identity)).await;
+    assert!(psql(&proxy, "user=bellwether").contains("authentication failed"));
+    assert_eq!(psql(&proxy, "user=open"), "in");
+
     let early = [&message(0, [4, 210, 22, 47])[1..], b"injected"].concat();
     for bytes in [
         early,

@@ -89,6 +89,15 @@ async fn what_a_replica_would_get_wrong_stays_on_the_primary() {
         earlier.query("table one").await == "2"
     })
     .await;
+    replica.sql("alter system set default_text_search_config = simple");
+    replica.sql("select pg_reload_conf()");
+    let (search, later) = ("select to_tsvector('dogs')", Client::new(proxy.web()).await);
+    eventually("the replica has it", || {
+        replica.sql(search) != primary.sql(search)
+    })
+    .await;
+    reach_replica(&proxy, &later).await;
+    assert_eq!(later.query(search).await, primary.sql(search));
     assert_eq!(reads(&proxy, "replica_error").await, 0.0);
     status_has(&proxy, "on the primary (statement)").await;
     for (table, server) in [("one", "replica"), ("over_view", "primary")] {
@@ -125,6 +134,8 @@ async fn reads_see_every_commit_and_outlive_their_replica() {
         assert_eq!(control.query(&read).await, "0");
         replica.sql("select pg_wal_replay_resume()");
     }
+
+    status_has(&proxy, "ALTER ROLE bellwether SET synchronous_commit").await;
 
     let endless = query("select count(*) from generate_series(1, 50000) a, generate_series(1, 50000) b");
     let running = "select count(*) from pg_stat_activity where usename = 'plain' and state = 'active' and query ~ 'series'";

@@ -130,6 +130,10 @@ async fn sessions_outlast_a_new_password() {
     };
     assert_eq!(ask("select txid_current() > 0"), "t");
     primary.sql("alter role shop password 'new'");
+    let paused = proxy.admin_post(PAUSE, r#"{"max": "1m"}"#).await.text();
+    assert!(paused.contains("whose password has changed"), "{paused}");
+    proxy.admin_post(RESUME, "{}").await;
+    status_has(&proxy, "postgres_password").await;
     assert_eq!(psql_at(proxy.web().port(), "user=shop password=new"), "in");
     assert!(psql_at(proxy.web().port(), "user=shop").contains("authentication failed"));
     let before = reads(&proxy, "replica").await;
@@ -138,7 +142,12 @@ async fn sessions_outlast_a_new_password() {
         reads(&proxy, "replica").await > before
     })
     .await;
-    assert_eq!(proxy.admin_post(PAUSE, r#"{"max": "1m"}"#).await.status, 200);
+    let paused = proxy.admin_post(PAUSE, r#"{"max": "1m"}"#).await;
+    assert!(
+        paused.status == 200 && !paused.text().contains("ending_sessions"),
+        "{}",
+        paused.text()
+    );
     primary.stop();
     replica.sql("select pg_promote()");
     proxy.admin_post(RESUME, "{}").await;

@@ -7,7 +7,8 @@ use crate::support::group::group;
 use crate::support::proxy::{Proxy, proxy};
 
 const LONG: &str = r#"{"max": "1m"}"#;
-const JOBS: &str = "create table jobs (id serial);
+const JOBS: &str = "create table jobs (id serial, at timestamp);
+    create extension moddatetime; create trigger stamp before update on jobs for each row execute function moddatetime(at);
     create function add_job() returns void language plpgsql as 'begin insert into jobs default values; notify jobs; end';
     create function enter() returns void language plpgsql as 'begin perform set_config(''app.tenant'', ''a'', false); end';
     create function lock_up() returns void language plpgsql as 'begin perform pg_advisory_lock(1); end'";
@@ -28,7 +29,11 @@ async fn a_pause_carries_over_what_it_can_and_names_the_rest() {
     .await;
     let inserter = session(&proxy, &["insert into jobs default values"]).await;
     let locker = session(&proxy, &["select lock_up()"]).await;
-    let caller = session(&proxy, &["begin; select add_job(); rollback"]).await;
+    let caller = session(
+        &proxy,
+        &["begin; select add_job(); update jobs set id = id; rollback"],
+    )
+    .await;
 
     let shown = sessions(&proxy).await;
     assert!(shown.iter().all(|one| one["role"] == "plain"

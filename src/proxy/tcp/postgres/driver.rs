@@ -81,7 +81,8 @@ pub(super) struct Driver {
     pub(super) startup: Startup,
     pub(super) credentials: Option<Credentials>,
     is_trusted: bool,
-    role: Arc<SharedRole>,
+    pub(super) needs_key: bool,
+    pub(super) role: Arc<SharedRole>,
     /// Of the sessions before it.
     habit: Habit,
     pub(super) tally: Tally,
@@ -128,6 +129,7 @@ impl Driver {
             startup,
             credentials,
             is_trusted,
+            needs_key,
             role,
             login,
             connected,
@@ -151,6 +153,7 @@ impl Driver {
         (cx.reason, cx.cause) = (None, None);
         let mut driver = Box::new(Self {
             is_trusted,
+            needs_key,
             habit: role.habit(),
             role,
             tally: Tally::default(),
@@ -305,7 +308,7 @@ impl Driver {
             (self.cx.listener, self.cx.tcp, self.cluster) =
                 (Arc::clone(listener), Arc::clone(tcp), Arc::clone(cluster));
             self.timer.set(self.timer.wheel().recent());
-            if !self.cx.admits_role() || (self.is_trusted && !self.cx.trusts_client()) {
+            if !self.cx.admits_role() || (self.is_trusted && !self.cx.trusts_client(&self.cluster)) {
                 self.end(Reason::Denied, &NOT_ALLOWED);
             }
         }
@@ -440,6 +443,9 @@ impl Driver {
         }
         if news.is_asynchronous {
             self.cluster.committed_asynchronously();
+        }
+        if news.wants_asynchronous {
+            self.cluster.note_asynchronous_session();
         }
         if news.has_defined {
             self.catalog.outdate();

@@ -80,6 +80,8 @@ struct LoggedIn {
     credentials: Option<Credentials>,
     /// It has given no password.
     is_trusted: bool,
+    /// The server has asked for one.
+    needs_key: bool,
     role: Arc<SharedRole>,
     login: Box<Login>,
     connected: Connected,
@@ -171,8 +173,8 @@ impl ConnectionCx {
     }
 
     /// True if the client needs no password where the server asks for none: the file says so, or it is on the proxy's host, and so
-    /// could go there itself.
-    fn trusts_client(&self) -> bool {
+    /// could go there itself. It could not with the proxy's certificate or user ID.
+    fn trusts_client(&self, cluster: &Cluster) -> bool {
         let client = self.client_ip.to_canonical();
         let is_own = self.peer.proxied.is_none()
             && ([IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()].contains(&client)
@@ -182,7 +184,8 @@ impl ConnectionCx {
                     .is_some_and(|own| own.ip().to_canonical() == client)
                 || (self.listener.capture.as_ref()).is_some_and(|capture| !capture.is_inbound));
         let written = (self.listener.postgres_of(&self.tcp)).and_then(|postgres| postgres.trust.as_ref());
-        is_own || written.is_some_and(|networks| networks.admit_indexed(client))
+        let has_own_role = (self.login.as_deref()).is_some_and(|[role, _]| cluster.may_be_known_as(role));
+        (is_own && !has_own_role) || written.is_some_and(|networks| networks.admit_indexed(client))
     }
 
     fn written_password(&self) -> Option<Password> {
@@ -207,9 +210,10 @@ impl ConnectionCx {
         };
         let (mut login, mut connected) = self.reach(cluster, &mut caller).await?;
         let (cluster, role) = (Arc::clone(&connected.cluster), startup.user());
+        let needs_key = login.request.0 != ACCEPTED;
         let exchange = async {
             let stored = cluster.postgres_verifier(connected.index, &role);
-            let client = (&mut *caller.client, self.trusts_client());
+            let client = (&mut *caller.client, self.trusts_client(&cluster));
             let proof =
                 login::authenticate(client, &mut login, (&role, caller.written.as_ref()), stored).await?;
             match (login.finish().await, proof) {
@@ -249,6 +253,9 @@ impl ConnectionCx {
             &role,
             relayed.as_deref().filter(|_| may_move),
         );
+        if credentials.as_ref().is_some_and(Credentials::has_proof) {
+            cluster.set_postgres_trouble(PostgresTrouble::Password, &role, None);
+        }
         let credentials = credentials.filter(|_| may_move);
         if credentials.is_some() {
             if login.greeting.is_standby() {
@@ -268,6 +275,7 @@ impl ConnectionCx {
             startup,
             credentials,
             is_trusted,
+            needs_key,
             role: shared,
             login,
             connected,

@@ -20,6 +20,7 @@ use bellwether_postgres::{Obstacle, Role, frame};
 
 use super::caller::SessionCaller;
 use super::driver::{Driver, IN_USE, Server};
+use super::report::OLD_PASSWORD;
 use crate::tcp::Connected;
 use bellwether_cluster::group::GroupSnapshot;
 use bellwether_cluster::postgres::PositionSource;
@@ -220,8 +221,11 @@ impl Driver {
                 self.reads.refusals = self.reads.refusals.saturating_add(1);
                 // One refusal may come from a replica that does not have the role yet.
                 if frame::field(error, b'C') == b"28P01" && self.reads.refusals > 1 {
-                    let why = "has another password for this role than its sessions have";
-                    cluster.set_postgres_trouble(PostgresTrouble::Password, &self.startup.user(), Some(why));
+                    cluster.set_postgres_trouble(
+                        PostgresTrouble::Password,
+                        &self.startup.user(),
+                        Some(OLD_PASSWORD),
+                    );
                 }
             }
             if let Ok((Ok(login), held, attempt)) = opened {

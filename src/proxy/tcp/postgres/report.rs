@@ -13,6 +13,7 @@ use bellwether_telemetry::PostgresRead;
 /// Time over which reads are judged, and the least number of them. A short lag is no problem.
 const WINDOW: Duration = Duration::from_secs(10);
 const ENOUGH: u32 = 10;
+pub(super) const OLD_PASSWORD: &str = "has another password for this role than its sessions have";
 
 #[derive(Default)]
 pub(super) struct Tally {
@@ -42,6 +43,13 @@ impl Driver {
     }
 
     pub(super) fn report_hindrances(&mut self, now: Moment) {
+        if self.lacks_key() {
+            (self.cluster).set_postgres_trouble(
+                PostgresTrouble::Password,
+                &self.startup.user(),
+                Some(OLD_PASSWORD),
+            );
+        }
         let (cluster, tally) = (&self.cluster, &mut self.tally);
         match tally.hindrance.take() {
             Some(Hindrance::Volatile(name)) => {
@@ -63,6 +71,10 @@ impl Driver {
             }
             (tally.window, tally.behind) = ((now, tally.reads), 0);
         }
+    }
+
+    fn lacks_key(&self) -> bool {
+        self.role.has_new_password() && self.needs_key && self.cx.written_password().is_none()
     }
 
     /// Fills in what never changes.
@@ -88,8 +100,15 @@ impl Driver {
                 (false, false) => Activity::Idle,
             });
         let servers = [&self.primary, &self.replica].map(Option::as_ref);
-        let bond = session.bond();
-        let bonds = [bond, bond.and_then(|_| session.bond_in_pause())];
+        let (bond, login) = (
+            session.bond(),
+            self.lacks_key()
+                .then_some("its login, whose password has changed"),
+        );
+        let bonds = [
+            bond.or(login),
+            bond.and_then(|_| session.bond_in_pause()).or(login),
+        ];
         let shown = (
             servers.map(|server| server.map(|server| server.endpoint().state.id)),
             bonds,
