@@ -151,7 +151,7 @@ impl RunningProxy {
             match tokio::task::block_in_place(|| inherited.report_ready()).and(link) {
                 Ok(link) => bellwether_admin::follow_predecessor(&self.supervisor.admin, link),
                 Err(error) => {
-                    tracing::warn!(%error, "the previous process was not told that this one serves")
+                    tracing::warn!(%error, "the previous process was not told that this one serves");
                 }
             }
         }

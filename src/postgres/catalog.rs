@@ -102,7 +102,7 @@ impl Catalog {
             match (catalog.mark(kind, name, effects, written), kind) {
                 (false, _) => {}
                 (true, "operator") => {
-                    due.extend(defined.iter().filter(|other| rows[**other][3].contains(name)))
+                    due.extend(defined.iter().filter(|other| rows[**other][3].contains(name)));
                 }
                 (true, _) => due.extend(users.get(name.as_bytes()).into_iter().flatten()),
             }

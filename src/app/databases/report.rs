@@ -23,6 +23,8 @@ pub(super) struct Report {
     pub(super) said: Observation,
     /// True if the server takes writes, whatever the proxy makes of that.
     pub(super) is_primary: bool,
+    /// A replica with writes that its source never had.
+    pub(super) has_foreign_numbers: bool,
     pub(super) facts: Facts,
 }
 
@@ -60,6 +62,8 @@ pub(super) struct Facts {
     pub(super) source_id: Option<String>,
     /// MySQL: its position with what was written on it.
     position_as_source: Option<String>,
+    /// MariaDB: what it has applied as a replica, which a promotion leaves as it is.
+    pub(super) applied: Option<String>,
     /// PostgreSQL: a part of the question that fails.
     pub(super) lacks: Option<String>,
     /// PostgreSQL: a replica that cancels long reads.
@@ -91,6 +95,7 @@ impl Report {
     fn new(said: Observation, facts: Facts) -> Self {
         Self {
             is_primary: said.role == Role::Leader,
+            has_foreign_numbers: false,
             said,
             facts,
         }
@@ -227,6 +232,12 @@ impl Report {
 
     /// The exact point of a promotion. PostgreSQL knows it only until it restarts.
     pub(super) fn fork(&self, before: Option<&Self>) -> Option<Fork> {
+        if let Some(applied) = self.facts.applied.as_ref().filter(|_| self.is_primary) {
+            let parent = before.filter(|before| !before.is_primary)?.said.lineage?;
+            let own = Lineage::of("", self.facts.server_id.as_ref()?);
+            let at = PositionType::Vector.parse(applied).ok()?;
+            return (parent != own).then(|| Fork::exact(parent, own, at));
+        }
         let at = Position::U64(self.facts.forked_at?);
         let parent = match &self.facts.parent {
             Some(parent) => Lineage::of("", parent),

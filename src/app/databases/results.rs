@@ -194,7 +194,12 @@ impl Databases {
         }
         server.connected_at = others.infer_timeline(&mut report, server.connected_at);
         if !self.settings.has_patroni {
-            server.link = others.link(&report, server.link);
+            report.has_foreign_numbers = (server.report.as_ref())
+                .is_some_and(|before| others.has_foreign_numbers(&report, before, server.link));
+            server.link = match report.has_foreign_numbers {
+                true => Link::Ahead,
+                false => others.link(&report, server.link),
+            };
         }
         let source = others
             .primary

@@ -58,7 +58,6 @@ impl Others<'_> {
             .filter(|primary| primary.said.cluster_id == replica.said.cluster_id);
         match (primary, before) {
             _ if !replica.is_replica() => Link::Unknown,
-            (Some(primary), Link::Ahead) if !primary.covers(replica) => Link::Ahead,
             (Some(primary), _) if self.follows(replica, primary) => Link::Follows,
             // The replica may be the first to notice that the primary has crashed.
             (Some(_), Link::Follows) if !replica.facts.is_linked => Link::LostAt(replica.said.received_at),
@@ -69,6 +68,29 @@ impl Others<'_> {
             (None, Link::Unknown) if replica.facts.is_linked => Link::Follows,
             (None, _) => before,
         }
+    }
+
+    /// True while a replica has numbers that its source gives out again. It may report a sound link all the same.
+    pub(super) fn has_foreign_numbers(&self, replica: &Report, before: &Report, link: Link) -> bool {
+        let is_source = |other: &&&Report| other.facts.server_id == replica.facts.source_id;
+        replica.is_replica()
+            && match link {
+                // A report of the primary may be older than the last one of the replica.
+                Link::Ahead => {
+                    replica.said.position == before.said.position
+                        || !self.primary.is_some_and(|primary| primary.covers(before))
+                }
+                // The servers of MySQL each have their own.
+                _ => {
+                    replica.facts.applied.is_some()
+                        && replica.facts.source_id != before.facts.source_id
+                        && self
+                            .all
+                            .iter()
+                            .find(is_source)
+                            .is_some_and(|source| !source.covers(before))
+                }
+            }
     }
 
     /// True if the writes of the primary reach a replica. Only MySQL names sources instead of histories.
@@ -87,6 +109,7 @@ impl Others<'_> {
     /// True if a replica has data that a primary lacks. What it has of a timeline that the primary has left does not count.
     pub(super) fn is_ahead(&self, replica: &Report, primary: &Report) -> bool {
         let is_comparable = match &replica.facts.server_id {
+            Some(_) if replica.has_foreign_numbers => true,
             // What it has beyond its own source was written on itself.
             Some(_) => replica.facts.source_id != primary.facts.server_id && !self.follows(replica, primary),
             None => replica.shares_history(primary),
@@ -116,7 +139,7 @@ pub(super) enum Link {
     LostAt(Moment),
     /// It does not, and so gets no reads.
     Detached,
-    /// The same, because it has a position from which the primary has gone back.
+    /// The same, because it has a position from which the primary has gone back, or that a former primary gave it.
     Ahead,
 }
 

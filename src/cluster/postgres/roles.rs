@@ -1,6 +1,6 @@
 //! What the sessions of one role learn from each other: its newest key, and whether they end soon.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,7 +20,7 @@ const WORTH_A_LOGIN: u32 = 16;
 const MOST: usize = 1024;
 
 #[derive(Default)]
-pub(super) struct Roles(Mutex<HashMap<String, Arc<SharedRole>>>);
+pub(super) struct Roles(Mutex<BTreeMap<String, Arc<SharedRole>>>);
 
 /// What repeats a login.
 #[derive(Clone)]

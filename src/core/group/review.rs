@@ -120,8 +120,12 @@ impl Review {
         let below_level = match self.open {
             Open::Transfer => None,
             Open::Request if !has_other => None,
-            // Nothing more is known about a member that has left, and `eventual` needs nothing.
-            _ if member.is_none() && self.policy.level == ConsistencyLevel::Eventual => None,
+            // `eventual` needs nothing. Nothing more is known about a member that has left, and a connection leaves in a pause.
+            _ if (member.is_none() || self.open == Open::Connection)
+                && self.policy.level == ConsistencyLevel::Eventual =>
+            {
+                None
+            }
             _ => objection(ReadFrom::Any, self.reason_below_level()),
         };
         let unfit = gone.filter(|_| !has_sent).or(below_level);
@@ -278,6 +282,35 @@ mod tests {
         let ended = |open| end(open, policy, REPLICA, |_| HEALTHY);
         assert_eq!(ended(Open::Stream), Some((15, Verdict::End(Reason::Behind))));
         assert_eq!((ended(Open::Request), ended(Open::Transfer)), (None, None));
+    }
+
+    #[test]
+    fn a_replica_that_stops_following_finishes_an_eventual_query() {
+        let mut view = view();
+        let mut members = view.members.to_vec();
+        members[1].role = super::super::Role::Reserved;
+        view.members = members.into();
+        let routing = LeaderRouting::new(
+            Operation::Read,
+            ReadPolicy::default(),
+            at(0),
+            at(0),
+            Duration::ZERO,
+        );
+        let later = |open| {
+            let mut review = Review::new(open, &routing);
+            [0, 9].map(|now| {
+                review.look(
+                    &view,
+                    Some(REPLICA),
+                    |_| MemberStatus::InService,
+                    HEALTHY,
+                    at(now),
+                )
+            })[1]
+        };
+        assert!(matches!(later(Open::Connection), Verdict::EndInPause(_)));
+        assert!(matches!(later(Open::Stream), Verdict::End(_)));
     }
 
     #[test]

@@ -113,6 +113,7 @@ impl<'a> Conditions<'a> {
 /// What others must learn before the client gets its next bytes.
 #[derive(Debug, Default)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct News {
     /// Reads, each with the reason why it went to the primary, if it did.
     pub reads: smallvec::SmallVec<[Option<Obstacle>; 8]>,
@@ -304,7 +305,7 @@ impl Session {
                     None | Some(b"57P02") => Loss::Server,
                     Some(b"57P01") => Loss::Either,
                     // `idle_session_timeout`, although the client was reading.
-                    Some(b"57P05") if self.is_primary_spared => Loss::Server,
+                    Some(b"57P05") if self.is_primary_spared || self.is_at_replica() => Loss::Server,
                     Some(_) => Loss::Session,
                 },
             );

@@ -237,10 +237,54 @@ async fn a_token_from_the_next_primary_outweighs_what_a_proxy_remembers() {
         eventually_async("b leads", || async { write(proxy, "").await.text() == "b" }).await;
     }
     asked_again(&one).await;
+    // The fork is known exactly, so nothing of the earlier session counts as lost.
+    let read = ask(other.web(), "GET", "/", &before, b"").await;
+    assert_eq!(read.fields.get("x-bellwether-consistency"), None);
     let after = cookie(ask(other.web(), "POST", "/", &before, b"").await);
     for _ in 0..5 {
         assert_eq!(ask(one.web(), "GET", "/", &after, b"").await.text(), "b");
     }
+}
+
+#[tokio::test]
+async fn a_replica_that_is_ahead_of_its_new_source_stays_so() {
+    let mut authority = Authority::new("databases");
+    let issued = authority.issue("server", &["db.test"]);
+    let (a, b, c) = tokio::join!(
+        MariaDb::start(&issued),
+        MariaDb::start(&issued),
+        MariaDb::start(&issued)
+    );
+    b.follow(&a);
+    c.follow(&a);
+    let site = Site::new(&[
+        ("a", a.port.address()),
+        ("b", b.port.address()),
+        ("c", c.port.address()),
+    ]);
+    let proxy = proxy(&site.config(
+        "{ cluster: app, consistency: read_your_writes }",
+        "preset: mysql, user: root, hold: off",
+    ))
+    .await;
+    a.sql("create database one");
+    reads_go_to(&proxy, "/", "b").await;
+    b.sql("stop slave");
+    a.sql("create database two; create database three; create database four");
+    reads_go_to(&proxy, "/", "c").await;
+    drop(a);
+    b.sql("reset slave all");
+    explains(&proxy, "is behind a replica").await;
+
+    c.sql("stop slave");
+    c.follow(&b);
+    let source = format!("\t{}\t", b.port.address().port());
+    eventually("it has its new source", || {
+        c.sql("show slave status").matches(&source).count() > 1
+    })
+    .await;
+    asked_again(&proxy).await;
+    write(&proxy, "").await.is_refusal(503, "no_leader");
 }
 
 #[tokio::test]

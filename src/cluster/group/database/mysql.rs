@@ -137,6 +137,7 @@ fn read(server: &Row, channels: &[Row]) -> Value {
         "lag_ms": channels.iter().filter_map(lag).max().filter(|_| position.is_none()).map(|seconds| seconds.saturating_mul(1000)),
         "position": position,
         "position_as_source": self::position(server, true).filter(|_| is_writable),
+        "applied": column(server, &["applied"]).and_then(|applied| gtid::of_mariadb(&[applied])),
         "is_linked": !channels.is_empty() && channels.iter().all(runs),
         "is_writable": is_writable,
         "server_id": column(server, &["id"]),

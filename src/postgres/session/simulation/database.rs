@@ -108,10 +108,10 @@ impl Database {
                 return Ok("ROLLBACK");
             }
             ["set", "local", name, "=", value] | ["select", "set_config", name, value, "true"] => {
-                self.set(name, value, true)
+                self.set(name, value, true);
             }
             ["set", name, "=", value] | ["select", "set_config", name, value, "false"] => {
-                self.set(name, value, false)
+                self.set(name, value, false);
             }
             ["select", "enter", tenant] => self.set("app.tenant", tenant, false),
             ["set", "session", "authorization", "default"] => {}

@@ -271,7 +271,7 @@ impl<'a> Shell<'a> {
                 Step::Primary if self.session.server(Role::Primary).is_none() => self.attach(Role::Primary),
                 Step::Primary => self.session.use_primary(),
                 Step::Replica if self.case.is_behind_at_times && self.rng.below(4) == 0 => {
-                    self.session.decline(Obstacle::Behind)
+                    self.session.decline(Obstacle::Behind);
                 }
                 Step::Replica if self.session.server(Role::Replica).is_none() => self.attach(Role::Replica),
                 Step::Replica => self.session.use_replica(),
