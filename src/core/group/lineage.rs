@@ -132,7 +132,7 @@ impl Forks {
     }
 
     /// Adds a fork. True if it is new: an exact point replaces an estimated one between the same lineages, and an exact
-    /// one is never replaced.
+    /// one is replaced only by a later one: MariaDB takes a history up again when its server is promoted once more.
     pub fn record(&mut self, fork: Fork) -> bool {
         if fork.parent == fork.child {
             return false;
@@ -140,7 +140,8 @@ impl Forks {
         let same = |known: &Fork| known.parent == fork.parent && known.child == fork.child;
         if let Some(at) = self.known.iter().position(same) {
             let known = &self.known[at];
-            if known.is_exact() || *known == fork {
+            let is_later = fork.is_exact() && fork.most.covers(&known.most);
+            if *known == fork || (known.is_exact() && !is_later) {
                 return false;
             }
             self.known.remove(at);
@@ -281,6 +282,12 @@ mod tests {
 
     fn ask(forks: &Forks, node: (u32, u64), wanted: (u32, u64)) -> Coverage {
         forks.satisfies((line(node.0), &at(node.1)), (line(wanted.0), &at(wanted.1)))
+    }
+
+    #[test]
+    fn a_switchover_back_and_forth_loses_nothing() {
+        let forks = forks(&[(1, 2, 10), (2, 1, 20), (1, 2, 30)]);
+        assert_eq!(ask(&forks, (2, 31), (1, 25)), Coverage::Covered);
     }
 
     #[test]
