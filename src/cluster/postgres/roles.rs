@@ -14,8 +14,6 @@ use crate::Cluster;
 
 /// A session is brief if it ends within this time.
 const BRIEF: Duration = Duration::from_secs(1);
-/// So many reads cost the primary more than a login costs a replica.
-const WORTH_A_LOGIN: u32 = 16;
 /// Roles without a session that are remembered.
 const MOST: usize = 1024;
 
@@ -66,23 +64,23 @@ pub struct SharedRole {
 pub struct Habit {
     /// Brief sessions in a row.
     streak: u8,
-    /// Reads up to which the next one is expected to end; 0 if they have enough for a replica.
-    reads: u32,
+    /// The last of them that had at most one read. From two on, reads save the primary more than their inspection costs.
+    single: u8,
 }
 
 impl Habit {
     /// True if a session will probably end soon. `reads` are those so far, if it could use a replica.
     #[must_use]
     pub fn expects_end(self, age: Duration, reads: Option<u32>) -> bool {
-        self.streak >= 2 && age < BRIEF && reads.is_none_or(|reads| self.reads > 0 && reads <= self.reads)
+        self.streak >= 2 && age < BRIEF && reads.is_none_or(|reads| self.single >= 2 && reads <= 1)
     }
 
     fn after(self, age: Duration, reads: u32) -> Self {
         match age < BRIEF {
             true => Self {
                 streak: self.streak.saturating_add(1),
-                reads: if reads < WORTH_A_LOGIN {
-                    self.reads.max(reads).max(1)
+                single: if reads <= 1 {
+                    self.single.saturating_add(1)
                 } else {
                     0
                 },
@@ -166,13 +164,13 @@ mod tests {
         let (soon, late) = (BRIEF / 10, BRIEF * 2);
         let one = Habit::default().after(soon, 1);
         assert!(!one.expects_end(soon, Some(0)));
-        let two = one.after(soon, 3);
+        let two = one.after(soon, 0);
         assert!(
-            two.expects_end(soon, Some(3)),
-            "nothing is prepared after its last read"
+            two.expects_end(soon, Some(1)),
+            "nothing is prepared after its only read"
         );
-        assert!(!two.expects_end(soon, Some(4)) && !two.expects_end(late, Some(0)));
-        let busy = two.after(soon, WORTH_A_LOGIN);
+        assert!(!two.expects_end(soon, Some(2)) && !two.expects_end(late, Some(0)));
+        let busy = two.after(soon, 2).after(soon, 1);
         assert!(!busy.expects_end(soon, Some(0)) && busy.expects_end(soon, None));
         assert!(!two.after(late, 1).expects_end(soon, None));
     }
