@@ -23,8 +23,6 @@ pub(super) struct Report {
     pub(super) said: Observation,
     /// True if the server takes writes, whatever the proxy makes of that.
     pub(super) is_primary: bool,
-    /// A replica with writes that its source never had.
-    pub(super) has_foreign_numbers: bool,
     pub(super) facts: Facts,
 }
 
@@ -63,7 +61,9 @@ pub(super) struct Facts {
     /// MySQL: its position with what was written on it.
     position_as_source: Option<String>,
     /// MariaDB: what it has applied as a replica, which a promotion leaves as it is.
-    pub(super) applied: Option<String>,
+    applied: Option<String>,
+    /// MariaDB: the part of that which its source has not written itself.
+    inherited: Option<String>,
     /// PostgreSQL: a part of the question that fails.
     pub(super) lacks: Option<String>,
     /// PostgreSQL: a replica that cancels long reads.
@@ -95,7 +95,6 @@ impl Report {
     fn new(said: Observation, facts: Facts) -> Self {
         Self {
             is_primary: said.role == Role::Leader,
-            has_foreign_numbers: false,
             said,
             facts,
         }
@@ -205,6 +204,17 @@ impl Report {
     pub(super) fn covers(&self, other: &Self) -> bool {
         (self.said.position.as_ref().zip(other.said.position.as_ref()))
             .is_none_or(|(own, theirs)| own.covers(theirs))
+    }
+
+    /// True for a replica with writes of a former primary that this one lacks, and whose numbers it gives out again. The replica
+    /// may report a sound link all the same.
+    pub(super) fn has_inherited_more_than(&self, primary: &Self) -> bool {
+        let inherited =
+            (self.facts.inherited.as_ref()).and_then(|text| PositionType::Vector.parse(text).ok());
+        self.facts.source_id == primary.facts.server_id
+            && primary.facts.source_id.is_none()
+            && (inherited.zip(primary.said.position.as_ref()))
+                .is_some_and(|(inherited, own)| !own.covers(&inherited))
     }
 
     pub(super) fn is_replica(&self) -> bool {

@@ -194,11 +194,9 @@ impl Databases {
         }
         server.connected_at = others.infer_timeline(&mut report, server.connected_at);
         if !self.settings.has_patroni {
-            report.has_foreign_numbers = (server.report.as_ref())
-                .is_some_and(|before| others.has_foreign_numbers(&report, before, server.link));
-            server.link = match report.has_foreign_numbers {
-                true => Link::Ahead,
-                false => others.link(&report, server.link),
+            server.link = match (server.link, &server.report) {
+                (Link::Ahead, Some(before)) if others.stays_ahead(&report, before) => Link::Ahead,
+                (before, _) => others.link(&report, before),
             };
         }
         let source = others

@@ -58,6 +58,7 @@ impl Others<'_> {
             .filter(|primary| primary.said.cluster_id == replica.said.cluster_id);
         match (primary, before) {
             _ if !replica.is_replica() => Link::Unknown,
+            (Some(primary), _) if replica.has_inherited_more_than(primary) => Link::Detached,
             (Some(primary), _) if self.follows(replica, primary) => Link::Follows,
             // The replica may be the first to notice that the primary has crashed.
             (Some(_), Link::Follows) if !replica.facts.is_linked => Link::LostAt(replica.said.received_at),
@@ -70,27 +71,12 @@ impl Others<'_> {
         }
     }
 
-    /// True while a replica has numbers that its source gives out again. It may report a sound link all the same.
-    pub(super) fn has_foreign_numbers(&self, replica: &Report, before: &Report, link: Link) -> bool {
-        let is_source = |other: &&&Report| other.facts.server_id == replica.facts.source_id;
+    /// True while a replica is left with numbers from which its primary has gone back. A report of the primary may be older than
+    /// the last one of the replica.
+    pub(super) fn stays_ahead(&self, replica: &Report, before: &Report) -> bool {
         replica.is_replica()
-            && match link {
-                // A report of the primary may be older than the last one of the replica.
-                Link::Ahead => {
-                    replica.said.position == before.said.position
-                        || !self.primary.is_some_and(|primary| primary.covers(before))
-                }
-                // The servers of MySQL each have their own.
-                _ => {
-                    replica.facts.applied.is_some()
-                        && replica.facts.source_id != before.facts.source_id
-                        && self
-                            .all
-                            .iter()
-                            .find(is_source)
-                            .is_some_and(|source| !source.covers(before))
-                }
-            }
+            && (replica.said.position == before.said.position
+                || !self.primary.is_some_and(|primary| primary.covers(before)))
     }
 
     /// True if the writes of the primary reach a replica. Only MySQL names sources instead of histories.
@@ -109,7 +95,7 @@ impl Others<'_> {
     /// True if a replica has data that a primary lacks. What it has of a timeline that the primary has left does not count.
     pub(super) fn is_ahead(&self, replica: &Report, primary: &Report) -> bool {
         let is_comparable = match &replica.facts.server_id {
-            Some(_) if replica.has_foreign_numbers => true,
+            Some(_) if replica.has_inherited_more_than(primary) => true,
             // What it has beyond its own source was written on itself.
             Some(_) => replica.facts.source_id != primary.facts.server_id && !self.follows(replica, primary),
             None => replica.shares_history(primary),
@@ -139,7 +125,7 @@ pub(super) enum Link {
     LostAt(Moment),
     /// It does not, and so gets no reads.
     Detached,
-    /// The same, because it has a position from which the primary has gone back, or that a former primary gave it.
+    /// The same, because it has a position from which the primary has gone back.
     Ahead,
 }
 

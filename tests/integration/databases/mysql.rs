@@ -285,6 +285,9 @@ async fn a_replica_that_is_ahead_of_its_new_source_stays_so() {
     .await;
     asked_again(&proxy).await;
     write(&proxy, "").await.is_refusal(503, "no_leader");
+    let later =
+        crate::support::proxy::proxy(&site.config(EVENTUAL, "preset: mysql, user: root, hold: off")).await;
+    explains(&later, "is behind a replica").await;
 }
 
 #[tokio::test]

@@ -118,6 +118,17 @@ fn position(server: &Row, is_source: bool) -> Option<String> {
     }
 }
 
+/// MariaDB: the part of a replica's position that other servers than its only source have written.
+fn inherited(server: &Row, channels: &[Row]) -> Option<String> {
+    let [channel] = channels else { return None };
+    let source = column(channel, &["Master_Server_Id"]);
+    let all = column(server, &["applied"])?.split(',');
+    gtid::of_mariadb(
+        &all.filter(|gtid| gtid.split('-').nth(1) != source)
+            .collect::<Vec<_>>(),
+    )
+}
+
 fn read(server: &Row, channels: &[Row]) -> Value {
     let is_writable = is_writable(server);
     let is_primary = is_writable && channels.is_empty();
@@ -138,6 +149,7 @@ fn read(server: &Row, channels: &[Row]) -> Value {
         "position": position,
         "position_as_source": self::position(server, true).filter(|_| is_writable),
         "applied": column(server, &["applied"]).and_then(|applied| gtid::of_mariadb(&[applied])),
+        "inherited": inherited(server, channels),
         "is_linked": !channels.is_empty() && channels.iter().all(runs),
         "is_writable": is_writable,
         "server_id": column(server, &["id"]),
