@@ -27,7 +27,7 @@ object! {
     later LaterListenerPostgres in users {
         /// role → addresses from which it may log in, besides `allow`; `"*"` stands for all other roles
         allow_roles: Option<Sp<Map<AllowList<Cidr>>>> = none;
-        /// addresses that need no password where the server asks for none; the proxy's own never does
+        /// addresses that need no password where the server asks for none, besides the proxy's own
         trust: Option<Sp<Many<Cidr>>> = none;
     }
 }

@@ -70,16 +70,14 @@ impl Cluster {
         Some(self.leadership.as_ref()?.sources.database()?)
     }
 
-    /// True if the server may admit this role, which is the proxy's own, by the proxy's certificate or user ID.
+    /// True if the server may admit a role by the proxy's certificate or user ID.
     #[must_use]
-    pub fn may_be_known_as(&self, role: &str) -> bool {
-        self.database()
-            .is_some_and(|own| own.user.as_deref() == Some(role))
-            && (self.tls.as_ref().is_some_and(|tls| tls.identity().is_some())
-                || self
-                    .endpoints
-                    .iter()
-                    .any(|endpoint| endpoint.address.ip().is_none()))
+    pub fn shows_own_identity(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.identity().is_some())
+            || self
+                .endpoints
+                .iter()
+                .any(|endpoint| endpoint.address.ip().is_none())
     }
 
     /// Opens a brief connection that no limit counts, as for a cancel.

@@ -91,7 +91,7 @@ async fn the_primary_decides_and_one_login_serves_all_members() {
     .await;
     proxy.reload(&config.replace("server_name:", &identity)).await;
     assert!(psql(&proxy, "user=bellwether").contains("authentication failed"));
-    assert_eq!(psql(&proxy, "user=open"), "in");
+    assert!(psql(&proxy, "user=open").contains("no password to check"));
 
     let early = [&message(0, [4, 210, 22, 47])[1..], b"injected"].concat();
     for bytes in [

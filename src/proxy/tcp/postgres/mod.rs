@@ -184,8 +184,8 @@ impl ConnectionCx {
                     .is_some_and(|own| own.ip().to_canonical() == client)
                 || (self.listener.capture.as_ref()).is_some_and(|capture| !capture.is_inbound));
         let written = (self.listener.postgres_of(&self.tcp)).and_then(|postgres| postgres.trust.as_ref());
-        let has_own_role = (self.login.as_deref()).is_some_and(|[role, _]| cluster.may_be_known_as(role));
-        (is_own && !has_own_role) || written.is_some_and(|networks| networks.admit_indexed(client))
+        (is_own && !cluster.shows_own_identity())
+            || written.is_some_and(|networks| networks.admit_indexed(client))
     }
 
     fn written_password(&self) -> Option<Password> {
