@@ -32,6 +32,8 @@ type Key = (u64, Lineage, bool);
 
 thread_local! {
     static SOURCES: RefCell<BTreeMap<Key, Rc<PositionSource>>> = RefCell::default();
+    /// That of this worker. A source has none of its own, so that it stays `Send`.
+    static WHEEL: RefCell<Option<Wheel>> = const { RefCell::new(None) };
 }
 
 #[derive(Default)]
@@ -43,7 +45,6 @@ pub struct PositionSource {
     questions: Arc<Questions>,
     /// The endpoint, in the latest snapshot that has used it.
     server: RefCell<(Weak<Cluster>, usize)>,
-    wheel: Wheel,
 }
 
 #[derive(Debug, Default)]
@@ -89,6 +90,7 @@ impl PositionSource {
                 return Rc::clone(known);
             }
             own.retain(|_, other| Rc::strong_count(other) > 1 || other.server.borrow().0.strong_count() > 0);
+            WHEEL.set(Some(wheel.clone()));
             let mut all = cluster.state.postgres.positions.0.lock();
             all.retain(|_, other| other.strong_count() > 0);
             let questions = all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -101,7 +103,6 @@ impl PositionSource {
             Rc::clone(own.entry(key).or_insert(Rc::new(Self {
                 questions,
                 server: RefCell::new((Arc::downgrade(cluster), index)),
-                wheel: wheel.clone(),
             })))
         })
     }
@@ -128,13 +129,15 @@ impl PositionSource {
             std::mem::replace(&mut state.wanted, number) < number,
             state.server.is_none(),
         );
+        let mut timer = None;
         if is_first {
+            timer = Some(WHEEL.with_borrow(|wheel| wheel.as_ref().map(Wheel::timer))?);
             let (cluster, index) = &*self.server.borrow();
             state.server = Some((cluster.upgrade()?, *index));
         }
         drop(state);
-        if is_first {
-            tokio::task::spawn_local(Asker(Arc::clone(&self.questions)).run(self.wheel.timer()));
+        if let Some(timer) = timer {
+            tokio::task::spawn_local(Asker(Arc::clone(&self.questions)).run(timer));
         } else if is_new {
             self.questions.wake.notify_one();
         }
