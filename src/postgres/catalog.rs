@@ -48,6 +48,8 @@ pub struct Catalog {
     operators: Vec<(String, Effects)>,
     /// Settings with a dot that definitions read or set. `pg_settings` does not list most of them.
     pub(crate) settings: BTreeSet<Name>,
+    /// Settings for which a role or the database has a default. Logins at different times may differ in them.
+    pub(crate) defaults: BTreeSet<Name>,
     /// Equal for equal content.
     pub(crate) version: u64,
 }
@@ -77,6 +79,9 @@ impl Catalog {
                 "known" => code
                     .split(' ')
                     .for_each(|name| _ = catalog.mark("function", name, 0, 0)),
+                "default" => catalog.defaults.extend(
+                    (code.split_terminator(' ').take(MAX_SETTINGS)).map(|name| name.as_bytes().into()),
+                ),
                 "fixed" | "version" => {}
                 _ => {
                     for name in sql::names(code) {

@@ -62,5 +62,10 @@ union all select distinct 'operator', oprname::text, 'plain', format('%I()', pro
 from pg_operator o join pg_proc p on p.oid = oprcode where o.oid >= 16384
 union all select 'word', typname::text, 'plain', format('%I()', proname)
 from pg_cast join pg_type t on t.oid = casttarget join functions f on f.oid = castfunc where casttarget >= 16384
+-- Only those that every role can read and set. Others with a dot are known by the definitions that read them.
+union all select 'default', '', '', coalesce(string_agg(distinct lower(name), ' '), '')
+from pg_db_role_setting, unnest(setconfig) entry join pg_settings on lower(name) = lower(split_part(entry, '=', 1))
+where setdatabase in (0, (select oid from pg_database where datname = current_database()))
+    and context = 'user' and name not like 'transaction\_%'
 -- Gives the catalog another version when the server's settings may have changed.
 union all select 'version', pg_conf_load_time()::text, '', ''

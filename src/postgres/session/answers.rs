@@ -290,7 +290,7 @@ impl Session {
     /// Handles the answer to an exchange of the proxy. True if the client gets the message all the same.
     fn own_answer(&mut self, link: &mut Link, role: Role, message: Message<'_>) -> bool {
         match (message.kind(), link.own.front_mut()) {
-            (b'E', _) => link.has_own_failed = true,
+            (b'E', _) | (b'D', Some(Own::Compare)) => link.has_own_failed = true,
             (b'D', Some(Own::Inspect(question))) => question.add(message),
             (b'D', Some(Own::LastValue(value))) => {
                 let digits = frame::columns(message.content()).next().unwrap_or_default();
@@ -328,6 +328,10 @@ impl Session {
             (Some(Own::LastValue(value)), false, _) => self.state.drew(value),
             (Some(Own::Restore), true, Role::Primary) => self.end(&Report::NOT_RESTORED),
             (Some(Own::Restore), true, Role::Replica) => link.last_words = Some(Vec::new()),
+            (Some(Own::Compare), true, _) => {
+                self.state.differs_from_new_logins = true;
+                link.last_words = Some(Vec::new());
+            }
             (Some(Own::Prepare(statement)), false, Role::Replica) => {
                 drop(link.prepared.insert(statement.name.clone(), statement));
             }

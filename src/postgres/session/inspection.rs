@@ -67,6 +67,8 @@ const RESET: &str = "set session authorization default; reset role; reset all\0"
 /// What the server has anyway may be beyond the rights of the role.
 const SET: &str = "select pg_catalog.set_config($1, value, false) from pg_catalog.convert_from(pg_catalog.decode($2, 'hex'), pg_catalog.getdatabaseencoding()) value
 where value is distinct from pg_catalog.current_setting($1, true)";
+/// Nothing removes a setting again, and an empty value does not mean the same to a policy. So a server that has one is not used.
+const HAS_ANY: &str = "select from pg_catalog.unnest(pg_catalog.string_to_array($1, ' ')) name where pg_catalog.current_setting(name, true) <> ''";
 
 /// Names with the digits of their values.
 pub(super) type Settings = Rc<[(Name, Vec<u8>)]>;
@@ -76,6 +78,8 @@ pub(super) type Settings = Rc<[(Name, Vec<u8>)]>;
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Findings {
     pub(super) own: Settings,
+    /// Names that have no value at the primary, with a space after each. A later login may get one from `ALTER ROLE`.
+    pub(super) absent: Vec<u8>,
     pub(super) is_asynchronous: bool,
     pub(super) is_serializable: bool,
     pub(super) keeps_snapshot: bool,
@@ -91,6 +95,7 @@ pub(super) struct Question {
     pub(super) catalog: u64,
     names: Vec<u8>,
     values: Vec<(Name, Vec<u8>)>,
+    absent: Vec<u8>,
     /// Settings that the client has set, according to the server.
     pub(super) listed: Vec<Name>,
     pub(super) defaults: Vec<(Name, Vec<u8>)>,
@@ -101,7 +106,8 @@ pub(super) struct Question {
 
 impl Question {
     pub(super) fn new(parts: Effects, own: &[Name], catalog: &Catalog) -> Self {
-        let mut all: Vec<&[u8]> = own.iter().chain(&catalog.settings).map(|name| &**name).collect();
+        let known = catalog.settings.union(&catalog.defaults);
+        let mut all: Vec<&[u8]> = own.iter().chain(known).map(|name| &**name).collect();
         all.extend(MEANINGS.into_iter().chain(FACTS).chain(ROLES));
         Self {
             parts,
@@ -127,11 +133,11 @@ impl Question {
             MAX_BYTES
         };
         let mut columns = frame::columns(row.content());
-        // A setting that does not exist has no value.
-        let (Some(name), Some(source), Some(value), true) =
-            (columns.next(), columns.next(), columns.next(), self.is_whole())
-        else {
+        let (Some(name), Some(source), true) = (columns.next(), columns.next(), self.is_whole()) else {
             return;
+        };
+        let Some(value) = columns.next() else {
+            return self.absent.extend([name, b" "].concat());
         };
         match source {
             b"temporary" => self.held |= TEMPORARY,
@@ -180,6 +186,7 @@ impl Question {
             .and_then(|number| number.parse::<u32>().ok());
         Findings {
             own: values.into(),
+            absent: std::mem::take(&mut self.absent),
             is_asynchronous: commit == "off",
             is_serializable: default_isolation == "serializable",
             keeps_snapshot: [default_isolation, isolation]
@@ -235,6 +242,12 @@ pub(super) fn restore(state: &SessionState, server: &Greeting, is_new: bool, out
         sync(out);
     }
     usize::from(!is_new) + usize::from(!all.is_empty())
+}
+
+/// Gives a row for each of these settings that the server has, in one exchange.
+pub(super) fn ask_for_any(names: &[u8], out: &mut BytesMut) {
+    run(out, HAS_ANY, &[[names.trim_ascii_end()]]);
+    sync(out);
 }
 
 /// Listens on channels whose names the server has quoted, in one exchange.

@@ -56,6 +56,8 @@ pub(super) enum Own {
     Inspect(Box<Question>),
     LastValue(Option<i64>),
     Restore,
+    /// Any row shows a setting that the session does not have.
+    Compare,
     Prepare(Rc<Statement>),
     Other,
 }
@@ -101,6 +103,8 @@ pub(super) struct Link {
     pub(super) prepared: BTreeMap<Name, Rc<Statement>>,
     /// The settings of the session that it has.
     settings: Option<(u64, [Option<Settings>; 2])>,
+    /// The settings that it has been shown not to have.
+    absent: Vec<u8>,
     /// What came before its [`Owed::Split`] has failed.
     pub(super) has_split_failed: bool,
     /// The error with which the server has ended the connection.
@@ -224,6 +228,16 @@ impl Link {
             self.settings = Some((wanted.0, wanted.1.map(Option::<&Settings>::cloned)));
             self.own.extend((0..exchanges).map(|_| Own::Restore));
             self.has_unnamed = false;
+        }
+    }
+
+    /// Makes sure that its login has not given it a setting that the session lacks.
+    pub(super) fn compare(&mut self, state: &SessionState) {
+        let absent = &state.found().absent;
+        if !absent.is_empty() && *absent != self.absent {
+            inspection::ask_for_any(absent, &mut self.peer.output);
+            self.own.push_back(Own::Compare);
+            self.absent.clone_from(absent);
         }
     }
 

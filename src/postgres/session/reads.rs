@@ -175,6 +175,7 @@ impl Session {
             return self.decline(Obstacle::NoReplica);
         };
         replica.restore(&self.state);
+        replica.compare(&self.state);
         let is_current = |known: &Rc<statements::Statement>| {
             self.statements
                 .get(&known.name)

@@ -44,6 +44,8 @@ pub(super) struct SessionState {
     in_transaction: Option<Findings>,
     /// What its login has given it; none until all settings have been listed.
     defaults: Option<Settings>,
+    /// A login at a replica has got a setting that it lacks. Another try would only cost that server another login.
+    pub(super) differs_from_new_logins: bool,
     /// The parts in which it has something that no other server would have.
     held: Effects,
     pub(super) channels: Vec<Name>,
@@ -171,7 +173,7 @@ impl SessionState {
 
     /// Takes note of another connection to a primary, which gets what is known.
     pub(super) fn moved(&mut self) {
-        self.is_stale = true;
+        (self.is_stale, self.differs_from_new_logins) = (true, false);
         self.is_altered |= self.defaults.is_some();
         if std::mem::take(&mut self.has_drawn) {
             self.last_value = None;
@@ -184,7 +186,9 @@ impl SessionState {
 
     /// `transaction` has the effects of the open transaction, if there is one.
     pub(super) fn readiness(&self, read: Effects, transaction: Option<Effects>) -> Readiness {
-        if self.held & !self.pending & TEMPORARY != 0 || (read & READS_ANY != 0 && self.pending & HIDES != 0)
+        if self.differs_from_new_logins
+            || self.held & !self.pending & TEMPORARY != 0
+            || (read & READS_ANY != 0 && self.pending & HIDES != 0)
         {
             return Readiness::No;
         }

@@ -238,6 +238,41 @@ async fn a_tenant_reads_only_its_rows_on_a_replica() {
 }
 
 #[tokio::test]
+async fn a_later_default_of_the_role_does_not_reach_a_session_at_its_replica() {
+    let (primary, replica) = pair(None, TENANTS).await;
+    let proxy = proxy(&config([&primary, &replica], FRESH)).await;
+    let as_clerk = async |address| {
+        let client = Client::new(address).await;
+        client.query("set role clerk").await;
+        client
+    };
+    for (default, read, is_copied) in [
+        ("array_nulls = off", "select '{NULL}'::text[]", true),
+        ("app.tenant = 'b'", "select name from notes", false),
+    ] {
+        let (earlier, direct) = (as_clerk(proxy.web()).await, as_clerk(primary.address()).await);
+        primary.sql(&format!("alter role plain set {default}"));
+        // DDL through the proxy has the catalog read again.
+        let later = session(&proxy, &["create table if not exists n ()", "set role clerk"]).await;
+        reach_replica(&proxy, &later).await;
+        let expected = direct.query(read).await;
+        assert_ne!(later.query(read).await, expected, "no trap: {default}");
+
+        let result = if is_copied { "replica" } else { "replica_error" };
+        let before = reads(&proxy, result).await;
+        eventually_async(result, || async {
+            let answer = earlier.query(&format!("{read} -- bellwether: replica")).await;
+            assert_eq!(answer, expected, "{default}");
+            reads(&proxy, result).await > before
+        })
+        .await;
+        let before = reads(&proxy, "session").await;
+        assert_eq!(earlier.query(read).await, expected);
+        assert_eq!(reads(&proxy, "session").await - before, f64::from(!is_copied));
+    }
+}
+
+#[tokio::test]
 async fn reads_reach_a_replica_as_drivers_send_them() {
     let (primary, replica) = pair(None, "").await;
     let proxy = proxy(&config([&primary, &replica], FRESH)).await;
