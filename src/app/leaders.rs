@@ -125,10 +125,7 @@ impl LeaderKeeper {
             }
             if self.awaited.is_some() {
                 let has_leader = leadership.group.snapshot().view.leader_at(now).is_some();
-                let has_asked_all = databases
-                    .as_ref()
-                    .map_or_else(|| has_asked_all(&turns), Databases::has_heard_all);
-                if has_leader || has_asked_all || registries.have_spoken() || wait_limit <= now {
+                if has_leader || has_asked_all(&turns, databases.as_ref(), &registries) || wait_limit <= now {
                     self.awaited = None;
                 } else {
                     until = until.min(wait_limit);
@@ -565,11 +562,15 @@ fn targets(cluster: &Cluster) -> Vec<(u64, CheckTarget)> {
     target.collect()
 }
 
-/// True if each member was asked at least once, with any result. So a group that is down does not keep the proxy from
-/// serving other clusters.
-fn has_asked_all(turns: &LastQueries) -> bool {
+/// True if each member and each registry was asked at least once, with any result. So a group that is down does not keep the
+/// proxy from serving other clusters.
+fn has_asked_all(turns: &LastQueries, databases: Option<&Databases>, registries: &Registries) -> bool {
     let has_answered = |turn: &Option<LastQuery>| turn.is_some_and(|turn| turn.last > Moment::ZERO);
-    !turns.is_empty() && turns.values().all(has_answered)
+    (turns.values().map(has_answered))
+        .chain(databases.into_iter().flat_map(Databases::heard))
+        .chain(registries.heard())
+        .reduce(|all, is_heard| all && is_heard)
+        .unwrap_or(false)
 }
 
 /// Interval between two requests to a member.

@@ -148,10 +148,9 @@ impl Registries {
         };
     }
 
-    /// True if there are registries, and each has responded at least once.
-    pub(super) fn have_spoken(&self) -> bool {
-        let has_spoken = |registry: &Registry| self.standing.contains_key(&registry.source());
-        !self.followed.is_empty() && self.followed.iter().all(has_spoken)
+    /// For each registry, whether it has been asked at least once, with any result.
+    pub(super) fn heard(&self) -> impl Iterator<Item = bool> {
+        sources(&self.followed, self.sentinels.as_ref()).map(|source| self.standing.contains_key(&source))
     }
 
     /// What is wrong with the Sentinels.

@@ -142,8 +142,9 @@ impl Databases {
         }
     }
 
-    pub(super) fn has_heard_all(&self) -> bool {
-        !self.servers.is_empty() && self.servers.values().all(|server| server.is_heard)
+    /// For each database, whether it has been asked at least once, with any result.
+    pub(super) fn heard(&self) -> impl Iterator<Item = bool> {
+        self.servers.values().map(|server| server.is_heard)
     }
 
     pub(super) fn troubles(&self) -> impl Iterator<Item = SourceTrouble> {

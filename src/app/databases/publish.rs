@@ -28,7 +28,7 @@ impl Databases {
     }
 
     pub(super) fn publish(&mut self, now: Moment) {
-        self.is_starting &= !self.has_heard_all();
+        self.is_starting &= self.servers.is_empty() || self.heard().any(|is_heard| !is_heard);
         if self.is_starting {
             return;
         }

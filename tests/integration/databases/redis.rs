@@ -148,3 +148,24 @@ async fn writes_leave_the_old_primary_before_sentinel_demotes_it() {
     assert_eq!(new.ask(&["get", "n"]), "2");
     assert_eq!(old.ask(&["incr", "n"]), "2", "a direct client still loses writes");
 }
+
+#[tokio::test]
+async fn readiness_waits_for_the_sentinels_although_all_servers_have_answered() {
+    let (_servers, [a, b]) = pair().await;
+    let address = free();
+    let sentinel = Redis::with(&["--port", &address.port().to_string(), "--sentinel"]).await;
+    let port = a.port().to_string();
+    sentinel.ask(&["sentinel", "monitor", "kv", "127.0.0.1", &port, "1"]);
+    sentinel.signal(Signal::STOP);
+    let proxy = proxy(&format!(
+        "listeners: {{ kv: {{ address: '127.0.0.1:0', tcp: {{ cluster: app }} }} }}\nclusters: {{ app: {{ endpoints: ['{a}', '{b}'], \
+         leader: {{ preset: sentinel, interval: 50ms, timeout: 5m, max_age: 1h, sentinel: {{ addresses: ['{address}'], name: kv }} }} }} }}\n"
+    ))
+    .await;
+    asked_again(&proxy).await;
+    assert_eq!(proxy.admin_get("/readyz").await.status, 503);
+
+    sentinel.signal(Signal::CONT);
+    proxy.ready().await;
+    assert_eq!(group(&proxy).await["leader"]["endpoint"], a.to_string());
+}
