@@ -217,8 +217,8 @@ impl Databases {
             });
         };
         let mut next = Moment::FAR_FUTURE;
+        let limits = TimeLimits::new(self.settings.engine, timeout, server.failing_for(now));
         if self.settings.logs_in() {
-            let limits = TimeLimits::new(self.settings.engine, timeout, server.failing_for(now));
             let target = |server: &Server| (server.location.clone(), Arc::clone(&self.settings));
             if self.settings.engine == Engine::Postgres && server.connection.is_some() {
                 // The login has just shown that it takes some.
@@ -259,8 +259,7 @@ impl Databases {
                 false => server.patroni_turn.interval(every, wanted, leaders::AWAITED),
             };
             if server.patroni_turn.begin(every, now) {
-                // On a busy host it would otherwise never be heard. A late answer is safe, because it ages from its question.
-                let timeout = (server.patroni_took * 2).clamp(timeout, timeout * 8);
+                let timeout = limits.after(server.patroni_took);
                 let location = server.location.clone();
                 let question = question.clone();
                 spawn(Box::pin(async move {

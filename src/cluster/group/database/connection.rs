@@ -21,9 +21,12 @@ pub struct TimeLimits {
 }
 
 impl TimeLimits {
+    /// A server on a busy host is heard if it takes no more than so many times the timeout.
+    const PATIENCE: u32 = 8;
+
     /// `answer` is the time after which a new connection is tried; `failing` the time for which questions have failed.
     pub fn new(engine: Engine, answer: Duration, failing: Duration) -> Self {
-        let whole = (answer * 8).max(Duration::from_secs(10));
+        let whole = (answer * Self::PATIENCE).max(Duration::from_secs(10));
         Self {
             answer,
             // When a frozen MySQL goes on, it counts every login that was given up meanwhile.
@@ -38,6 +41,13 @@ impl TimeLimits {
     /// Time after which a database counts as silent.
     pub fn silence(self) -> Duration {
         self.answer * 4
+    }
+
+    /// Limit for a question without a second connection, if the last one `took` so long. A late answer is safe, because it ages
+    /// from its question.
+    #[must_use]
+    pub fn after(self, took: Duration) -> Duration {
+        (took * 2).clamp(self.answer, self.answer * Self::PATIENCE)
     }
 }
 
