@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bellwether_core::group::observation::{Member, Observation, ObservationSource, Role};
 use bellwether_core::group::view::Staleness;
-use bellwether_core::group::{Effect, Epoch, EpochKind, GroupEvent, GroupPhase};
+use bellwether_core::group::{Doubt, Effect, Epoch, EpochKind, GroupEvent, GroupPhase, GroupState};
 use bellwether_core::status::SourceTrouble;
 use bellwether_core::{Moment, Prng};
 use http::{HeaderValue, Request};
@@ -125,7 +125,11 @@ impl LeaderKeeper {
             }
             if self.awaited.is_some() {
                 let has_leader = leadership.group.snapshot().view.leader_at(now).is_some();
-                if has_leader || has_asked_all(&turns, databases.as_ref(), &registries) || wait_limit <= now {
+                // A member that a registry has named is asked once more.
+                let is_asked_again = (leadership.group.with(GroupState::waiting))
+                    .is_some_and(|waiting| waiting.why == Doubt::Unheard);
+                let has_heard_all = has_asked_all(&turns, databases.as_ref(), &registries) && !is_asked_again;
+                if has_leader || has_heard_all || wait_limit <= now {
                     self.awaited = None;
                 } else {
                     until = until.min(wait_limit);

@@ -142,9 +142,11 @@ impl Databases {
         }
     }
 
-    /// For each database, whether it has been asked at least once, with any result.
+    /// For each database, whether it and its Patroni have been asked at least once, with any result.
     pub(super) fn heard(&self) -> impl Iterator<Item = bool> {
-        self.servers.values().map(|server| server.is_heard)
+        let has_patroni = self.settings.has_patroni;
+        (self.servers.values())
+            .map(move |server| server.is_heard && (!has_patroni || server.patroni_took.is_some()))
     }
 
     pub(super) fn troubles(&self) -> impl Iterator<Item = SourceTrouble> {
@@ -259,7 +261,7 @@ impl Databases {
                 false => server.patroni_turn.interval(every, wanted, leaders::AWAITED),
             };
             if server.patroni_turn.begin(every, now) {
-                let timeout = limits.after(server.patroni_took);
+                let timeout = limits.after(server.patroni_took.unwrap_or_default());
                 let location = server.location.clone();
                 let question = question.clone();
                 spawn(Box::pin(async move {

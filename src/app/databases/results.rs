@@ -94,7 +94,7 @@ impl Databases {
             }
             Answer::Patroni(answer) => {
                 server.patroni_turn.is_running = false;
-                server.patroni_took = now.since(sent_at);
+                server.patroni_took = Some(now.since(sent_at));
                 let report = answer.and_then(|(answer, host)| {
                     if answer.is_failure_of_sidecar() {
                         return Err(CheckOutcome::Broken("its sidecar does not reach it".into()));

@@ -92,7 +92,7 @@ pub(super) struct Server {
     /// Number of questions in a row that Patroni has not answered.
     pub(super) patroni_misses: u32,
     /// Duration of the last question to Patroni, answered or not.
-    pub(super) patroni_took: Duration,
+    pub(super) patroni_took: Option<Duration>,
     /// Reason why Patroni is not understood.
     pub(super) puzzle: Option<String>,
     pub(super) link: Link,
@@ -133,7 +133,7 @@ impl Server {
             report: None,
             patroni_report: None,
             patroni_misses: 0,
-            patroni_took: Duration::ZERO,
+            patroni_took: None,
             connected_at: None,
             failure: None,
             puzzle: None,

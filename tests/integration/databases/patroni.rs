@@ -91,3 +91,36 @@ async fn sql_gives_the_position_and_patroni_the_role() {
     super::explains(&proxy, "no other member could have taken over").await;
     assert_eq!(write(&proxy, "").await.text(), "a");
 }
+
+#[tokio::test]
+async fn readiness_waits_for_patroni_although_its_database_has_answered() {
+    let server = Postgres::start(None).await;
+    let (answers, may_answer) = tokio::sync::watch::channel(false);
+    let patroni = Upstream::each(move |mut peer| {
+        let mut may_answer = may_answer.clone();
+        async move {
+            let state = r#"{"state": "running", "role": "primary", "timeline": 1, "xlog": {"location": 1}}"#;
+            while let Some(request) = peer.request().await? {
+                may_answer.wait_for(|may| *may).await.unwrap();
+                peer.answer(&request, 200, "", state.as_bytes()).await?;
+            }
+            Ok(())
+        }
+    });
+    let port = patroni.address().port();
+    let proxy = proxy(&format!(
+        "listeners: {{ sql: {{ address: '127.0.0.1:0', tcp: {{ cluster: app }} }} }}\nclusters: {{ app: {{ endpoints: ['{}'], \
+         leader: {{ preset: patroni, user: test, password: p@ss, interval: 50ms, timeout: 5m, max_age: 1h, http: {{ port: {port} }} }} }} }}\n",
+        server.address()
+    ))
+    .await;
+    super::asked_again(&proxy).await;
+    assert_eq!(proxy.admin_get("/readyz").await.status, 503);
+
+    answers.send_replace(true);
+    proxy.ready().await;
+    assert_eq!(
+        group(&proxy).await["leader"]["endpoint"],
+        server.address().to_string()
+    );
+}
