@@ -18,6 +18,7 @@ use super::context::AdminContext;
 use super::leaders::hear_all;
 use super::problem;
 use bellwether_cluster::Cluster;
+use bellwether_cluster::group::Group;
 use bellwether_cluster::postgres::{Census, SessionView};
 
 /// Time limit for sessions to settle. One that has not is listed with its bond.
@@ -152,9 +153,23 @@ async fn execute(context: &AdminContext, cluster: &Cluster, order: Order, reply:
             if leadership.sources.question.is_some() {
                 _ = timeout(leadership.sources.timeout, hear_all(&leadership.group, now)).await;
             }
-            _ = timeout(SETTLING, cluster.settle_sessions(true)).await;
+            let listening = async {
+                // Released without a primary, they would end. No write could go on meanwhile.
+                if cluster.session_views().iter().any(|session| session.listens) {
+                    find_leader(context, &leadership.group).await;
+                }
+                cluster.settle_sessions(true).await;
+            };
+            _ = timeout(SETTLING, listening).await;
         }
     }
+}
+
+/// Waits until a member leads, or the pause has ended by itself.
+async fn find_leader(context: &AdminContext, group: &Group) {
+    let mut news = group.subscribe();
+    let is_awaited = |now| group.queue.is_paused(now) && group.snapshot().view.leader_at(now).is_none();
+    while is_awaited(context.clock.now()) && news.changed().await.is_ok() {}
 }
 
 pub(super) async fn list(State(context): State<Arc<AdminContext>>) -> Response {

@@ -69,6 +69,21 @@ async fn a_pause_carries_over_what_it_can_and_names_the_rest() {
 }
 
 #[tokio::test]
+async fn a_listener_survives_a_resume_that_comes_before_the_new_primary_is_known() {
+    let (mut primary, replica) = pair(None, "").await;
+    let proxy = proxy(&config([&primary, &replica], "")).await;
+    let listener = session(&proxy, &["listen jobs"]).await;
+    proxy.admin_post(PAUSE, LONG).await;
+    primary.stop();
+    tokio::join!(proxy.admin_post(RESUME, "{}"), async {
+        // Longer than `timeout`, for which the members are asked in any case.
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        replica.sql("select pg_promote()");
+    });
+    assert_eq!(listener.query("select pg_listening_channels()").await, "jobs");
+}
+
+#[tokio::test]
 async fn a_pause_does_not_wait_for_itself() {
     let (primary, replica) = pair(None, "").await;
     let proxy = proxy(&config([&primary, &replica], "")).await;
