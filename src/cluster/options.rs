@@ -30,6 +30,8 @@ pub struct ClusterOptions {
     pub skips_readiness: bool,
     /// True for `connect_timeout: auto`, which does not include TLS.
     pub has_auto_connect_timeout: bool,
+    /// True if `max_requests_per_connection` is written, also as `off`.
+    pub has_written_max_requests: bool,
 }
 
 static DEFAULTS: LazyLock<Arc<ClusterOptions>> = LazyLock::new(Arc::default);

@@ -131,6 +131,7 @@ fn options(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) 
         (cluster.health_check.value.as_ref()).and_then(|check| health_check::steps(check, cx));
     options.name_servers = name_servers(cluster, cx);
     options.has_auto_connect_timeout = matches!(cluster.connect_timeout.value, WordOr::Word(_));
+    options.has_written_max_requests = cluster.connection_pool.max_requests_per_connection.is_written();
     options.skips_readiness = !cluster.delays_readiness.value;
     options
 }

@@ -409,7 +409,7 @@ object! {
         /// auto = learned from the endpoint, 4 s at first
         idle_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX);
         /// requests after which a connection is closed
-        max_requests_per_connection: Sp<Option<u32>> = "off" in (1, u32::MAX);
+        max_requests_per_connection: Sp<Option<u32>> = "off" as "off, but 1000 for HTTP/2 that TLS has chosen" in (1, u32::MAX);
         /// interval of TCP keep-alive probes
         tcp_keepalive: Sp<Option<Duration>> = "30s" in (1, u32::MAX);
         /// regular PINGs on HTTP/2 connections

@@ -11,13 +11,11 @@ at once. `/watch` sends only that, and stays open.
 
 import asyncio
 import contextlib
-import json
 import pathlib
 import re
 import subprocess
 import sys
 import tempfile
-import urllib.request
 
 import h2.connection
 import h2.events
@@ -132,20 +130,15 @@ clusters: {{ app: {{ endpoints: ["127.0.0.1:{endpoint}"], {cluster} }} }}
     async def start(self, lab):
         (lab.folder / f"{self.name}.yaml").write_text(self.config)
         process = lab.spawn(self.name, lab.binary, "run", "-c", f"{self.name}.yaml")
-        while len(ports := dict(re.findall(r"(web|admin) +http://127\.0\.0\.1:(\d+)", lab.log(self.name)))) < 2:
+        while not (found := re.search(r"web +http://127\.0\.0\.1:(\d+)", lab.log(self.name))):
             assert process.poll() is None, lab.log(self.name)
             await asyncio.sleep(0.05)
-        self.port, self.admin = int(ports["web"]), int(ports["admin"])
+        self.port = int(found[1])
 
     async def survives(self, scenario):
         bystander = await (await Client.start(self, "/early", is_upload=True)).head()
         await scenario(self)
         await bystander.upload(1)
-
-    def causes(self):
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with direct.open(f"http://127.0.0.1:{self.admin}/api/v1/overview") as answer:
-            return [problem["cause"] for problem in json.load(answer)["problems"].values()]
 
 
 class Lab(contextlib.ExitStack):
@@ -184,14 +177,12 @@ class Lab(contextlib.ExitStack):
             await self.check(site, scenario)
 
 
-async def tomcat_moves(lab, port):
-    """Tomcat allows too few cancels for any shared connection."""
-    site = Site("tomcat-tls", port, "tls: { insecure_skip_verify: true }", leavers=40)
-    await site.start(lab)
-    await lab.check(site, leaving_clients, should_survive=False)
-    await lab.check(site, leaving_clients)
-    while not lab.has_failed and "moved_to_http1" not in site.causes():
-        await asyncio.sleep(0.2)
+async def tomcat_with_tls(lab, port):
+    """Tomcat allows too few cancels for any shared connection, as the control shows."""
+    for name, protocol in [("tomcat-tls", "auto"), ("tomcat-tls-shared", "http2")]:
+        site = Site(name, port, f"protocol: {protocol}, tls: {{ insecure_skip_verify: true }}", leavers=40)
+        await site.start(lab)
+        await lab.check(site, leaving_clients, should_survive=protocol == "auto")
 
 
 async def netty_has_a_guard(lab, port):
@@ -209,7 +200,7 @@ async def java(lab):
     await asyncio.gather(
         lab.check_all(Site("tomcat", tomcat, leavers=0, forgets_after=550)),
         lab.check_all(Site("netty", netty)),
-        tomcat_moves(lab, with_tls),
+        tomcat_with_tls(lab, with_tls),
         netty_has_a_guard(lab, netty),
     )
 

@@ -1,6 +1,7 @@
 //! Connections that serve several workers or clients: who gets which, and what happens when one end cannot bear that.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -14,7 +15,7 @@ use crate::support::h2::{H2, H2Upstream, uri};
 use crate::support::pki::Authority;
 use crate::support::proxy::{Proxy, proxy, with};
 use crate::support::upstream::Upstream;
-use crate::support::{eventually, eventually_async, tls};
+use crate::support::{eventually, eventually_async, soon, tls};
 
 const TLS: &str = "    tls: { insecure_skip_verify: true }\n";
 
@@ -196,6 +197,93 @@ async fn an_endpoint_that_knows_no_http_1_moves_back() {
     let proxy = proxy(&with("", TLS, &[touchy(&["h2"], Duration::ZERO).await])).await;
     for (path, expected) in [(ENHANCE_YOUR_CALM, 502), ("/", 502), ("/", 200)] {
         assert_eq!(post(&proxy, path).await, expected);
+    }
+}
+
+/// Answers with the number of the connection. `/open` never ends.
+async fn numbered() -> SocketAddr {
+    let mut authority = Authority::new("ca");
+    let server = tls::server(&authority.issue("server", &["app"]), None, &["h2", "http/1.1"]);
+    let acceptor = tokio_rustls::TlsAcceptor::from(server);
+    let count = AtomicU32::new(0);
+    listen(move |stream| {
+        let number = count.fetch_add(1, Ordering::Relaxed);
+        let accepted = acceptor.accept(stream);
+        async move {
+            let mut server = h2::server::handshake(accepted.await.ok()?).await.ok()?;
+            let mut open = Vec::new();
+            loop {
+                let (request, mut respond) = server.accept().await?.ok()?;
+                let stays = request.uri().path() == "/open";
+                let head = http::Response::builder().header("connection-number", number);
+                let body = respond.send_response(head.body(()).ok()?, !stays);
+                open.extend(body.ok().filter(|_| stays));
+            }
+        }
+    })
+    .await
+}
+
+async fn one_worker(cluster: &str) -> Proxy {
+    let config = with("", &format!("{TLS}{cluster}"), &[numbered().await]);
+    proxy(&(config + "runtime: { worker_threads: 1 }\n")).await
+}
+
+/// Begins a request. Returns the number of its connection to the endpoint, and what keeps it open.
+async fn begin(client: &mut H2, path: &str) -> (usize, impl Sized + use<>) {
+    let request = Request::get(uri(path)).body(()).expect("a request");
+    let (answer, send) = client.start(request, true).await;
+    let (head, body) = soon("a head", answer).await.expect("an answer").into_parts();
+    let number = head.headers["connection-number"].to_str().expect("digits");
+    (number.parse().expect("a number"), (send, body))
+}
+
+#[tokio::test]
+async fn requests_meet_on_a_connection_that_tls_has_chosen_only_when_there_are_many() {
+    for (cluster, expected) in [
+        ("", vec![2; 32]),
+        ("    protocol: http2\n", vec![64]),
+        (
+            "    connection_pool: { max_connections_per_endpoint: 4 }\n",
+            vec![64],
+        ),
+    ] {
+        let proxy = one_worker(cluster).await;
+        let mut client = H2::connect(proxy.web()).await;
+        let mut streams = vec![0; expected.len()];
+        let mut open = Vec::new();
+        for _ in 0..64 {
+            let (number, stream) = begin(&mut client, "/open").await;
+            streams[number] += 1;
+            open.push(stream);
+        }
+        assert_eq!(streams, expected, "{cluster}");
+    }
+}
+
+#[tokio::test]
+async fn such_a_connection_is_not_used_again_after_a_cancel() {
+    for (cluster, expected) in [("", 1), ("    protocol: http2\n", 0)] {
+        let proxy = one_worker(cluster).await;
+        let mut client = H2::connect(proxy.web()).await;
+        drop(begin(&mut client, "/open").await);
+        proxy.logged(|line| line["path"] == "/open").await;
+        assert_eq!(begin(&mut client, "/").await.0, expected, "{cluster}");
+    }
+}
+
+#[tokio::test]
+async fn such_a_connection_takes_a_thousand_requests_unless_a_number_is_written() {
+    for (cluster, expected) in [
+        ("", 1),
+        ("    connection_pool: { max_requests_per_connection: off }\n", 0),
+    ] {
+        let proxy = one_worker(cluster).await;
+        let mut client = H2::connect(proxy.web()).await;
+        for _ in 0..1000 {
+            assert_eq!(begin(&mut client, "/").await.0, 0);
+        }
+        assert_eq!(begin(&mut client, "/").await.0, expected, "{cluster}");
     }
 }
 

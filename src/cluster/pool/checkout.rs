@@ -14,7 +14,7 @@ use bellwether_telemetry::{ConnectResult, ConnectionState};
 use tokio::sync::{Mutex, MutexGuard, oneshot};
 
 use super::limit::{Queue, Room};
-use super::{Freshness, Multiplexed, OpenConnection, Pool, PoolTicket, PooledConnection, Sharing};
+use super::{Freshness, OpenConnection, Pool, PoolTicket, PooledConnection, Sharing};
 use crate::accept_queue::{time_left, with_time_left};
 use crate::connect::{self, ConnectError, Opened, Speaks};
 use crate::settings::Protocol;
@@ -29,7 +29,7 @@ pub(super) struct Opening {
     chose_http1: AtomicBool,
     /// Number of connections that could not be opened; wraps.
     failures: AtomicU32,
-    /// Requests that would take an HTTP/1.1 connection that comes back before their own is open.
+    /// Requests that would take a connection that comes back before their own is open.
     pub(super) racing: Queue,
 }
 
@@ -70,7 +70,7 @@ impl Pool {
             if let Some(lease) = self.reuse() {
                 return Ok(lease);
             }
-            if self.expects_http2(cluster) {
+            if self.expects_to_share(cluster) {
                 _turn = self.opening_turn(cluster).await;
                 if let Some(lease) = self.take(self.endpoint.connections.queue.len()) {
                     return Ok(lease);
@@ -79,7 +79,7 @@ impl Pool {
         }
         match self.room(cluster, freshness).await.ok_or(ConnectError::Limit)? {
             Room::Reuse(lease) => Ok(lease),
-            Room::Open(mut guard) if self.expects_http2(cluster) => {
+            Room::Open(mut guard) if self.expects_to_share(cluster) => {
                 if self.sharing == Sharing::All {
                     guard.expect_streams();
                 }
@@ -104,10 +104,10 @@ impl Pool {
         let before = failures();
         let turn = self.opening.turn.lock().await;
         // After a failure, waiting for one another in turn would take the sum of all timeouts.
-        (failures() == before && self.expects_http2(cluster)).then_some(turn)
+        (failures() == before && self.expects_to_share(cluster)).then_some(turn)
     }
 
-    /// Returns an HTTP/1.1 connection: a new one, or one that comes back before the new one is open.
+    /// Returns a connection for this request alone: a new one, or one that comes back before the new one is open.
     async fn open_or_returned(
         self: &Rc<Self>,
         guard: OpenConnection,
@@ -171,7 +171,7 @@ impl Pool {
                         () = wheel.sleep_until(wheel.now().plus(cluster.settings.connect_timeout)) => {}
                     }
                 }
-                let entry = Multiplexed::new(connection, guard, self.owner.tools.wheel.recent());
+                let entry = self.multiplex(connection, guard, cluster);
                 let lease = entry.lease();
                 self.add_multiplexed(entry);
                 lease
@@ -206,6 +206,10 @@ impl Pool {
             .chose_http1
             .store(matches!(opened, Opened::Http1(_)), Ordering::Relaxed);
         Ok(opened)
+    }
+
+    fn expects_to_share(&self, cluster: &Cluster) -> bool {
+        self.expects_http2(cluster) && !self.keeps_apart()
     }
 
     fn expects_http2(&self, cluster: &Cluster) -> bool {

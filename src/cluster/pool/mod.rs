@@ -42,6 +42,8 @@ use bellwether_telemetry::{CloseReason, ConnectResult, ConnectionState, WorkerId
 use bellwether_wire::{Toolbox, http1, http2};
 
 const SWEEP: Duration = Duration::from_millis(250);
+/// Number of HTTP/2 connections up to which a pool opens another although one has room.
+const MOST_APART: usize = 32;
 
 /// All pools of one worker.
 #[derive(Debug, Clone)]
@@ -113,6 +115,8 @@ impl Sharing {
 pub struct Pool {
     speaks: Speaks,
     sharing: Sharing,
+    /// True if nobody has asked for HTTP/2 or for few connections, so that its requests meet on one only where they must.
+    spreads: bool,
     endpoint: Arc<EndpointState>,
     idle: Arc<IdleList>,
     multiplexed: List<Multiplexed>,
@@ -257,7 +261,7 @@ impl Pools {
         let mut pools = self.inner.pools.borrow_mut();
         // A lookup is cheaper than an entry, which moves the key.
         let pool = pools.get(&key).cloned().unwrap_or_else(|| {
-            let pool = Rc::new(Pool::new(key, retention, &endpoint.state, &self.inner));
+            let pool = Rc::new(Pool::new(key, retention, cluster, &endpoint.state, &self.inner));
             pools.insert(key, Rc::clone(&pool));
             self.inner.sweep_soon();
             pool
@@ -332,6 +336,7 @@ impl Pool {
     fn new(
         key: PoolKey,
         retention: Retention,
+        cluster: &Cluster,
         endpoint: &Arc<EndpointState>,
         owner: &Rc<PoolsState>,
     ) -> Self {
@@ -341,6 +346,7 @@ impl Pool {
         Self {
             speaks: key.speaks,
             sharing: key.sharing,
+            spreads: cluster.negotiates() && key.speaks == Speaks::Preferred && limited.is_none(),
             endpoint: Arc::clone(endpoint),
             idle: shared.add_worker(),
             multiplexed: List::new(limited.map(|shared| &shared.multiplexed)),

@@ -2,7 +2,11 @@
 //!
 //! Servers end a connection that cancels too many streams: Netty after 200 in 30 s. So the cancels of all clients must not add up on
 //! one. Open streams count like cancels, because all of them may be cancelled at once.
+//!
+//! A server that merely offers HTTP/2 is made for browsers, and takes a connection for one user: Apache runs six of its requests at a
+//! time, and Hypercorn ends it after a thousand. So such connections are used like those of HTTP/1.1 until there are [`MOST_APART`].
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,9 +17,9 @@ use bellwether_telemetry::{CloseReason, ConnectionState, WorkerId};
 use bellwether_wire::http2::client::Http2Connection;
 use parking_lot::Mutex;
 
-use super::{OpenConnection, Pool, PooledConnection, SWEEP, Sharing, spare};
-use crate::EndpointState;
+use super::{MOST_APART, OpenConnection, Pool, PooledConnection, SWEEP, Sharing, spare};
 use crate::connect::EndpointTrust;
+use crate::{Cluster, EndpointState};
 
 /// Idle timeout, unless one is configured.
 const IDLE: Duration = Duration::from_secs(300);
@@ -24,6 +28,8 @@ const TEST_AGAIN: Duration = Duration::from_secs(10);
 /// Number of open streams and recent cancels at which further requests get another connection.
 const MOST_CANCELS: usize = 100;
 const CANCELS_COUNT_FOR: Duration = Duration::from_secs(30);
+/// Requests on a connection of a pool that spreads, unless a number is written. Servers expect no more, because nginx sends no more.
+const MOST_EXCHANGES: u32 = 1000;
 
 #[derive(Debug)]
 pub(super) struct Multiplexed {
@@ -35,6 +41,8 @@ pub(super) struct Multiplexed {
     trusted_until: Moment,
     pub(super) is_spare: bool,
     cancels: Cancels,
+    /// Applies without `max_requests_per_connection`.
+    most_exchanges: u32,
 }
 
 #[derive(Debug, Default)]
@@ -89,7 +97,7 @@ impl Drop for StreamLease {
 }
 
 impl Multiplexed {
-    pub(super) fn new(connection: Http2Connection, mut guard: OpenConnection, now: Moment) -> Self {
+    fn new(connection: Http2Connection, mut guard: OpenConnection, most_exchanges: u32, now: Moment) -> Self {
         guard.reason = CloseReason::Goaway;
         guard.worker = WorkerId::CONTROL;
         guard.set_unanswered(false);
@@ -106,6 +114,7 @@ impl Multiplexed {
             trusted_until: now,
             is_spare: false,
             cancels: Cancels::default(),
+            most_exchanges,
         }
     }
 
@@ -129,10 +138,10 @@ impl Multiplexed {
 
     /// True if the connection takes further exchanges, of at most `limit`. Otherwise it drains: it counts as draining until
     /// its last exchange ends.
-    fn is_usable(&mut self, limit: u32, now: Moment) -> bool {
+    fn is_usable(&mut self, limit: Option<u32>, most_cancels: usize, now: Moment) -> bool {
         self.cancels.follow(self.connection.resets(), now);
         // Kept, such connections would pile up with the rate of cancels.
-        let is_spent = self.cancels.recent.len() >= MOST_CANCELS && self.leases() == 0;
+        let is_spent = self.cancels.recent.len() >= most_cancels && self.leases() == 0;
         if self.connection.is_silent() {
             self.usage
                 .endpoint
@@ -142,7 +151,7 @@ impl Multiplexed {
         }
         let is_usable = !is_spent
             && !self.connection.is_closed()
-            && self.connection.exchanges() < limit
+            && self.connection.exchanges() < limit.unwrap_or(self.most_exchanges)
             && self.trust.as_ref().is_none_or(|trust| !trust.has_ended(now));
         if !is_usable {
             self.usage.guard.lock().moved(ConnectionState::Draining);
@@ -160,9 +169,34 @@ pub(super) fn close_idle(list: &mut Vec<Multiplexed>, count: usize, used: Moment
 }
 
 impl Pool {
+    /// Makes the entry for a connection that has just been opened.
+    pub(super) fn multiplex(
+        &self,
+        connection: Http2Connection,
+        guard: OpenConnection,
+        cluster: &Cluster,
+    ) -> Multiplexed {
+        let most_exchanges = match self.spreads && !cluster.options().has_written_max_requests {
+            true => MOST_EXCHANGES,
+            false => u32::MAX,
+        };
+        Multiplexed::new(connection, guard, most_exchanges, self.owner.tools.wheel.recent())
+    }
+
+    /// True while a request gets a connection for itself.
+    pub(super) fn keeps_apart(&self) -> bool {
+        self.spreads && self.multiplexed.len() + self.opening.racing.len() < MOST_APART
+    }
+
+    /// Number of recent cancels with which a connection without streams is closed.
+    const fn spent_at(&self) -> usize {
+        if self.spreads { 1 } else { MOST_CANCELS }
+    }
+
     /// Returns an HTTP/2 connection that has room for another exchange. If uploads block all, it is the one that has moved last.
     pub(super) fn take_stream(&self) -> Option<PooledConnection> {
-        self.take_stream_below(MOST_CANCELS).or_else(|| {
+        let most = if self.keeps_apart() { 1 } else { MOST_CANCELS };
+        self.take_stream_below(most).or_else(|| {
             // A written limit wins: no request waits for the sake of cancels.
             let limit = self.retention.get().max_connections?;
             (self.endpoint.connections.open() >= limit).then(|| self.take_stream_below(usize::MAX))?
@@ -170,21 +204,23 @@ impl Pool {
     }
 
     fn take_stream_below(&self, most_cancels: usize) -> Option<PooledConnection> {
-        let limit = self.retention.get().max_requests.unwrap_or(u32::MAX);
+        let limit = self.retention.get().max_requests;
         let now = self.owner.tools.wheel.recent();
+        let ideal = (Moment::FAR_FUTURE, Reverse(0));
         self.multiplexed.with(|list| {
-            list.retain_mut(|entry| entry.is_usable(limit, now));
-            let mut best: Option<(&mut Multiplexed, Moment)> = None;
-            for entry in list
-                .iter_mut()
-                .filter_map(|entry| entry.has_room(most_cancels).then_some(entry))
-            {
-                let Some(since) = entry.connection.blocked_since(now) else {
-                    best = Some((entry, now));
-                    break;
-                };
-                if best.as_ref().is_none_or(|(_, latest)| since > *latest) {
-                    best = Some((entry, since));
+            list.retain_mut(|entry| entry.is_usable(limit, self.spent_at(), now));
+            let mut best = None;
+            for entry in list {
+                let blocked_since = entry.connection.blocked_since(now).unwrap_or(Moment::FAR_FUTURE);
+                let rank = (
+                    blocked_since,
+                    Reverse(if self.spreads { entry.leases() } else { 0 }),
+                );
+                if best.as_ref().is_none_or(|(_, known)| rank > *known) && entry.has_room(most_cancels) {
+                    best = Some((entry, rank));
+                    if rank == ideal {
+                        break;
+                    }
                 }
             }
             let (entry, _) = best?;
@@ -240,7 +276,9 @@ impl Pool {
             }
             stays
         };
-        self.multiplexed
-            .with(|list| list.retain_mut(|entry| stays(entry) && entry.is_usable(u32::MAX, now)));
+        let limit = self.retention.get().max_requests;
+        self.multiplexed.with(|list| {
+            list.retain_mut(|entry| stays(entry) && entry.is_usable(limit, self.spent_at(), now))
+        });
     }
 }

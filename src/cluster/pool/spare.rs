@@ -8,14 +8,12 @@ use std::time::Duration;
 
 use bellwether_net::PeerInfo;
 
-use super::{Multiplexed, Pool, PooledConnection};
+use super::{MOST_APART, Pool, PooledConnection};
 use crate::connect::Opened;
 use crate::{Cluster, Endpoint};
 
 /// Time for which a window must stay full.
 const STALL: Duration = Duration::from_millis(250);
-/// Number of connections up to which a pool opens spare ones.
-const MOST: usize = 32;
 /// Time limit for opening one, and the pause after a failure.
 const OPENING: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_secs(5);
@@ -34,7 +32,7 @@ impl Pool {
         let limit = cluster.settings.max_connections.unwrap_or(u32::MAX);
         let mut turn = None;
         while self.endpoint.connections.open() < limit
-            && self.multiplexed.len() < MOST
+            && self.multiplexed.len() < MOST_APART
             && wheel.now() >= self.next_spare.get()
             && let Some(PooledConnection::Http2(best, _)) = self.take_stream()
             && let Some(since) = best.blocked_since(wheel.now())
@@ -73,7 +71,7 @@ impl Pool {
         let Ok(Opened::Http2(connection)) = self.connect(&mut guard, cluster, endpoint, client).await else {
             return false;
         };
-        let mut spare = Multiplexed::new(connection, guard, self.owner.tools.wheel.recent());
+        let mut spare = self.multiplex(connection, guard, cluster);
         spare.is_spare = true;
         // Kept from other requests until it works: an endpoint at its limit may accept a connection only to close it.
         spare.connection.settled().await;
