@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 
-use crate::kind::{GATEWAY_GROUP, Kind, Name};
+use crate::kind::{GATEWAY_GROUP, Key, Kind, Name};
 use crate::yaml::Keys;
 
 /// Declares structs in which every field may be missing.
@@ -230,6 +230,21 @@ fields! {
         postgres: Option<Keys>,
         #[serde(rename = "secrets_for")]
         secrets_for: Vec<String>,
+        /// From its status.
+        guarded: Vec<Guard>,
+    }
+    /// The requests to one port of a Service that a policy restricts by way of a route.
+    Guard {
+        target_ref: Reference,
+        service: String,
+        port: u16,
+        /// The first that matches decides.
+        requests: Vec<GuardedRequests>,
+    }
+    GuardedRequests {
+        r#match: Keys,
+        /// They belong to another rule of the route.
+        except: bool,
     }
     BackendValidation {
         ca_certificate_refs: Vec<Reference>,
@@ -331,6 +346,14 @@ impl Reference {
             None | Some("" | GATEWAY_GROUP) => kind.to_owned(),
             Some(group) => format!("{kind}.{group}"),
         }
+    }
+}
+
+impl Guard {
+    /// True if it is for this route, or for this rule of it.
+    pub(crate) fn is_for(&self, route: &Key, rule: Option<&str>) -> bool {
+        let target = &self.target_ref;
+        target.is(route.kind) && *target.name == *route.name.name && target.section_name.as_deref() == rule
     }
 }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::api::{self, Reference};
 use crate::gateway::Gateway;
 use crate::kind::{Kind, Name};
-use crate::lookup::{Attachment, Lookup};
+use crate::lookup::{Attachment, Lookup, Remark};
 use crate::mesh::services::clusters::{self, ClusterFile};
 use crate::objects::{Object, Spec, Topic};
 use crate::status::{Fault, condition};
@@ -120,9 +120,9 @@ pub(crate) enum Port<'a> {
 /// The parent that a route is being translated for.
 pub(crate) struct Scope<'s, 'a> {
     pub(crate) lookup: &'s mut Lookup<'a>,
-    /// A Gateway, or a Service of a mesh.
+    /// A Gateway, or a Service or namespace of a mesh.
     pub(crate) parent: &'a Object,
-    /// None for a Service.
+    /// None in a mesh.
     pub(crate) gateway: Option<&'s Gateway<'a>>,
 }
 
@@ -244,6 +244,14 @@ impl<'a> Scope<'_, 'a> {
     pub(crate) fn refuse(&mut self, policy: &Object, fault: &Fault) {
         let refused = condition("Accepted", Some(fault), policy);
         self.lookup.report(policy, &self.parent.key, &[refused]);
+    }
+
+    pub(crate) fn remark(&mut self, policy: &Object, text: String) {
+        self.lookup.notes.remarks.push(Remark {
+            policy: policy.key.clone(),
+            ancestor: self.parent.key.clone(),
+            text,
+        });
     }
 
     /// `tls` of a cluster. Without it the backend must not be used: the alternative would be plain text.

@@ -84,6 +84,14 @@ pub(crate) struct PolicyReport {
     pub(crate) entry: String,
 }
 
+/// What the author of an accepted policy should know. It becomes part of the message for that ancestor.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Remark {
+    pub(crate) policy: Key,
+    pub(crate) ancestor: Key,
+    pub(crate) text: String,
+}
+
 /// What is found on the way.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
@@ -91,6 +99,7 @@ pub(crate) struct Notes {
     pub(crate) topics: Vec<(Topic, u64)>,
     pub(crate) wanted: Vec<Key>,
     pub(crate) reports: Vec<PolicyReport>,
+    pub(crate) remarks: Vec<Remark>,
     pub(crate) events: Vec<Event>,
 }
 
@@ -125,6 +134,8 @@ impl<'a> Lookup<'a> {
         self.notes.topics.shrink_to_fit();
         self.notes.reports.sort_unstable();
         self.notes.reports.dedup();
+        self.notes.remarks.sort_unstable();
+        self.notes.remarks.dedup();
         (self.notes, self.memory)
     }
 

@@ -265,6 +265,13 @@ fn content(key: &Key, json: &Value) -> Value {
             "internalTrafficPolicy": json["spec"]["internalTrafficPolicy"],
             "addresses": addresses(json),
         }),
+        Kind::BellwetherPolicy if json["spec"].is_object() => {
+            let guards = json["status"]["guarded"].as_array().into_iter().flatten();
+            let readable = guards.filter(|guard| api::Guard::deserialize(*guard).is_ok());
+            let mut spec = json["spec"].clone();
+            spec["guarded"] = readable.cloned().collect();
+            spec
+        }
         _ => json["spec"].clone(),
     };
     remove_nulls(&mut content);
@@ -319,7 +326,7 @@ impl Spec {
             }
             Kind::ReferenceGrant => Self::Grant(read(content, &[], problem)),
             Kind::BackendTlsPolicy | Kind::BellwetherPolicy => {
-                Self::Policy(read(content, &["targetRefs"], problem))
+                Self::Policy(read(content, &["targetRefs", "guarded"], problem))
             }
             Kind::Ingress => Self::Ingress(read(content, &["ingressClassName"], problem)),
             Kind::Service => Self::Service(api::Service {
@@ -507,6 +514,13 @@ impl Objects {
     /// All objects of a kind, by name.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = &Object> {
         self.by_name[kind as usize].values().map(|object| &**object)
+    }
+
+    /// Those in one namespace.
+    pub(crate) fn within(&self, kind: Kind, namespace: &str) -> impl Iterator<Item = &Object> {
+        let from = self.by_name[kind as usize].range(Name::new(namespace, "")..);
+        from.map(|(_, object)| &**object)
+            .take_while(move |object| object.namespace() == namespace)
     }
 
     /// The oldest first.

@@ -12,14 +12,14 @@ use crate::backend::Scope;
 use crate::gateway::status::Observed;
 use crate::gateway::{self, Gateway, class};
 use crate::kind::{Key, Kind, Name};
-use crate::lookup::{Lookup, Memory, Notes, PolicyReport};
+use crate::lookup::{Lookup, Memory, Notes};
 use crate::mesh::services;
 use crate::objects::{Object, Objects, Spec};
 use crate::output::endpoints::{ClusterLines, Clusters};
 use crate::output::{self, budget};
 use crate::route::share::Share;
 use crate::route::{self, Parents, Routed};
-use crate::status::{Fault, Status, condition};
+use crate::status::Status;
 use crate::translation::{Event, File, GatewayOutput, Proxies, Settings, Translation};
 use crate::workload::{self, Parameters};
 use crate::{api, ingress, mesh, policy};
@@ -43,6 +43,7 @@ pub struct Translator {
     clusters: ClusterLines,
     gateways: BTreeMap<Name, KnownGateway>,
     identity: mesh::Identity,
+    defaults: mesh::Defaults,
     sidecar_files: Arc<mesh::SidecarFiles>,
     translated: usize,
     pod_failures: BTreeMap<Name, String>,
@@ -80,6 +81,7 @@ impl Translator {
             clusters: ClusterLines::default(),
             gateways: BTreeMap::new(),
             identity: mesh::Identity::default(),
+            defaults: mesh::Defaults::default(),
             sidecar_files: Arc::default(),
             translated: 0,
             pod_failures: BTreeMap::new(),
@@ -109,6 +111,11 @@ impl Translator {
     /// Says where the pods of a mesh get their certificates.
     pub fn set_identity(&mut self, identity: mesh::Identity) {
         self.identity = identity;
+    }
+
+    /// Says what holds for all sidecars, unless their namespace or pod says otherwise.
+    pub fn set_mesh_defaults(&mut self, defaults: mesh::Defaults) {
+        self.defaults = defaults;
     }
 
     /// As of the last round. It is the same `Arc` while nothing in it has changed.
@@ -141,22 +148,21 @@ impl Translator {
         for gateway in &gateways {
             drop(policy::of_gateway(&mut Scope::of_gateway(&mut lookup, gateway)));
         }
-        report_missing_targets(objects, &mut lookup);
+        policy::status::report_missing_targets(objects, &mut lookup);
         let (own_notes, memory) = lookup.finish();
         self.memory = memory;
 
         let parents = Parents::new(&gateways);
-        let routes: Vec<&Object> = ROUTE_KINDS
+        let mut routes: Vec<&Object> = ROUTE_KINDS
             .into_iter()
             .flat_map(|kind| objects.of(kind))
-            .chain(
-                self.memory
-                    .has_mesh
-                    .then(|| services::with_policies(objects))
-                    .into_iter()
-                    .flatten(),
-            )
             .collect();
+        let namespaces = services::namespace::with_policies(objects);
+        if self.memory.has_mesh {
+            routes.extend(services::with_policies(objects, &namespaces));
+            routes.extend(&namespaces);
+            routes.extend(services::guards::policies(objects));
+        }
         let mut known = self.all_routes(&routes, objects, &parents, &controller);
         let mut oldest_first: Vec<usize> = (0..routes.len()).collect();
         oldest_first.sort_by(|a, b| routes[*a].cmp_age(routes[*b]));
@@ -238,7 +244,15 @@ impl Translator {
             .map(|known| &known.notes)
             .chain([&own_notes])
             .collect();
-        statuses.extend(of_policies(objects, &notes, &controller));
+        let guarded = (routes.iter().zip(&known))
+            .filter_map(|(policy, known)| Some((&policy.key, known.routed.guarded.as_ref()?)));
+        let guarded = self.memory.has_mesh.then(|| guarded.collect());
+        statuses.extend(policy::status::all(
+            objects,
+            &notes,
+            guarded.as_ref(),
+            &controller,
+        ));
         translation.statuses = statuses.into_iter().collect();
         translation.wanted = notes.iter().flat_map(|notes| &notes.wanted).cloned().collect();
         translation
@@ -247,7 +261,13 @@ impl Translator {
         self.memory.keep_only(&translation.wanted);
         self.clusters.sweep();
         if self.memory.has_mesh {
-            mesh::SidecarFiles::update(&mut self.sidecar_files, &self.identity, objects, &mut translation);
+            mesh::SidecarFiles::update(
+                &mut self.sidecar_files,
+                &self.identity,
+                &self.defaults,
+                objects,
+                &mut translation,
+            );
         }
         translation
     }
@@ -290,6 +310,16 @@ impl Translator {
             Spec::Service(spec) => Routed {
                 parts: vec![services::of_policies(
                     spec,
+                    !too_large.is_empty(),
+                    &mut Scope::of_service(&mut lookup, object),
+                )],
+                ..Routed::default()
+            },
+            Spec::Policy(spec) => {
+                services::guards::translate(object, spec, !too_large.is_empty(), &mut lookup)
+            }
+            _ if object.key.kind == Kind::Namespace => Routed {
+                parts: vec![services::namespace::translate(
                     !too_large.is_empty(),
                     &mut Scope::of_service(&mut lookup, object),
                 )],
@@ -431,70 +461,4 @@ fn load_balancer(addresses: &[String]) -> Value {
         [] => json!({ "loadBalancer": {} }),
         _ => json!({ "loadBalancer": { "ingress": addresses.iter().map(entry).collect::<Value>() } }),
     }
-}
-
-/// A BellwetherPolicy whose target is misspelled, or that is for sidecars, has no Gateway that would tell it, so the target stands for one.
-fn report_missing_targets(objects: &Objects, lookup: &mut Lookup<'_>) {
-    for policy in objects.of(Kind::BellwetherPolicy) {
-        let Spec::Policy(spec) = &policy.spec else {
-            continue;
-        };
-        for target in &spec.target_refs {
-            let Some(kind) = Kind::ALL.into_iter().find(|kind| target.is(*kind)) else {
-                continue;
-            };
-            let key = Name::new(policy.namespace(), &target.name).of(kind);
-            let is_for_sidecars = kind == Kind::Service
-                && (spec.postgres.is_some() || policy::route_for_services(spec).is_some());
-            let fault = match objects.get(&key) {
-                None => Fault::new("TargetNotFound", format!("{key} does not exist")),
-                Some(_) if is_for_sidecars && !lookup.memory.has_mesh => Fault::new(
-                    "Invalid",
-                    "`route` and `postgres` on a Service need a controller with `--mesh`",
-                ),
-                // Calls in a mesh go on without the route, and so without its rules.
-                Some(route) if lookup.memory.has_mesh && lacks_a_parent(route, objects) => Fault::new(
-                    "TargetNotFound",
-                    format!("a parent of {key} does not exist, so this policy has no effect there"),
-                ),
-                Some(_) => continue,
-            };
-            lookup.report(policy, &key, &[condition("Accepted", Some(&fault), policy)]);
-        }
-    }
-}
-
-fn lacks_a_parent(route: &Object, objects: &Objects) -> bool {
-    let Spec::Route(spec) = &route.spec else {
-        return false;
-    };
-    spec.parent_refs.is_empty()
-        || spec.parent_refs.iter().any(|to| {
-            let kind = services::routes::means_service(to)
-                .then_some(Kind::Service)
-                .or_else(|| to.kind_or(Kind::Gateway));
-            kind.is_none_or(|kind| objects.get(&to.seen_from(route.namespace()).of(kind)).is_none())
-        })
-}
-
-fn of_policies(objects: &Objects, notes: &[&Notes], controller: &Arc<str>) -> Vec<(Key, Status)> {
-    let mut by_policy: BTreeMap<&Key, BTreeMap<&Key, &PolicyReport>> = BTreeMap::new();
-    for report in notes.iter().flat_map(|notes| &notes.reports) {
-        let worst = by_policy
-            .entry(&report.policy)
-            .or_default()
-            .entry(&report.ancestor)
-            .or_insert(report);
-        *worst = report.min(*worst);
-    }
-    let policies = objects
-        .of(Kind::BackendTlsPolicy)
-        .chain(objects.of(Kind::BellwetherPolicy));
-    let status = |policy: &Object| {
-        let reports = by_policy.get(&policy.key).into_iter().flat_map(BTreeMap::values);
-        let entries: Vec<&str> = reports.map(|report| report.entry.as_str()).collect();
-        let json = format!("{{\"ancestors\":[{}]}}", entries.join(","));
-        (policy.key.clone(), Status::new(&json, controller))
-    };
-    policies.map(status).collect()
 }

@@ -9,7 +9,7 @@ from drills_leaders import postgres_leader, redis_leader
 from drills_manifests import manifests
 from drills_operations import api_requests, api_server_away, controllers_away, issuer, new_root, upgrade
 from drills_pods import admission, goal, identity, lifecycle
-from drills_routes import bad_file, canary, file_routes, gateway, peers, refused_routes
+from drills_routes import bad_file, canary, file_routes, gateway, peers, refused_routes, service_policy
 from drills_stores import nats, redis_cluster, sentinel
 from drills_traffic import addresses, unmeshed
 from shop import Workloads
@@ -20,6 +20,7 @@ LONG = [
     addresses,
     unmeshed,
     file_routes,
+    service_policy,
     refused_routes,
     api_requests,
     manifests,

@@ -120,6 +120,11 @@ def peers(lab: MeshLab) -> None:
     lab.becomes("with a policy on the rule, web may not", lambda: at_orders(lab, web), {"403"})
     lab.equal("but it may do the rest", at_orders(lab, web, "/"), {"shop/web"})
     lab.equal("and billing may refund", at_orders(lab, billing), {"shop/billing"})
+    lab.has("BellwetherPolicy", "shop/refunds", "Accepted=True")
+    lab.delete("HTTPRoute", "shop/orders")
+    lab.has("BellwetherPolicy", "shop/refunds", "Accepted=False/TargetNotFound")
+    lab.soon("the pods learn that the route is gone", lambda: lab.app("orders").sidecar_has("former:HTTPRoute"))
+    lab.equal("its rule still holds, and no more", [at_orders(lab, web), at_orders(lab, web, "/")], [{"403"}, {"shop/web"}])
 
     lab.add(policy("shop/orders", reference("orders"), route=BILLING))
     lab.has("BellwetherPolicy", "shop/orders", "Accepted=True")
@@ -137,6 +142,31 @@ def peers(lab: MeshLab) -> None:
     lab.becomes("an invalid `allow` closes the port", lambda: billing.greeting(lab.visitor.address, 9090) or RESET, RESET)
     lab.add(policy("shop/typo", reference("order"), route=BILLING))
     lab.has("BellwetherPolicy", "shop/typo", "Accepted=False/TargetNotFound")
+    lab.undo.close()
+    open_to_web(lab)
+
+
+def service_policy(lab: MeshLab) -> None:
+    """A policy on a Service has a timeout, a breaker and a rule; one on its namespace closes the rest"""
+    web = open_to_web(lab)
+    billing = lab.app("billing")
+    lab.add(service("shop/reports", "legacy"))
+    lab.becomes("control: without a policy, a slow request is answered", lambda: web.request("reports", "/slow").status, 200)
+    breaker = {"consecutive_failures": 2, "open_duration": "10m", "max_open_duration": "10m"}
+    lab.add(policy("shop/reports", reference("reports"), route={"timeout": "300ms", "retry": "off", "circuit_breaker": breaker}))
+    lab.becomes("with one, it times out", lambda: web.request("reports", "/slow").status, 504)
+    lab.becomes("and the breaker opens", lambda: web.request("reports", "/slow").status, 503)
+
+    lab.becomes("control: another namespace may call", lambda: at_orders(lab, lab.visitor, "/"), {"other/default"})
+    rules = [{"match": {"method": "POST", "path_prefix": "/refund"}, **BILLING}]
+    whole = {"group": "", "kind": "Namespace", "name": "shop"}
+    lab.add(
+        policy("shop/orders", reference("orders"), route={"rules": rules}),
+        policy("shop/all", whole, route={"allow": {"peers": [spiffe_id("shop", "*")]}, "retry": 2}),
+    )
+    lab.becomes("a policy on the namespace refuses it", lambda: at_orders(lab, lab.visitor, "/"), {"403"})
+    lab.becomes("a rule on the Service refuses web", lambda: at_orders(lab, web), {"403"})
+    lab.equal("others pass", [at_orders(lab, web, "/"), at_orders(lab, billing)], [{"shop/web"}, {"shop/billing"}])
     lab.undo.close()
     open_to_web(lab)
 

@@ -15,6 +15,10 @@ parameters: {}
 mesh:
   # Needs Kubernetes 1.30. Only one installation in a cluster may have it.
   enabled: false
+  # `strict` refuses callers without a certificate. The annotation `bellwether/mode` of a namespace or pod wins.
+  mode: permissive
+  # `telemetry.tracing` of all sidecars, such as { otlp: "http://otel.tracing:4318", sample: 5% }.
+  tracing: {}
   # Of the sidecars. Empty means `image`. The `imagePullSecrets` must also exist in each meshed namespace.
   image: ""
   # Of each sidecar. They are fitted to the pod and to LimitRanges, and annotations override them.

@@ -165,7 +165,7 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
     let mut rounds = Rounds::new(client.clone(), settings, publisher);
     if let Some(mesh) = mesh {
         mesh.start(&mut tasks, &client, &changes);
-        rounds.enable_mesh(mesh, options.admission.identity()?);
+        rounds.enable_mesh(mesh, options.admission.identity()?, options.signing.defaults()?);
     }
     tasks.spawn(rounds.run(inbox, Arc::clone(&health)));
 

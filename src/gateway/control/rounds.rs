@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_translate::mesh::{Defaults, Identity};
 use bellwether_translate::{Event, Key, Kind, Name, Object, Objects, Settings, Translation, Translator};
 use kube::core::ApiResource;
 use serde_json::Value;
@@ -99,10 +100,11 @@ impl Rounds {
         }
     }
 
-    pub(super) fn enable_mesh(&mut self, mesh: Arc<Mesh>, identity: bellwether_translate::mesh::Identity) {
+    pub(super) fn enable_mesh(&mut self, mesh: Arc<Mesh>, identity: Identity, defaults: Defaults) {
         self.mesh = Some((mesh, false));
         self.translator.enable_mesh();
         self.translator.set_identity(identity);
+        self.translator.set_mesh_defaults(defaults);
     }
 
     pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<Change>, health: Arc<Health>) {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub use bellwether_discovery::kubernetes::Pod;
 
 pub use self::annotations::INJECTED;
-pub use self::file::{Additions, SidecarFiles};
+pub use self::file::{Additions, Defaults, SidecarFiles};
 pub use self::identity::{IDENTITY_WANTED, Identity};
 pub use self::inject::Injector;
 pub use self::inject::checks::{check_namespace, check_pod, check_workload};

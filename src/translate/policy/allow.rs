@@ -49,12 +49,12 @@ pub(crate) fn addresses(allow: &Value) -> Option<Value> {
 }
 
 /// The IDs that `allow` admits; none if it has other conditions, or is off.
-pub(crate) fn peers(allow: &Value) -> Option<Value> {
+pub(super) fn peers(allow: &Value) -> Option<Vec<Value>> {
     let mut all = Vec::new();
     for entry in entries(allow) {
         all.extend_from_slice(list(entry.get("peers").filter(|_| entry.len() == 1)?));
     }
-    (!all.is_empty()).then(|| all.into())
+    (!all.is_empty()).then_some(all)
 }
 
 pub(crate) fn list(one_or_more: &Value) -> &[Value] {

@@ -15,18 +15,18 @@ pub fn policy_crd() -> String {
         "type": "object",
         "required": ["group", "kind", "name"],
         "properties": {
-            "group": name("gateway.networking.k8s.io; networking.k8s.io for an Ingress; empty for a Service"),
+            "group": name("gateway.networking.k8s.io; networking.k8s.io for an Ingress; empty for a Service or Namespace"),
             "kind": {
                 "type": "string",
-                "enum": ["Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "Ingress", "Service"],
+                "enum": ["Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "Ingress", "Service", "Namespace"],
             },
-            "name": name("name of an object in the namespace of the policy"),
+            "name": name("name of an object in the namespace of the policy, or of that namespace"),
             "sectionName": name("name of a rule of a route, or of a port of a Service"),
         },
         // A target that nothing can match would be left unprotected without a word.
         "x-kubernetes-validations": [{
-            "rule": "self.group == (self.kind == 'Service' ? '' : self.kind == 'Ingress' ? 'networking.k8s.io' : 'gateway.networking.k8s.io')",
-            "message": "group must be empty for a Service, networking.k8s.io for an Ingress, and otherwise gateway.networking.k8s.io",
+            "rule": "self.group == (self.kind in ['Service', 'Namespace'] ? '' : self.kind == 'Ingress' ? 'networking.k8s.io' : 'gateway.networking.k8s.io')",
+            "message": "group must be empty for a Service or Namespace, networking.k8s.io for an Ingress, and otherwise gateway.networking.k8s.io",
         }],
     });
     let spec = json!({
@@ -35,7 +35,7 @@ pub fn policy_crd() -> String {
         "properties": {
             "targetRefs": { "type": "array", "minItems": 1, "maxItems": 16, "items": target },
             "route": block(
-                "Settings for a Gateway, route or Ingress; in a mesh also `allow` for a Service.",
+                "Settings for a Gateway, route or Ingress; in a mesh also for a Service or Namespace.",
                 &["policy", "listener.tcp"],
                 permitted::outer_keys(permitted::ROUTE),
             ),
@@ -99,7 +99,13 @@ fn block(description: &str, tables: &[&str], permitted: impl Iterator<Item = &'s
             .iter()
             .filter_map(|name| all.iter().find(|table| table.name == *name));
         let row = named.flat_map(|table| &table.rows).find(|row| row.key == key);
-        row.map_or("", |row| row.doc.trim())
+        let own = match key {
+            "rules" => {
+                "for a Service or Namespace: who may make some requests; a list of `match` and `allow`"
+            }
+            _ => "",
+        };
+        row.map_or(own, |row| row.doc.trim())
     };
     let property = |key| json!({ "description": meaning(key), "nullable": true, "x-kubernetes-preserve-unknown-fields": true });
     json!({

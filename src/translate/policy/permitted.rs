@@ -3,20 +3,32 @@
 //! This is a list of what is permitted, so a new key of the proxy stays out until somebody has thought about it. Left out is
 //! whatever names a file, an address or a cluster, reaches the state of the fleet, or lets one tenant fill the memory.
 
+use bellwether_config::suggest::nearest;
 use serde_json::Value;
 
 use crate::yaml::{Keys, literal};
 
 /// The path of each block, and its keys. `*` is any key with a text for its value.
-type Blocks = &'static [(&'static str, &'static str)];
+pub(super) type Blocks = &'static [(&'static str, &'static str)];
 
 pub(super) const ROUTE: Blocks = &[
     (
         "route",
         "timeout idle_timeout max_duration retry circuit_breaker allow cors compression request_headers response_headers \
          grpc_web max_body_size rate_limit hedge fallback fault operation consistency ack priority max_in_flight \
-         failure_when on_leader_change buffer",
+         failure_when on_leader_change buffer rules",
     ),
+    ("route.rules", "match allow"),
+    (
+        "route.rules.match",
+        "method path path_prefix path_regex headers query grpc",
+    ),
+    ("route.rules.match.headers", "*"),
+    ("route.rules.match.headers.*", VALUE_MATCH),
+    ("route.rules.match.query", "*"),
+    ("route.rules.match.query.*", VALUE_MATCH),
+    ("route.rules.match.grpc", "service method"),
+    ("route.rules.allow", "peers"),
     ("route.buffer", "requests responses"),
     (
         "route.retry",
@@ -79,6 +91,7 @@ pub(super) const ROUTE: Blocks = &[
     ("route.failure_when", "status grpc_status slower_than"),
 ];
 
+const VALUE_MATCH: &str = "exact prefix suffix contains regex present";
 const CONDITION: &str = "status json equals in equals_json equals_self is_unset header";
 
 pub(super) const CLUSTER: Blocks = &[
@@ -196,13 +209,26 @@ fn block(keys: &mut Keys, path: &str, blocks: Blocks) -> Result<(), String> {
         if permitted != "*" && !permitted.split(' ').any(|known| known == key) {
             let known = permitted.replace(' ', ", ");
             return Err(format!(
-                "`{path}.{key}` is not permitted in a policy; there are {known}"
+                "`{path}.{key}` is not permitted in a policy{}; there are {known}",
+                advice(path, key, permitted)
             ));
         }
         let key = if permitted == "*" { permitted } else { key.as_str() };
         value(inner, &format!("{path}.{key}"), blocks)?;
     }
     Ok(())
+}
+
+fn advice(path: &str, key: &str, permitted: &str) -> String {
+    let is_outer = |blocks: Blocks| blocks[0].0 == path;
+    let home = [ROUTE, CLUSTER]
+        .into_iter()
+        .find(|blocks| outer_keys(blocks).any(|known| known == key));
+    match (home, nearest(key, permitted.split(' '))) {
+        (Some(home), _) if is_outer(ROUTE) || is_outer(CLUSTER) => format!(" (move it to `{}`)", home[0].0),
+        (_, Some(meant)) => format!(" (did you mean `{meant}`?)"),
+        (_, None) => String::new(),
+    }
 }
 
 fn value(written: &mut Value, path: &str, blocks: Blocks) -> Result<(), String> {

@@ -19,9 +19,11 @@ use crate::yaml::{Keys, set_within};
 /// The most that the proxy makes.
 const MAX_RETRIES: u32 = 10;
 
+/// The names of the proxy's routes begin with `route_name`.
 pub(crate) fn translate(
     route: &Object,
     spec: &api::Route,
+    route_name: &str,
     hosts: &Hosts,
     share: &mut Share,
     scope: &mut Scope<'_, '_>,
@@ -32,10 +34,6 @@ pub(crate) fn translate(
         .rules
         .as_deref()
         .unwrap_or(if is_grpc { &[] } else { &usual_rule });
-    let route_name = match scope.gateway {
-        Some(_) => super::name(route),
-        None => format!("{}/{}", services::host(scope.parent.name()), super::name(route)),
-    };
     let mut findings = Findings::default();
     for (index, rule) in rules.iter().enumerate() {
         let (action, mut fault) = match action(route, rule, hosts, &mut findings, scope) {
@@ -84,12 +82,7 @@ fn action(
         .collect();
     let (policy, needs) = match scope.gateway {
         Some(_) => policy::of_rule(scope, route, rule.name.as_deref())?,
-        None => {
-            let (mut policy, needs) = services::rules::policy_of(route, rule, hosts, scope)?;
-            // The pods of the Service enforce it.
-            policy.shift_remove("allow");
-            (policy, needs)
-        }
+        None => services::calls::of_rule(route, rule, hosts, scope)?,
     };
     if rule.session_persistence.is_some() {
         let message =

@@ -58,6 +58,8 @@ pub(crate) struct Routed {
     pub(crate) parts: Vec<services::Part>,
     /// None for an Ingress, whose status is the address of its Gateway.
     pub(crate) status: Option<Status>,
+    /// That field in the status of a policy.
+    pub(crate) guarded: Option<Value>,
 }
 
 /// What is wrong with the rules of a route.
@@ -125,7 +127,7 @@ struct Attachment<'a> {
 /// `too_large` has the Gateways that have no room for it.
 pub(crate) fn translate<'a>(
     route: &'a Object,
-    spec: &api::Route,
+    spec: &'a api::Route,
     parents: &Parents<'a>,
     too_large: &BTreeSet<Name>,
     lookup: &mut Lookup<'a>,
@@ -172,7 +174,7 @@ pub(crate) fn translate<'a>(
             }
             _ => {
                 let hosts = hosts(gateway, listeners.iter().copied(), &spec.hostnames);
-                http::translate(route, spec, &hosts, &mut share, &mut scope)
+                http::translate(route, spec, &self::name(route), &hosts, &mut share, &mut scope)
             }
         };
         let refusal = findings.refusal(route, too_large.contains(name).then(crate::output::budget::fault));
@@ -198,6 +200,7 @@ pub(crate) fn translate<'a>(
             lookup,
         ),
         status: Some(Status::new(&json!({ "parents": entries }), lookup.controller)),
+        guarded: None,
     }
 }
 

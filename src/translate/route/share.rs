@@ -249,7 +249,8 @@ impl Share {
         checked
     }
 
-    fn push(&mut self, name: &str, hosts: &Hosts, matched: &Match, action: &Action) {
+    /// The same for a match and an action that have been checked.
+    pub(crate) fn push(&mut self, name: &str, hosts: &Hosts, matched: &Match, action: &Action) {
         let mut needs = action.needs.clone();
         let policy = (!action.policy.is_empty()).then(|| {
             let text = line(&action.policy);

@@ -16,6 +16,8 @@ mod precedence;
 mod properties;
 mod requests;
 mod rounds;
+mod route_guards;
+mod service_policies;
 mod services;
 mod sidecar_files;
 mod status;

@@ -28,7 +28,7 @@ routes: [{ name: open, match: { port: 8080 }, allow: off }]
 include: ['rules-*.yaml', 'service-*.yaml']
 ";
 
-fn translate(objects: &Objects) -> (Translator, Translation) {
+pub(crate) fn translate(objects: &Objects) -> (Translator, Translation) {
     let mut translator = Translator::new(support::settings());
     translator.enable_mesh();
     let translation = translator.translate(objects, &BTreeMap::new());
@@ -40,7 +40,7 @@ fn usual() -> (Translator, Translation) {
 }
 
 /// What the pod of this application has once it has called all Services.
-fn files(translator: &Translator, namespace: &str, app: &str) -> BTreeMap<String, String> {
+pub(crate) fn files(translator: &Translator, namespace: &str, app: &str) -> BTreeMap<String, String> {
     let pod = json!({
         "metadata": { "namespace": namespace, "labels": { "app": app } },
         "spec": { "serviceAccountName": app, "containers": [{ "ports": [{ "name": "web", "containerPort": 8080 }] }] },
@@ -53,14 +53,14 @@ fn files(translator: &Translator, namespace: &str, app: &str) -> BTreeMap<String
     all.map(|(name, file)| (name, file.text.to_string())).collect()
 }
 
-fn sidecar(translator: &Translator, namespace: &str, app: &str) -> Compiled {
+pub(crate) fn sidecar(translator: &Translator, namespace: &str, app: &str) -> Compiled {
     let mut files = files(translator, namespace, app);
     files.insert(ROOT_FILE.to_owned(), ROOT.to_owned());
     support::compile(&files).unwrap_or_else(|errors| panic!("{errors}"))
 }
 
 /// The route of a request, `passed` or `denied`. A request with a `caller` is inbound.
-fn outcome(sidecar: &Compiled, request: &str, caller: Option<&str>) -> String {
+pub(crate) fn outcome(sidecar: &Compiled, request: &str, caller: Option<&str>) -> String {
     let (method, url) = request.split_once(' ').expect("a method");
     let url: http::Uri = url.parse().expect("a URL");
     let snapshot = &sidecar.snapshot;
@@ -369,7 +369,7 @@ proptest! {
         support::compile_all(&translator.translate(&objects, &BTreeMap::new())).map_err(TestCaseError::fail)?;
         prop_assert_eq!(translator.services(), translate(&objects).0.services());
         sidecar(&translator, "default", "orders");
-        sidecar(&translator, "other", "web");
+        sidecar(&translator, "other", "stock");
     }
 }
 

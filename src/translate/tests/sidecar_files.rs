@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bellwether_translate::mesh::{Additions, SidecarFiles};
+use bellwether_translate::mesh::{Additions, Defaults, SidecarFiles};
 use bellwether_translate::{Kind, Object, Translation, Translator};
 use serde_json::{Value, json};
 
@@ -81,6 +81,50 @@ fn the_mode_comes_from_the_pod_then_the_namespace_then_the_file() {
             "{of_pod} {of_namespace}"
         );
     }
+}
+
+#[test]
+fn the_mode_and_tracing_of_the_mesh_hold_unless_a_namespace_has_its_own() {
+    let tracing = json!({ "otlp": "http://otel.tracing:4318", "service_name": "mesh" });
+    let defaults = Defaults::default()
+        .strict()
+        .with_tracing(&tracing)
+        .expect("valid");
+    for (annotations, file, is_strict, is_traced) in [
+        ("", None, true, true),
+        ("", Some("routes: []"), true, true),
+        ("bellwether/mode: permissive", None, false, true),
+        ("", Some("mesh: permissive"), false, true),
+        (
+            "",
+            Some("telemetry: { tracing: { otlp: 'http://own:4318' } }"),
+            true,
+            false,
+        ),
+    ] {
+        let mut translator = translator();
+        translator.set_mesh_defaults(defaults.clone());
+        let files = texts(&round(&mut translator, annotations, file).0, &json!({})).expect("files");
+        let mesh = support::compile(&files)
+            .expect("valid files")
+            .plan
+            .mesh
+            .expect("a mesh")
+            .settings;
+        assert_eq!(
+            (mesh.is_strict, files["bellwether.yaml"].contains("otel.tracing")),
+            (is_strict, is_traced),
+            "{annotations} {file:?}"
+        );
+        assert_eq!(mesh.plain_text.join(","), "*.*");
+    }
+    assert!(
+        Defaults::default()
+            .with_tracing(&json!({ "otlp": "http://otel:4318" }))
+            .is_ok()
+    );
+    let refusal = Defaults::default().with_tracing(&json!({ "otpl": "http://otel:4318" }));
+    assert!(refusal.expect_err("a typo").contains("`otlp`"));
 }
 
 #[test]

@@ -52,7 +52,7 @@ spec:
                       group:
                         type: string
                         maxLength: 253
-                        description: "gateway.networking.k8s.io; networking.k8s.io for an Ingress; empty for a Service"
+                        description: "gateway.networking.k8s.io; networking.k8s.io for an Ingress; empty for a Service or Namespace"
                       kind:
                         type: string
                         enum:
@@ -63,20 +63,21 @@ spec:
                           - TCPRoute
                           - Ingress
                           - Service
+                          - Namespace
                       name:
                         type: string
                         maxLength: 253
-                        description: "name of an object in the namespace of the policy"
+                        description: "name of an object in the namespace of the policy, or of that namespace"
                       sectionName:
                         type: string
                         maxLength: 253
                         description: "name of a rule of a route, or of a port of a Service"
                     x-kubernetes-validations:
-                      - rule: "self.group == (self.kind == 'Service' ? '' : self.kind == 'Ingress' ? 'networking.k8s.io' : 'gateway.networking.k8s.io')"
-                        message: "group must be empty for a Service, networking.k8s.io for an Ingress, and otherwise gateway.networking.k8s.io"
+                      - rule: "self.group == (self.kind in ['Service', 'Namespace'] ? '' : self.kind == 'Ingress' ? 'networking.k8s.io' : 'gateway.networking.k8s.io')"
+                        message: "group must be empty for a Service or Namespace, networking.k8s.io for an Ingress, and otherwise gateway.networking.k8s.io"
                 route:
                   type: object
-                  description: "Settings for a Gateway, route or Ingress; in a mesh also `allow` for a Service."
+                  description: "Settings for a Gateway, route or Ingress; in a mesh also for a Service or Namespace."
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     timeout:
@@ -173,6 +174,10 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     buffer:
                       description: "buffers requests and responses, for services that a slow client would block"
+                      nullable: true
+                      x-kubernetes-preserve-unknown-fields: true
+                    rules:
+                      description: "for a Service or Namespace: who may make some requests; a list of `match` and `allow`"
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                 cluster:

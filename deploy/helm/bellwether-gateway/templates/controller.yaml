@@ -73,6 +73,12 @@ spec:
             {{- with $mesh.certificateLifetime }}
             - --certificate-lifetime={{ int64 . | default nil | required "mesh.certificateLifetime is a number of seconds" }}
             {{- end }}
+            {{- if ne ($mesh.mode | default "permissive") "permissive" }}
+            - {{ print "--mesh-mode=" $mesh.mode | quote }}
+            {{- end }}
+            {{- with $mesh.tracing }}
+            - {{ print "--mesh-tracing=" (toJson .) | quote }}
+            {{- end }}
             {{- if hasKey $mesh "resources" }}
             - {{ print "--sidecar-resources=" (toJson $mesh.resources) | quote }}
             {{- end }}

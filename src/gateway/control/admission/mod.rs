@@ -61,7 +61,7 @@ pub(super) struct Options {
     spiffe_socket: String,
 }
 
-fn parse_json(text: &str) -> serde_json::Result<Value> {
+pub(super) fn parse_json(text: &str) -> serde_json::Result<Value> {
     serde_json::from_str(text)
 }
 

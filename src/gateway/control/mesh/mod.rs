@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_discovery::kubernetes::{Entry, EntryKind, Pod};
 use bellwether_translate::Name;
-use bellwether_translate::mesh::{Services, SidecarFiles};
+use bellwether_translate::mesh::{Defaults, Services, SidecarFiles};
 use tokio::sync::{mpsc, watch as latest};
 use tokio::task::JoinSet;
 
@@ -45,6 +45,26 @@ pub(super) struct MeshOptions {
     /// Of the certificates of pods. They are renewed after a third of it
     #[arg(long, default_value_t = 86_400, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(30..=31_536_000))]
     certificate_lifetime: u64,
+    /// Of sidecars whose pod and namespace have no mode
+    #[arg(long, default_value = "permissive", value_name = "MODE", value_parser = ["permissive", "strict"])]
+    mesh_mode: String,
+    /// `telemetry.tracing` of sidecars whose namespace has none
+    #[arg(long, value_name = "JSON", value_parser = super::admission::parse_json, requires = "mesh")]
+    mesh_tracing: Option<serde_json::Value>,
+}
+
+impl MeshOptions {
+    pub(super) fn defaults(&self) -> Result<Defaults> {
+        let defaults = match self.mesh_mode.as_str() {
+            "strict" => Defaults::default().strict(),
+            _ => Defaults::default(),
+        };
+        let Some(tracing) = &self.mesh_tracing else {
+            return Ok(defaults);
+        };
+        let traced = defaults.with_tracing(tracing);
+        traced.map_err(|error| format!("--mesh-tracing: {error}"))
+    }
 }
 
 fn trust_domain(text: &str) -> Result<String> {

@@ -31,6 +31,10 @@ const REPLACED: [&str; 5] = [
 pub struct Additions {
     /// A block, before annotations.
     pub(super) mesh: Value,
+    /// True if that block has a written `mode`.
+    pub(super) has_mode: bool,
+    /// A block, before the defaults of the mesh.
+    pub(super) telemetry: Value,
     /// The rest of the root file.
     pub(super) settings: String,
     /// A file of their own, because the rules of Services come before them.
@@ -60,11 +64,18 @@ impl Additions {
                 warnings.push(format!("injected sidecars ignore {}", shown(path)));
             }
         }
-        let all = completed(keys(written));
+        let mut additions = Self::checked(keys(written), config_map.namespace())?;
+        additions.warnings.splice(..0, warnings);
+        Ok(additions)
+    }
+
+    pub(super) fn checked(written: Keys, namespace: &str) -> Result<Self, String> {
+        let has_mode = written.get("mesh").is_some_and(|mesh| mesh.get("mode").is_some());
+        let all = completed(written);
         fits_the_pod(&all)?;
         let mut additions = Self::new(all.clone());
-        additions.warnings = warnings;
-        additions.compile(keys(all), config_map.namespace())?;
+        additions.has_mode = has_mode;
+        additions.compile(keys(all), namespace)?;
         Ok(additions)
     }
 
@@ -74,6 +85,8 @@ impl Additions {
         all.shift_remove("tests");
         Self {
             mesh: all.shift_remove("mesh").unwrap_or_default(),
+            has_mode: false,
+            telemetry: all.shift_remove("telemetry").unwrap_or_default(),
             routes: File::new(&entry("routes", &all.shift_remove("routes").unwrap_or_default())),
             settings: all.iter().map(|(key, value)| entry(key, value)).collect(),
             warnings: Vec::new(),

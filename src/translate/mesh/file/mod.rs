@@ -4,6 +4,7 @@
 //! good ones in use, and if there are none, the pods of that namespace get no files.
 
 mod additions;
+mod defaults;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,13 +13,14 @@ use bellwether_config::check::is_plain_text_pattern;
 use serde_json::json;
 
 pub use self::additions::Additions;
+pub use self::defaults::Defaults;
 use super::annotations::{self, LABEL, MODE, PLAIN_TEXT};
 use super::{Files, Identity, Pod};
 use crate::api::Labels;
 use crate::kind::{Kind, Name};
 use crate::objects::{Object, Objects};
 use crate::translation::{Event, File, ROOT_FILE, Translation};
-use crate::yaml::entry;
+use crate::yaml::{entry, keys};
 
 /// Name of the ConfigMap with the additions, in each namespace.
 pub(super) const CONFIG_MAP: &str = "bellwether";
@@ -28,6 +30,7 @@ const ROUTES_FILE: &str = "routes.yaml";
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SidecarFiles {
     identity: Identity,
+    defaults: Defaults,
     namespaces: BTreeMap<Arc<str>, Namespace>,
 }
 
@@ -76,6 +79,7 @@ impl SidecarFiles {
     pub(crate) fn update(
         known: &mut Arc<Self>,
         identity: &Identity,
+        defaults: &Defaults,
         objects: &Objects,
         translation: &mut Translation,
     ) {
@@ -116,6 +120,7 @@ impl SidecarFiles {
         }
         let next = Self {
             identity: identity.clone(),
+            defaults: defaults.clone(),
             namespaces,
         };
         if **known != next {
@@ -156,7 +161,8 @@ impl SidecarFiles {
         let annotation = |key| pod.annotation(key).or_else(|| self.annotation(name, key));
         let mut mesh = additions.mesh.clone();
         mesh["namespace"] = name.into();
-        if let Some(mode) = annotation(MODE) {
+        let usual = (self.defaults.is_strict && !additions.has_mode).then_some("strict");
+        if let Some(mode) = annotation(MODE).or(usual) {
             mesh["mode"] = if mode == "permissive" { mode } else { "strict" }.into();
         }
         if let Some(names) = annotation(PLAIN_TEXT) {
@@ -164,9 +170,14 @@ impl SidecarFiles {
                 .filter(|name| is_plain_text_pattern(name))
                 .collect();
         }
+        let mut telemetry = keys(additions.telemetry.clone());
+        if let Some(tracing) = &self.defaults.tracing {
+            telemetry.entry("tracing").or_insert_with(|| tracing.clone());
+        }
         let root = [
             entry("mesh", &mesh),
             entry("identity", &self.identity.block()),
+            entry("telemetry", &telemetry.into()),
             additions.settings.clone(),
             entry("include", &json!(["rules-*.yaml", ROUTES_FILE, "service-*.yaml"])),
         ];

@@ -1,21 +1,28 @@
 //! What routes and policies on Services mean for sidecars.
 //!
-//! Each route, and each Service with policies, is translated into [`Part`]s, which are kept until something that they have
+//! Each route, and each Service or namespace with policies, is translated into [`Part`]s, which are kept until something that they have
 //! read changes. Endpoints are not among that. [`Services`] sorts the parts into files.
 //!
 //! Invariant: the rules of a pod compile together with any of its shares. So whatever two shares can both name has a file of
 //! its own, and the limits of the proxy are applied to all parts together.
 
+pub(crate) mod calls;
 pub(crate) mod clusters;
+pub(crate) mod guards;
+pub(crate) mod namespace;
+mod route_rules;
 pub(crate) mod routes;
-pub(crate) mod rules;
+mod rules;
 mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bellwether_config::check::is_label;
+use bellwether_discovery::kubernetes::PortProtocol;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
+use self::namespace::{NamespaceRules, ServedPort};
 use self::rules::{Rule, RuleSets};
 use self::shares::ServiceShare;
 use super::{Files, Pod};
@@ -23,7 +30,7 @@ use crate::backend::{Port, Scope, Usage};
 use crate::kind::{Kind, Name};
 use crate::objects::{Object, Objects, Spec};
 use crate::output::budget;
-use crate::route::share::Share;
+use crate::route::share::{Entry, Share};
 use crate::status::Fault;
 use crate::translation::File;
 use crate::{api, policy};
@@ -34,6 +41,8 @@ const FILE_COST: usize = 1536;
 const MAX_FILE: usize = 1 << 20;
 /// True of every sidecar. The proxy would refuse a route that has the same conditions as one of the operator.
 const ALL_WORKLOADS: &str = "workloads: \"*/*\"";
+/// The default of `http_ports`.
+const HTTP_PORTS: [u16; 2] = [80, 8080];
 
 /// The files for the callers of each Service, and for its pods.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -45,12 +54,15 @@ pub struct Services {
     of_consumers: BTreeMap<Arc<str>, BTreeMap<Name, ServiceShare>>,
     /// By the namespace of the Services.
     rules: BTreeMap<Arc<str>, Vec<RuleSets>>,
+    of_namespaces: BTreeMap<Arc<str>, NamespaceRules>,
 }
 
 impl Services {
     /// `parts` has the oldest first.
     pub(crate) fn new(parts: Vec<&Part>) -> Self {
         let mut by_service: BTreeMap<&Name, BTreeMap<&Arc<str>, Vec<&Part>>> = BTreeMap::new();
+        let (of_namespaces, parts): (Vec<_>, Vec<_>) =
+            parts.into_iter().partition(|part| part.service.name.is_empty());
         for part in parts {
             by_service
                 .entry(&part.service)
@@ -60,6 +72,15 @@ impl Services {
                 .push(part);
         }
         let mut all = Self::default();
+        for own in of_namespaces {
+            let namespace = &own.service.namespace;
+            let within = (by_service.range::<&Name, _>(&own.service..))
+                .take_while(|(service, _)| service.namespace == *namespace)
+                .flat_map(|(_, by_namespace)| by_namespace.values().flatten().copied());
+            let rules = NamespaceRules::new(own, &Vec::from_iter(within));
+            all.of_namespaces
+                .extend(rules.map(|rules| (Arc::clone(namespace), rules)));
+        }
         for (service, mut by_namespace) in by_service {
             let own = by_namespace.remove(&service.namespace).unwrap_or_default();
             for (namespace, consumers) in by_namespace {
@@ -116,7 +137,10 @@ impl Services {
     #[must_use]
     pub fn rules_for(&self, pod: &Pod) -> Files {
         let sets = self.rules.get(pod.namespace()).into_iter().flatten();
-        list_files("rules", "caller_rules", sets.flat_map(|sets| sets.lines(pod)))
+        let of_namespace = self.of_namespaces.get(pod.namespace());
+        let lines = (sets.flat_map(|sets| sets.lines(pod)))
+            .chain(of_namespace.into_iter().flat_map(|rules| rules.lines(pod)));
+        list_files("rules", "caller_rules", lines)
     }
 }
 
@@ -129,10 +153,14 @@ pub(crate) struct Part {
     share: Share,
     /// The ports on which the route is accepted.
     routed: BTreeSet<u16>,
+    /// The proxy's routes for ports on which no route is accepted.
+    without_routes: Vec<Entry>,
     /// The ports that callers must not use.
     closed: BTreeSet<u16>,
     selector: api::Labels,
     rules: Vec<Rule>,
+    /// Only in the part for the policies of the Service.
+    ports: Vec<ServedPort>,
 }
 
 impl Part {
@@ -142,9 +170,11 @@ impl Part {
             namespace: Arc::clone(&from.name().namespace),
             share: Share::default(),
             routed: BTreeSet::new(),
+            without_routes: Vec::new(),
             closed: BTreeSet::new(),
             selector: spec.selector.clone(),
             rules: Vec::new(),
+            ports: Vec::new(),
         }
     }
 
@@ -152,6 +182,7 @@ impl Part {
     fn finish(mut self, is_too_large: bool) -> Self {
         if is_too_large {
             self.share = Share::default();
+            self.without_routes.clear();
             rules::close(&mut self.rules);
         }
         self.share.cost.text += FILE_COST * (1 + self.share.needs.policies.len());
@@ -172,9 +203,15 @@ pub(crate) fn host(service: &Name) -> String {
     format!("{}.{}", service.name, service.namespace)
 }
 
-/// The Services that a BellwetherPolicy names.
-pub(crate) fn with_policies(objects: &Objects) -> impl Iterator<Item = &Object> {
-    let mut names = BTreeSet::new();
+/// The Services that a BellwetherPolicy names, and all in these namespaces.
+pub(crate) fn with_policies<'a>(
+    objects: &'a Objects,
+    namespaces: &[Object],
+) -> impl Iterator<Item = &'a Object> + use<'a> {
+    let within = namespaces
+        .iter()
+        .flat_map(|namespace| objects.within(Kind::Service, &namespace.name().name));
+    let mut names: BTreeSet<Name> = within.map(|service| service.name().clone()).collect();
     for policy in objects.of(Kind::BellwetherPolicy) {
         if let Spec::Policy(spec) = &policy.spec {
             names.extend(
@@ -196,8 +233,9 @@ pub(crate) fn of_policies(spec: &api::Service, is_too_large: bool, scope: &mut S
     let mut part = Part::new(object.name(), spec, object);
     let ports = tcp_ports(spec);
     let unreachable = frontend(object, spec).err();
+    calls::add(&mut part, spec, unreachable.is_none(), scope);
     for port in &ports {
-        part.rules.extend(rules::of_port(spec, port, scope));
+        rules::add_port(&mut part, spec, port, scope);
         if unreachable.is_some()
             || policy::of_service(scope, object, spec, &port.name).is_ok_and(|keys| keys.is_empty())
         {
@@ -248,6 +286,26 @@ fn tcp_ports(spec: &api::Service) -> Vec<&api::ServicePort> {
         .iter()
         .filter(|port| port.is_tcp() && seen.insert(port.port))
         .collect()
+}
+
+fn declared(port: &api::ServicePort) -> Option<PortProtocol> {
+    PortProtocol::declared(
+        &port.name,
+        Some(port.app_protocol.as_str()).filter(|name| !name.is_empty()),
+    )
+}
+
+/// True if the sidecars of callers read the calls to this port as HTTP.
+fn is_http(port: &api::ServicePort) -> bool {
+    declared(port).map_or(HTTP_PORTS.contains(&port.port), |protocol| {
+        protocol == PortProtocol::Http
+    })
+}
+
+/// The same for the sidecars of its pods, which go by their own number too.
+fn is_parsed(port: &api::ServicePort) -> bool {
+    let is_target = |number: &u16| port.target() == IntOrString::Int((*number).into());
+    is_http(port) || (declared(port).is_none() && HTTP_PORTS.iter().any(is_target))
 }
 
 /// An error if sidecars cannot tell that a call is for this Service.

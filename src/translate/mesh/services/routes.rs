@@ -2,29 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_discovery::kubernetes::PortProtocol;
 use serde_json::Value;
 
-use super::{Part, frontend, rules, tcp_ports, too_large_fault};
+use super::{Part, calls, frontend, host, is_http, route_rules, tcp_ports, too_large_fault};
 use crate::api::{self, Reference};
 use crate::backend::Scope;
 use crate::kind::{Kind, Name};
 use crate::lookup::{Lookup, parent_reference};
 use crate::objects::{Object, Spec};
 use crate::route::share::{Hosts, Share};
-use crate::route::{Findings, http};
+use crate::route::{self, Findings, http};
 use crate::status::Fault;
 
-/// The default of `http_ports`.
-const HTTP_PORTS: [u16; 2] = [80, 8080];
-
 /// Adds the status for each such parent to `entries`. Without a mesh the route may be that of another one, and gets none.
-pub(crate) fn translate(
+pub(crate) fn translate<'a>(
     route: &Object,
-    spec: &api::Route,
+    spec: &'a api::Route,
     is_too_large: bool,
     entries: &mut Vec<Value>,
-    lookup: &mut Lookup<'_>,
+    lookup: &mut Lookup<'a>,
 ) -> Vec<Part> {
     let mut parents: BTreeMap<Name, Vec<(Value, &Reference)>> = BTreeMap::new();
     for written in to_services(spec).filter(|_| lookup.memory.has_mesh) {
@@ -61,24 +57,26 @@ pub(crate) fn translate(
         let mut faults = Vec::new();
         for (_, written) in &references {
             let attached = attach(route, written, service, scope);
-            match &attached {
-                Ok(ports) => part.routed.extend(ports),
-                // Its `allow` holds all the same.
-                Err(_) => guarded.extend(meant(written, service).iter().map(|port| port.port)),
-            }
+            part.routed.extend(attached.iter().flatten());
+            guarded.extend(restricted(&attached, written, service));
             faults.push(attached.err());
         }
-        guarded.extend(&part.routed);
-        let hosts = |ports| Hosts::from([(String::new(), ports)]);
         let findings = match route.problem {
             Some(_) => Findings::default(),
-            None => http::translate(route, spec, &hosts(part.routed.clone()), &mut part.share, scope),
+            None => add_rules(&mut part, route, spec, service, scope),
         };
         let refusal = findings.refusal(route, is_too_large.then(too_large_fault));
         for ((to, _), fault) in references.iter().zip(&faults) {
             entries.push(findings.status(route, to, fault.as_ref().or(refusal.as_ref()), scope.lookup));
         }
-        part.rules = rules::of_route(route, spec, service, &hosts(guarded), scope);
+        let requests = route_rules::requests(route, spec, scope);
+        let mut ports = tcp_ports(service);
+        ports.retain(|port| guarded.contains(&port.port));
+        part.rules = route_rules::of_parent(route, &requests, &ports, scope);
+        if !part.routed.is_empty() && object.namespace() == route.namespace() {
+            let of_backends = route_rules::of_backends(route, &requests, service, &ports, scope);
+            parts.extend(of_backends.into_iter().map(|part| part.finish(is_too_large)));
+        }
         if refusal.is_some() || part.routed.is_empty() {
             part.routed.clear();
             part.share = Share::default();
@@ -86,6 +84,63 @@ pub(crate) fn translate(
         parts.push(part.finish(is_too_large));
     }
     parts
+}
+
+/// Ports whose policies differ get routes of their own in the proxy.
+fn add_rules(
+    part: &mut Part,
+    route: &Object,
+    spec: &api::Route,
+    service: &api::Service,
+    scope: &mut Scope<'_, '_>,
+) -> Findings {
+    let mut all = Findings::default();
+    for (index, ports) in calls::groups(service, &part.routed, scope)
+        .into_iter()
+        .enumerate()
+    {
+        let port = ports.first().filter(|_| index > 0);
+        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+        let name = format!("{}{port}/{}", host(scope.parent.name()), route::name(route));
+        let hosts = Hosts::from([(String::new(), ports)]);
+        let found = http::translate(route, spec, &name, &hosts, &mut part.share, scope);
+        all.unresolved = all.unresolved.or(found.unresolved);
+        all.invalid.extend(found.invalid);
+        all.has_valid_rule |= found.has_valid_rule;
+    }
+    all
+}
+
+/// The ports on which the `allow` of a route holds. It does so also where the route is not accepted.
+fn restricted(
+    attached: &Result<BTreeSet<u16>, Fault>,
+    written: &Reference,
+    service: &api::Service,
+) -> BTreeSet<u16> {
+    match attached {
+        Ok(ports) => ports.clone(),
+        Err(_) => meant(written, service).iter().map(|port| port.port).collect(),
+    }
+}
+
+/// The same for each parent in the namespace of the route.
+pub(super) fn restricted_ports<'a>(
+    route: &Object,
+    spec: &api::Route,
+    lookup: &mut Lookup<'a>,
+) -> Vec<(&'a Object, BTreeSet<u16>)> {
+    let mut parents: BTreeMap<&Name, (&Object, BTreeSet<u16>)> = BTreeMap::new();
+    for written in to_services(spec) {
+        let found = lookup.get(Kind::Service, &written.seen_from(route.namespace()));
+        if let Some(object) = found.filter(|object| object.namespace() == route.namespace())
+            && let Spec::Service(service) = &object.spec
+        {
+            let attached = attach(route, written, service, &mut Scope::of_service(lookup, object));
+            let (_, ports) = parents.entry(object.name()).or_insert((object, BTreeSet::new()));
+            ports.extend(restricted(&attached, written, service));
+        }
+    }
+    parents.into_values().collect()
 }
 
 fn to_services(spec: &api::Route) -> impl Iterator<Item = &Reference> {
@@ -187,14 +242,4 @@ fn attach(
         }
     }
     Ok(ports)
-}
-
-fn is_http(port: &api::ServicePort) -> bool {
-    let declared = PortProtocol::declared(
-        &port.name,
-        Some(port.app_protocol.as_str()).filter(|name| !name.is_empty()),
-    );
-    declared.map_or(HTTP_PORTS.contains(&port.port), |protocol| {
-        protocol == PortProtocol::Http
-    })
 }

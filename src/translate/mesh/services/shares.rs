@@ -44,6 +44,11 @@ impl ServiceShare {
             }
             routed.extend(parts.iter().flat_map(|part| &part.routed));
         }
+        let parts = groups.iter().flat_map(|parts| parts.iter());
+        for entry in parts.flat_map(|part| &part.without_routes) {
+            let ports = entry.ports.iter().copied().filter(|port| !routed.contains(port));
+            routes.add(&entry.name, ports, &entry.conditions, &entry.action);
+        }
         let everything = line(&Match::prefix("/").keys);
         routes.add(
             &scalar(&format!("{host}/no-route")),

@@ -88,7 +88,13 @@ metadata: { name: elsewhere }
 spec:
   parentRefs: [{ group: "", kind: Service, name: reports }]
   rules:
-    - { backendRefs: [{ name: orders, port: 80 }] }
+    - { backendRefs: [{ name: stock, namespace: other, port: 80 }] }
+---
+kind: Service
+metadata: { name: stock, namespace: other }
+spec:
+  selector: { app: stock }
+  ports: [{ port: 80 }]
 ---
 kind: BellwetherPolicy
 metadata: { name: callers }
@@ -178,3 +184,19 @@ spec:
   parentRefs: [{ name: edge, port: 5432 }]
   rules:
     - { backendRefs: [{ name: db, port: 5432 }] }
+---
+kind: BellwetherPolicy
+metadata: { name: stock, namespace: other }
+spec:
+  targetRefs: [{ group: "", kind: Service, name: stock }]
+  route:
+    retry: 3
+    circuit_breaker: { consecutive_failures: 5 }
+    rules: [{ match: { method: POST, path_prefix: /count }, allow: { peers: spiffe://test/ns/default/sa/web } }]
+---
+kind: BellwetherPolicy
+metadata: { name: all, namespace: other }
+spec:
+  targetRefs: [{ group: "", kind: Namespace, name: other }]
+  route: { timeout: 9s, allow: { peers: "spiffe://test/ns/default/sa/*" } }
+  cluster: { outlier_detection: { consecutive_5xx: 7 } }

@@ -1,0 +1,180 @@
+//! Who may call the pods of a namespace, by the policies for all of it.
+//!
+//! Its `allow` holds on every port of every pod, except where a Service has one of its own. `caller_rules` cannot say "all ports
+//! but these" for connections. So a pod with such a port gets the namespace's `allow` on the other ports that it is known to have,
+//! and on the rest it admits the callers of both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::json;
+
+use super::rules::{self, Line, Rule, Target};
+use super::{HTTP_PORTS, Part, Pod, declared, is_parsed, too_large_fault};
+use crate::backend::Scope;
+use crate::kind::{Kind, Name};
+use crate::objects::{Object, Objects};
+use crate::policy::access::Callers;
+use crate::{api, policy};
+
+/// Stand-ins for the namespaces that a policy covers, which need not be among the objects.
+pub(crate) fn with_policies(objects: &Objects) -> Vec<Object> {
+    let covers_namespace = |policy: &&Object| {
+        let own = Name::new("", policy.namespace()).of(Kind::Namespace);
+        !policy::sections(policy, &own).is_empty()
+    };
+    let policies = objects.of(Kind::BellwetherPolicy).filter(covers_namespace);
+    let names: BTreeSet<&str> = policies.map(Object::namespace).collect();
+    let stand_in = |name| Object::read(Kind::Namespace, &json!({ "metadata": { "name": name } }));
+    names.into_iter().map(stand_in).collect()
+}
+
+/// The part for the namespace that `scope` is for. Its Service has no name.
+pub(crate) fn translate(is_too_large: bool, scope: &mut Scope<'_, '_>) -> Part {
+    let object = scope.parent;
+    let namespace = &object.name().name;
+    let mut part = Part::new(&Name::new(namespace, ""), &api::Service::default(), object);
+    let access = policy::of_namespace(scope);
+    let name = format!("allow:*.{namespace}");
+    for list in &access.lists {
+        let set = match access.is_decided_by(list.policy) {
+            true => name.clone(),
+            false => format!("{name}/policy:{}", list.policy.name().name),
+        };
+        for (matched, callers) in &list.rules {
+            part.rules.push(Rule::new(
+                set.clone(),
+                Target::AllHttp,
+                Some(matched),
+                callers.clone(),
+            ));
+        }
+    }
+    if is_too_large {
+        for policy in access.lists.iter().map(|list| list.policy).chain(access.deciders) {
+            scope.refuse(policy, &too_large_fault());
+        }
+    }
+    part.rules.extend(
+        access
+            .allow
+            .map(|callers| Rule::new(name, Target::All, None, callers)),
+    );
+    part.finish(is_too_large)
+}
+
+/// A port to which a Service leads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ServedPort {
+    target: Target,
+    /// None if the Service does not say.
+    is_http: Option<bool>,
+    /// By the policies of the Service.
+    allow: Option<Callers>,
+}
+
+impl ServedPort {
+    pub(super) fn new(port: &api::ServicePort, allow: Option<Callers>) -> Self {
+        Self {
+            target: Target::of(port),
+            is_http: (is_parsed(port) || declared(port).is_some()).then(|| is_parsed(port)),
+            allow,
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct NamespaceRules {
+    sets: BTreeMap<String, Vec<Line>>,
+    /// With their selectors.
+    services: Vec<(api::Labels, Vec<ServedPort>)>,
+}
+
+impl NamespaceRules {
+    /// None if nothing is restricted. `parts` are all those for Services in the namespace.
+    pub(super) fn new(own: &Part, parts: &[&Part]) -> Option<Self> {
+        let sets = rules::sets(&[own]);
+        let with_pods = parts
+            .iter()
+            .filter(|part| !part.selector.is_empty() && !part.ports.is_empty());
+        (!sets.is_empty()).then(|| Self {
+            sets,
+            services: with_pods
+                .map(|part| (part.selector.clone(), part.ports.clone()))
+                .collect(),
+        })
+    }
+
+    /// The keys of each rule.
+    pub(super) fn lines(&self, pod: &Pod) -> Vec<String> {
+        let selecting = self
+            .services
+            .iter()
+            .filter(|(selector, _)| pod.has_labels(selector));
+        let served: Vec<(u16, &ServedPort)> = selecting
+            .flat_map(|(_, ports)| ports)
+            .filter_map(|port| Some((port.target.number(pod)?, port)))
+            .collect();
+        let having = |is_http| {
+            let found = served
+                .iter()
+                .filter(move |(_, port)| port.is_http == Some(is_http));
+            found.map(|(number, _)| *number)
+        };
+        let by_default = HTTP_PORTS
+            .into_iter()
+            .filter(|number| having(false).all(|tcp| tcp != *number));
+        let http: BTreeSet<u16> = having(true).chain(by_default).collect();
+
+        let mut written = Vec::new();
+        for (set, lines) in &self.sets {
+            for line in lines {
+                match line.port {
+                    Target::All => written.extend(for_all_ports(set, &line.callers, &served, pod)),
+                    _ => written.extend(on_ports(set, &http, &line.conditions, &line.callers)),
+                }
+            }
+        }
+        written
+    }
+}
+
+fn for_all_ports(set: &str, callers: &Callers, served: &[(u16, &ServedPort)], pod: &Pod) -> Vec<String> {
+    let mut decided = BTreeSet::new();
+    let mut of_both = callers.clone();
+    for (number, port) in served {
+        let Some(own) = &port.allow else { continue };
+        decided.insert(*number);
+        match (&mut of_both, own) {
+            (Callers::Only(all), Callers::Only(more)) => all.extend_from_slice(more),
+            _ => of_both = Callers::Anybody,
+        }
+    }
+    let mut written = Vec::new();
+    if !decided.is_empty() {
+        let listed = served.iter().map(|(number, _)| *number);
+        let known: BTreeSet<u16> = listed.chain(container_ports(pod)).chain(HTTP_PORTS).collect();
+        written.extend(on_ports(set, &decided, "", &Callers::Anybody));
+        written.extend(on_ports(set, &(&known - &decided), "", callers));
+    }
+    written.push(rules::write(set, "", &of_both));
+    written
+}
+
+fn on_ports(set: &str, ports: &BTreeSet<u16>, conditions: &str, callers: &Callers) -> Option<String> {
+    let conditions = format!("port: {:?}, {conditions}", Vec::from_iter(ports));
+    (!ports.is_empty()).then(|| rules::write(set, &conditions, callers))
+}
+
+/// A `Pod` shows them only in its manifest.
+fn container_ports(pod: &Pod) -> Vec<u16> {
+    let manifest = json!(pod);
+    let containers = ["containers", "initContainers"]
+        .into_iter()
+        .filter_map(|field| manifest["spec"][field].as_array())
+        .flatten();
+    let ports = containers
+        .filter_map(|container| container["ports"].as_array())
+        .flatten();
+    let numbers = ports.filter_map(|port| u16::try_from(port["containerPort"].as_u64()?).ok());
+    numbers.filter(|number| *number > 0).collect()
+}

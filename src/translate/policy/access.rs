@@ -1,0 +1,113 @@
+//! Who may call the pods of a mesh: `allow` and `rules` of a policy.
+
+use serde_json::{Value, json};
+
+use super::{allow, permitted};
+use crate::backend::Scope;
+use crate::objects::Object;
+use crate::route::share::{Action, Match, Rank};
+use crate::yaml::{Keys, keys};
+
+/// The keys of `route` that the called pods enforce.
+pub(super) const KEYS: [&str; 2] = ["allow", "rules"];
+pub(super) const ONLY_PEERS: &str = "in a mesh `allow` must have `peers`, and no other condition";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Callers {
+    Anybody,
+    /// Patterns of SPIFFE IDs.
+    Only(Vec<Value>),
+}
+
+impl Callers {
+    /// No certificate has this ID.
+    pub(crate) fn nobody() -> Self {
+        Self::Only(vec!["spiffe://nobody.invalid/the-policy-is-invalid".into()])
+    }
+
+    /// None if `allow` asks for anything but peers.
+    pub(super) fn read(allow: &Value) -> Option<Self> {
+        // kubectl reads a bare `off` as false.
+        match allow == "off" || *allow == false {
+            true => Some(Self::Anybody),
+            false => allow::peers(allow).map(Self::Only),
+        }
+    }
+}
+
+/// What the policies for one target say.
+#[derive(Default)]
+pub(crate) struct Access<'a> {
+    /// None if no policy has the key.
+    pub(crate) allow: Option<Callers>,
+    /// The policy that `allow` is from, or the invalid ones that admit nobody.
+    pub(crate) deciders: Vec<&'a Object>,
+    pub(crate) lists: Vec<RuleList<'a>>,
+}
+
+impl Access<'_> {
+    /// True if these rules are exceptions from `allow`. Those of another policy hold beside it.
+    pub(crate) fn is_decided_by(&self, policy: &Object) -> bool {
+        self.deciders.iter().any(|decider| decider.key == policy.key)
+    }
+}
+
+/// The `rules` of one policy. The first that matches decides.
+pub(crate) struct RuleList<'a> {
+    pub(crate) policy: &'a Object,
+    pub(crate) rules: Vec<(Match, Callers)>,
+}
+
+/// Checks a value of `rules` whose keys are permitted.
+pub(super) fn rules(written: &Value, scope: &mut Scope<'_, '_>) -> Result<Vec<(Match, Callers)>, String> {
+    let written = written.as_array().filter(|rules| !rules.is_empty());
+    let written =
+        written.ok_or("`route.rules` must be a list of at least one rule, with `match` and `allow`")?;
+    let numbered = written.iter().enumerate();
+    numbered
+        .map(|(index, one)| rule(one, scope).map_err(|problem| format!("`route.rules[{index}]`: {problem}")))
+        .collect()
+}
+
+fn rule(written: &Value, scope: &mut Scope<'_, '_>) -> Result<(Match, Callers), String> {
+    let allow = written.get("allow");
+    let allow = allow.ok_or("it needs `allow: { peers: [...] }`, or `allow: off` for all callers")?;
+    let callers = Callers::read(allow).ok_or(ONLY_PEERS)?;
+    if let Callers::Only(peers) = &callers {
+        let policy = keys(json!({ "allow": { "peers": peers } }));
+        let checker = &mut scope.lookup.memory.checker;
+        checker.route(&Action::failure().keys, &policy, &[])?;
+    }
+    let conditions = match written.get("match") {
+        None => &Keys::new(),
+        Some(Value::Object(conditions)) => conditions,
+        Some(_) => return Err("`match` must be a block, such as `{ path_prefix: /refund }`".to_owned()),
+    };
+    if let Some(path) = path_with_star(conditions) {
+        let start = path.split('*').next().unwrap_or_default();
+        return Err(format!(
+            "`{path}` is no pattern; write `path_prefix: {start}`, or a `path_regex`"
+        ));
+    }
+    Ok((matched(conditions, scope)?, callers))
+}
+
+/// Checks the `match` of a rule.
+pub(crate) fn matched(conditions: &Keys, scope: &mut Scope<'_, '_>) -> Result<Match, String> {
+    permitted::copy(
+        &keys(json!({ "rules": { "match": conditions } })),
+        permitted::ROUTE,
+    )?;
+    scope.lookup.memory.checker.conditions(conditions)?;
+    Ok(Match {
+        keys: conditions.clone(),
+        rank: Rank::default(),
+    })
+}
+
+/// A path that other meshes read as a pattern, and the proxy as it is written.
+pub(crate) fn path_with_star(conditions: &Keys) -> Option<&str> {
+    let paths = ["path", "path_prefix"].into_iter();
+    let paths = paths.filter_map(|key| conditions.get(key)).flat_map(allow::list);
+    paths.filter_map(Value::as_str).find(|path| path.contains('*'))
+}
