@@ -120,7 +120,7 @@ pub(crate) enum Port<'a> {
 /// The parent that a route is being translated for.
 pub(crate) struct Scope<'s, 'a> {
     pub(crate) lookup: &'s mut Lookup<'a>,
-    /// A Gateway, or a Service or namespace of a mesh.
+    /// A Gateway, or a Service or namespace of a mesh; or a policy that is checked alone.
     pub(crate) parent: &'a Object,
     /// None in a mesh.
     pub(crate) gateway: Option<&'s Gateway<'a>>,
@@ -145,6 +145,11 @@ impl<'s, 'a> Scope<'s, 'a> {
 }
 
 impl Scope<'_, '_> {
+    /// False also for a policy that is checked alone, and so may be for a Gateway.
+    pub(crate) fn is_mesh(&self) -> bool {
+        matches!(self.parent.key.kind, Kind::Service | Kind::Namespace)
+    }
+
     /// The cluster for a `backendRef` of a route.
     pub(crate) fn backend(
         &mut self,

@@ -3,10 +3,10 @@
 //! A reload is all or nothing, so whatever is refused here is kept out of the files. Answers are remembered by the text of the
 //! question, from which names are removed: most routes differ only in those.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use bellwether_config::{ConfigReader, Diagnostic, Diagnostics};
+use bellwether_config::{ConfigReader, Diagnostic, Diagnostics, Severity};
 use serde_json::{Value, json};
 
 use crate::backend::Cluster;
@@ -17,13 +17,28 @@ use crate::yaml::{Keys, digest, keys, line, scalar};
 const MAX_ANSWERS: usize = 50_000;
 /// Stands for the endpoints of a Service; nothing connects to it.
 const ENDPOINTS: &str = "endpoints: [\"192.0.2.1:80\"]";
+/// Warnings that the rest of a question causes: an unused cluster, a route without `consistency`, a listener without TLS.
+const ABOUT_STAND_INS: [&str; 3] = ["W0505", "W0515", "W0633"];
 
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
     answers: HashMap<u128, Result<(), String>>,
+    /// Those of all answers. Only a review gathers them, and gets the advice for an error.
+    warnings: Option<BTreeSet<String>>,
 }
 
 impl Checker {
+    pub(crate) fn for_review() -> Self {
+        Self {
+            warnings: Some(BTreeSet::new()),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn into_warnings(self) -> impl Iterator<Item = String> {
+        self.warnings.into_iter().flatten()
+    }
+
     /// Checks the `match` of a route.
     pub(crate) fn conditions(&mut self, conditions: &Keys) -> Result<(), String> {
         let is_plain = |(key, value): (&String, &Value)| {
@@ -110,7 +125,7 @@ impl Checker {
         }
         self.answers
             .entry(digest(text))
-            .or_insert_with(|| compile(text))
+            .or_insert_with(|| compile(text, self.warnings.as_mut()))
             .clone()
     }
 }
@@ -140,22 +155,31 @@ fn without_files(allow: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
-fn compile(text: &str) -> Result<(), String> {
+fn compile(text: &str, warnings: Option<&mut BTreeSet<String>>) -> Result<(), String> {
+    let show = if warnings.is_some() { with_help } else { describe };
+    let first_error = |found: &Diagnostics| match found.iter().find(|problem| problem.is_error()) {
+        Some(error) => show(error),
+        None => "the proxy would refuse it".to_owned(),
+    };
     let reader = ConfigReader::new().with_variables::<&str, &str>([]);
     let document = reader
         .read_bytes("rule", text.as_bytes())
         .map_err(|found| first_error(&found))?;
     let mut found = document.diagnostics.clone();
-    match bellwether_compile::dry_run(&document, &mut found) {
-        Some(_) => Ok(()),
-        None => Err(first_error(&found)),
+    bellwether_compile::dry_run(&document, &mut found).ok_or_else(|| first_error(&found))?;
+    if let Some(warnings) = warnings {
+        let is_about_keys = |problem: &&Diagnostic| {
+            problem.severity == Severity::Warning && !ABOUT_STAND_INS.contains(&problem.code)
+        };
+        warnings.extend(found.iter().filter(is_about_keys).map(show));
     }
+    Ok(())
 }
 
-fn first_error(found: &Diagnostics) -> String {
-    match found.iter().find(|problem| problem.is_error()) {
-        Some(error) => describe(error),
-        None => "the proxy would refuse it".to_owned(),
+pub(crate) fn with_help(problem: &Diagnostic) -> String {
+    match &problem.help {
+        Some(help) => format!("{}; {help}", describe(problem)),
+        None => describe(problem),
     }
 }
 

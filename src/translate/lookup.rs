@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bellwether_net::tls::{check_authorities, check_certificate};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::api::{Namespaces, Reference};
@@ -50,16 +51,67 @@ struct KnownSecret {
     last_good: Option<Certificate>,
 }
 
+/// The last good content of a Secret whose certificate is invalid now, with its private key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastGoodCertificate {
+    namespace: Arc<str>,
+    name: Arc<str>,
+    uid: String,
+    pem: Arc<str>,
+}
+
+/// Shows no content.
+impl fmt::Debug for LastGoodCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "LastGoodCertificate({}/{})", self.namespace, self.name)
+    }
+}
+
 /// What outlives a round, beside the results of routes.
 #[derive(Default)]
 pub(crate) struct Memory {
     pub(crate) checker: Checker,
     /// True if the controller has sidecars.
     pub(crate) has_mesh: bool,
+    /// True while a policy is checked before it is stored. Stand-ins replace the objects that its keys name.
+    pub(crate) is_review: bool,
     secrets: BTreeMap<Name, KnownSecret>,
 }
 
 impl Memory {
+    pub(crate) fn for_review() -> Self {
+        Self {
+            checker: Checker::for_review(),
+            has_mesh: true,
+            is_review: true,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn last_good(&self) -> Vec<LastGoodCertificate> {
+        let broken = self.secrets.iter().filter(|(_, known)| known.problem.is_some());
+        let one = |(name, known): (&Name, &KnownSecret)| {
+            Some(LastGoodCertificate {
+                namespace: Arc::clone(&name.namespace),
+                name: Arc::clone(&name.name),
+                uid: known.uid.clone(),
+                pem: Arc::clone(&known.last_good.as_ref()?.pem.file.text),
+            })
+        };
+        broken.filter_map(one).collect()
+    }
+
+    /// Changes nothing for a Secret that has been read.
+    pub(crate) fn restore(&mut self, kept: &LastGoodCertificate) {
+        let name = Name::new(&kept.namespace, &kept.name);
+        self.secrets.entry(name).or_insert_with(|| KnownSecret {
+            uid: kept.uid.clone(),
+            fingerprint: 0,
+            problem: Some("it has not been read".to_owned()),
+            last_good: certificate_of(&kept.pem).ok(),
+        });
+    }
+
     /// Forgets the keys that nothing may use any more.
     pub(crate) fn keep_only(&mut self, wanted: &BTreeSet<Key>) {
         self.secrets
@@ -337,7 +389,7 @@ impl<'a> Lookup<'a> {
     }
 }
 
-fn is_fetchable(name: &str) -> bool {
+pub(crate) fn is_fetchable(name: &str) -> bool {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
     name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.bytes().all(is_allowed)
 }
@@ -346,10 +398,13 @@ fn read_certificate(secret: &Object) -> Result<Certificate, String> {
     let (Some(chain), Some(key)) = (secret.data("tls.crt"), secret.data("tls.key")) else {
         return Err("it needs `tls.crt` and `tls.key`".to_owned());
     };
-    let pem = format!("{chain}\n{key}");
-    let names = check_certificate(&pem).map_err(|problem| format!("`tls.crt` or `tls.key` {problem}"))?;
+    certificate_of(&format!("{chain}\n{key}"))
+}
+
+fn certificate_of(pem: &str) -> Result<Certificate, String> {
+    let names = check_certificate(pem).map_err(|problem| format!("`tls.crt` or `tls.key` {problem}"))?;
     Ok(Certificate {
-        pem: Attachment::new(&pem, "pem"),
+        pem: Attachment::new(pem, "pem"),
         names: names.into(),
     })
 }

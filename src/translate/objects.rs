@@ -160,12 +160,18 @@ impl Object {
         serde_json::from_str(&self.status).unwrap_or_default()
     }
 
-    /// An entry of a Secret or ConfigMap.
-    pub(crate) fn data(&self, key: &str) -> Option<&str> {
+    /// The content of a Secret or ConfigMap.
+    #[must_use]
+    pub fn entries(&self) -> Option<&BTreeMap<String, String>> {
         match &self.spec {
-            Spec::Data(data) => data.get(key).map(String::as_str),
+            Spec::Data(data) => Some(data),
             _ => None,
         }
+    }
+
+    /// An entry of a Secret or ConfigMap.
+    pub(crate) fn data(&self, key: &str) -> Option<&str> {
+        self.entries()?.get(key).map(String::as_str)
     }
 
     /// Sorts objects as conflicts are decided: the oldest first, then by `namespace/name`.
@@ -429,7 +435,10 @@ pub struct Objects {
 impl Objects {
     /// Adds or replaces an object. False if the translation stays the same, as after a write of status.
     pub fn put(&mut self, object: Object) -> bool {
-        let object = Arc::new(object);
+        self.insert(Arc::new(object))
+    }
+
+    pub(crate) fn insert(&mut self, object: Arc<Object>) -> bool {
         let before = self.get(&object.key).map(|before| before.fingerprint);
         self.remove(&object.key);
         let kind = object.key.kind;

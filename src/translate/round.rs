@@ -12,7 +12,7 @@ use crate::backend::Scope;
 use crate::gateway::status::Observed;
 use crate::gateway::{self, Gateway, class};
 use crate::kind::{Key, Kind, Name};
-use crate::lookup::{Lookup, Memory, Notes};
+use crate::lookup::{LastGoodCertificate, Lookup, Memory, Notes};
 use crate::mesh::services;
 use crate::objects::{Object, Objects, Spec};
 use crate::output::endpoints::{ClusterLines, Clusters};
@@ -88,6 +88,28 @@ impl Translator {
             in_mesh: Default::default(),
             services: Arc::default(),
         }
+    }
+
+    pub(crate) fn for_review() -> Self {
+        let settings = Settings {
+            controller_name: String::new(),
+            pods: workload::PodSettings::default(),
+        };
+        Self {
+            memory: Memory::for_review(),
+            ..Self::new(settings)
+        }
+    }
+
+    /// The certificates that are in use only because this translator remembers them.
+    #[must_use]
+    pub fn last_good_certificates(&self) -> Vec<LastGoodCertificate> {
+        self.memory.last_good()
+    }
+
+    /// Takes over one of them from another translator, for the next round. It is forgotten unless that round wants its Secret.
+    pub fn restore_certificate(&mut self, certificate: &LastGoodCertificate) {
+        self.memory.restore(certificate);
     }
 
     /// Makes the next rounds translate for sidecars too.

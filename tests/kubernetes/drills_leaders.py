@@ -111,6 +111,10 @@ def postgres_leader(lab: MeshLab) -> None:
 
     lab.equal("a session reads its writes", [write_and_count() for _ in range(30)], list(range(1, 31)))
     lab.becomes("the replica answers reads", lambda: execute(session, "select max(id) from orders") and "max(id)" in replica.log())
+    lab.delete("Secret", "data/login")
+    lab.soon("an Event names the Secret", lambda: any(event["reason"] == "SecretDeleted" for event in lab.items("Event", "data")))
+    lab.equal("the session goes on, and new ones begin", [execute(session, "select 1"), once(web, "db.data", "select 1")], [[(1,)], "ok"])
+    lab.apply(manifest("Secret", "data/login", stringData={"password": PASSWORD}))
     primary.execute(f"{BIN}/pg_ctl -D /tmp/db stop -m immediate")
     replica.execute(f"{BIN}/pg_ctl -D /tmp/db promote")
     lab.equal("after a failover, the same session writes to the new primary", outcome(write_and_count), 31)

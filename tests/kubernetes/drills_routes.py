@@ -1,12 +1,14 @@
 """Routes and rules: those of Services, of a Gateway, and of a namespace's ConfigMap."""
 
 import collections
+import json
+import re
 
 import yaml
 
 import gateway_lab
 from authority import spiffe_id
-from control_plane import Json
+from control_plane import Json, attempt, get, run
 from drills_lab import HTTP, RESET, MeshLab, Running, caller_of, outcome, pod, policy, reference, service
 from gateway_lab import GROUP, manifest, request
 
@@ -38,6 +40,25 @@ def bad_file(lab: MeshLab) -> None:
     lab.becomes("a rule in the ConfigMap holds", lambda: at_orders(lab, web), {"403"})
     admitted, said = lab.admit(file_with(REFUNDS | {"alow": BILLING["allow"]}))
     lab.check("`alow` is refused, with the word that was meant", not admitted and "`alow`" in said and "`allow`" in said, said)
+
+
+def bad_policy(lab: MeshLab) -> None:
+    """An invalid policy is refused when it is applied, and so is one with a Secret that its writer may not read"""
+    lab.add(policy("shop/stored", reference("later"), route={"retry": 3}))
+    for name in ["new", "stored"]:
+        admitted, said = lab.admit(policy(f"shop/{name}", reference("later"), route={"retries": 3}))
+        lab.check(f"`retries` is refused in a {name} policy", not admitted and "`route.retries`" in said, said)
+
+    leader = {"preset": "postgres", "user": "bellwether", "password_secret": {"name": "login", "key": "password"}}
+    early = json.dumps(policy("shop/trial", reference("later"), cluster={"leader": leader}, secrets_for=["*/*"]))
+    create = "sh -c 'kubectl create --dry-run=server --validate=false --as writer --as-group writers -f - 2>&1'"
+    run("kubectl -n shop create role policies --verb create --resource bellwetherpolicies")
+    run("kubectl -n shop create rolebinding policies --role policies --user writer")
+    lab.soon("a Secret that the writer may not read is refused", lambda: "may not read Secret shop/login" in attempt(create, early)[1])
+    run("kubectl -n shop create role login --verb get --resource secrets --resource-name login")
+    run("kubectl -n shop create rolebinding login --role login --group writers")
+    lab.soon("with that right, the policy may come before Secret and Service", lambda: attempt(create, early)[0])
+    lab.becomes("and kubectl warns", lambda: "Warning: Service shop/later does not exist" in attempt(create, early)[1])
 
 
 def file_routes(lab: MeshLab) -> None:
@@ -137,9 +158,6 @@ def peers(lab: MeshLab) -> None:
     lab.becomes("a policy on that port refuses it", lambda: web.greeting(lab.visitor.address, 9090) or RESET, RESET)
     lab.equal("but not billing", outcome(lambda: billing.greeting(lab.visitor.address, 9090)), billing.address)
     lab.equal("nor on another port", web.seen_as(lab.visitor.address, port=8080), "shop/web")
-    lab.apply(policy("other/visitor", reference("visitor") | {"sectionName": "tcp"}, route={"allow": {"pears": []}}))
-    lab.has("BellwetherPolicy", "other/visitor", "Accepted=False")
-    lab.becomes("an invalid `allow` closes the port", lambda: billing.greeting(lab.visitor.address, 9090) or RESET, RESET)
     lab.add(policy("shop/typo", reference("order"), route=BILLING))
     lab.has("BellwetherPolicy", "shop/typo", "Accepted=False/TargetNotFound")
     lab.undo.close()
@@ -147,14 +165,17 @@ def peers(lab: MeshLab) -> None:
 
 
 def service_policy(lab: MeshLab) -> None:
-    """A policy on a Service has a timeout, a breaker and a rule; one on its namespace closes the rest"""
+    """A policy on a Service has a timeout, retries, a breaker and a rule; one on its namespace closes the rest"""
     web = open_to_web(lab)
     billing = lab.app("billing")
     lab.add(service("shop/reports", "legacy"))
     lab.becomes("control: without a policy, a slow request is answered", lambda: web.request("reports", "/slow").status, 200)
     breaker = {"consecutive_failures": 2, "open_duration": "10m", "max_open_duration": "10m"}
-    lab.add(policy("shop/reports", reference("reports"), route={"timeout": "300ms", "retry": "off", "circuit_breaker": breaker}))
+    retry = {"num_retries": 2, "retry_on": "per_try_timeout"}
+    lab.add(policy("shop/reports", reference("reports"), route={"timeout": "900ms", "retry": retry, "circuit_breaker": breaker}))
     lab.becomes("with one, it times out", lambda: web.request("reports", "/slow").status, 504)
+    retried = r'_retries_total\{.*route="reports.shop:80/policy".*\} [1-9]'
+    lab.check("after retries", re.search(retried, get(f"{web.address}:9901", "/metrics")[1]))
     lab.becomes("and the breaker opens", lambda: web.request("reports", "/slow").status, 503)
 
     lab.becomes("control: another namespace may call", lambda: at_orders(lab, lab.visitor, "/"), {"other/default"})

@@ -2,6 +2,7 @@
 """The controller for Gateway API, installed by its chart on a real node: `node.py gateway.py`. See README.md."""
 
 import argparse
+import base64
 import contextlib
 import copy
 import json
@@ -106,7 +107,10 @@ class Trial(Lab):
         self.serves("a broken Secret holds up no route", "beside-broken")
         self.check("and its last good certificate is still served", served() == rotated)
         self.delete("Secret", SHOP)
-        self.soon("a deleted one is not", lambda: not attempt(f"curl -sk --max-time 30 --resolve {HOST}:443:{address} https://{HOST}/")[0])
+        self.soon("an Event says that it is deleted",
+                  lambda: any(event["reason"] == "SecretDeleted" for event in self.items("Event", "shop")))
+        self.serves("a deleted one holds up no route", "beside-deleted")
+        self.check("and is served for some minutes", served() == rotated)
         mended = self.secret(SHOP, HOST)
         self.has("Gateway", SHOP, "https:ResolvedRefs=True", "Programmed=True")
         self.soon("a new one is", lambda: served() == mended)
@@ -301,6 +305,11 @@ class Trial(Lab):
             self.check("the route and its status are counted as writes", self.writes() >= before + 2)
             until("the count of routes", lambda: attached() > routes)
 
+            certificate = request(address, HOST, port=443, tls=self.tls).certificate
+            self.patch("Secret", SHOP, {"stringData": {"tls.crt": "broken"}})
+            self.has("Gateway", SHOP, "https:ResolvedRefs=False/InvalidCertificateRef")
+            kept = f"{SYSTEM}/{CONTROLLER}-last-good"
+            until("a copy", lambda: b"PRIVATE KEY" in base64.b64decode(self.get("Secret", kept)["data"]["content.json"]))
             self.scale(0)
             self.check("without a controller the Gateway serves", request(address, "after-kill.test").status == 200)
             before = self.writes()
@@ -310,6 +319,8 @@ class Trial(Lab):
             time.sleep(12)
             self.check("new controllers write nothing while nothing changes", self.writes() == before, self.writes() - before)
             self.serves("and deliver the next change", "after-replacement")
+            self.check("they keep the last good certificate", request(address, HOST, port=443, tls=self.tls).certificate == certificate)
+            self.secret(SHOP, HOST)
         self.check(f"none of {results.total()} requests failed", set(results) == {200}, results)
 
     def changes(self) -> None:

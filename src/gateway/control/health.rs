@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// For how long the API server may be out of reach. After this time another replica can have the Lease.
 const PATIENCE: Duration = super::lease::TTL;
-/// Far longer than any round, because a restart loses the last good certificates and parameters.
+/// Far longer than any round, because a restart loses the last good parameters.
 const MAX_ROUND: Duration = Duration::from_secs(300);
 
 /// What the loop reports after each turn.

@@ -6,6 +6,7 @@ mod admission;
 pub(crate) mod api;
 mod authority;
 mod health;
+mod last_good;
 mod lease;
 mod mesh;
 mod nodes;
@@ -20,18 +21,20 @@ mod write;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_discovery::kubernetes::PodSidecar;
 use bellwether_translate::workload::PodSettings;
-use bellwether_translate::{Key, Kind, Name, Object, Settings};
+use bellwether_translate::{Key, Kind, Name, Object, Objects, PolicyReview, Settings};
 use kube::core::ApiResource;
 use serde_json::Value;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch as latest};
+use tokio::sync::{mpsc, oneshot, watch as latest};
 use tokio::task::JoinSet;
 
 use self::admission::Admission;
 use self::health::Health;
+use self::last_good::LastGood;
 use self::lease::{Election, Holder};
 use self::pods::Report;
 use self::rounds::Rounds;
@@ -82,6 +85,8 @@ enum Change {
     Nodes(BTreeSet<String>),
     /// The sidecars of pods that have come, changed or gone. The first has all pods.
     Sidecars(Vec<(Name, Option<PodSidecar>)>),
+    /// Asks for the objects around a policy that is about to be stored.
+    Review(Arc<PolicyReview>, oneshot::Sender<Objects>),
     Report(Report),
     Holder(Holder),
 }
@@ -148,6 +153,7 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
                 &settings.pods,
                 &own.certificate,
                 &client,
+                &changes,
                 &health,
                 &mut tasks,
             )
@@ -162,7 +168,8 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
         mesh.clone(),
     );
     tasks.spawn(Arc::new(server).accept(listener, tls));
-    let mut rounds = Rounds::new(client.clone(), settings, publisher);
+    let last_good = LastGood::load(&client, &options.name).await;
+    let mut rounds = Rounds::new(client.clone(), settings, last_good, publisher);
     if let Some(mesh) = mesh {
         mesh.start(&mut tasks, &client, &changes);
         rounds.enable_mesh(mesh, options.admission.identity()?, options.signing.defaults()?);
@@ -179,4 +186,9 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
         () = campaign => Err("the election has ended".to_owned()),
         ended = tasks.join_next() => Err(format!("a task has ended: {ended:?}")),
     }
+}
+
+/// Since 1970.
+fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

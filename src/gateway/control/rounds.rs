@@ -16,6 +16,7 @@ use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::health::{Figures, Health};
+use super::last_good::{Content, LastGood};
 use super::lease::Holder;
 use super::mesh::Mesh;
 use super::pods::{Pods, Summary};
@@ -24,7 +25,7 @@ use super::serve::{Bundle, Published};
 use super::watch::Update;
 use super::workloads::{self, Part, Workloads};
 use super::write::{self, Job, Target};
-use super::{Change, api};
+use super::{Change, api, now};
 use crate::Problem;
 
 const PARALLEL_WRITES: usize = 16;
@@ -46,6 +47,8 @@ pub(super) struct Rounds {
     resources: BTreeMap<Kind, ApiResource>,
     objects: Objects,
     referenced: Referenced,
+    /// Until the first files are published, what another replica has left.
+    last_good: LastGood,
     workloads: Workloads,
     pods: Pods,
     holder: Holder,
@@ -70,8 +73,14 @@ impl Rounds {
     pub(super) fn new(
         client: kube::Client,
         settings: Settings,
+        last_good: LastGood,
         publisher: latest::Sender<Option<Published>>,
     ) -> Self {
+        let mut objects = Objects::default();
+        let mut referenced = Referenced::default();
+        for secret in &last_good.content.deleted {
+            referenced.restore(secret, &mut objects);
+        }
         Self {
             client,
             controller_name: settings.controller_name.clone(),
@@ -81,8 +90,9 @@ impl Rounds {
             has_nodes: false,
             mesh: None,
             resources: BTreeMap::new(),
-            objects: Objects::default(),
-            referenced: Referenced::default(),
+            objects,
+            referenced,
+            last_good,
             workloads: Workloads::default(),
             pods: Pods::default(),
             holder: Holder::Unknown,
@@ -127,7 +137,7 @@ impl Rounds {
                     self.due.extend(faults.cloned().map(Target::Event));
                 }
                 _ = retries.tick() => {
-                    self.is_outdated |= self.referenced.retry();
+                    self.is_outdated |= self.referenced.retry(now());
                     self.due.extend(self.failed.keys().cloned());
                 }
             }
@@ -218,6 +228,7 @@ impl Rounds {
                     self.is_outdated |= self.objects.set_sidecar(pod, sidecar);
                 }
             }
+            Change::Review(review, reply) => drop(reply.send(review.surroundings(&self.objects))),
             Change::Report(report) => self.pods.record(report),
             Change::Holder(holder) if holder == self.holder => {}
             Change::Holder(holder) => {
@@ -227,6 +238,7 @@ impl Rounds {
                     Holder::Unknown => tracing::info!("no replica is known to write"),
                 }
                 self.holder = holder;
+                self.due.insert(Target::LastGood);
                 // They have reported to another replica.
                 self.pods = Pods::default();
             }
@@ -260,7 +272,11 @@ impl Rounds {
         self.referenced
             .fetch(&self.client, &self.translation.wanted, &mut self.objects)
             .await;
+        let is_starting = self.publisher.borrow().is_none();
         let mut next = loop {
+            for certificate in self.last_good.content.certificates.iter().filter(|_| is_starting) {
+                self.translator.restore_certificate(certificate);
+            }
             let next = block_in_place(|| self.translator.translate(&self.objects, &self.summary.proxies));
             if !self
                 .referenced
@@ -276,6 +292,10 @@ impl Rounds {
                 .filter_map(|gateway| self.lost_class(gateway)),
         );
         self.referenced.forget_others(&next.wanted, &mut self.objects);
+        next.events.extend(self.referenced.warnings());
+        if !is_starting || self.referenced.is_complete() {
+            self.update_last_good();
+        }
         let last = std::mem::replace(&mut self.translation, next);
         let next = &self.translation;
 
@@ -308,6 +328,7 @@ impl Rounds {
         }
         // A replica that does not write would keep the names of all objects that there have ever been.
         self.due.retain(|target| match target {
+            Target::LastGood => true,
             Target::Workload(name) => self.objects.get(&name.of(Kind::Gateway)).is_some(),
             Target::Finalizer(key) | Target::Status(key) => next.statuses.contains_key(key),
             Target::Event(event) => next.events.contains(event) || event.reason == NOT_APPLIED,
@@ -321,6 +342,17 @@ impl Rounds {
             )
         });
         self.bundles = bundles.collect();
+    }
+
+    fn update_last_good(&mut self) {
+        let content = Content {
+            certificates: self.translator.last_good_certificates(),
+            deleted: self.referenced.deleted(&self.objects),
+        };
+        if self.last_good.content != content {
+            self.last_good.content = content;
+            self.due.insert(Target::LastGood);
+        }
     }
 
     fn publish(&self) {
@@ -409,6 +441,7 @@ impl Rounds {
     /// None if there is nothing to write.
     fn job(&self, target: &Target) -> Option<Job> {
         match target {
+            Target::LastGood => Some(Job::Keep(self.last_good.clone())),
             Target::Finalizer(class) => self.finalizer_job(class),
             Target::Workload(gateway) => {
                 self.workload_job(gateway, self.objects.get(&gateway.of(Kind::Gateway))?)

@@ -13,11 +13,13 @@ use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::api::{self, Error, Write};
+use super::last_good::LastGood;
 use super::workloads::{self, Part};
 
 /// What may be out of date. Earlier variants are written first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Target {
+    LastGood,
     Finalizer(Key),
     Workload(Name),
     Status(Key),
@@ -27,6 +29,7 @@ pub(super) enum Target {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::LastGood => f.write_str("the last good content of Secrets"),
             Self::Workload(gateway) => write!(f, "the manifests of Gateway {gateway}"),
             Self::Finalizer(class) => write!(f, "the finalizer of {class}"),
             Self::Status(key) => write!(f, "the status of {key}"),
@@ -37,12 +40,16 @@ impl fmt::Display for Target {
 
 #[derive(Debug)]
 pub(super) enum Job {
+    Keep(LastGood),
     Apply {
         name: Name,
         manifests: Vec<(Part, Value)>,
     },
     /// Each part with its UID.
-    Delete { name: Name, parts: Vec<(Part, Value)> },
+    Delete {
+        name: Name,
+        parts: Vec<(Part, Value)>,
+    },
     /// Sets one field of an object that still has this version.
     Set {
         path: String,
@@ -65,6 +72,7 @@ pub(super) fn now() -> String {
 impl Job {
     pub(super) async fn run(self, client: &Client) -> Result<(), Error> {
         match self {
+            Self::Keep(last_good) => last_good.save(client).await,
             Self::Apply { name, manifests } => {
                 for (part, manifest) in &manifests {
                     apply(client, *part, &name, manifest).await?;

@@ -98,8 +98,8 @@ pub(crate) fn resolve(from: &Object, keys: &mut Keys, scope: &mut Scope<'_, '_>)
     if let Some(postgres) = &mut postgres
         && let Some(name) = postgres.shift_remove("users_secret")
     {
-        let key = Name::new(from.namespace(), name.as_str().unwrap_or_default()).of(Kind::Secret);
-        if let Spec::Data(users) = &scope.lookup.find(&key, "").map_err(|fault| fault.message)?.spec {
+        let secret = references::object(from, Kind::Secret, name.as_str().unwrap_or_default(), scope)?;
+        if let Some(Spec::Data(users)) = secret.map(|secret| &secret.spec) {
             postgres.insert("users".to_owned(), json!(users));
         }
         has_secret = true;
@@ -143,7 +143,7 @@ fn password(from: &Object, block: &mut Keys, scope: &mut Scope<'_, '_>) -> Resul
         .zip(written["key"].as_str())
         .ok_or("`password_secret` needs the `name` of a Secret, and a `key` in it")?;
     let password = references::entry(from, Kind::Secret, name, key, scope)?;
-    block.insert("password".to_owned(), password.into());
+    block.insert("password".to_owned(), password.unwrap_or("(not read)").into());
     Ok(true)
 }
 

@@ -10,6 +10,7 @@ mod crd;
 pub(crate) mod leader;
 mod permitted;
 mod references;
+mod review;
 pub(crate) mod status;
 
 use serde_json::{Value, json};
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 use self::access::{Access, Callers, RuleList};
 pub use self::crd::policy_crd;
 pub(crate) use self::references::user_file;
+pub use self::review::PolicyReview;
 use crate::api;
 use crate::backend::Scope;
 use crate::kind::{Key, Kind, Name};
@@ -485,7 +487,7 @@ fn resolve(policy: &Object, purpose: Purpose, scope: &mut Scope<'_, '_>) -> Resu
             .get_mut("leader")
             .and_then(|leader| leader.get_mut("kubernetes_lease"))
         {
-            Some(_) if scope.gateway.is_none() => return Err("sidecars have no rights in the API server, so they cannot read `kubernetes_lease`; use `preset`, `http` or `grpc`".to_owned()),
+            Some(_) if scope.is_mesh() => return Err("sidecars have no rights in the API server, so they cannot read `kubernetes_lease`; use `preset`, `http` or `grpc`".to_owned()),
 Some(Value::Object(lease)) => _ = lease.insert("namespace".to_owned(), policy.namespace().into()),
             Some(_) => return Err("`kubernetes_lease` must be a block with `name`".to_owned()),
             None => {}
@@ -518,7 +520,7 @@ Some(Value::Object(lease)) => _ = lease.insert("namespace".to_owned(), policy.na
         }
         access::rules(rules, scope)?;
     }
-    if scope.gateway.is_none()
+    if (purpose == Purpose::Callers || scope.is_mesh())
         && own
             .get("allow")
             .is_some_and(|allow| Callers::read(allow).is_none())

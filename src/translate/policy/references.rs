@@ -1,12 +1,14 @@
 //! The keys of a policy that name Services, Secrets and ConfigMaps, where the proxy has clusters and files.
 
+use std::sync::Arc;
+
 use bellwether_message::jwt::IssuerKeys;
 use bellwether_message::users::UserFile;
 use serde_json::Value;
 
-use crate::backend::{Port, Scope, Usage};
+use crate::backend::{Cluster, Port, Scope, Usage};
 use crate::kind::{Kind, Name};
-use crate::lookup::Attachment;
+use crate::lookup::{Attachment, is_fetchable};
 use crate::objects::Object;
 use crate::route::share::Needs;
 use crate::yaml::Keys;
@@ -56,31 +58,53 @@ pub(super) fn service(
     let port = port
         .as_str()
         .map_or(Port::Number(number.unwrap_or(0)), Port::Named);
-    let cluster = scope
-        .cluster(policy, &name, port, usage)
-        .map_err(|fault| fault.message)?;
+    let cluster = match scope.lookup.memory.is_review {
+        true => Arc::new(Cluster::external("192.0.2.1:80", false)),
+        false => scope
+            .cluster(policy, &name, port, usage)
+            .map_err(|fault| fault.message)?,
+    };
     block.insert("cluster".to_owned(), needs.cluster(cluster).into());
     Ok(())
 }
 
+/// A Secret or ConfigMap in the namespace of `from`. None in a review, which only notes its name.
+pub(super) fn object<'a>(
+    from: &Object,
+    kind: Kind,
+    name: &str,
+    scope: &mut Scope<'_, 'a>,
+) -> Result<Option<&'a Object>, String> {
+    let found = scope.lookup.find(&Name::new(from.namespace(), name).of(kind), "");
+    match scope.lookup.memory.is_review {
+        true if is_fetchable(name) => Ok(None),
+        true => Err(format!("`{name}` is not the name of a {kind}")),
+        false => found.map(Some).map_err(|fault| fault.message),
+    }
+}
+
+/// An entry of such an object.
 pub(super) fn entry<'a>(
     from: &Object,
     kind: Kind,
     name: &str,
     key: &str,
     scope: &mut Scope<'_, 'a>,
-) -> Result<&'a str, String> {
-    let name = Name::new(from.namespace(), name).of(kind);
-    let found = scope
-        .lookup
-        .follow(from, &name, "")
-        .map_err(|fault| fault.message)?;
-    found.data(key).ok_or_else(|| format!("{name} has no `{key}`"))
+) -> Result<Option<&'a str>, String> {
+    let data = |found: &'a Object| {
+        found
+            .data(key)
+            .ok_or_else(|| format!("{} has no `{key}`", found.key))
+    };
+    object(from, kind, name, scope)?.map(data).transpose()
 }
 
 /// The file of users in a Secret. No message quotes it: the author of a policy may have no right to read it.
 fn users(from: &Object, secret: &str, scope: &mut Scope<'_, '_>) -> Result<Attachment, String> {
-    user_file(entry(from, Kind::Secret, secret, "auth", scope)?, secret)
+    match entry(from, Kind::Secret, secret, "auth", scope)? {
+        Some(text) => user_file(text, secret),
+        None => Ok(Attachment::new("", "htpasswd")),
+    }
 }
 
 /// The same for a text that has been taken from that Secret.
@@ -102,10 +126,10 @@ fn key_set(
     needs: &mut Needs,
     scope: &mut Scope<'_, '_>,
 ) -> Result<(), String> {
-    if let Some(url) = jwt.get("jwks") {
-        if jwt.contains_key("jwks_config_map") {
-            return Err("`jwt` has both `jwks` and `jwks_config_map`".to_owned());
-        }
+    if jwt.contains_key("jwks") && jwt.contains_key("jwks_config_map") {
+        return Err("`jwt` has both `jwks` and `jwks_config_map`".to_owned());
+    }
+    if let Some(url) = jwt.get("jwks").filter(|_| !scope.lookup.memory.is_review) {
         let class = scope.gateway.ok_or("`jwks` needs a Gateway")?.class;
         let after_scheme = url.as_str().and_then(|url| url.split_once("://"));
         let authority = after_scheme
@@ -126,12 +150,12 @@ fn key_set(
     if let Some(name) = jwt.shift_remove("jwks_config_map") {
         let name = name.as_str().unwrap_or_default();
         let text = entry(policy, Kind::ConfigMap, name, "jwks.json", scope)?;
-        if IssuerKeys::parse(text.trim().as_bytes()).is_none() {
+        if text.is_some_and(|text| IssuerKeys::parse(text.trim().as_bytes()).is_none()) {
             return Err(format!(
                 "`jwks.json` in ConfigMap {name} is not a JSON Web Key Set"
             ));
         }
-        let file = Attachment::new(text, "json");
+        let file = Attachment::new(text.unwrap_or_default(), "json");
         jwt.insert("jwks_file".to_owned(), file.path());
         needs.files.push(file);
     }

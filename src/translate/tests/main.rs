@@ -15,6 +15,7 @@ mod meshed_gateways;
 mod precedence;
 mod properties;
 mod requests;
+mod review;
 mod rounds;
 mod route_guards;
 mod service_policies;

@@ -225,6 +225,16 @@ spec: { from: [{ group: gateway.networking.k8s.io, kind: Gateway, namespace: def
     assert_eq!(rounds.put(&secret), (vec![], 0));
     assert!(support::describe(&rounds.last).contains("its last good content stays in use"));
 
+    let stored = json!(rounds.translator.last_good_certificates());
+    for (uid, is_kept) in [("", true), ("of-a-former-secret", false)] {
+        let mut stored = stored[0].clone();
+        stored["uid"] = uid.into();
+        let mut restarted = Translator::new(support::settings());
+        restarted.restore_certificate(&serde_json::from_value(stored).expect("a certificate"));
+        let translation = restarted.translate(&rounds.objects, &BTreeMap::new());
+        assert_eq!(edge(&translation).files == edge(&rounds.last).files, is_kept);
+    }
+
     rounds
         .objects
         .remove(support::object(&grant).expect("a grant").key());

@@ -57,6 +57,8 @@ rules:
     resources: [mutatingwebhookconfigurations, validatingwebhookconfigurations]
     resourceNames: [{{ print .Release.Name "." .Release.Namespace | quote }}]
     verbs: [list, watch, patch]
+  # Whether the writer of a policy may read its Secrets.
+  - { apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create] }
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -76,6 +78,8 @@ rules:
   - { apiGroups: [""], resources: [secrets], verbs: [create] }
   - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
   - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ quote .Release.Name }}], verbs: [get, patch] }
+  # What must outlast a restart while a Secret is invalid or missing.
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ .Release.Name }}-last-good], verbs: [patch] }
   {{- if (.Values.mesh).enabled }}
   - { apiGroups: [""], resources: [secrets], resourceNames: [{{ .Release.Name }}-mesh-issuer, {{ .Release.Name }}-mesh-signer], verbs: [patch] }
   {{- end }}

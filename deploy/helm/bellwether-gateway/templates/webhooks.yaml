@@ -51,6 +51,11 @@ webhooks:
     namespaceSelector: { matchExpressions: [{{ $notSystem }}] }
     objectSelector: { matchExpressions: [{{ $notGateway }}, {{ $labelled }}] }
     matchConditions: [{ name: no-sidecar, expression: "!{{ $hasSidecar }}" }]
+  # It must not be passed by, because it also asks whether the writer may read the Secrets that a policy names.
+  - {{ include "webhook" (list $ "policies" "check") }}
+    failurePolicy: Fail
+    rules: [{ apiGroups: [gateway.bellwether.dev], apiVersions: [v1alpha1], resources: [bellwetherpolicies], operations: [CREATE, UPDATE] }]
+    matchConditions: [{ name: new-or-changed, expression: "oldObject == null || object.spec != oldObject.spec" }]
   {{- range $isLabelled := list true false }}
   {{- $path := ternary "check-in-labelled-namespace" "check" $isLabelled }}
   {{- $suffix := ternary "" "-elsewhere" $isLabelled }}

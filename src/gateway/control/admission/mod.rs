@@ -2,6 +2,7 @@
 //!
 //! The API server does not authenticate itself here, so no request changes anything.
 
+mod policy;
 mod trust;
 
 use std::sync::Arc;
@@ -18,13 +19,13 @@ use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview
 use kube::core::{ApiResource, DynamicObject};
 use kube::runtime::watcher::Config;
 use serde_json::{Value, json};
-use tokio::sync::{Semaphore, watch as latest};
+use tokio::sync::{Semaphore, mpsc, watch as latest};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::timeout;
 
-use super::api;
 use super::health::Health;
 use super::watch::{self, Mirror};
+use super::{Change, api};
 use crate::{Context as _, Result};
 
 /// Start of the paths of all webhooks.
@@ -86,6 +87,7 @@ impl Options {
 
 pub(super) struct Admission {
     client: kube::Client,
+    rounds: mpsc::Sender<Change>,
     injector: Injector,
     /// The entries of each LimitRange.
     limits: latest::Receiver<Mirror<Vec<Value>>>,
@@ -101,6 +103,7 @@ impl Admission {
         pods: &PodSettings,
         authority: &str,
         client: &kube::Client,
+        rounds: &mpsc::Sender<Change>,
         health: &Arc<Health>,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self> {
@@ -116,6 +119,7 @@ impl Admission {
         ));
         Ok(Self {
             client: client.clone(),
+            rounds: rounds.clone(),
             injector: options.admission.injector(pods)?,
             limits,
             large_reviews: Semaphore::new(PARALLEL_LARGE_REVIEWS),
@@ -185,6 +189,7 @@ impl Admission {
                 additions.warnings(self.accounts(namespace, files).await.as_deref())
             }
             "ConfigMap" => Vec::new(),
+            "BellwetherPolicy" => self.check_policy(&object, &request.user_info).await?,
             _ => mesh::check_workload(&object, &old, is_labelled)?,
         };
         let mut response = AdmissionResponse::from(request);

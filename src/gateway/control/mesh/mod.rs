@@ -14,7 +14,6 @@ mod trust;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_discovery::kubernetes::{Entry, EntryKind, Pod};
 use bellwether_translate::Name;
@@ -28,9 +27,9 @@ use self::reports::Reports;
 pub(super) use self::ticket::Holder as PodIdentity;
 use self::ticket::Tickets;
 use self::trust::Trust;
-use super::Change;
 use super::authority::Authority;
 use super::health::Health;
+use super::{Change, now};
 use crate::Result;
 use crate::client::Connector;
 
@@ -167,9 +166,4 @@ impl Mesh {
             view.translated = Some(Arc::new(Translated { services, files }));
         });
     }
-}
-
-/// Since 1970.
-fn now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

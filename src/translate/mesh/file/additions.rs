@@ -10,7 +10,7 @@ use bellwether_config::{ConfigReader, Diagnostic, Diagnostics, Severity};
 use bellwether_core::spiffe;
 use serde_json::{Value, json};
 
-use crate::check::describe;
+use crate::check::with_help;
 use crate::mesh::inject::{INBOUND_PORT, OUTBOUND_PORT};
 use crate::objects::{Object, Spec};
 use crate::translation::{File, ROOT_FILE};
@@ -101,11 +101,7 @@ impl Additions {
             let with_place = |problem: &Diagnostic| {
                 let position = found.sources.position(problem.span());
                 let place = position.and_then(|position| places.get(position.line.checked_sub(1)?));
-                let help = problem
-                    .help
-                    .as_ref()
-                    .map_or_else(String::new, |help| format!("; {help}"));
-                let text = describe(problem) + &help;
+                let text = with_help(problem);
                 match place {
                     Some(place) if !text.contains(place) => format!("in {place}: {text}"),
                     Some(_) | None => text,
