@@ -40,7 +40,7 @@ def goal(lab: MeshLab) -> None:
         lab.soon("control: and calls can be read on the network", lambda: readable_ports(0.5))
         run(INSTALL)
         run("kubectl label namespace shop bellwether/mesh=true")
-        run("kubectl -n shop rollout restart deployment")
+        run("kubectl -n shop rollout restart deployment,statefulset,daemonset")
         lab.shop.settle(*APPS)
         lab.equal("with it, they cannot", readable_ports(1), set())
         lab.equal("the server is told who calls", [lab.app(name).seen_as("orders") for name in APPS], [f"shop/{name}" for name in APPS])
