@@ -1,5 +1,5 @@
 # `promtool test rules alert-tests.yaml`. Each case has series that must cause the alert, and similar ones that must not.
-rule_files: [bellwether-alerts.yaml]
+rule_files: [bellwether-alerts.yaml, controller-alerts.yaml]
 evaluation_interval: 30s
 tests:
   - name: a breaker that stays open, also while it probes
@@ -138,3 +138,34 @@ tests:
         exp_samples:
           - { labels: '{alertname="BellwetherOverloaded",instance="a"}', value: 1 }
           - { labels: '{alertname="BellwetherSelfHealthPoor",instance="a"}', value: 1 }
+  - name: a mesh whose problems last, beside one whose problems pass
+    interval: 1m
+    input_series:
+      - { series: 'bellwether_controller_ready{job="bad"}', values: 1 1 stale }
+      - { series: 'bellwether_controller_ready{job="good"}', values: 1 0 1+0x70 }
+      - { series: 'bellwether_controller_mesh_issuer_not_after_timestamp_seconds{job="bad"}', values: 500000+0x70 }
+      - { series: 'bellwether_controller_mesh_issuer_not_after_timestamp_seconds{job="good"}', values: 0 700000+0x70 }
+      - { series: 'bellwether_controller_mesh_issuer_failing{job="bad"}', values: 1+0x70 }
+      - { series: 'bellwether_controller_mesh_issuer_failing{job="good"}', values: 1 1 0+0x70 }
+      - { series: 'bellwether_controller_mesh_pods_without_sidecar{job="bad"}', values: 1+0x70 }
+      - { series: 'bellwether_controller_mesh_pods_without_sidecar{job="good"}', values: 1 1 0+0x70 }
+      - { series: 'bellwether_controller_mesh_pods_with_problems{job="bad"}', values: 1+0x70 }
+      - { series: 'bellwether_controller_mesh_pods_with_problems{job="good"}', values: 1 1 0+0x70 }
+      - { series: 'bellwether_controller_mesh_policies_not_in_force{job="bad"}', values: 1+0x70 }
+      - { series: 'bellwether_controller_mesh_policies_not_in_force{job="good"}', values: 1 1 0+0x70 }
+      - { series: 'bellwether_problems{job="bad",kind="services_stale",severity="later"}', values: 1+0x70 }
+      - { series: 'bellwether_problems{job="good",kind="services_stale",severity="later"}', values: 1 stale }
+      - { series: 'bellwether_problems{job="bad",kind="plain_text_callers",severity="later"}', values: 1+0x70 }
+      - { series: 'bellwether_problems{job="good",kind="plain_text_callers",severity="later"}', values: 1 stale }
+    promql_expr_test:
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{job="bad",alertname="BellwetherControllersLost"}', value: 1 }
+          - { labels: '{job="bad",alertname="BellwetherIssuerEnds"}', value: 1 }
+          - { labels: '{job="bad",alertname="BellwetherIssuerFailing"}', value: 1 }
+          - { labels: '{job="bad",alertname="BellwetherPodsWithoutSidecar"}', value: 1 }
+          - { labels: '{job="bad",alertname="BellwetherSidecarProblems"}', value: 1 }
+          - { labels: '{job="bad",alertname="BellwetherPoliciesNotInForce"}', value: 1 }
+          - { labels: '{job="bad",alertname="BellwetherMeshStale"}', value: 1 }
+          - { labels: '{job="bad",alertname="BellwetherPlainTextCallers"}', value: 1 }

@@ -193,6 +193,20 @@ groups:
         annotations:
           summary: "The members of cluster {{ $labels.cluster }} are out of date"
           description: Its source gives no usable answer to {{ $labels.instance }}; the last good one stays in use.
+      - alert: BellwetherMeshStale
+        expr: count by (job) (bellwether_problems{kind="services_stale"} > 0)
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} sidecars have lost their controller or API server"
+          description: They learn of no new pod or policy. Without a controller their certificates run out.
+      - alert: BellwetherPlainTextCallers
+        expr: max by (job, instance) (bellwether_problems{kind="plain_text_callers"}) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has callers without mutual TLS"
+          description: "`bellwether status` there names them."
       - alert: BellwetherVoterDown
         expr: bellwether_fleet_voter_up == 0
         for: 5m

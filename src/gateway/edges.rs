@@ -1,6 +1,6 @@
 //! `edges`: who has called whom in the last minute, as the sidecars of the called pods have counted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 
 use bellwether_link::protocol::Report;
@@ -36,6 +36,7 @@ pub(crate) struct Options {
 pub(crate) struct Overview {
     pub(crate) edges: Vec<Edge>,
     pub(crate) pods: Vec<PodProblem>,
+    pub(crate) policies: Vec<PolicyProblem>,
     /// Of the controller itself.
     pub(crate) problems: Vec<String>,
 }
@@ -44,7 +45,10 @@ pub(crate) struct Overview {
 #[serde(default)]
 pub(crate) struct Edge {
     from: String,
+    /// Empty unless just one workload has that account.
+    from_workload: String,
     to: String,
+    to_workload: String,
     port: u16,
     mutual_tls: bool,
     requests_per_second: f64,
@@ -59,26 +63,44 @@ pub(crate) struct PodProblem {
     pub(crate) problem: String,
 }
 
-/// Adds up the reports of pods, each after its `NAMESPACE/ACCOUNT`.
-pub(crate) fn sum(reports: Vec<(String, &Report)>) -> Vec<Edge> {
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PolicyProblem {
+    pub(crate) policy: String,
+    pub(crate) problem: String,
+}
+
+/// Adds up the reports of pods, each after its `NAMESPACE/ACCOUNT` and its workload.
+pub(crate) fn sum(reports: &[(String, &str, &Report)]) -> Vec<Edge> {
     let mut edges = BTreeMap::<_, Edge>::new();
-    for (to, report) in reports {
+    let mut workloads = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for (to, workload, report) in reports {
+        workloads.entry(to).or_default().insert(workload);
         let rate = |count: u64| count as f64 / report.seconds.max(1.0);
         for calls in &report.calls {
             let edge = edges
-                .entry((calls.peer.clone(), to.clone(), calls.port))
+                .entry((calls.peer.as_str(), to, *workload, calls.port))
                 .or_default();
             edge.requests_per_second += rate(calls.requests);
             edge.connections_per_second += rate(calls.connections);
             edge.failed = edge.failed.saturating_add(calls.failed);
         }
     }
+    // A certificate names only the account.
+    let only_workload = |account: &str| {
+        workloads
+            .get(account)
+            .filter(|all| all.len() == 1)?
+            .first()
+            .copied()
+    };
     edges
         .into_iter()
-        .map(|((from, to, port), edge)| Edge {
+        .map(|((from, to, workload, port), edge)| Edge {
             mutual_tls: from != "plain",
-            from,
-            to,
+            from: from.to_owned(),
+            from_workload: only_workload(from).unwrap_or_default().to_owned(),
+            to: to.clone(),
+            to_workload: workload.to_owned(),
             port,
             ..edge
         })
@@ -87,17 +109,11 @@ pub(crate) fn sum(reports: Vec<(String, &Report)>) -> Vec<Edge> {
 
 pub(crate) async fn run(options: Options) -> Result<()> {
     let client = api::client().await?;
-    let controller = match options.controller {
-        Some(named) => named,
-        None => find_controller(&client).await?,
-    };
-    let mut overview = ask(&client, &controller).await?;
+    let mut overview = Overview::fetch(&client, options.controller).await?;
     let mut scope = String::new();
     if !options.all_namespaces {
         let namespace = options.namespace.as_deref().unwrap_or(client.default_namespace());
-        let is_in = |name: &str| name.split_once('/').is_some_and(|(first, _)| first == namespace);
-        overview.edges.retain(|edge| is_in(&edge.from) || is_in(&edge.to));
-        overview.pods.retain(|pod| is_in(&pod.pod));
+        overview.keep_only(namespace);
         scope = format!(" from or to namespace {namespace}");
     }
     let text = if options.json {
@@ -107,6 +123,14 @@ pub(crate) async fn run(options: Options) -> Result<()> {
     };
     drop(writeln!(std::io::stdout(), "{text}"));
     Ok(())
+}
+
+/// `NAMESPACE/ACCOUNT`, with the workload if that has another name.
+fn shown(account: &str, workload: &str) -> String {
+    match workload.is_empty() || account.rsplit('/').next() == Some(workload) {
+        true => account.to_owned(),
+        false => format!("{account}({workload})"),
+    }
 }
 
 async fn find_controller(client: &kube::Client) -> Result<String> {
@@ -161,6 +185,36 @@ async fn ask(client: &kube::Client, controller: &str) -> Result<Overview> {
 }
 
 impl Overview {
+    /// `controller` is its Service, as `NAMESPACE/NAME`.
+    pub(crate) async fn fetch(client: &kube::Client, controller: Option<String>) -> Result<Self> {
+        match controller {
+            Some(named) => ask(client, &named).await,
+            None => ask(client, &find_controller(client).await?).await,
+        }
+    }
+
+    pub(crate) fn keep_only(&mut self, namespace: &str) {
+        let is_in = |name: &str| name.split_once('/').is_some_and(|(first, _)| first == namespace);
+        self.edges.retain(|edge| is_in(&edge.from) || is_in(&edge.to));
+        self.pods.retain(|pod| is_in(&pod.pod));
+        self.policies.retain(|policy| is_in(&policy.policy));
+    }
+
+    /// One line for each problem.
+    pub(crate) fn findings(&self) -> Vec<String> {
+        let pods = self
+            .pods
+            .iter()
+            .map(|PodProblem { pod, problem }| format!("Pod {pod} {problem}"));
+        let policies = (self.policies.iter())
+            .map(|PolicyProblem { policy, problem }| format!("BellwetherPolicy {policy}: {problem}"));
+        let own = self
+            .problems
+            .iter()
+            .map(|problem| format!("Controller: {problem}"));
+        pods.chain(policies).chain(own).collect()
+    }
+
     fn text(&self, scope: &str) -> String {
         let mut rows = vec![["FROM", "TO", "PORT", "MUTUAL-TLS", "REQUESTS/S", "FAILED"].map(str::to_owned)];
         rows.extend(self.edges.iter().map(|edge| {
@@ -170,8 +224,8 @@ impl Overview {
                 "-".to_owned()
             };
             [
-                edge.from.clone(),
-                edge.to.clone(),
+                shown(&edge.from, &edge.from_workload),
+                shown(&edge.to, &edge.to_workload),
                 edge.port.to_string(),
                 if edge.mutual_tls { "yes" } else { "no" }.to_owned(),
                 rate,
@@ -197,25 +251,56 @@ impl Overview {
                 "No sidecar has reported a call{scope} in the last minute."
             )];
         }
-        if !self.pods.is_empty() || !self.problems.is_empty() {
+        let findings = self.findings();
+        if !findings.is_empty() {
             lines.push(String::new());
         }
-        lines.extend(
-            self.pods
-                .iter()
-                .map(|PodProblem { pod, problem }| format!("Pod {pod} {problem}")),
+        lines.extend(findings);
+        printable(&lines)
+    }
+}
+
+/// Pods have written some of these lines.
+pub(crate) fn printable(lines: &[String]) -> String {
+    Vec::from_iter(
+        lines
+            .iter()
+            .map(|line| line.trim_end().replace(char::is_control, " ")),
+    )
+    .join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workloads_that_share_an_account_have_rows_of_their_own() {
+        let calls = json!([{ "peer": "shop/default", "port": 80 }, { "peer": "shop/front", "port": 80 }]);
+        let called: Report = serde_json::from_value(json!({ "calls": calls })).unwrap();
+        let quiet = Report::default();
+        let reports = [
+            ("shop/default", "app", &called),
+            ("shop/default", "db", &quiet),
+            ("shop/front", "web", &quiet),
+            ("shop/orders", "orders", &called),
+        ];
+        let edges = sum(&reports.map(|(account, workload, report)| (account.to_owned(), workload, report)));
+        let text = Overview {
+            edges,
+            ..Overview::default()
+        }
+        .text("");
+        let pair = |line: &str| Vec::from_iter(line.split_whitespace().take(2)).join(" ");
+        assert_eq!(
+            Vec::from_iter(text.lines().map(pair)),
+            [
+                "FROM TO",
+                "shop/default shop/default(app)",
+                "shop/default shop/orders",
+                "shop/front(web) shop/default(app)",
+                "shop/front(web) shop/orders",
+            ]
         );
-        lines.extend(
-            self.problems
-                .iter()
-                .map(|problem| format!("Controller: {problem}")),
-        );
-        // Pods have written some of this.
-        Vec::from_iter(
-            lines
-                .iter()
-                .map(|line| line.trim_end().replace(char::is_control, " ")),
-        )
-        .join("\n")
     }
 }

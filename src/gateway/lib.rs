@@ -4,6 +4,7 @@
 //! API server ─watch→ control ─HTTPS→ follow ─files, reload→ bellwether
 //! ```
 
+mod check;
 mod client;
 mod control;
 mod edges;
@@ -12,7 +13,7 @@ mod offline;
 mod protocol;
 
 use std::io::{IsTerminal as _, Write as _};
-use std::process::ExitCode;
+use std::process::{ExitCode, Termination};
 
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
@@ -28,6 +29,8 @@ type Result<T, E = String> = std::result::Result<T, E>;
 #[derive(Debug, Parser)]
 #[command(name = "bellwether-gateway", version, long_version = bellwether_version::LONG)]
 enum Command {
+    /// Check the mesh: pods without a current sidecar, plain traffic, policies not in force, the issuer, the controllers
+    Check(check::Options),
     /// Run the controller: watch the cluster, create the pods of Gateways, send them their files, and write status
     Control(Box<control::Options>),
     /// Show who calls whom in the mesh, and whether in mutual TLS
@@ -42,6 +45,7 @@ enum Command {
 #[must_use]
 pub fn main() -> ExitCode {
     let ended = match Command::parse() {
+        Command::Check(options) => serve(check::run(options)),
         Command::Control(options) => serve(control::run(*options)),
         Command::Edges(options) => serve(edges::run(options)),
         Command::Follow(options) => serve(follow::run(options)),
@@ -53,7 +57,7 @@ pub fn main() -> ExitCode {
     })
 }
 
-fn serve(work: impl Future<Output = Result<()>>) -> Result<ExitCode> {
+fn serve<T: Termination>(work: impl Future<Output = Result<T>>) -> Result<ExitCode> {
     // The libraries repeat each error that we report, at every attempt.
     let filter =
         EnvFilter::try_from_env("BELLWETHER_LOG").unwrap_or_else(|_| "bellwether_gateway=info".into());
@@ -71,7 +75,7 @@ fn serve(work: impl Future<Output = Result<()>>) -> Result<ExitCode> {
     let runtime = runtime.context("cannot start threads")?;
     let ended = runtime.block_on(Box::pin(work));
     runtime.shutdown_background();
-    ended.map(|()| ExitCode::SUCCESS)
+    ended.map(T::report)
 }
 
 /// Runs `work` until it ends, or until the process is told to. As process 1 of a container it would ignore the signal otherwise.

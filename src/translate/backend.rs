@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::api::{self, Reference};
 use crate::gateway::Gateway;
 use crate::kind::{Kind, Name};
-use crate::lookup::{Attachment, Lookup, Remark};
+use crate::lookup::{Attachment, Lookup, Remark, RemarkKind};
 use crate::mesh::services::clusters::{self, ClusterFile};
 use crate::objects::{Object, Spec, Topic};
 use crate::status::{Fault, condition};
@@ -252,9 +252,14 @@ impl<'a> Scope<'_, 'a> {
     }
 
     pub(crate) fn remark(&mut self, policy: &Object, text: String) {
+        self.note(policy, RemarkKind::Advice, text);
+    }
+
+    pub(crate) fn note(&mut self, policy: &Object, kind: RemarkKind, text: String) {
         self.lookup.notes.remarks.push(Remark {
             policy: policy.key.clone(),
             ancestor: self.parent.key.clone(),
+            kind,
             text,
         });
     }

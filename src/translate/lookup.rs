@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::api::{Namespaces, Reference};
 use crate::check::Checker;
 use crate::kind::{Key, Kind, Name};
+use crate::mesh::Pod;
 use crate::objects::{Object, Objects, Spec, Topic, Versions};
 use crate::status::Fault;
 use crate::translation::{Event, File};
@@ -136,12 +137,20 @@ pub(crate) struct PolicyReport {
     pub(crate) entry: String,
 }
 
-/// What the author of an accepted policy should know. It becomes part of the message for that ancestor.
+/// What the author of a policy should know. It joins the report for that ancestor.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Remark {
     pub(crate) policy: Key,
     pub(crate) ancestor: Key,
+    pub(crate) kind: RemarkKind,
     pub(crate) text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RemarkKind {
+    /// For the message of a policy that is accepted.
+    Advice,
+    UnprotectedPod,
 }
 
 /// What is found on the way.
@@ -210,6 +219,11 @@ impl<'a> Lookup<'a> {
     pub(crate) fn about(&mut self, kind: Kind, subject: &Name) -> impl Iterator<Item = &'a Object> + use<'a> {
         self.read(Topic::about(kind, subject));
         self.objects.about(kind, subject).iter().map(|object| &**object)
+    }
+
+    pub(crate) fn unprotected(&mut self, namespace: &str) -> Vec<&'a Pod> {
+        self.read(Topic::unprotected(namespace));
+        self.objects.unprotected(namespace).collect()
     }
 
     pub(crate) fn nodes(&mut self) -> &'a [bellwether_config::units::Cidr] {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use bellwether_config::units::Cidr;
-use bellwether_discovery::kubernetes::{EndpointSlice, PodSidecar};
+use bellwether_discovery::kubernetes::{EndpointSlice, Pod, PodSidecar};
 use bellwether_net::tls::Sidecar;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -384,6 +384,10 @@ impl Topic {
         Self(hash(("sidecar", pod)))
     }
 
+    pub(crate) fn unprotected(namespace: &str) -> Self {
+        Self(hash(("unprotected", namespace)))
+    }
+
     pub(crate) fn nodes() -> Self {
         Self(hash("nodes"))
     }
@@ -428,6 +432,8 @@ pub struct Objects {
     by_subject: HashMap<Key, Vec<Arc<Object>>>,
     /// Of all pods, in a mesh.
     sidecars: BTreeMap<Name, PodSidecar>,
+    /// The pods that some policy might not protect, each with its part in the version of its namespace.
+    unprotected: BTreeMap<Name, (Arc<Pod>, u64)>,
     pub(crate) nodes: Vec<Cidr>,
     pub(crate) versions: Versions,
 }
@@ -485,6 +491,32 @@ impl Objects {
             before.iter().chain(&sidecar).any(is_present) && !self.has_sidecars(&pod.namespace);
         self.sidecars.extend(sidecar.map(|sidecar| (pod, sidecar)));
         is_first_or_last || self.of(Kind::Gateway).next().is_some()
+    }
+
+    /// Notes a pod of a mesh, with its sidecar; none if it is gone. False if the translation stays the same.
+    pub fn set_pod(&mut self, name: &Name, pod: Option<Arc<Pod>>) -> bool {
+        let has_other_sidecar = self.set_sidecar(name.clone(), pod.as_deref().map(Pod::sidecar));
+        let unprotected = pod.filter(|pod| crate::mesh::is_unprotected(pod));
+        let part = unprotected
+            .as_deref()
+            .map_or(0, |pod| hash(json!(pod).to_string()));
+        let before = self.unprotected.remove(name).map_or(0, |(_, part)| part);
+        self.unprotected
+            .extend(unprotected.map(|pod| (name.clone(), (pod, part))));
+        self.versions
+            .add(Topic::unprotected(&name.namespace), part.wrapping_sub(before));
+        has_other_sidecar
+            || (part != before
+                && self
+                    .within(Kind::BellwetherPolicy, &name.namespace)
+                    .next()
+                    .is_some())
+    }
+
+    pub(crate) fn unprotected(&self, namespace: &str) -> impl Iterator<Item = &Pod> {
+        let from = self.unprotected.range(Name::new(namespace, "")..);
+        from.take_while(move |(name, _)| *name.namespace == *namespace)
+            .map(|(_, (pod, _))| &**pod)
     }
 
     pub(crate) fn sidecar(&self, pod: &Name) -> Option<&PodSidecar> {

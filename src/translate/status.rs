@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 use crate::objects::Object;
 
 /// Types of conditions that are removed when they no longer apply. Those of other types are somebody else's.
-const OWN_CONDITIONS: [&str; 7] = [
+const OWN_CONDITIONS: [&str; 8] = [
     "Accepted",
+    "Enforced",
     "Programmed",
     "ResolvedRefs",
     "Conflicted",

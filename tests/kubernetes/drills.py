@@ -8,7 +8,7 @@ from drills_lab import MeshLab
 from drills_leaders import postgres_leader, redis_leader
 from drills_manifests import manifests
 from drills_operations import api_requests, api_server_away, controllers_away, issuer, new_root, upgrade
-from drills_pods import admission, goal, identity, lifecycle
+from drills_pods import admission, goal, identity, lifecycle, unprotected
 from drills_routes import bad_file, bad_policy, canary, file_routes, gateway, peers, refused_routes, service_policy
 from drills_stores import nats, redis_cluster, sentinel
 from drills_traffic import addresses, unmeshed
@@ -17,6 +17,7 @@ from shop import Workloads
 QUICK = [admission, identity, bad_file, bad_policy, canary, peers, gateway]
 LONG = [
     lifecycle,
+    unprotected,
     addresses,
     unmeshed,
     file_routes,

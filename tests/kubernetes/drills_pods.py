@@ -2,11 +2,12 @@
 
 import json
 import re
+import subprocess
 
 import shop
 from authority import spiffe_id
 from control_plane import Json, has_feature_gates, run, until
-from drills_lab import INSTALL, RELEASE, RESET, UNMESHED, MeshLab, pod
+from drills_lab import INSTALL, RELEASE, RESET, UNMESHED, MeshLab, pod, policy, reference, service
 from gateway_lab import SYSTEM, manifest
 from shop import LABEL, SERVICES, container, readable_ports, statuses
 
@@ -135,6 +136,34 @@ def identity(lab: MeshLab) -> None:
     lab.check("web asks for billing's name, and gets its own", spiffe_id("shop", "web") in shown and "billing" not in shown, shown)
     lab.equal("a token for the API server gets nothing", ask(bound)[0], 401)
     lab.equal("nor does one that belongs to no pod", ask(f"--audience {audiences[0]}")[0], 401)
+
+
+def unprotected(lab: MeshLab) -> None:
+    """A pod is older than the label of its namespace: its policy and `check` say so, until it is replaced"""
+
+    def check() -> tuple[int, str]:
+        done = subprocess.run(["bellwether-gateway", "check", "-n", "older"], capture_output=True, text=True, check=False)
+        return done.returncode, done.stdout + done.stderr
+
+    lab.namespace("older", meshed=False)
+    lab.start(pod("older/store-0"))
+    lab.becomes("control: outside the mesh, the pod is no problem", check, (0, "No problem found.\n"))
+    lab.namespace("older")
+    only_web = {"allow": {"peers": [spiffe_id("older", "web")]}}
+    lab.add(service("older/store", "store"), policy("older/store", reference("store"), route=only_web))
+    lab.has("BellwetherPolicy", "older/store", "Accepted=True", "Enforced=False/UnprotectedPods")
+    lab.check("`kubectl get` shows it", "UnprotectedPods" in run("kubectl -n older get bellwetherpolicies"))
+    status, said = check()
+    lab.check("`check` names pod and policy", status == 3 and "Pod older/store-0" in said and "BellwetherPolicy older/store" in said, said)
+    for replica in lab.items("Pod", SYSTEM):
+        metrics = f"curl -sk https://{replica['status']['podIP']}:8443/metrics"
+        expected = ["_mesh_pods_without_sidecar 1\n", "_mesh_policies_not_in_force 1\n"]
+        lab.soon("a controller counts both", lambda metrics=metrics, expected=expected: all(line in run(metrics) for line in expected))
+    lab.delete("Pod", "older/store-0")
+    lab.start(pod("older/store-1"))
+    lab.becomes("with a new pod, `check` passes", check, (0, "No problem found.\n"))
+    accepted = {"Accepted=True", "Accepted=True/Accepted"}
+    lab.becomes("and the condition goes", lambda: lab.conditions("BellwetherPolicy", "older/store"), accepted)
 
 
 def lifecycle(lab: MeshLab) -> None:

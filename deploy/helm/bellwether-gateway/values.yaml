@@ -34,7 +34,7 @@ mesh:
   spiffe:
     volume: {}
     socket: spire-agent.sock
-  # For the sidecars. It is left out if the cluster lacks the definitions of the Prometheus operator.
+  # For the sidecars and the controller. They are left out if the cluster lacks the definitions of the Prometheus operator.
   podMonitor:
     enabled: true
     labels: {}

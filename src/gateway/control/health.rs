@@ -21,13 +21,27 @@ pub(super) struct Figures {
     pub(super) translating: Duration,
 }
 
+/// What the mesh reports every few seconds.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct MeshFigures {
+    /// That poll this replica.
+    pub(super) pods: usize,
+    /// Among those.
+    pub(super) pods_with_problems: usize,
+    pub(super) pods_without_sidecar: usize,
+    pub(super) policies_not_in_force: usize,
+    /// Also true for added roots that cannot be used.
+    pub(super) is_issuer_failing: bool,
+    /// Since 1970.
+    pub(super) issuer_end: Duration,
+}
+
 #[derive(Debug)]
 pub(super) struct Health {
     /// The Lease and the watches, while they fail; each with the time since which it has not reached the API server.
     failing: Mutex<BTreeMap<String, Option<Instant>>>,
     last_turn: Mutex<(Instant, Figures)>,
-    /// The number of pods that poll, and whether issuer or roots have a problem.
-    mesh: Mutex<(usize, bool)>,
+    mesh: Mutex<MeshFigures>,
 }
 
 impl Health {
@@ -54,8 +68,8 @@ impl Health {
         *self.last_turn.lock() = (Instant::now(), figures);
     }
 
-    pub(super) fn record_mesh(&self, pods: usize, is_issuer_failing: bool) {
-        *self.mesh.lock() = (pods, is_issuer_failing);
+    pub(super) fn record_mesh(&self, figures: MeshFigures) {
+        *self.mesh.lock() = figures;
     }
 
     pub(super) fn is_cut_off(&self) -> bool {
@@ -75,7 +89,7 @@ impl Health {
     pub(super) fn metrics(&self, is_ready: bool) -> String {
         let (_, figures) = *self.last_turn.lock();
         let failing = self.failing.lock().len();
-        let (pods, is_issuer_failing) = *self.mesh.lock();
+        let mesh = *self.mesh.lock();
         [
             metric("ready", "1 if this replica serves pods.", &u8::from(is_ready)),
             metric(
@@ -84,11 +98,35 @@ impl Health {
                 &u8::from(figures.is_writer),
             ),
             metric("gateways", "Gateways that get files.", &figures.gateways),
-            metric("mesh_pods", "Pods of the mesh that poll this replica.", &pods),
+            metric(
+                "mesh_pods",
+                "Pods of the mesh that poll this replica.",
+                &mesh.pods,
+            ),
+            metric(
+                "mesh_pods_with_problems",
+                "Those of them that report a problem, or are out of date.",
+                &mesh.pods_with_problems,
+            ),
+            metric(
+                "mesh_pods_without_sidecar",
+                "Ready pods that would get a sidecar if they were restarted.",
+                &mesh.pods_without_sidecar,
+            ),
+            metric(
+                "mesh_policies_not_in_force",
+                "BellwetherPolicies with a false condition.",
+                &mesh.policies_not_in_force,
+            ),
+            metric(
+                "mesh_issuer_not_after_timestamp_seconds",
+                "End of the issuer that signs; 0 without one.",
+                &mesh.issuer_end.as_secs(),
+            ),
             metric(
                 "mesh_issuer_failing",
                 "1 if the issuer or the added roots cannot be used.",
-                &u8::from(is_issuer_failing),
+                &u8::from(mesh.is_issuer_failing),
             ),
             metric(
                 "failing_watches",

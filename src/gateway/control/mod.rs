@@ -23,7 +23,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bellwether_discovery::kubernetes::PodSidecar;
+use bellwether_discovery::kubernetes::Pod;
 use bellwether_translate::workload::PodSettings;
 use bellwether_translate::{Key, Kind, Name, Object, Objects, PolicyReview, Settings};
 use kube::core::ApiResource;
@@ -72,6 +72,9 @@ pub(crate) struct Options {
     signing: mesh::MeshOptions,
 }
 
+/// None for a pod that is gone.
+type PodChanges = Vec<(Name, Option<Arc<Pod>>)>;
+
 /// What the loop is told.
 #[expect(clippy::large_enum_variant, reason = "most changes are objects")]
 enum Change {
@@ -83,8 +86,8 @@ enum Change {
     Parts(Part, Update<(Name, Value)>),
     /// The addresses of all nodes.
     Nodes(BTreeSet<String>),
-    /// The sidecars of pods that have come, changed or gone. The first has all pods.
-    Sidecars(Vec<(Name, Option<PodSidecar>)>),
+    /// Pods that have come or gone, or whose change may matter to a translation. The first has all pods.
+    Pods(PodChanges),
     /// Asks for the objects around a policy that is about to be stored.
     Review(Arc<PolicyReview>, oneshot::Sender<Objects>),
     Report(Report),

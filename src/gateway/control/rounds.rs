@@ -222,10 +222,10 @@ impl Rounds {
                 self.has_nodes = true;
                 self.is_outdated |= self.objects.set_nodes(&addresses);
             }
-            Change::Sidecars(pods) => {
+            Change::Pods(pods) => {
                 self.mesh.iter_mut().for_each(|(_, has_pods)| *has_pods = true);
-                for (pod, sidecar) in pods {
-                    self.is_outdated |= self.objects.set_sidecar(pod, sidecar);
+                for (name, pod) in pods {
+                    self.is_outdated |= self.objects.set_pod(&name, pod);
                 }
             }
             Change::Review(review, reply) => drop(reply.send(review.surroundings(&self.objects))),
@@ -303,6 +303,9 @@ impl Rounds {
             if last.statuses.get(key) != Some(status) {
                 self.due.insert(Target::Status(key.clone()));
             }
+        }
+        if let Some((mesh, _)) = &self.mesh {
+            mesh.policies.update(&last.statuses, &next.statuses);
         }
         for event in next.events.difference(&last.events) {
             if event.needs_attention() {

@@ -356,7 +356,7 @@ impl Server {
                 if !mesh.is_viewer(&self.review(token.ok_or_else(invalid)?).await?.account_name) {
                     return Err(invalid());
                 }
-                to_json(&mesh.overview().await).map(whole)
+                to_json(&mesh.overview(&self.client).await).map(whole)
             }
             _ => Err(refusal(StatusCode::NOT_FOUND, "there is no such path")),
         }

@@ -5,6 +5,7 @@ mod file;
 mod identity;
 mod inject;
 pub(crate) mod services;
+mod unprotected;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ pub use self::identity::{IDENTITY_WANTED, Identity};
 pub use self::inject::Injector;
 pub use self::inject::checks::{check_namespace, check_pod, check_workload};
 pub use self::services::Services;
+pub use self::unprotected::is_unprotected;
 use crate::translation::File;
 
 /// By name. Names consist of `a-z`, `0-9`, `-` and `.`, and never come from an object.

@@ -45,7 +45,15 @@ pub(crate) struct Access<'a> {
     pub(crate) lists: Vec<RuleList<'a>>,
 }
 
-impl Access<'_> {
+impl<'a> Access<'a> {
+    /// The policies that keep some caller out by `allow`.
+    pub(crate) fn restricting(&self) -> Vec<&'a Object> {
+        match self.allow {
+            Some(Callers::Only(_)) => self.deciders.clone(),
+            Some(Callers::Anybody) | None => Vec::new(),
+        }
+    }
+
     /// True if these rules are exceptions from `allow`. Those of another policy hold beside it.
     pub(crate) fn is_decided_by(&self, policy: &Object) -> bool {
         self.deciders.iter().any(|decider| decider.key == policy.key)

@@ -78,6 +78,7 @@ pub fn policy_crd() -> String {
                 "additionalPrinterColumns": [
                     { "name": "Status", "type": "string", "jsonPath": ".status.ancestors[0].conditions[0].reason" },
                     { "name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp" },
+                    { "name": "Warning", "type": "string", "jsonPath": ".status.ancestors[*].conditions[?(@.type==\"Enforced\")].reason" },
                 ],
                 "schema": { "openAPIV3Schema": {
                     "type": "object",

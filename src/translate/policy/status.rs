@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::kind::{Key, Kind, Name};
-use crate::lookup::{Lookup, Notes, PolicyReport};
+use crate::lookup::{Lookup, Notes, PolicyReport, Remark, RemarkKind};
 use crate::mesh::services;
 use crate::objects::{Object, Objects, Spec};
 use crate::status::{Fault, Status, condition};
+
+const MAX_NAMED_PODS: usize = 10;
 
 /// A BellwetherPolicy whose target is misspelled, or that is for sidecars, has no Gateway that would tell it, so the target stands for one.
 pub(crate) fn report_missing_targets(objects: &Objects, lookup: &mut Lookup<'_>) {
@@ -94,14 +96,14 @@ pub(crate) fn all(
             .or_insert(report);
         *worst = report.min(*worst);
     }
-    let mut remarks: BTreeMap<(&Key, &Key), BTreeSet<&str>> = BTreeMap::new();
+    let mut remarks: BTreeMap<(&Key, &Key), BTreeSet<&Remark>> = BTreeMap::new();
     for remark in notes.iter().flat_map(|notes| &notes.remarks) {
         let known = remarks.entry((&remark.policy, &remark.ancestor)).or_default();
-        known.insert(&remark.text);
+        known.insert(remark);
     }
     let entry = |report: &&PolicyReport| match remarks.get(&(&report.policy, &report.ancestor)) {
-        Some(texts) if report.is_fine => with_remarks(&report.entry, texts),
-        Some(_) | None => report.entry.clone(),
+        Some(remarks) => with_remarks(report, remarks),
+        None => report.entry.clone(),
     };
     let status = |policy: &Object| {
         let reports = by_policy.get(&policy.key).into_iter().flat_map(BTreeMap::values);
@@ -121,9 +123,31 @@ pub(crate) fn all(
     policies.map(status).collect()
 }
 
-fn with_remarks(entry: &str, texts: &BTreeSet<&str>) -> String {
-    let mut entry: Value = serde_json::from_str(entry).unwrap_or_default();
-    let accepted = Fault::new("Accepted", Vec::from_iter(texts.iter().copied()).join("; "));
-    entry["conditions"][0]["message"] = accepted.message.into();
+fn with_remarks(report: &PolicyReport, remarks: &BTreeSet<&Remark>) -> String {
+    let texts = |kind| -> Vec<&str> {
+        let of_kind = remarks.iter().filter(|remark| remark.kind == kind);
+        of_kind.map(|remark| remark.text.as_str()).collect()
+    };
+    let mut entry: Value = serde_json::from_str(&report.entry).unwrap_or_default();
+    if report.is_fine {
+        let advice = Fault::new("Accepted", texts(RemarkKind::Advice).join("; "));
+        entry["conditions"][0]["message"] = advice.message.into();
+    }
+    let pods = texts(RemarkKind::UnprotectedPod);
+    if let Some(conditions) = entry["conditions"].as_array_mut().filter(|_| !pods.is_empty()) {
+        let (named, rest) = pods.split_at(pods.len().min(MAX_NAMED_PODS));
+        let more = match rest.len() {
+            0 => String::new(),
+            count => format!(", and {count} more"),
+        };
+        let message = format!("these pods admit any caller: {}{more}", named.join(", "));
+        conditions.push(json!({
+            "type": "Enforced",
+            "status": "False",
+            "reason": "UnprotectedPods",
+            "message": message,
+            "observedGeneration": conditions[0]["observedGeneration"],
+        }));
+    }
     entry.to_string()
 }

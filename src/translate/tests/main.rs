@@ -24,4 +24,5 @@ mod sidecar_files;
 mod status;
 mod suite;
 mod support;
+mod unprotected;
 mod workloads;

@@ -26,6 +26,9 @@ spec:
         - name: Age
           type: date
           jsonPath: ".metadata.creationTimestamp"
+        - name: Warning
+          type: string
+          jsonPath: ".status.ancestors[*].conditions[?(@.type==\"Enforced\")].reason"
       schema:
         openAPIV3Schema:
           type: object

@@ -35,5 +35,19 @@ spec:
     matchLabels: { bellwether/mesh: "true" }
   # This port is not captured, so Prometheus needs no certificate.
   podMetricsEndpoints: [{ port: proxy-metrics }]
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ .Release.Name }}-controller
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{ toJson (.Values.mesh.podMonitor.labels | default dict) }}
+spec:
+  selector:
+    matchLabels: { app.kubernetes.io/name: bellwether-gateway, app.kubernetes.io/instance: {{ quote .Release.Name }} }
+  podMetricsEndpoints:
+    - port: https
+      scheme: https
+      tlsConfig: { serverName: bellwether-gateway, ca: { secret: { name: {{ quote .Release.Name }}, key: ca.crt } } }
 {{- end }}
 {{- end }}

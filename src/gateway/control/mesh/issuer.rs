@@ -12,6 +12,8 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{Context as _, Result};
@@ -32,6 +34,10 @@ pub(super) struct Issuer {
     pub(super) roots: Roots,
     /// Of the chain.
     pub(super) hash: u64,
+    /// When the first certificate of the chain expires, since 1970.
+    pub(super) end: Duration,
+    /// The same without the roots, whose dates sidecars do not check.
+    last_valid: Duration,
 }
 
 /// The certificates in a text. Half of a bundle would shut peers out, so one that is broken is an error.
@@ -50,6 +56,21 @@ pub(super) fn certificates(text: &str) -> Result<Vec<String>> {
     Some(all)
         .filter(|all| !all.is_empty())
         .ok_or_else(|| "no certificate as PEM".to_owned())
+}
+
+fn first_expiry(mut certificates: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<Duration> {
+    certificates.try_fold(Duration::MAX, |first, text| {
+        let der = CertificateDer::from_pem_slice(text.as_ref()).context("`tls.crt`")?;
+        let certificate =
+            CertificateInner::<Raw>::from_der(&der).map_err(|error| format!("`tls.crt`: {error}"))?;
+        Ok(first.min(
+            certificate
+                .tbs_certificate()
+                .validity()
+                .not_after
+                .to_unix_duration(),
+        ))
+    })
 }
 
 /// A new root, which does not expire.
@@ -89,6 +110,8 @@ impl Issuer {
                 .context("`tls.crt`")?;
         Ok(Self {
             signer,
+            end: first_expiry(chain.iter())?,
+            last_valid: first_expiry(chain.iter().filter(|certificate| !roots.contains(*certificate)))?,
             hash: xxh3_64(chain.concat().as_bytes()),
             chain,
             roots,
@@ -153,9 +176,10 @@ impl Issuer {
         now: Duration,
         lifetime: Duration,
     ) -> Result<Certificate, rcgen::Error> {
-        let now = rcgen::date_time_ymd(1970, 1, 1) + now;
+        let epoch = rcgen::date_time_ymd(1970, 1, 1);
         let mut certificate = CertificateParams::default();
-        (certificate.not_before, certificate.not_after) = (now - SKEW.min(lifetime / 4), now + lifetime);
+        certificate.not_before = epoch + now - SKEW.min(lifetime / 4);
+        certificate.not_after = epoch + self.last_valid.min(now + lifetime);
         certificate.distinguished_name = DistinguishedName::new();
         certificate.subject_alt_names = vec![SanType::URI(id.try_into()?)];
         certificate.is_ca = IsCa::ExplicitNoCa;
@@ -192,6 +216,26 @@ mod tests {
         let content = |text| pem::parse(text).unwrap().contents().escape_ascii().to_string();
         assert!(content(&request).contains("billing"));
         assert!(content(&chain).contains(ID) && !content(&chain).contains("billing"));
+    }
+
+    #[test]
+    fn no_certificate_outlasts_its_issuer() {
+        let root = Issuer::read(&generate(NOW).unwrap()).unwrap();
+        let end = NOW + Duration::from_secs(600);
+        let mut own = CertificateParams::default();
+        own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        own.not_after = rcgen::date_time_ymd(1970, 1, 1) + end;
+        let key = KeyPair::generate().unwrap();
+        let chain = own.signed_by(&key, &root.signer).unwrap().pem();
+        let issuer = Issuer::read(&data(chain, key.serialize_pem(), root.chain.concat())).unwrap();
+        assert_eq!(issuer.end, end);
+
+        let day = Duration::from_secs(86_400);
+        let ends = [(&issuer, day), (&issuer, SKEW), (&root, day)].map(|(issuer, lifetime)| {
+            let certificate = issuer.certify(&key, ID, NOW, lifetime).unwrap().pem();
+            first_expiry([certificate].iter()).unwrap()
+        });
+        assert_eq!(ends, [end, NOW + SKEW, NOW + day]);
     }
 
     #[test]

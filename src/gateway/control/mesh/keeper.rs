@@ -142,9 +142,7 @@ impl Keeper {
                 None => problem.end(),
             }
             self.mesh.reports.forget_old();
-            self.mesh
-                .health
-                .record_mesh(self.mesh.reports.len(), failure.is_some());
+            self.mesh.health.record_mesh(self.mesh.figures(failure.is_some()));
             self.mesh.view.send_if_modified(|view| {
                 view.issuer_problem = failure;
                 false

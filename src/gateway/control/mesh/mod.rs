@@ -5,6 +5,7 @@
 mod directory;
 mod issuer;
 mod keeper;
+mod policies;
 mod poll;
 mod reports;
 mod sources;
@@ -22,6 +23,7 @@ use tokio::sync::{mpsc, watch as latest};
 use tokio::task::JoinSet;
 
 use self::directory::Directory;
+use self::policies::Policies;
 pub(super) use self::reports::REPORTS_PATH;
 use self::reports::Reports;
 pub(super) use self::ticket::Holder as PodIdentity;
@@ -89,6 +91,14 @@ struct View {
     issuer_problem: Option<String>,
 }
 
+impl View {
+    fn lacks_sidecar(&self, pod: &Pod) -> bool {
+        self.translated
+            .as_ref()
+            .is_some_and(|translated| translated.files.lacks_sidecar(pod))
+    }
+}
+
 struct Translated {
     services: Arc<Services>,
     files: Arc<SidecarFiles>,
@@ -102,6 +112,7 @@ pub(super) struct Mesh {
     view: latest::Sender<View>,
     tickets: Tickets,
     reports: Reports,
+    pub(super) policies: Policies,
     replicas: Connector,
     health: Arc<Health>,
 }
@@ -120,6 +131,7 @@ impl Mesh {
             view: latest::Sender::default(),
             tickets: Tickets::new(&authority.key),
             reports: Reports::default(),
+            policies: Policies::default(),
             replicas: Connector::new(&authority.certificate)?,
             health: Arc::clone(health),
         }))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bellwether_discovery::kubernetes::{ServicePort, members};
+use bellwether_discovery::kubernetes::{Pod, ServicePort, members};
 use bellwether_link::protocol::{Report, SERVER_NAME};
 use bellwether_translate::Name;
 use bellwether_translate::mesh::INJECTED;
@@ -17,6 +17,9 @@ use tokio::time::{Instant, timeout};
 use super::ticket::{Holder, Replica};
 use super::{Mesh, now};
 use crate::client::exchange;
+use crate::control::api;
+use crate::control::health::MeshFigures;
+use crate::control::workloads::Part;
 use crate::edges::{Overview, PodProblem};
 use crate::{Context as _, Result};
 
@@ -26,6 +29,8 @@ const KEPT: Duration = Duration::from_secs(40);
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 /// Also covers clocks that differ.
 const REPLICA_TICKET: Duration = Duration::from_secs(600);
+/// How long before its end the issuer is a problem.
+const ISSUER_NOTICE: Duration = Duration::from_secs(7 * 86_400);
 
 /// By the UID of the pod.
 #[derive(Default)]
@@ -47,10 +52,6 @@ impl Reports {
 
     pub(super) fn forget_old(&self) {
         self.0.lock().retain(|_, (at, ..)| at.elapsed() < KEPT);
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.0.lock().len()
     }
 
     fn all(&self) -> Vec<Reported> {
@@ -148,11 +149,51 @@ impl Mesh {
         serde_json::from_slice(&body).context(status)
     }
 
-    /// Who calls whom, and the pods that need a look.
-    pub(in super::super) async fn overview(&self) -> Overview {
-        let Survey { pods, mut failures } = self.survey().await;
+    pub(super) fn figures(&self, is_issuer_failing: bool) -> MeshFigures {
+        let view = self.view.borrow();
+        let roots = view.trust.as_ref().map(|trust| trust.roots.0);
+        let reports = self.reports.0.lock();
+        let with_problems = reports
+            .values()
+            .filter(|(.., report)| !problems(report, roots).is_empty());
+        MeshFigures {
+            pods: reports.len(),
+            pods_with_problems: with_problems.count(),
+            pods_without_sidecar: view.pods.values().filter(|pod| view.lacks_sidecar(pod)).count(),
+            policies_not_in_force: self.policies.len(),
+            is_issuer_failing,
+            issuer_end: view
+                .trust
+                .as_ref()
+                .map(|trust| trust.signer.end)
+                .unwrap_or_default(),
+        }
+    }
+
+    /// None also if the controller has no Deployment of its name.
+    async fn missing_replicas(&self, client: &kube::Client) -> Option<String> {
+        let path = api::path(&Part::Deployment.resource(), &self.name);
+        let deployment = timeout(REPLICA_TIMEOUT, api::get(client, &path))
+            .await
+            .ok()?
+            .ok()??;
+        let wanted = deployment["spec"]["replicas"].as_u64()?;
+        let ready = deployment["status"]["readyReplicas"].as_u64().unwrap_or(0);
+        (ready < wanted).then(|| format!("only {ready} of {wanted} replicas are ready"))
+    }
+
+    /// Who calls whom, and what needs a look.
+    pub(in super::super) async fn overview(&self, client: &kube::Client) -> Overview {
+        let (Survey { pods, mut failures }, missing) =
+            tokio::join!(self.survey(), self.missing_replicas(client));
+        failures.extend(missing);
         let view = self.view.borrow();
         failures.extend(view.issuer_problem.clone());
+        failures.extend(
+            view.trust
+                .as_ref()
+                .and_then(|trust| issuer_notice(trust.signer.end, now())),
+        );
         let mut found = Vec::new();
         for (name, pod) in &view.pods {
             let mut problems = match pods.get(name) {
@@ -162,6 +203,9 @@ impl Mesh {
                 Some(None) => vec!["does not poll the controller; see the log of its sidecar".to_owned()],
                 None if pod.is_ready() && pod.has_sidecar() => {
                     vec!["has a sidecar without the controller, so calls to it are not shown".to_owned()]
+                }
+                None if view.lacks_sidecar(pod) => {
+                    vec!["has no sidecar, so it admits any caller; restart it".to_owned()]
                 }
                 None => continue,
             };
@@ -179,15 +223,44 @@ impl Mesh {
                 problem,
             }));
         }
-        let reports = pods.values().flatten().map(|Reported { holder, report, .. }| {
-            (format!("{}/{}", holder.namespace, holder.account), report)
+        let reports = pods.iter().filter_map(|(name, last)| {
+            let Reported { holder, report, .. } = last.as_ref()?;
+            let account = format!("{}/{}", holder.namespace, holder.account);
+            Some((account, workload(view.pods.get(name)?), report))
         });
         Overview {
-            edges: crate::edges::sum(reports.collect()),
+            edges: crate::edges::sum(&Vec::from_iter(reports)),
             pods: found,
+            policies: self.policies.problems(),
             problems: failures,
         }
     }
+}
+
+fn issuer_notice(end: Duration, now: Duration) -> Option<String> {
+    let when = match end.checked_sub(now) {
+        Some(left) if left >= ISSUER_NOTICE => return None,
+        Some(left) if left.as_secs() >= 7200 => format!("ends in {} hours", left.as_secs() / 3600),
+        Some(left) => format!("ends in {} minutes", left.as_secs() / 60),
+        None => "has ended".to_owned(),
+    };
+    Some(format!(
+        "the issuer {when}, and mutual TLS depends on it; renew its Secret"
+    ))
+}
+
+/// Name of what has made a pod, by the labels that Kubernetes gives the pods of each kind.
+fn workload(pod: &Pod) -> &str {
+    let name = pod.name();
+    let made = if let Some(hash) = pod.label("pod-template-hash") {
+        name.rsplit_once(&format!("-{hash}-"))
+            .map(|(deployment, _)| deployment)
+    } else if pod.label("controller-revision-hash").is_some() {
+        name.rsplit_once('-').map(|(set, _)| set)
+    } else {
+        pod.label("job-name")
+    };
+    made.unwrap_or(name)
 }
 
 fn problems(report: &Report, roots: Option<u64>) -> Vec<String> {
@@ -201,4 +274,43 @@ fn problems(report: &Report, roots: Option<u64>) -> Vec<String> {
     }));
     problems.extend((report.roots != 0 && Some(report.roots) != roots).then(|| "has older roots".to_owned()));
     problems
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_is_named_after_its_workload() {
+        for (name, labels, expected) in [
+            (
+                "web-api-68d5c87f57-8rhrs",
+                json!({ "pod-template-hash": "68d5c87f57" }),
+                "web-api",
+            ),
+            (
+                "db-main-0",
+                json!({ "controller-revision-hash": "db-main-5f" }),
+                "db-main",
+            ),
+            ("backup-x7k2p", json!({ "job-name": "backup" }), "backup"),
+            ("by-hand-1", json!({}), "by-hand-1"),
+        ] {
+            let pod =
+                serde_json::from_value(json!({ "metadata": { "name": name, "labels": labels } })).unwrap();
+            assert_eq!(workload(&pod), expected);
+        }
+    }
+
+    #[test]
+    fn the_end_of_the_issuer_is_told_a_week_before() {
+        let end = ISSUER_NOTICE * 2;
+        let before = |seconds| issuer_notice(end, end - Duration::from_secs(seconds));
+        assert_eq!(before(7 * 86_400), None);
+        assert!(before(6 * 86_400).unwrap().contains("ends in 144 hours"));
+        assert!(before(540).unwrap().contains("ends in 9 minutes"));
+        assert!(issuer_notice(end, end * 2).unwrap().contains("has ended"));
+    }
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_discovery::kubernetes::{Entry, EntryKind, Pod, PodSidecar};
+use bellwether_discovery::kubernetes::{Entry, EntryKind, Pod};
+use bellwether_translate::mesh::is_unprotected;
 use bellwether_translate::{Kind, Name};
 use kube::core::ApiResource;
 use kube::runtime::watcher::Config;
@@ -13,8 +14,8 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::super::Change;
 use super::super::watch::{Update, watch_always};
+use super::super::{Change, PodChanges};
 use super::{Mesh, View};
 
 /// Number of objects in one response. Whole pods are large.
@@ -77,8 +78,8 @@ async fn run(mesh: Arc<Mesh>, mut inbox: mpsc::Receiver<News>, rounds: mpsc::Sen
             }
             view.is_listed = sources.listed.len() == 3;
         });
-        if let Some(sidecars) = sources.sidecars.take() {
-            drop(rounds.send(Change::Sidecars(sidecars)).await);
+        if let Some(pods) = sources.pods.take() {
+            drop(rounds.send(Change::Pods(pods)).await);
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -89,8 +90,8 @@ struct Sources {
     listed: BTreeSet<EntryKind>,
     /// The key of each slice, by namespace and name. It changes with the label that names the Service.
     slices: BTreeMap<Name, String>,
-    /// What the translation for Gateways has yet to learn.
-    sidecars: Option<Vec<(Name, Option<PodSidecar>)>>,
+    /// What the translation has yet to learn.
+    pods: Option<PodChanges>,
 }
 
 impl Sources {
@@ -99,7 +100,7 @@ impl Sources {
         match news {
             News::Pods(Update::All(all)) => {
                 self.listed.insert(EntryKind::Pod);
-                self.sidecars.get_or_insert_default();
+                self.pods.get_or_insert_default();
                 let mut next: BTreeMap<_, _> = view.pods.keys().map(|name| (name.clone(), None)).collect();
                 next.extend(all.into_iter().flatten().map(|pod| (name(&pod), Some(pod))));
                 for (name, pod) in next {
@@ -147,11 +148,14 @@ impl Sources {
         let text = pod.as_deref().map(|pod| Entry::of_pod(pod).text);
         view.directory
             .set(&EntryKind::Pod.key(&name.namespace, &name.name), text.as_deref());
-        let sidecar = pod.as_deref().map(Pod::sidecar);
-        if view.pods.remove(&name).as_deref().map(Pod::sidecar) != sidecar {
-            self.sidecars
+        let before = view.pods.remove(&name);
+        let both = [before.as_deref(), pod.as_deref()];
+        if both[0].map(Pod::sidecar) != both[1].map(Pod::sidecar)
+            || both.into_iter().flatten().any(is_unprotected)
+        {
+            self.pods
                 .get_or_insert_default()
-                .push((name.clone(), sidecar));
+                .push((name.clone(), pod.clone()));
         }
         view.pods.extend(pod.map(|pod| (name, pod)));
     }

@@ -37,6 +37,7 @@ pub struct SidecarFiles {
 #[derive(Debug, PartialEq, Eq)]
 struct Namespace {
     annotations: Labels,
+    is_labelled: bool,
     /// It has the label, or a pod with a sidecar. Elsewhere the ConfigMap may be that of another proxy.
     is_meshed: bool,
     config_map: Option<Arc<ConfigMap>>,
@@ -91,10 +92,11 @@ impl SidecarFiles {
                 .namespaces
                 .get(name)
                 .and_then(|before| before.config_map.as_ref());
+            let is_labelled = object.data(LABEL).is_some_and(|label| label != "false");
             let namespace = Namespace {
                 annotations: object.annotations.clone(),
-                is_meshed: object.data(LABEL).is_some_and(|label| label != "false")
-                    || objects.has_sidecars(name),
+                is_labelled,
+                is_meshed: is_labelled || objects.has_sidecars(name),
                 config_map: objects.get(&key).map(|found| ConfigMap::read(found, before)),
             };
             // The webhook has refused these, unless they are older or it was away.
@@ -134,6 +136,24 @@ impl SidecarFiles {
         self.namespaces
             .get(namespace)
             .is_some_and(|namespace| namespace.is_meshed)
+    }
+
+    /// True for a ready pod without a sidecar that would get one if it were created now.
+    #[must_use]
+    pub fn lacks_sidecar(&self, pod: &Pod) -> bool {
+        let is_wanted = match pod.label(LABEL) {
+            Some(label) => label != "false",
+            None => self
+                .namespaces
+                .get(pod.namespace())
+                .is_some_and(|namespace| namespace.is_labelled),
+        };
+        // A pod in the network of its node has no addresses.
+        is_wanted
+            && pod.is_ready()
+            && !pod.has_sidecar()
+            && super::is_unprotected(pod)
+            && !pod.addresses().is_empty()
     }
 
     pub(super) fn annotation(&self, namespace: &str, key: &str) -> Option<&str> {

@@ -12,6 +12,7 @@ use super::rules::{self, Line, Rule, Target};
 use super::{HTTP_PORTS, Part, Pod, declared, is_parsed, too_large_fault};
 use crate::backend::Scope;
 use crate::kind::{Kind, Name};
+use crate::mesh::unprotected::{self, Covered};
 use crate::objects::{Object, Objects};
 use crate::policy::access::Callers;
 use crate::{api, policy};
@@ -49,8 +50,11 @@ pub(crate) fn translate(is_too_large: bool, scope: &mut Scope<'_, '_>) -> Part {
             ));
         }
     }
+    let mut restricting = access.restricting();
+    restricting.extend(access.lists.iter().map(|list| list.policy));
+    unprotected::report(&restricting, |_| Covered::AllPorts, scope);
     if is_too_large {
-        for policy in access.lists.iter().map(|list| list.policy).chain(access.deciders) {
+        for policy in restricting {
             scope.refuse(policy, &too_large_fault());
         }
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use super::rules::{Rule, Target, without_pods};
+use super::rules::{Rule, Target, report_unprotected, without_pods};
 use super::{Part, host, tcp_ports};
 use crate::backend::{Port, Scope, service_port};
 use crate::kind::Kind;
@@ -79,6 +79,11 @@ pub(super) fn requests<'a>(
     all
 }
 
+fn restricting<'a>(all: &[Requests<'a>]) -> Vec<&'a Object> {
+    let restricted = all.iter().filter(|one| one.is_restricted());
+    restricted.flat_map(|one| one.deciders.iter().copied()).collect()
+}
+
 fn checked(matched: Match, scope: &mut Scope<'_, '_>) -> Option<Match> {
     let is_valid = scope.lookup.memory.checker.conditions(&matched.keys).is_ok();
     is_valid.then_some(matched)
@@ -138,11 +143,13 @@ fn backend<'a>(
 pub(super) fn of_parent(
     route: &Object,
     all: &[Requests<'_>],
+    service: &api::Service,
     ports: &[&api::ServicePort],
-    scope: &Scope<'_, '_>,
+    scope: &mut Scope<'_, '_>,
 ) -> Vec<Rule> {
     let mut rules = Vec::new();
     for port in ports {
+        report_unprotected(&restricting(all), service, port, scope);
         let set = format!(
             "allow:{}:{}/{}",
             host(scope.parent.name()),
@@ -186,6 +193,7 @@ pub(super) fn of_backends(
     }
     let mut parts = Vec::new();
     for ((name, number), (service, port)) in needed {
+        report_unprotected(&restricting(all), service, port, scope);
         let via = host(scope.parent.name());
         let set = format!("allow:{}:{number}/{}/via:{via}", host(name), route::name(route));
         let leads_here = |written: &&api::BackendRef| {

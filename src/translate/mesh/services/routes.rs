@@ -72,7 +72,7 @@ pub(crate) fn translate<'a>(
         let requests = route_rules::requests(route, spec, scope);
         let mut ports = tcp_ports(service);
         ports.retain(|port| guarded.contains(&port.port));
-        part.rules = route_rules::of_parent(route, &requests, &ports, scope);
+        part.rules = route_rules::of_parent(route, &requests, service, &ports, scope);
         if !part.routed.is_empty() && object.namespace() == route.namespace() {
             let of_backends = route_rules::of_backends(route, &requests, service, &ports, scope);
             parts.extend(of_backends.into_iter().map(|part| part.finish(is_too_large)));

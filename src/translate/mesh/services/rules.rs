@@ -12,6 +12,7 @@ use serde_json::json;
 use super::namespace::ServedPort;
 use super::{Part, Pod, host, is_parsed, tcp_ports};
 use crate::backend::Scope;
+use crate::mesh::unprotected::{self, Covered};
 use crate::objects::Object;
 use crate::output::budget::Cost;
 use crate::policy::access::Callers;
@@ -105,10 +106,12 @@ pub(super) fn add_port(
     let access = policy::of_callers(scope, service, &port.name, without_pods(scope.parent, service));
     let name = format!("allow:{}:{}", host(scope.parent.name()), port.port);
     let target = Target::of(port);
+    let mut restricting = access.restricting();
     for list in &access.lists {
         if !takes_rules(service, port, list.policy, scope) {
             continue;
         }
+        restricting.push(list.policy);
         let set = match access.is_decided_by(list.policy) {
             true => name.clone(),
             false => format!("{name}/policy:{}", list.policy.name().name),
@@ -122,6 +125,7 @@ pub(super) fn add_port(
             ));
         }
     }
+    report_unprotected(&restricting, service, port, scope);
     part.ports.push(ServedPort::new(port, access.allow.clone()));
     part.rules
         .extend(access.allow.map(|callers| Rule::new(name, target, None, callers)));
@@ -153,6 +157,21 @@ fn takes_rules(
     );
     scope.remark(policy, text);
     !has_http
+}
+
+/// For policies that restrict this port.
+pub(super) fn report_unprotected(
+    policies: &[&Object],
+    service: &api::Service,
+    port: &api::ServicePort,
+    scope: &mut Scope<'_, '_>,
+) {
+    let target = Target::of(port);
+    let covered = |pod: &Pod| match !service.selector.is_empty() && pod.has_labels(&service.selector) {
+        true => target.number(pod).map_or(Covered::Nothing, Covered::Port),
+        false => Covered::Nothing,
+    };
+    unprotected::report(policies, covered, scope);
 }
 
 pub(super) fn without_pods(object: &Object, service: &api::Service) -> Option<String> {

@@ -1,0 +1,36 @@
+//! `check`: what keeps the mesh from protecting its pods, with an exit status for scripts.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use crate::Result;
+use crate::control::api;
+use crate::edges::{Overview, printable};
+
+/// As that of `translate` for an object that is not accepted.
+const HAS_PROBLEMS: u8 = 3;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exits with 3 if there is a problem, and with 1 if no controller can be asked.")]
+pub(crate) struct Options {
+    /// Check only the pods and policies of this namespace, and the controller
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// The controller's Service; by default the one that the chart has made
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    controller: Option<String>,
+}
+
+pub(crate) async fn run(options: Options) -> Result<ExitCode> {
+    let mut overview = Overview::fetch(&api::client().await?, options.controller).await?;
+    if let Some(namespace) = &options.namespace {
+        overview.keep_only(namespace);
+    }
+    let findings = overview.findings();
+    let (text, status) = match findings.is_empty() {
+        true => ("No problem found.".to_owned(), ExitCode::SUCCESS),
+        false => (printable(&findings), HAS_PROBLEMS.into()),
+    };
+    drop(writeln!(std::io::stdout(), "{text}"));
+    Ok(status)
+}
