@@ -7,7 +7,7 @@ import sys
 from drills_lab import MeshLab
 from drills_leaders import postgres_leader, redis_leader
 from drills_manifests import manifests
-from drills_operations import api_requests, api_server_away, controllers_away, issuer, new_root, upgrade
+from drills_operations import api_requests, api_server_away, chart_values, controllers_away, issuer, new_root, upgrade
 from drills_pods import admission, goal, identity, lifecycle, unprotected
 from drills_routes import bad_file, bad_policy, canary, file_routes, gateway, peers, refused_routes, service_policy
 from drills_stores import nats, redis_cluster, sentinel
@@ -32,6 +32,7 @@ LONG = [
     postgres_leader,
     controllers_away,
     upgrade,
+    chart_values,
     api_server_away,
     new_root,
     issuer,

@@ -15,7 +15,7 @@ import gateway_lab
 import images
 from authority import Authority
 from control_plane import run, start, until
-from drills_lab import RELEASE, RESET, MeshLab, Running, outcome, pod, service
+from drills_lab import CHART, RELEASE, RESET, MeshLab, Running, outcome, pod, service
 from drills_routes import BILLING, REFUNDS, at_orders, file_with, open_gateway
 from drills_stores import redis
 from gateway_lab import SYSTEM, manifest, name_of
@@ -178,6 +178,25 @@ def api_server_away(lab: MeshLab) -> None:
         until("the controllers of Kubernetes", lambda: lab.items("EndpointSlice", "shop", "kubernetes.io/service-name=afterwards"))
         lab.becomes("afterwards sidecars learn of new Services", lambda: caller.seen_as("afterwards"), "shop/billing")
         lab.soon("and pods are injected", lambda: all(lab.admit(pod("shop/trial"))[0] for _ in range(5)))
+
+
+def chart_values(lab: MeshLab) -> None:
+    """The controller moves to another port and user, then into the node's network; mode and tracing hold for the whole mesh"""
+    lab.namespace("loose", meshed=False)
+    [server] = lab.start(pod("loose/server", labels={"bellwether/mesh": "true"}))
+    legacy = lab.app("legacy")
+    lab.becomes("control: by default, a pod serves callers without a sidecar", lambda: legacy.seen_as(server.address, port=8080), "plain")
+    lab.undo.callback(lab.upgrade, "--set port=8443,user=65532,hostNetwork=false,replicas=2,mesh.mode=permissive,mesh.tracing=null")
+    lab.upgrade(f"--set port=9443,user=1234,mesh.mode=strict,mesh.tracing.otlp=http://{legacy.address}:8080")
+    lab.becomes("`mesh.mode` reaches a running pod", lambda: legacy.seen_as(server.address, port=8080), RESET)
+    lab.check("so does `mesh.tracing`", f"{legacy.address}:8080" in server.execute("bellwether config show", "bellwether"))
+    users = {item["spec"]["containers"][0]["securityContext"]["runAsUser"] for item in lab.items("Pod", SYSTEM)}
+    lab.equal("the controllers have that user", users, {1234})
+    lab.becomes("they reach each other at the new port", lambda: lab.edges()["problems"], [])
+    run(f"helm upgrade {CHART} --reuse-values --wait --set hostNetwork=true,replicas=1,user=")
+    until("the end of former controllers", lambda: len(lab.items("Pod", SYSTEM)) == 1)
+    lab.soon("in the node's network, it injects", lambda: lab.admit(pod("shop/trial"))[0])
+    lab.equal("and serves a new pod", lab.start(pod("shop/new"))[0].seen_as("orders"), "shop/default")
 
 
 def new_root(lab: MeshLab) -> None:

@@ -46,6 +46,12 @@ replicas: 2
 resources:
   requests: { cpu: 100m, memory: 128Mi }
 podAnnotations: {}
+# At which the API server and all pods reach them. The Service keeps 8443.
+port: 8443
+# For an API server that cannot reach the network of the pods. Each replica then needs a node of its own.
+hostNetwork: false
+# ID of user and group. "" leaves them to the cluster.
+user: 65532
 
 # As in a pod.
 nodeSelector: {}

@@ -60,9 +60,12 @@ pub(crate) struct Options {
     /// Address of this replica, at which pods reach it
     #[arg(long, env = "POD_IP", value_name = "IP")]
     address: IpAddr,
-    /// Port of this replica and of the Service
+    /// Port of the Service
     #[arg(long, default_value_t = 8443)]
     port: u16,
+    /// Port of this replica [default: that of the Service]
+    #[arg(long, value_name = "PORT")]
+    listen_port: Option<u16>,
     /// Run a mesh too: inject sidecars, sign their certificates, and send them their files
     #[arg(long)]
     mesh: bool,
@@ -70,6 +73,13 @@ pub(crate) struct Options {
     admission: admission::Options,
     #[command(flatten)]
     signing: mesh::MeshOptions,
+}
+
+impl Options {
+    /// At which pods and other replicas reach this one.
+    fn replica(&self) -> SocketAddr {
+        SocketAddr::new(self.address, self.listen_port.unwrap_or(self.port))
+    }
 }
 
 /// None for a pod that is gone.
@@ -100,11 +110,7 @@ pub(crate) async fn run(options: Options) -> Result<()> {
         tracing::warn!("the limit of open files stays as it is: {error}");
     }
     let client = api::client().await?;
-    let election = Election::new(
-        &client,
-        &options.name,
-        SocketAddr::new(options.address, options.port),
-    );
+    let election = Election::new(&client, &options.name, options.replica());
     let ended = until_stopped(Box::pin(control(client, &options, &election))).await;
     election.resign().await;
     ended
@@ -115,8 +121,9 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let listener = TcpListener::bind((any, options.port)).await;
-    let listener = listener.context(format_args!("cannot listen on port {}", options.port))?;
+    let port = options.replica().port();
+    let listener = TcpListener::bind((any, port)).await;
+    let listener = listener.context(format_args!("cannot listen on port {port}"))?;
     let authority = authority::load_or_create(&client, &options.name, SERVER_NAME).await?;
     let service = format!("{}.{}.svc", options.name, client.default_namespace());
     let for_webhooks = match options.mesh {

@@ -1,6 +1,8 @@
 {{- $labels := dict "app.kubernetes.io/name" "bellwether-gateway" "app.kubernetes.io/instance" .Release.Name }}
 {{- /* After `helm upgrade --reuse-values` from a chart without a mesh, any of its values can be missing. */}}
 {{- $mesh := .Values.mesh | default dict }}
+{{- $port := .Values.port | default 8443 | int }}
+{{- $user := hasKey .Values "user" | ternary .Values.user 65532 }}
 {{- $resources := deepCopy (.Values.resources | default dict) }}
 {{- if and $mesh.enabled $mesh.controllerMemoryLimit }}
 {{- $resources = merge $resources (dict "limits" (dict "memory" $mesh.controllerMemoryLimit)) }}
@@ -13,7 +15,7 @@ metadata:
 spec:
   selector: {{ toJson $labels }}
   ports:
-    - { name: https, port: 8443 }
+    - { name: https, port: 8443, targetPort: https }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -32,6 +34,10 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
 spec:
   replicas: {{ .Values.replicas }}
+  {{- if .Values.hostNetwork }}
+  # A node has the port only once, so an old pod must go first.
+  strategy: { rollingUpdate: { maxSurge: 0, maxUnavailable: 1 } }
+  {{- end }}
   selector:
     matchLabels: {{ toJson $labels }}
   template:
@@ -46,10 +52,15 @@ spec:
       {{- end }}
       serviceAccountName: {{ quote .Release.Name }}
       enableServiceLinks: false
+      {{- if .Values.hostNetwork }}
+      hostNetwork: true
+      {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
+          # Otherwise the pods that a rollout replaces would count, and the new ones could share a node.
+          matchLabelKeys: [pod-template-hash]
           labelSelector:
             matchLabels: {{ toJson $labels }}
       containers:
@@ -60,6 +71,9 @@ spec:
             - {{ print "--name=" .Release.Name | quote }}
             - {{ print "--controller-name=" .Values.controllerName | quote }}
             - {{ print "--image=" .Values.image | quote }}
+            {{- if ne $port 8443 }}
+            - --listen-port={{ $port }}
+            {{- end }}
             {{- range .Values.imagePullSecrets }}
             - {{ print "--image-pull-secret=" .name | quote }}
             {{- end }}
@@ -98,7 +112,7 @@ spec:
               valueFrom:
                 fieldRef: { fieldPath: status.podIP }
           ports:
-            - { name: https, containerPort: 8443 }
+            - { name: https, containerPort: {{ $port }} }
           readinessProbe:
             httpGet: { scheme: HTTPS, path: /readyz, port: https }
             periodSeconds: 2
@@ -110,8 +124,10 @@ spec:
           resources: {{ toJson $resources }}
           securityContext:
             runAsNonRoot: true
-            runAsUser: 65532
-            runAsGroup: 65532
+            {{- with $user }}
+            runAsUser: {{ int . }}
+            runAsGroup: {{ int . }}
+            {{- end }}
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }

@@ -127,7 +127,7 @@ impl Mesh {
         Ok(Arc::new(Self {
             options: options.signing.clone(),
             name: Name::new(namespace, &options.name),
-            address: SocketAddr::new(options.address, options.port),
+            address: options.replica(),
             view: latest::Sender::default(),
             tickets: Tickets::new(&authority.key),
             reports: Reports::default(),
