@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::api::{self, Reference};
 use crate::gateway::Gateway;
 use crate::kind::{Kind, Name};
-use crate::lookup::{Attachment, Lookup};
+use crate::lookup::{Attachment, Lookup, Remark, RemarkKind};
 use crate::mesh::services::clusters::{self, ClusterFile};
 use crate::objects::{Object, Spec, Topic};
 use crate::status::{Fault, condition};
@@ -120,9 +120,9 @@ pub(crate) enum Port<'a> {
 /// The parent that a route is being translated for.
 pub(crate) struct Scope<'s, 'a> {
     pub(crate) lookup: &'s mut Lookup<'a>,
-    /// A Gateway, or a Service of a mesh.
+    /// A Gateway, or a Service or namespace of a mesh; or a policy that is checked alone.
     pub(crate) parent: &'a Object,
-    /// None for a Service.
+    /// None in a mesh.
     pub(crate) gateway: Option<&'s Gateway<'a>>,
 }
 
@@ -145,6 +145,11 @@ impl<'s, 'a> Scope<'s, 'a> {
 }
 
 impl Scope<'_, '_> {
+    /// False also for a policy that is checked alone, and so may be for a Gateway.
+    pub(crate) fn is_mesh(&self) -> bool {
+        matches!(self.parent.key.kind, Kind::Service | Kind::Namespace)
+    }
+
     /// The cluster for a `backendRef` of a route.
     pub(crate) fn backend(
         &mut self,
@@ -244,6 +249,19 @@ impl<'a> Scope<'_, 'a> {
     pub(crate) fn refuse(&mut self, policy: &Object, fault: &Fault) {
         let refused = condition("Accepted", Some(fault), policy);
         self.lookup.report(policy, &self.parent.key, &[refused]);
+    }
+
+    pub(crate) fn remark(&mut self, policy: &Object, text: String) {
+        self.note(policy, RemarkKind::Advice, text);
+    }
+
+    pub(crate) fn note(&mut self, policy: &Object, kind: RemarkKind, text: String) {
+        self.lookup.notes.remarks.push(Remark {
+            policy: policy.key.clone(),
+            ancestor: self.parent.key.clone(),
+            kind,
+            text,
+        });
     }
 
     /// `tls` of a cluster. Without it the backend must not be used: the alternative would be plain text.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use bellwether_config::units::Cidr;
-use bellwether_discovery::kubernetes::{EndpointSlice, PodSidecar};
+use bellwether_discovery::kubernetes::{EndpointSlice, Pod, PodSidecar};
 use bellwether_net::tls::Sidecar;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -160,12 +160,18 @@ impl Object {
         serde_json::from_str(&self.status).unwrap_or_default()
     }
 
-    /// An entry of a Secret or ConfigMap.
-    pub(crate) fn data(&self, key: &str) -> Option<&str> {
+    /// The content of a Secret or ConfigMap.
+    #[must_use]
+    pub fn entries(&self) -> Option<&BTreeMap<String, String>> {
         match &self.spec {
-            Spec::Data(data) => data.get(key).map(String::as_str),
+            Spec::Data(data) => Some(data),
             _ => None,
         }
+    }
+
+    /// An entry of a Secret or ConfigMap.
+    pub(crate) fn data(&self, key: &str) -> Option<&str> {
+        self.entries()?.get(key).map(String::as_str)
     }
 
     /// Sorts objects as conflicts are decided: the oldest first, then by `namespace/name`.
@@ -265,6 +271,13 @@ fn content(key: &Key, json: &Value) -> Value {
             "internalTrafficPolicy": json["spec"]["internalTrafficPolicy"],
             "addresses": addresses(json),
         }),
+        Kind::BellwetherPolicy if json["spec"].is_object() => {
+            let guards = json["status"]["guarded"].as_array().into_iter().flatten();
+            let readable = guards.filter(|guard| api::Guard::deserialize(*guard).is_ok());
+            let mut spec = json["spec"].clone();
+            spec["guarded"] = readable.cloned().collect();
+            spec
+        }
         _ => json["spec"].clone(),
     };
     remove_nulls(&mut content);
@@ -319,7 +332,7 @@ impl Spec {
             }
             Kind::ReferenceGrant => Self::Grant(read(content, &[], problem)),
             Kind::BackendTlsPolicy | Kind::BellwetherPolicy => {
-                Self::Policy(read(content, &["targetRefs"], problem))
+                Self::Policy(read(content, &["targetRefs", "guarded"], problem))
             }
             Kind::Ingress => Self::Ingress(read(content, &["ingressClassName"], problem)),
             Kind::Service => Self::Service(api::Service {
@@ -371,6 +384,10 @@ impl Topic {
         Self(hash(("sidecar", pod)))
     }
 
+    pub(crate) fn unprotected(namespace: &str) -> Self {
+        Self(hash(("unprotected", namespace)))
+    }
+
     pub(crate) fn nodes() -> Self {
         Self(hash("nodes"))
     }
@@ -415,6 +432,8 @@ pub struct Objects {
     by_subject: HashMap<Key, Vec<Arc<Object>>>,
     /// Of all pods, in a mesh.
     sidecars: BTreeMap<Name, PodSidecar>,
+    /// The pods that some policy might not protect, each with its part in the version of its namespace.
+    unprotected: BTreeMap<Name, (Arc<Pod>, u64)>,
     pub(crate) nodes: Vec<Cidr>,
     pub(crate) versions: Versions,
 }
@@ -422,7 +441,10 @@ pub struct Objects {
 impl Objects {
     /// Adds or replaces an object. False if the translation stays the same, as after a write of status.
     pub fn put(&mut self, object: Object) -> bool {
-        let object = Arc::new(object);
+        self.insert(Arc::new(object))
+    }
+
+    pub(crate) fn insert(&mut self, object: Arc<Object>) -> bool {
         let before = self.get(&object.key).map(|before| before.fingerprint);
         self.remove(&object.key);
         let kind = object.key.kind;
@@ -471,6 +493,32 @@ impl Objects {
         is_first_or_last || self.of(Kind::Gateway).next().is_some()
     }
 
+    /// Notes a pod of a mesh, with its sidecar; none if it is gone. False if the translation stays the same.
+    pub fn set_pod(&mut self, name: &Name, pod: Option<Arc<Pod>>) -> bool {
+        let has_other_sidecar = self.set_sidecar(name.clone(), pod.as_deref().map(Pod::sidecar));
+        let unprotected = pod.filter(|pod| crate::mesh::is_unprotected(pod));
+        let part = unprotected
+            .as_deref()
+            .map_or(0, |pod| hash(json!(pod).to_string()));
+        let before = self.unprotected.remove(name).map_or(0, |(_, part)| part);
+        self.unprotected
+            .extend(unprotected.map(|pod| (name.clone(), (pod, part))));
+        self.versions
+            .add(Topic::unprotected(&name.namespace), part.wrapping_sub(before));
+        has_other_sidecar
+            || (part != before
+                && self
+                    .within(Kind::BellwetherPolicy, &name.namespace)
+                    .next()
+                    .is_some())
+    }
+
+    pub(crate) fn unprotected(&self, namespace: &str) -> impl Iterator<Item = &Pod> {
+        let from = self.unprotected.range(Name::new(namespace, "")..);
+        from.take_while(move |(name, _)| *name.namespace == *namespace)
+            .map(|(_, (pod, _))| &**pod)
+    }
+
     pub(crate) fn sidecar(&self, pod: &Name) -> Option<&PodSidecar> {
         self.sidecars.get(pod)
     }
@@ -507,6 +555,13 @@ impl Objects {
     /// All objects of a kind, by name.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = &Object> {
         self.by_name[kind as usize].values().map(|object| &**object)
+    }
+
+    /// Those in one namespace.
+    pub(crate) fn within(&self, kind: Kind, namespace: &str) -> impl Iterator<Item = &Object> {
+        let from = self.by_name[kind as usize].range(Name::new(namespace, "")..);
+        from.map(|(_, object)| &**object)
+            .take_while(move |object| object.namespace() == namespace)
     }
 
     /// The oldest first.

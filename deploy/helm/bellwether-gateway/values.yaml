@@ -15,6 +15,10 @@ parameters: {}
 mesh:
   # Needs Kubernetes 1.30. Only one installation in a cluster may have it.
   enabled: false
+  # `strict` refuses callers without a certificate. The annotation `bellwether/mode` of a namespace or pod wins.
+  mode: permissive
+  # `telemetry.tracing` of all sidecars, such as { otlp: "http://otel.tracing:4318", sample: 5% }.
+  tracing: {}
   # Of the sidecars. Empty means `image`. The `imagePullSecrets` must also exist in each meshed namespace.
   image: ""
   # Of each sidecar. They are fitted to the pod and to LimitRanges, and annotations override them.
@@ -30,7 +34,7 @@ mesh:
   spiffe:
     volume: {}
     socket: spire-agent.sock
-  # For the sidecars. It is left out if the cluster lacks the definitions of the Prometheus operator.
+  # For the sidecars and the controller. They are left out if the cluster lacks the definitions of the Prometheus operator.
   podMonitor:
     enabled: true
     labels: {}
@@ -42,6 +46,12 @@ replicas: 2
 resources:
   requests: { cpu: 100m, memory: 128Mi }
 podAnnotations: {}
+# At which the API server and all pods reach them. The Service keeps 8443.
+port: 8443
+# For an API server that cannot reach the network of the pods. Each replica then needs a node of its own.
+hostNetwork: false
+# ID of user and group. "" leaves them to the cluster.
+user: 65532
 
 # As in a pod.
 nodeSelector: {}

@@ -6,6 +6,7 @@ mod admission;
 pub(crate) mod api;
 mod authority;
 mod health;
+mod last_good;
 mod lease;
 mod mesh;
 mod nodes;
@@ -20,18 +21,20 @@ mod write;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bellwether_discovery::kubernetes::PodSidecar;
+use bellwether_discovery::kubernetes::Pod;
 use bellwether_translate::workload::PodSettings;
-use bellwether_translate::{Key, Kind, Name, Object, Settings};
+use bellwether_translate::{Key, Kind, Name, Object, Objects, PolicyReview, Settings};
 use kube::core::ApiResource;
 use serde_json::Value;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch as latest};
+use tokio::sync::{mpsc, oneshot, watch as latest};
 use tokio::task::JoinSet;
 
 use self::admission::Admission;
 use self::health::Health;
+use self::last_good::LastGood;
 use self::lease::{Election, Holder};
 use self::pods::Report;
 use self::rounds::Rounds;
@@ -57,9 +60,12 @@ pub(crate) struct Options {
     /// Address of this replica, at which pods reach it
     #[arg(long, env = "POD_IP", value_name = "IP")]
     address: IpAddr,
-    /// Port of this replica and of the Service
+    /// Port of the Service
     #[arg(long, default_value_t = 8443)]
     port: u16,
+    /// Port of this replica [default: that of the Service]
+    #[arg(long, value_name = "PORT")]
+    listen_port: Option<u16>,
     /// Run a mesh too: inject sidecars, sign their certificates, and send them their files
     #[arg(long)]
     mesh: bool,
@@ -68,6 +74,16 @@ pub(crate) struct Options {
     #[command(flatten)]
     signing: mesh::MeshOptions,
 }
+
+impl Options {
+    /// At which pods and other replicas reach this one.
+    fn replica(&self) -> SocketAddr {
+        SocketAddr::new(self.address, self.listen_port.unwrap_or(self.port))
+    }
+}
+
+/// None for a pod that is gone.
+type PodChanges = Vec<(Name, Option<Arc<Pod>>)>;
 
 /// What the loop is told.
 #[expect(clippy::large_enum_variant, reason = "most changes are objects")]
@@ -80,8 +96,10 @@ enum Change {
     Parts(Part, Update<(Name, Value)>),
     /// The addresses of all nodes.
     Nodes(BTreeSet<String>),
-    /// The sidecars of pods that have come, changed or gone. The first has all pods.
-    Sidecars(Vec<(Name, Option<PodSidecar>)>),
+    /// Pods that have come or gone, or whose change may matter to a translation. The first has all pods.
+    Pods(PodChanges),
+    /// Asks for the objects around a policy that is about to be stored.
+    Review(Arc<PolicyReview>, oneshot::Sender<Objects>),
     Report(Report),
     Holder(Holder),
 }
@@ -92,11 +110,7 @@ pub(crate) async fn run(options: Options) -> Result<()> {
         tracing::warn!("the limit of open files stays as it is: {error}");
     }
     let client = api::client().await?;
-    let election = Election::new(
-        &client,
-        &options.name,
-        SocketAddr::new(options.address, options.port),
-    );
+    let election = Election::new(&client, &options.name, options.replica());
     let ended = until_stopped(Box::pin(control(client, &options, &election))).await;
     election.resign().await;
     ended
@@ -107,8 +121,9 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let listener = TcpListener::bind((any, options.port)).await;
-    let listener = listener.context(format_args!("cannot listen on port {}", options.port))?;
+    let port = options.replica().port();
+    let listener = TcpListener::bind((any, port)).await;
+    let listener = listener.context(format_args!("cannot listen on port {port}"))?;
     let authority = authority::load_or_create(&client, &options.name, SERVER_NAME).await?;
     let service = format!("{}.{}.svc", options.name, client.default_namespace());
     let for_webhooks = match options.mesh {
@@ -148,6 +163,7 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
                 &settings.pods,
                 &own.certificate,
                 &client,
+                &changes,
                 &health,
                 &mut tasks,
             )
@@ -162,10 +178,11 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
         mesh.clone(),
     );
     tasks.spawn(Arc::new(server).accept(listener, tls));
-    let mut rounds = Rounds::new(client.clone(), settings, publisher);
+    let last_good = LastGood::load(&client, &options.name).await;
+    let mut rounds = Rounds::new(client.clone(), settings, last_good, publisher);
     if let Some(mesh) = mesh {
         mesh.start(&mut tasks, &client, &changes);
-        rounds.enable_mesh(mesh, options.admission.identity()?);
+        rounds.enable_mesh(mesh, options.admission.identity()?, options.signing.defaults()?);
     }
     tasks.spawn(rounds.run(inbox, Arc::clone(&health)));
 
@@ -179,4 +196,9 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
         () = campaign => Err("the election has ended".to_owned()),
         ended = tasks.join_next() => Err(format!("a task has ended: {ended:?}")),
     }
+}
+
+/// Since 1970.
+fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

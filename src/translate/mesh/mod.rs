@@ -5,17 +5,19 @@ mod file;
 mod identity;
 mod inject;
 pub(crate) mod services;
+mod unprotected;
 
 use std::collections::BTreeMap;
 
 pub use bellwether_discovery::kubernetes::Pod;
 
 pub use self::annotations::INJECTED;
-pub use self::file::{Additions, SidecarFiles};
+pub use self::file::{Additions, Defaults, SidecarFiles};
 pub use self::identity::{IDENTITY_WANTED, Identity};
 pub use self::inject::Injector;
 pub use self::inject::checks::{check_namespace, check_pod, check_workload};
 pub use self::services::Services;
+pub use self::unprotected::is_unprotected;
 use crate::translation::File;
 
 /// By name. Names consist of `a-z`, `0-9`, `-` and `.`, and never come from an object.

@@ -5,6 +5,7 @@
 mod directory;
 mod issuer;
 mod keeper;
+mod policies;
 mod poll;
 mod reports;
 mod sources;
@@ -14,23 +15,23 @@ mod trust;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_discovery::kubernetes::{Entry, EntryKind, Pod};
 use bellwether_translate::Name;
-use bellwether_translate::mesh::{Services, SidecarFiles};
+use bellwether_translate::mesh::{Defaults, Services, SidecarFiles};
 use tokio::sync::{mpsc, watch as latest};
 use tokio::task::JoinSet;
 
 use self::directory::Directory;
+use self::policies::Policies;
 pub(super) use self::reports::REPORTS_PATH;
 use self::reports::Reports;
 pub(super) use self::ticket::Holder as PodIdentity;
 use self::ticket::Tickets;
 use self::trust::Trust;
-use super::Change;
 use super::authority::Authority;
 use super::health::Health;
+use super::{Change, now};
 use crate::Result;
 use crate::client::Connector;
 
@@ -45,6 +46,26 @@ pub(super) struct MeshOptions {
     /// Of the certificates of pods. They are renewed after a third of it
     #[arg(long, default_value_t = 86_400, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(30..=31_536_000))]
     certificate_lifetime: u64,
+    /// Of sidecars whose pod and namespace have no mode
+    #[arg(long, default_value = "permissive", value_name = "MODE", value_parser = ["permissive", "strict"])]
+    mesh_mode: String,
+    /// `telemetry.tracing` of sidecars whose namespace has none
+    #[arg(long, value_name = "JSON", value_parser = super::admission::parse_json, requires = "mesh")]
+    mesh_tracing: Option<serde_json::Value>,
+}
+
+impl MeshOptions {
+    pub(super) fn defaults(&self) -> Result<Defaults> {
+        let defaults = match self.mesh_mode.as_str() {
+            "strict" => Defaults::default().strict(),
+            _ => Defaults::default(),
+        };
+        let Some(tracing) = &self.mesh_tracing else {
+            return Ok(defaults);
+        };
+        let traced = defaults.with_tracing(tracing);
+        traced.map_err(|error| format!("--mesh-tracing: {error}"))
+    }
 }
 
 fn trust_domain(text: &str) -> Result<String> {
@@ -70,6 +91,14 @@ struct View {
     issuer_problem: Option<String>,
 }
 
+impl View {
+    fn lacks_sidecar(&self, pod: &Pod) -> bool {
+        self.translated
+            .as_ref()
+            .is_some_and(|translated| translated.files.lacks_sidecar(pod))
+    }
+}
+
 struct Translated {
     services: Arc<Services>,
     files: Arc<SidecarFiles>,
@@ -83,6 +112,7 @@ pub(super) struct Mesh {
     view: latest::Sender<View>,
     tickets: Tickets,
     reports: Reports,
+    pub(super) policies: Policies,
     replicas: Connector,
     health: Arc<Health>,
 }
@@ -97,10 +127,11 @@ impl Mesh {
         Ok(Arc::new(Self {
             options: options.signing.clone(),
             name: Name::new(namespace, &options.name),
-            address: SocketAddr::new(options.address, options.port),
+            address: options.replica(),
             view: latest::Sender::default(),
             tickets: Tickets::new(&authority.key),
             reports: Reports::default(),
+            policies: Policies::default(),
             replicas: Connector::new(&authority.certificate)?,
             health: Arc::clone(health),
         }))
@@ -147,9 +178,4 @@ impl Mesh {
             view.translated = Some(Arc::new(Translated { services, files }));
         });
     }
-}
-
-/// Since 1970.
-fn now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -4,6 +4,7 @@
 //! good ones in use, and if there are none, the pods of that namespace get no files.
 
 mod additions;
+mod defaults;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,13 +13,14 @@ use bellwether_config::check::is_plain_text_pattern;
 use serde_json::json;
 
 pub use self::additions::Additions;
+pub use self::defaults::Defaults;
 use super::annotations::{self, LABEL, MODE, PLAIN_TEXT};
 use super::{Files, Identity, Pod};
 use crate::api::Labels;
 use crate::kind::{Kind, Name};
 use crate::objects::{Object, Objects};
 use crate::translation::{Event, File, ROOT_FILE, Translation};
-use crate::yaml::entry;
+use crate::yaml::{entry, keys};
 
 /// Name of the ConfigMap with the additions, in each namespace.
 pub(super) const CONFIG_MAP: &str = "bellwether";
@@ -28,12 +30,14 @@ const ROUTES_FILE: &str = "routes.yaml";
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SidecarFiles {
     identity: Identity,
+    defaults: Defaults,
     namespaces: BTreeMap<Arc<str>, Namespace>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Namespace {
     annotations: Labels,
+    is_labelled: bool,
     /// It has the label, or a pod with a sidecar. Elsewhere the ConfigMap may be that of another proxy.
     is_meshed: bool,
     config_map: Option<Arc<ConfigMap>>,
@@ -76,6 +80,7 @@ impl SidecarFiles {
     pub(crate) fn update(
         known: &mut Arc<Self>,
         identity: &Identity,
+        defaults: &Defaults,
         objects: &Objects,
         translation: &mut Translation,
     ) {
@@ -87,10 +92,11 @@ impl SidecarFiles {
                 .namespaces
                 .get(name)
                 .and_then(|before| before.config_map.as_ref());
+            let is_labelled = object.data(LABEL).is_some_and(|label| label != "false");
             let namespace = Namespace {
                 annotations: object.annotations.clone(),
-                is_meshed: object.data(LABEL).is_some_and(|label| label != "false")
-                    || objects.has_sidecars(name),
+                is_labelled,
+                is_meshed: is_labelled || objects.has_sidecars(name),
                 config_map: objects.get(&key).map(|found| ConfigMap::read(found, before)),
             };
             // The webhook has refused these, unless they are older or it was away.
@@ -116,6 +122,7 @@ impl SidecarFiles {
         }
         let next = Self {
             identity: identity.clone(),
+            defaults: defaults.clone(),
             namespaces,
         };
         if **known != next {
@@ -129,6 +136,24 @@ impl SidecarFiles {
         self.namespaces
             .get(namespace)
             .is_some_and(|namespace| namespace.is_meshed)
+    }
+
+    /// True for a ready pod without a sidecar that would get one if it were created now.
+    #[must_use]
+    pub fn lacks_sidecar(&self, pod: &Pod) -> bool {
+        let is_wanted = match pod.label(LABEL) {
+            Some(label) => label != "false",
+            None => self
+                .namespaces
+                .get(pod.namespace())
+                .is_some_and(|namespace| namespace.is_labelled),
+        };
+        // A pod in the network of its node has no addresses.
+        is_wanted
+            && pod.is_ready()
+            && !pod.has_sidecar()
+            && super::is_unprotected(pod)
+            && !pod.addresses().is_empty()
     }
 
     pub(super) fn annotation(&self, namespace: &str, key: &str) -> Option<&str> {
@@ -156,7 +181,8 @@ impl SidecarFiles {
         let annotation = |key| pod.annotation(key).or_else(|| self.annotation(name, key));
         let mut mesh = additions.mesh.clone();
         mesh["namespace"] = name.into();
-        if let Some(mode) = annotation(MODE) {
+        let usual = (self.defaults.is_strict && !additions.has_mode).then_some("strict");
+        if let Some(mode) = annotation(MODE).or(usual) {
             mesh["mode"] = if mode == "permissive" { mode } else { "strict" }.into();
         }
         if let Some(names) = annotation(PLAIN_TEXT) {
@@ -164,9 +190,14 @@ impl SidecarFiles {
                 .filter(|name| is_plain_text_pattern(name))
                 .collect();
         }
+        let mut telemetry = keys(additions.telemetry.clone());
+        if let Some(tracing) = &self.defaults.tracing {
+            telemetry.entry("tracing").or_insert_with(|| tracing.clone());
+        }
         let root = [
             entry("mesh", &mesh),
             entry("identity", &self.identity.block()),
+            entry("telemetry", &telemetry.into()),
             additions.settings.clone(),
             entry("include", &json!(["rules-*.yaml", ROUTES_FILE, "service-*.yaml"])),
         ];
