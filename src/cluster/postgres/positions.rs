@@ -69,6 +69,15 @@ struct State {
     is_failing: bool,
 }
 
+impl Questions {
+    /// Gives the task that asks the settings of a later snapshot. The worker that has started it may never come again.
+    fn follow(&self, cluster: &Arc<Cluster>, index: usize) {
+        if let Some(server) = &mut self.state.lock().server {
+            *server = (Arc::clone(cluster), index);
+        }
+    }
+}
+
 impl PositionSource {
     /// That of an endpoint. It connects when it is first asked.
     #[must_use]
@@ -84,8 +93,7 @@ impl PositionSource {
             if let Some(known) = own.get(&key) {
                 if known.server.borrow().0.as_ptr() != Arc::as_ptr(cluster) {
                     known.server.replace((Arc::downgrade(cluster), index));
-                    (known.questions.state.lock().server.iter_mut())
-                        .for_each(|server| *server = (Arc::clone(cluster), index));
+                    known.questions.follow(cluster, index);
                 }
                 return Rc::clone(known);
             }
@@ -100,6 +108,8 @@ impl PositionSource {
                 })
             });
             all.insert(key, Arc::downgrade(&questions));
+            drop(all);
+            questions.follow(cluster, index);
             Rc::clone(own.entry(key).or_insert(Rc::new(Self {
                 questions,
                 server: RefCell::new((Arc::downgrade(cluster), index)),
@@ -200,15 +210,16 @@ impl Asker {
         };
         while let Some(((cluster, index), is_wanted, is_behind)) = look() {
             let idle = wheel.recent().since(used);
-            if let Some(connection) =
-                connection.take_if(|_| cluster.is_shutting_down(index) || (idle >= IDLE && !is_wanted))
-            {
+            // As the primary it gets a connection of its own.
+            let is_promoted = || !questions.is_primary && cluster.primary(wheel.recent()) == Some(index);
+            let is_over = !is_wanted && (idle >= IDLE || is_promoted());
+            if let Some(connection) = connection.take_if(|_| cluster.is_shutting_down(index) || is_over) {
                 connection.close().await;
                 continue;
             }
             if is_wanted {
                 used = wheel.now();
-            } else if idle >= IDLE {
+            } else if is_over {
                 return;
             } else {
                 let pause = match is_behind {

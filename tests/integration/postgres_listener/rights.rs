@@ -8,7 +8,9 @@ use std::process::{Command, Stdio};
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::logins::{ROLES, psql_at};
-use super::{FOR_REPLICA, FRESH, PAUSE, RESUME, config, pair, reach_replica, reads, session, status_has};
+use super::{
+    Client, FOR_REPLICA, FRESH, PAUSE, RESUME, config, pair, reach_replica, reads, session, status_has,
+};
 use crate::support::proxy::proxy;
 use crate::support::{background, eventually, eventually_async};
 
@@ -154,4 +156,26 @@ async fn sessions_outlast_a_new_password() {
     assert_eq!(ask("select txid_current() > 0"), "t");
     drop(input);
     assert!(psql.wait().unwrap().success());
+}
+
+#[tokio::test]
+async fn a_new_password_of_the_proxy_is_used_whichever_worker_reads_next() {
+    let (primary, replica) = pair(None, "").await;
+    let before = config([&primary, &replica], FRESH) + "runtime: { worker_threads: 2 }\n";
+    let proxy = proxy(&before).await;
+    let first = Client::new(proxy.web()).await;
+    reach_replica(&proxy, &first).await;
+
+    primary.sql("alter role bellwether password 'other'");
+    for server in [&primary, &replica] {
+        let verifier = "select rolpassword from pg_authid where rolname = 'bellwether'";
+        eventually("it has the password", || {
+            server.sql(verifier) == primary.sql(verifier)
+        })
+        .await;
+        server.sql("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'bellwether'");
+    }
+    proxy.reload(&before.replace("secret", "other")).await;
+    // The first session stays, so this one gets the other worker.
+    reach_replica(&proxy, &Client::new(proxy.web()).await).await;
 }
