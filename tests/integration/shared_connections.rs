@@ -241,19 +241,19 @@ async fn begin(client: &mut H2, path: &str) -> (usize, impl Sized + use<>) {
 #[tokio::test]
 async fn requests_meet_on_a_connection_that_tls_has_chosen_only_when_there_are_many() {
     for (cluster, expected) in [
-        ("", vec![2; 32]),
-        ("    protocol: http2\n", vec![64]),
+        ("", vec![2; 128]),
+        ("    protocol: http2\n", vec![100, 100, 56]),
         (
             "    connection_pool: { max_connections_per_endpoint: 4 }\n",
-            vec![64],
+            vec![100, 100, 56],
         ),
     ] {
         let proxy = one_worker(cluster).await;
-        let mut client = H2::connect(proxy.web()).await;
+        let mut clients = join_all((0..4).map(|_| H2::connect(proxy.web()))).await;
         let mut streams = vec![0; expected.len()];
         let mut open = Vec::new();
-        for _ in 0..64 {
-            let (number, stream) = begin(&mut client, "/open").await;
+        for turn in 0..256 {
+            let (number, stream) = begin(&mut clients[turn % 4], "/open").await;
             streams[number] += 1;
             open.push(stream);
         }

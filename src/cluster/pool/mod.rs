@@ -42,8 +42,6 @@ use bellwether_telemetry::{CloseReason, ConnectResult, ConnectionState, WorkerId
 use bellwether_wire::{Toolbox, http1, http2};
 
 const SWEEP: Duration = Duration::from_millis(250);
-/// Number of HTTP/2 connections up to which a pool opens another although one has room.
-const MOST_APART: usize = 32;
 
 /// All pools of one worker.
 #[derive(Debug, Clone)]

@@ -17,7 +17,7 @@ use bellwether_telemetry::{CloseReason, ConnectionState, WorkerId};
 use bellwether_wire::http2::client::Http2Connection;
 use parking_lot::Mutex;
 
-use super::{MOST_APART, OpenConnection, Pool, PooledConnection, SWEEP, Sharing, spare};
+use super::{OpenConnection, Pool, PooledConnection, SWEEP, Sharing, spare};
 use crate::connect::EndpointTrust;
 use crate::{Cluster, EndpointState};
 
@@ -28,6 +28,8 @@ const TEST_AGAIN: Duration = Duration::from_secs(10);
 /// Number of open streams and recent cancels at which further requests get another connection.
 const MOST_CANCELS: usize = 100;
 const CANCELS_COUNT_FOR: Duration = Duration::from_secs(30);
+/// Number of connections from which a pool that spreads shares them. Each costs memory, and time in the search for a free one.
+const MOST_APART: usize = 128;
 /// Requests on a connection of a pool that spreads, unless a number is written. Servers expect no more, because nginx sends no more.
 const MOST_EXCHANGES: u32 = 1000;
 
@@ -180,7 +182,10 @@ impl Pool {
             true => MOST_EXCHANGES,
             false => u32::MAX,
         };
-        Multiplexed::new(connection, guard, most_exchanges, self.owner.tools.wheel.recent())
+        let mut entry = Multiplexed::new(connection, guard, most_exchanges, self.owner.tools.wheel.recent());
+        // Those of a burst do not stay.
+        entry.is_spare = self.spreads && self.multiplexed.len() >= spare::MOST;
+        entry
     }
 
     /// True while a request gets a connection for itself.

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use bellwether_net::PeerInfo;
 
-use super::{MOST_APART, Pool, PooledConnection};
+use super::{Pool, PooledConnection};
 use crate::connect::Opened;
 use crate::{Cluster, Endpoint};
 
 /// Time for which a window must stay full.
 const STALL: Duration = Duration::from_millis(250);
+/// Number of connections up to which a pool opens spare ones.
+pub(super) const MOST: usize = 32;
 /// Time limit for opening one, and the pause after a failure.
 const OPENING: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_secs(5);
@@ -32,7 +34,7 @@ impl Pool {
         let limit = cluster.settings.max_connections.unwrap_or(u32::MAX);
         let mut turn = None;
         while self.endpoint.connections.open() < limit
-            && self.multiplexed.len() < MOST_APART
+            && self.multiplexed.len() < MOST
             && wheel.now() >= self.next_spare.get()
             && let Some(PooledConnection::Http2(best, _)) = self.take_stream()
             && let Some(since) = best.blocked_since(wheel.now())
