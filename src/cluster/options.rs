@@ -15,6 +15,7 @@ use crate::probe::Step;
 /// Further settings of a cluster. A new key gets a field here.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct ClusterOptions {
     /// Keys that displace an automatic rule.
     pub written: WrittenKeys,

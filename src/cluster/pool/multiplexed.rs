@@ -283,7 +283,7 @@ impl Pool {
         };
         let limit = self.retention.get().max_requests;
         self.multiplexed.with(|list| {
-            list.retain_mut(|entry| stays(entry) && entry.is_usable(limit, self.spent_at(), now))
+            list.retain_mut(|entry| stays(entry) && entry.is_usable(limit, self.spent_at(), now));
         });
     }
 }
