@@ -29,6 +29,8 @@ pub(super) struct Opening {
     chose_http1: AtomicBool,
     /// Number of connections that could not be opened; wraps.
     failures: AtomicU32,
+    /// Has a clone for each connection that is being opened for one request, also if that has taken another.
+    pub(super) under_way: Arc<()>,
     /// Requests that would take a connection that comes back before their own is open.
     pub(super) racing: Queue,
 }
@@ -118,7 +120,9 @@ impl Pool {
     ) -> Result<PooledConnection, ConnectError> {
         let (mut done, opened) = oneshot::channel();
         let (pool, cluster, client) = (Rc::clone(self), Arc::clone(cluster), client.cloned());
+        let under_way = Arc::clone(&self.opening.under_way);
         let opening = async move {
+            let _under_way = under_way;
             let wheel = &pool.owner.tools.wheel;
             let unwanted = async {
                 done.closed().await;

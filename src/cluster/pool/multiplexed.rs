@@ -190,7 +190,7 @@ impl Pool {
 
     /// True while a request gets a connection for itself.
     pub(super) fn keeps_apart(&self) -> bool {
-        self.spreads && self.multiplexed.len() + self.opening.racing.len() < MOST_APART
+        self.spreads && self.multiplexed.len() + (Arc::strong_count(&self.opening.under_way) - 1) < MOST_APART
     }
 
     /// Number of recent cancels with which a connection without streams is closed.
