@@ -50,6 +50,7 @@ const PATHS: &[&str] = &[
     "POST /api/v1/leaders/{cluster}/move",
     "POST /api/v1/leaders/{cluster}/accept-epoch",
     "GET /api/v1/sessions",
+    "POST /api/v1/sessions/end",
     "GET /api/v1/transactions",
     "GET /api/v1/transactions/{id}",
     "POST /api/v1/transactions/{id}/{command}",

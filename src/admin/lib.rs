@@ -102,6 +102,7 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/leaders", get(leaders::list))
         .route("/leaders/{cluster}", get(leaders::leader))
         .route("/sessions", get(sessions::list))
+        .route("/sessions/end", post(sessions::end))
         .route("/fleet", get(fleet::show))
         .route("/fleet/replace", post(fleet::replace))
         .merge(replication_routes())

@@ -14,19 +14,20 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use super::content::{LimitedContent, read};
 use super::context::AdminContext;
 use super::leaders::hear_all;
-use super::problem;
+use super::problem::{self, Problem};
 use bellwether_cluster::Cluster;
 use bellwether_cluster::group::Group;
-use bellwether_cluster::postgres::{Census, SessionView};
+use bellwether_cluster::postgres::{Census, SessionView, foreign_cancels};
 
 /// Time limit for sessions to settle. One that has not is listed with its bond.
 const SETTLING: Duration = Duration::from_secs(10);
 /// Time after which the previous process counts as gone.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Order {
     /// Pause all writes, for at most this time.
@@ -40,6 +41,10 @@ pub(super) enum Order {
     /// Find the present primary, and let sessions listen there.
     PrepareToResume,
     List,
+    /// End those of this role.
+    End(String),
+    /// Cancel the statement of the one with this key.
+    Cancel(Vec<u8>),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -47,15 +52,16 @@ pub(super) enum Order {
 pub(super) struct Reply {
     pub(super) census: Census,
     pub(super) sessions: Vec<SessionView>,
+    has_cancelled: bool,
 }
 
 /// The connection to the previous process, while that runs.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Predecessor(Arc<tokio::sync::Mutex<Option<BufReader<UnixStream>>>>);
 
 impl Predecessor {
     /// The exchange is a task of its own, because a request that is dropped would leave its reply to the next.
-    async fn ask(&self, cluster: Option<&str>, order: Order) -> Option<Reply> {
+    async fn ask(&self, cluster: Option<&str>, order: &Order) -> Option<Reply> {
         let mut link = Arc::clone(&self.0).lock_owned().await;
         let mut socket = link.take()?;
         let question = json!([cluster, order]).to_string() + "\n";
@@ -76,11 +82,19 @@ fn opened(socket: StdUnixStream) -> std::io::Result<BufReader<UnixStream>> {
     UnixStream::from_std(socket).map(BufReader::new)
 }
 
-/// Passes pauses on to the process that this one has replaced, and lists its sessions too.
+/// Passes pauses and cancels on to the process that this one has replaced, and lists its sessions too.
 pub fn follow_predecessor(context: &AdminContext, socket: StdUnixStream) {
     if let Ok(mut link) = context.kept.predecessor.0.try_lock() {
         *link = opened(socket).ok();
     }
+    let (predecessor, mut cancels) = (context.kept.predecessor.clone(), foreign_cancels());
+    tokio::spawn(async move {
+        while let Some((key, found)) = cancels.recv().await
+            && let Some(reply) = predecessor.ask(None, &Order::Cancel(key)).await
+        {
+            _ = found.send(reply.has_cancelled);
+        }
+    });
 }
 
 /// Serves the other end of [`follow_predecessor`], until that is closed.
@@ -110,26 +124,33 @@ pub(super) async fn give(context: &AdminContext, name: Option<&str>, order: Orde
             .iter()
             .filter(|cluster| name.is_none_or(|name| *cluster.name == *name))
         {
-            execute(context, cluster, order, &mut reply).await;
+            execute(context, cluster, &order, &mut reply).await;
         }
         reply
     };
-    let (mut reply, there) = tokio::join!(here, context.kept.predecessor.ask(name, order));
+    let (mut reply, there) = tokio::join!(here, context.kept.predecessor.ask(name, &order));
     if let Some(there) = there {
         reply.census += there.census;
+        reply.has_cancelled |= there.has_cancelled;
         reply.sessions.extend(there.sessions);
     }
     reply
 }
 
-async fn execute(context: &AdminContext, cluster: &Cluster, order: Order, reply: &mut Reply) {
+async fn execute(context: &AdminContext, cluster: &Cluster, order: &Order, reply: &mut Reply) {
     let now = context.clock.now();
     match (order, &cluster.leadership) {
         (Order::List, _) => reply.sessions.extend(cluster.session_views()),
         (Order::Count, _) => reply.census += cluster.census(),
+        (Order::End(role), _) => reply.sessions.extend(cluster.end_sessions(role).await),
+        (Order::Cancel(key), _) => {
+            reply.has_cancelled |= timeout(SETTLING, cluster.cancel_session(key))
+                .await
+                .unwrap_or(true)
+        }
         (_, None) => {}
         (Order::HoldAll(most), Some(leadership)) => {
-            (leadership.hold.iter()).for_each(|limits| leadership.group.queue.pause(limits, most, now));
+            (leadership.hold.iter()).for_each(|limits| leadership.group.queue.pause(limits, *most, now));
             cluster.hold_transactions(false);
         }
         (Order::HoldTransactions | Order::Release, Some(leadership)) => {
@@ -178,4 +199,39 @@ pub(super) async fn list(State(context): State<Arc<AdminContext>>) -> Response {
         (&one.cluster, &one.role, &one.client).cmp(&(&other.cluster, &other.role, &other.client))
     });
     problem::ok(&json!({ "sessions": sessions }))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Ending {
+    role: String,
+    cluster: Option<String>,
+}
+
+pub(super) async fn end(
+    State(context): State<Arc<AdminContext>>,
+    body: LimitedContent,
+) -> Result<Response, Problem> {
+    let Ending { role, cluster } = read(&body)?;
+    if role.is_empty() {
+        return Err(Problem::new(400, "name the `role` whose sessions are to end"));
+    }
+    if let Some(name) = cluster
+        .as_ref()
+        .filter(|name| context.cell.load().cluster_named(name).is_none())
+    {
+        return Err(Problem::new(
+            404,
+            format!("there is no cluster `{}`", name.escape_default()),
+        ));
+    }
+    let sessions = give(&context, cluster.as_deref(), Order::End(role.clone()))
+        .await
+        .sessions;
+    tracing::info!(
+        role,
+        sessions = sessions.len(),
+        "an operator has ended sessions of PostgreSQL"
+    );
+    Ok(problem::ok(&json!({ "sessions": sessions })))
 }

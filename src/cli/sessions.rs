@@ -8,12 +8,13 @@ use serde_json::Value;
 use super::client::{self, AdminArgs};
 
 /// Headings, and the fields of the admin API.
-const COLUMNS: [(&str, &str); 7] = [
+const COLUMNS: [(&str, &str); 8] = [
     ("CLIENT", "client"),
     ("ROLE", "role"),
     ("DATABASE", "database"),
     ("APPLICATION", "application"),
     ("MEMBER", "member"),
+    ("PROCESS", "process"),
     ("REPLICA", "replica"),
     ("STATE", "state"),
 ];
@@ -23,6 +24,9 @@ const COLUMNS: [(&str, &str); 7] = [
 pub(crate) struct SessionsArgs {
     /// Name of the cluster; all by default
     cluster: Option<String>,
+    /// End the sessions of this role, and list those
+    #[arg(long, value_name = "ROLE")]
+    end: Option<String>,
     /// Format of the output
     #[arg(short, long, default_value = "text", value_parser = ["text", "json"])]
     output: String,
@@ -32,7 +36,14 @@ pub(crate) struct SessionsArgs {
 
 pub(crate) fn run(args: &SessionsArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
-        let mut answer = client.get("/api/v1/sessions").await?.done()?;
+        let mut answer = match &args.end {
+            Some(role) => {
+                let order = serde_json::json!({ "role": role, "cluster": args.cluster });
+                client.send("POST", "/api/v1/sessions/end", Some(&order)).await?
+            }
+            None => client.get("/api/v1/sessions").await?,
+        }
+        .done()?;
         if let Some(cluster) = &args.cluster {
             // Refuses a name that no cluster has.
             client
@@ -46,6 +57,7 @@ pub(crate) fn run(args: &SessionsArgs) -> ExitCode {
             &match answer["sessions"].as_array().filter(|all| !all.is_empty()) {
                 _ if args.output == "json" => format!("{answer:#}\n"),
                 Some(all) => table(all, "bond"),
+                None if args.end.is_some() => "this role has no sessions\n".to_owned(),
                 None => "there are no sessions of PostgreSQL\n".to_owned(),
             },
         ))
@@ -55,13 +67,10 @@ pub(crate) fn run(args: &SessionsArgs) -> ExitCode {
 /// A line for each session, with one of its bonds at the end. Names come from clients, so they are escaped.
 pub(crate) fn table(sessions: &[Value], bond: &str) -> String {
     let columns: Vec<_> = COLUMNS.into_iter().chain([("BOND", bond)]).collect();
-    let cell = |value: &Value| {
-        value
-            .as_str()
-            .filter(|text| !text.is_empty())
-            .unwrap_or("-")
-            .escape_debug()
-            .to_string()
+    let cell = |value: &Value| match value {
+        Value::String(text) if !text.is_empty() => text.escape_debug().to_string(),
+        Value::Number(number) => number.to_string(),
+        _ => "-".to_owned(),
     };
     let mut rows = vec![
         columns

@@ -9,7 +9,7 @@ use bellwether_config::policy::OnLost;
 use bellwether_config::postgres::ListenerPostgres;
 use bellwether_config::units::Cidr;
 use bellwether_snapshot::edge::AllowedNetworks;
-use bellwether_snapshot::postgres::{CapturedPostgres, Postgres};
+use bellwether_snapshot::postgres::{CapturedPostgres, PoolSettings, Postgres};
 use bellwether_snapshot::{LeaderTerms, OnLeaderChange, Tcp, TcpTarget};
 
 /// Each session is a connection that writes. The policy chooses among the replicas for its reads.
@@ -20,6 +20,9 @@ pub(super) fn connections(
 ) -> Option<Tcp> {
     let metrics = cx.registry.recorder().tcp(name);
     metrics.show_postgres();
+    if written.later().pool.value.is_some() {
+        metrics.show_postgres_pool();
+    }
     let consistency = &written.consistency;
     Some(Tcp {
         target: TcpTarget::Cluster(cx.cluster(&written.cluster)?),
@@ -56,6 +59,11 @@ pub(super) fn sessions(written: &ListenerPostgres, cx: &CompileContext<'_>) -> P
         .map(|(role, allowed)| (role.value.clone(), networks(allowed)))
         .collect();
     settings.trust = (written.later().trust.as_ref()).map(|trusted| allow::networks(Some(trusted)));
+    settings.pool = written.later().pool.value.as_ref().map(|written| {
+        let mut pool = PoolSettings::default();
+        (pool.size, pool.wait) = (written.size.value as usize, written.wait.value);
+        pool
+    });
     settings
 }
 

@@ -53,6 +53,16 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
         .value
         .as_ref()
         .and_then(|_| super::mesh::service_defaults(config, out));
+    let pooled: Vec<_> = (config.postgres_listeners())
+        .filter_map(|(_, postgres)| {
+            postgres
+                .later()
+                .pool
+                .value
+                .as_ref()
+                .map(|_| &postgres.cluster.value)
+        })
+        .collect();
     let clusters = config.clusters.iter().map(|(name, cluster)| {
         let defaults = match cluster.service {
             Some(_) => of_services.as_ref(),
@@ -70,6 +80,16 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
         }
         let outlasts_patroni = merged.preset() == Some(super::leader::Preset::Patroni);
         complete_hold(&mut merged, outlasts_patroni);
+        // A pool is there for thousands of sessions, and one that waits takes no more room than an idle one.
+        if pooled.contains(&&name.value)
+            && let Some(hold) = merged
+                .leader
+                .value
+                .as_mut()
+                .and_then(|leader| std::sync::Arc::make_mut(leader).hold.value.as_mut())
+        {
+            unless_written(&mut hold.max_requests, 1_000_000);
+        }
         (name.clone(), merged)
     });
     let clusters: Vec<_> = clusters.collect();

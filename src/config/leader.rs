@@ -176,7 +176,7 @@ object! {
         /// longest wait
         max_wait: Sp<Duration> = "10s" as "10s; 1m with patroni";
         /// number of waiting requests
-        max_requests: Sp<u32> = "1000" in (1, 1_000_000);
+        max_requests: Sp<u32> = "1000" as "1000; 1000000 with `postgres.pool`" in (1, 1_000_000);
         /// size of what is kept of all waiting bodies together
         max_bytes: Sp<Size> = "16MiB";
         /// larger bodies are refused. Without it any body waits: the proxy keeps up to 64 KiB, and the rest stays with the client

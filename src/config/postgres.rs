@@ -29,6 +29,18 @@ object! {
         allow_roles: Option<Sp<Map<AllowList<Cidr>>>> = none;
         /// addresses that need no password where the server asks for none, besides the proxy's own
         trust: Option<Sp<Many<Cidr>>> = none;
+        /// lets idle sessions lend their connections
+        pool: Sp<Option<PostgresPool>> = "off";
+    }
+}
+
+object! {
+    /// Connections that sessions share. A bare number is `size`.
+    PostgresPool = "listener.postgres.pool", short size, #[non_exhaustive] {
+        /// connections for one role and database at each member, over all workers; bound sessions have their own
+        size: Sp<u32> = req in (1, 10_000);
+        /// longest wait of a transaction for one of them
+        wait: Sp<Duration> = "30s";
     }
 }
 

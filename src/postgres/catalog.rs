@@ -50,6 +50,7 @@ pub struct Catalog {
     pub(crate) settings: BTreeSet<Name>,
     /// Settings for which a role or the database has a default. Logins at different times may differ in them.
     pub(crate) defaults: BTreeSet<Name>,
+    logins: u64,
     /// Equal for equal content.
     pub(crate) version: u64,
 }
@@ -82,6 +83,7 @@ impl Catalog {
                 "default" => catalog.defaults.extend(
                     (code.split_terminator(' ').take(MAX_SETTINGS)).map(|name| name.as_bytes().into()),
                 ),
+                "logins" => catalog.logins = hash,
                 "fixed" | "version" => {}
                 _ => {
                     for name in sql::names(code) {
@@ -113,6 +115,12 @@ impl Catalog {
             }
         }
         catalog
+    }
+
+    /// Changes when a login would get other defaults from its role or database.
+    #[must_use]
+    pub const fn logins(&self) -> u64 {
+        self.logins
     }
 
     /// Effects of a definition, and those of a write to it.

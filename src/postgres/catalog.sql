@@ -67,5 +67,7 @@ union all select 'default', '', '', coalesce(string_agg(distinct lower(name), ' 
 from pg_db_role_setting, unnest(setconfig) entry join pg_settings on lower(name) = lower(split_part(entry, '=', 1))
 where setdatabase in (0, (select oid from pg_database where datname = current_database()))
     and context = 'user' and name not like 'transaction\_%'
+union all select 'logins', md5(coalesce(string_agg(s::text, ' ' order by setdatabase, setrole), '')), '', ''
+from pg_db_role_setting s where setdatabase in (0, (select oid from pg_database where datname = current_database()))
 -- Gives the catalog another version when the server's settings may have changed.
 union all select 'version', pg_conf_load_time()::text, '', ''

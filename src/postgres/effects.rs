@@ -59,6 +59,8 @@ pub(crate) const BEGINS: Effects = 1 << 28;
 // Its comment asks for a server.
 pub(crate) const WANTS_PRIMARY: Effects = 1 << 29;
 pub(crate) const WANTS_REPLICA: Effects = 1 << 30;
+/// Sees the prepared statements of its session.
+pub(crate) const LISTS: Effects = 1 << 31;
 
 /// May do anything to its session.
 pub(crate) const HIDDEN: Effects = PARTS | HIDES | UNSYNCS | WRITES;

@@ -6,12 +6,16 @@ mod catalog;
 mod effects;
 pub mod frame;
 pub mod password;
+mod pool;
 mod report;
 mod session;
 mod sql;
 pub mod startup;
 
 pub use catalog::Catalog;
+pub use pool::{Grant, Pool, Wish};
 pub use report::Report;
-pub use session::{Conditions, Greeting, Hindrance, Loss, News, Peer, Role, Session, Step};
+pub use session::{
+    Backend, Bond, Conditions, Demand, Greeting, Hindrance, Loss, News, Offer, Peer, Role, Session, Step,
+};
 pub use sql::{Obstacle, Verdict, judge};

@@ -70,13 +70,39 @@ impl Startup {
         &self.0
     }
 
+    fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let mut rest = &self.0[8..];
+        std::iter::from_fn(move || {
+            Some((text(&mut rest), text(&mut rest))).filter(|(key, _)| !key.is_empty())
+        })
+    }
+
+    /// The same without `application_name`, and in one order: some drivers write their parameters in any.
+    #[must_use]
+    pub fn anonymous(&self) -> Self {
+        let mut pairs: Vec<_> = self
+            .pairs()
+            .filter(|(key, _)| *key != b"application_name")
+            .collect();
+        // The last of equal settings counts, and this keeps their order.
+        pairs.sort_by_cached_key(|(key, _)| key.to_ascii_lowercase());
+        let mut packet = self.0[..8].to_vec();
+        for (key, value) in pairs {
+            packet.extend([key, &[0], value, &[0]].concat());
+        }
+        packet.push(0);
+        let length = packet.len() as u32;
+        packet[..4].copy_from_slice(&length.to_be_bytes());
+        Self(packet.into())
+    }
+
     /// A name as the server reads it: the last one counts.
     fn name(&self, wanted: &[u8]) -> &[u8] {
-        let mut rest = &self.0[8..];
-        let pairs = std::iter::from_fn(|| {
-            Some((text(&mut rest), text(&mut rest))).filter(|(key, _)| !key.is_empty())
-        });
-        let (_, value) = pairs.filter(|(key, _)| *key == wanted).last().unwrap_or_default();
+        let (_, value) = self
+            .pairs()
+            .filter(|(key, _)| *key == wanted)
+            .last()
+            .unwrap_or_default();
         &value[..value.len().min(MAX_NAME)]
     }
 

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::edge::AllowedNetworks;
 use super::{Listener, Tcp};
@@ -23,6 +24,18 @@ pub struct Postgres {
     pub roles: HashMap<String, AllowedNetworks>,
     /// Addresses that need no password where the server asks for none.
     pub trust: Option<AllowedNetworks>,
+    /// Set if sessions share connections.
+    pub pool: Option<PoolSettings>,
+}
+
+/// Limits of the pools of a listener.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct PoolSettings {
+    /// Connections for one role and database at one member.
+    pub size: usize,
+    /// Longest wait for one.
+    pub wait: Duration,
 }
 
 impl Postgres {

@@ -129,6 +129,38 @@ labels! {
         Closed = "closed",
     }
 
+    /// End of the wait for a connection of a pool for PostgreSQL.
+    #[non_exhaustive]
+    PostgresLoan {
+        /// The session has got its last one back.
+        Own = "own",
+        /// It has got that of another session.
+        Shared = "shared",
+        /// It has opened one.
+        Opened = "opened",
+        /// It has got none.
+        Timeout = "timeout",
+    }
+
+    /// What keeps a session of PostgreSQL from sharing its connection.
+    #[non_exhaustive]
+    PostgresBond {
+        /// A temporary object.
+        Temporary = "temporary",
+        /// An advisory lock.
+        Lock = "lock",
+        /// A held cursor.
+        Cursor = "cursor",
+        /// A `PREPARE`, or statements beyond the limits.
+        Prepared = "prepared",
+        /// A `LISTEN`.
+        Listen = "listen",
+        /// An ID for which it is expected to ask.
+        Sequence = "sequence",
+        /// Code that the proxy cannot read.
+        Unknown = "unknown",
+    }
+
     /// Fate of a span, as label `result` of `spans_total`.
     SpanResult {
         /// The collector has accepted it.

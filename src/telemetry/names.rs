@@ -410,6 +410,16 @@ register! {
             in Connections "Sessions of PostgreSQL that have lost their primary, by result";
     }
 
+    /// Further cells of such a listener with a pool.
+    struct PostgresPoolBlock ["listener"] {
+        wait = Histogram<Latency> "bellwether_postgres_pool_wait_seconds" Seconds ["result": PostgresLoan]
+            in Connections "Time that transactions waited for a connection to the primary, by the one they got";
+        waiting = Gauge "bellwether_postgres_pool_waiting_sessions" Count []
+            in Connections "Sessions of PostgreSQL that are waiting for a connection to the primary";
+        bound = Gauge "bellwether_postgres_pool_bound_sessions" Count ["reason": PostgresBond]
+            in Connections "Sessions of PostgreSQL that cannot share their connection, by reason";
+    }
+
     /// Cells that every request of a route writes.
     struct RouteBlock ["route"] {
         request_duration = Histogram<Latency> "bellwether_request_duration_seconds" Seconds []

@@ -1,12 +1,14 @@
 //! Metrics that a listener for PostgreSQL has beside those of a TCP listener.
 
 use std::collections::VecDeque;
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::cells::Sharded;
-use crate::labels::{PostgresFailover, PostgresRead};
-use crate::names::PostgresBlock;
+use crate::labels::{PostgresBond, PostgresFailover, PostgresLoan, PostgresRead};
+use crate::names::{PostgresBlock, PostgresPoolBlock};
 use crate::{Label as _, TcpMetrics, WorkerId};
 
 /// Samples over which reads count as recent.
@@ -17,6 +19,7 @@ type Reads = [u64; PostgresRead::COUNT];
 #[derive(Debug)]
 pub(crate) struct PostgresCells {
     pub(crate) cells: Sharded<PostgresBlock>,
+    pub(crate) pool: OnceLock<Sharded<PostgresPoolBlock>>,
     earlier: Mutex<VecDeque<Reads>>,
 }
 
@@ -30,6 +33,7 @@ impl TcpMetrics {
     fn of_postgres(&self) -> &PostgresCells {
         self.postgres.get_or_init(|| PostgresCells {
             cells: Sharded::new(&self.layout),
+            pool: OnceLock::new(),
             earlier: Mutex::new([Reads::default()].into()),
         })
     }
@@ -49,6 +53,46 @@ impl TcpMetrics {
     pub fn postgres_failover(&self, worker: WorkerId, result: PostgresFailover) {
         let slot = self.of_postgres().cells.at(worker);
         slot.block.failovers[result].add(slot.access, 1);
+    }
+
+    fn of_pool(&self) -> &Sharded<PostgresPoolBlock> {
+        self.of_postgres().pool.get_or_init(|| Sharded::new(&self.layout))
+    }
+
+    /// Exports those of a pool too.
+    pub fn show_postgres_pool(&self) {
+        self.of_pool();
+    }
+
+    /// Counts a session that asks its pool for a connection.
+    pub fn postgres_wait_began(&self, worker: WorkerId) {
+        let slot = self.of_pool().at(worker);
+        slot.block.waiting.add(slot.access, 1);
+    }
+
+    /// The counterpart; without a result if the session no longer needs one.
+    pub fn postgres_wait_ended(&self, worker: WorkerId, result: Option<PostgresLoan>, waited: Duration) {
+        let slot = self.of_pool().at(worker);
+        slot.block.waiting.sub(slot.access, 1);
+        if let Some(result) = result {
+            self.of_pool().record(worker, waited, |block| &block.wait[result]);
+        }
+    }
+
+    /// Counts a session in a pool under another bond.
+    pub fn postgres_bond_moved(
+        &self,
+        worker: WorkerId,
+        from: Option<PostgresBond>,
+        to: Option<PostgresBond>,
+    ) {
+        let slot = self.of_pool().at(worker);
+        if let Some(from) = from {
+            slot.block.bound[from].sub(slot.access, 1);
+        }
+        if let Some(to) = to {
+            slot.block.bound[to].add(slot.access, 1);
+        }
     }
 
     pub(crate) fn sample_reads(&self) {

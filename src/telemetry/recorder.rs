@@ -481,6 +481,9 @@ impl Recorder {
             tcp.cells.export(&mut scrape, &[&tcp.listener]);
             if let Some(postgres) = tcp.postgres.get() {
                 postgres.cells.export(&mut scrape, &[&tcp.listener]);
+                if let Some(pool) = postgres.pool.get() {
+                    pool.export(&mut scrape, &[&tcp.listener]);
+                }
             }
         }
         scrape.route(&self.unrouted);

@@ -177,6 +177,13 @@ pub(super) enum PooledConnection {
 pub struct Held(OpenConnection);
 
 impl Held {
+    /// For a connection that any worker may close.
+    #[must_use]
+    pub const fn for_all_workers(mut self) -> Self {
+        self.0.worker = WorkerId::CONTROL;
+        self
+    }
+
     /// Ends the count of a connection that was closed after all of its bytes.
     pub fn finish(mut self) {
         self.0.reason = CloseReason::Goaway;

@@ -51,6 +51,14 @@ pub struct LoadedCatalog {
     has_failed: bool,
 }
 
+impl LoadedCatalog {
+    /// True if the last load has failed, so that this is an earlier catalog, or an empty one.
+    #[must_use]
+    pub const fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+}
+
 impl SharedCatalog {
     /// The catalog, and whether it is current.
     pub fn get(&self, now: Moment) -> (Guard<Arc<LoadedCatalog>>, bool) {

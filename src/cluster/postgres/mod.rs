@@ -7,8 +7,9 @@ mod roles;
 mod sessions;
 mod troubles;
 
-use std::sync::Arc;
+use std::any::Any;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bellwether_core::Moment;
@@ -17,7 +18,9 @@ pub use self::catalogs::{LoadedCatalog, SharedCatalog};
 pub use self::commits::LastCommit;
 pub use self::positions::PositionSource;
 pub use self::roles::{Habit, LoginKey, NewestKey, SharedRole};
-pub use self::sessions::{Activity, Cancel, Census, Registration, SessionOrder, SessionView};
+pub use self::sessions::{
+    Activity, Cancel, Census, Registration, SessionOrder, SessionView, foreign_cancels,
+};
 use crate::Cluster;
 use crate::connect::{self, ConnectError};
 use crate::group::database::{DatabaseSettings, Failure, FailureKind, PostgresConnection};
@@ -31,6 +34,7 @@ const QUESTION: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Shared {
     sessions: sessions::Sessions,
+    pools: OnceLock<Arc<dyn Any + Send + Sync>>,
     catalogs: catalogs::Catalogs,
     troubles: troubles::Troubles,
     roles: roles::Roles,
@@ -68,6 +72,13 @@ const fn is_outage(failure: &Failure) -> bool {
 impl Cluster {
     pub(crate) fn database(&self) -> Option<&DatabaseSettings> {
         Some(self.leadership.as_ref()?.sources.database()?)
+    }
+
+    /// The pools of the listeners, whose type is private to those.
+    #[must_use]
+    pub fn postgres_pools<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
+        let pools = self.state.postgres.pools.get_or_init(|| Arc::<T>::default());
+        Arc::clone(pools).downcast().unwrap_or_default()
     }
 
     /// True if the server may admit a role by the proxy's certificate or user ID.

@@ -57,6 +57,7 @@ pub struct SharedRole {
     key: Mutex<Weak<Mutex<LoginKey>>>,
     habit: Mutex<Habit>,
     has_new_password: AtomicBool,
+    recalls: AtomicBool,
 }
 
 /// How the last sessions of a role have lived.
@@ -106,6 +107,16 @@ impl SharedRole {
     /// True if its newest key was [found](Cluster::check_login_keys) to be of no use.
     pub fn has_new_password(&self) -> bool {
         self.has_new_password.load(Ordering::Relaxed)
+    }
+
+    /// True if one of its sessions has asked for an ID that an earlier transaction has drawn.
+    pub fn recalls(&self) -> bool {
+        self.recalls.load(Ordering::Relaxed)
+    }
+
+    /// Takes note of that.
+    pub fn note_recall(&self) {
+        self.recalls.store(true, Ordering::Relaxed);
     }
 
     /// What to expect of a new session.

@@ -1,8 +1,8 @@
 //! The open sessions: for a cancel to find its own, for a pause to wait for their transactions, and for operators to see.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering, fence};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -16,6 +16,19 @@ use crate::Cluster;
 type Key = (Vec<u8>, usize);
 type Entry = (Arc<Shown>, mpsc::Sender<SessionOrder>);
 
+/// A key, and the way to say whether it was that of a session.
+type ForeignCancel = (Vec<u8>, oneshot::Sender<bool>);
+
+/// A process replaces at most one other.
+static PREDECESSOR: OnceLock<mpsc::Sender<ForeignCancel>> = OnceLock::new();
+
+/// The cancels that are for no session of this process. Only the first caller gets them.
+pub fn foreign_cancels() -> mpsc::Receiver<ForeignCancel> {
+    let (sender, cancels) = mpsc::channel(1);
+    PREDECESSOR.get_or_init(|| sender);
+    cancels
+}
+
 #[derive(Default)]
 pub(super) struct Sessions {
     all: Mutex<BTreeMap<Key, Entry>>,
@@ -27,6 +40,7 @@ pub(super) struct Sessions {
 struct Shown {
     is_busy: AtomicBool,
     activity: AtomicU8,
+    process: AtomicU32,
     view: Mutex<SessionView>,
 }
 
@@ -46,15 +60,18 @@ pub enum Activity {
     ActiveInTransaction,
     /// Its transaction waits for the client.
     IdleInTransaction,
+    /// Its statement waits for a connection of the pool.
+    Queued,
 }
 
 impl Activity {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Idle,
         Self::Waiting,
         Self::Active,
         Self::ActiveInTransaction,
         Self::IdleInTransaction,
+        Self::Queued,
     ];
 }
 
@@ -75,10 +92,12 @@ pub struct SessionView {
     pub database: String,
     /// The `application_name` of the login.
     pub application: String,
-    /// Address of its primary, while it has a connection there.
+    /// Address of its primary, while it has one.
     pub member: Option<String>,
     /// The same for its replica.
     pub replica: Option<String>,
+    /// ID of its process at the primary, while it has one.
+    pub process: Option<u32>,
     /// What it does.
     pub state: Activity,
     /// What it would lose in a crash of the primary.
@@ -123,6 +142,8 @@ pub enum SessionOrder {
     Cancel(Cancel),
     /// Get a primary if it has none, and in a pause have that asked for its state. The sender waits until this is dropped.
     Settle(oneshot::Sender<()>),
+    /// End at once.
+    End,
 }
 
 /// The entry of one session.
@@ -147,6 +168,11 @@ impl Registration {
     /// Says what it does.
     pub fn set_activity(&self, activity: Activity) {
         self.shown.activity.store(activity as u8, Ordering::Relaxed);
+    }
+
+    /// Says which process of the primary serves it.
+    pub fn set_process(&self, process: Option<u32>) {
+        self.shown.process.store(process.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// All else that operators see.
@@ -176,6 +202,14 @@ impl Drop for Registration {
 }
 
 impl Shown {
+    fn view(&self) -> SessionView {
+        SessionView {
+            state: self.activity(),
+            process: Some(self.process.load(Ordering::Relaxed)).filter(|id| *id != 0),
+            ..self.view.lock().clone()
+        }
+    }
+
     fn activity(&self) -> Activity {
         Activity::ALL[usize::from(self.activity.load(Ordering::Relaxed))]
     }
@@ -210,6 +244,16 @@ impl Cluster {
         _ = session.send(SessionOrder::Cancel(Cancel { _done: done })).await;
         _ = ended.await;
         true
+    }
+
+    /// The same in the process that this one has replaced. No server knows the key of a session in a pool.
+    pub async fn cancel_in_predecessor(&self, key: &[u8]) -> bool {
+        let (found, is_found) = oneshot::channel();
+        if let Some(predecessor) = PREDECESSOR.get() {
+            _ = predecessor.send((key.to_vec(), found)).await;
+            return is_found.await.unwrap_or(false);
+        }
+        false
     }
 
     /// Has all sessions [settle](SessionOrder::Settle), or those that listen, and waits for that. The caller limits the time.
@@ -263,11 +307,19 @@ impl Cluster {
             .values()
             .map(|(shown, _)| Arc::clone(shown))
             .collect();
-        let view = |shown: &Arc<Shown>| SessionView {
-            state: shown.activity(),
-            ..shown.view.lock().clone()
-        };
-        all.iter().map(view).collect()
+        all.iter().map(|shown| shown.view()).collect()
+    }
+
+    /// Ends the sessions of a role, and returns them.
+    pub async fn end_sessions(&self, role: &str) -> Vec<SessionView> {
+        let chosen: Vec<_> = (self.sessions().values())
+            .filter(|(shown, _)| shown.view.lock().role == role)
+            .map(|(shown, session)| (shown.view(), session.clone()))
+            .collect();
+        for (_, session) in &chosen {
+            _ = session.send(SessionOrder::End).await;
+        }
+        chosen.into_iter().map(|(view, _)| view).collect()
     }
 
     /// Lets `BEGIN` wait while logins and single statements go on, or ends that.

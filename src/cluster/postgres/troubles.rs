@@ -105,7 +105,10 @@ impl Cluster {
                 met.elapsed() < Duration::from_mins(2)
             }
             // These say that users get errors, which `status` judges by the last ten seconds.
-            PostgresTrouble::Full | PostgresTrouble::Trust => met.elapsed() < Duration::from_secs(10),
+            PostgresTrouble::Full
+            | PostgresTrouble::Trust
+            | PostgresTrouble::PoolFull
+            | PostgresTrouble::PoolWait => met.elapsed() < Duration::from_secs(10),
             _ => met.elapsed() < Duration::from_secs(15),
         });
         all.values().map(|(finding, _)| finding.clone()).collect()

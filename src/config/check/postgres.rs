@@ -2,7 +2,7 @@
 
 use super::databases::{key, no_effect};
 use super::{cluster_exists, promises};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ProxyProtocolOut};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::effective::Effective;
 use crate::leader::Preset;
@@ -43,6 +43,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                 relayed_tls(listener, postgres, cluster, out);
             }
             health_check(cluster, out);
+            pool(postgres, cluster, out);
         }
     }
 }
@@ -128,6 +129,28 @@ fn health_check(cluster: &Cluster, out: &mut Diagnostics) {
                 ),
         );
     }
+}
+
+fn pool(postgres: &ListenerPostgres, cluster: &Cluster, out: &mut Diagnostics) {
+    let (name, pool) = (&postgres.cluster.value, &postgres.later().pool);
+    let (why, help) = match pool.value {
+        Some(_) if !logs_in(cluster) => (
+            "the proxy needs the catalog to know what a session has",
+            format!(
+                "give `clusters.{name}.leader` the preset postgres or patroni, a `user` and its `password`, also for a single server"
+            ),
+        ),
+        Some(_) if cluster.proxy_protocol.value != ProxyProtocolOut::Off => (
+            "a PROXY header names one client for the whole connection",
+            format!("remove `pool`, or `clusters.{name}.proxy_protocol`"),
+        ),
+        _ => return,
+    };
+    out.push(
+        Diagnostic::error("E0511", format!("sessions cannot share connections to `{name}`"))
+            .at(pool.key, why)
+            .help(help),
+    );
 }
 
 fn logs_in(cluster: &Cluster) -> bool {

@@ -2,6 +2,8 @@
 
 use super::finding::{Finding, Impact};
 
+const POOL_REMEDY: &str = "Look for long or idle transactions with `bellwether sessions`. Raise `pool.size` if the server has room and CPU to spare.";
+
 /// Kind of a problem, each with another subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -30,6 +32,12 @@ pub enum PostgresTrouble {
     Behind,
     /// Sessions commit asynchronously, which other proxies cannot know.
     Asynchronous,
+    /// Transactions have got no connection of a pool in time.
+    PoolFull,
+    /// They wait long for one.
+    PoolWait,
+    /// More sessions are bound than their pool has connections.
+    PoolBound,
 }
 
 impl PostgresTrouble {
@@ -58,8 +66,8 @@ impl PostgresTrouble {
             Self::Full => (
                 "postgres_full",
                 format!("{subject} of {cluster} has no room for more sessions"),
-                "Passes its refusals on. The proxy is no pool.",
-                "Raise its limit of connections, make the pools of the applications smaller, or put PgBouncer in front of the proxy.".to_owned(),
+                "Passes its refusals on.",
+                "Raise its limit of connections, make the pools of the applications smaller, or limit them with `postgres.pool`.".to_owned(),
             ),
             Self::Replica => (
                 "postgres_replica",
@@ -109,6 +117,24 @@ impl PostgresTrouble {
                 "Lets its own reads see them.",
                 format!("If there are several proxies, run: ALTER ROLE {subject} SET synchronous_commit = off"),
             ),
+            Self::PoolFull => (
+                "postgres_pool_full",
+                format!("transactions of {subject} get no connection to {cluster}"),
+                "Refuses them after `pool.wait` with the error 53300. Their sessions go on.",
+                POOL_REMEDY.to_owned(),
+            ),
+            Self::PoolWait => (
+                "postgres_pool_wait",
+                format!("transactions of {subject} wait over a second for a connection to {cluster}"),
+                "Serves them in order of arrival.",
+                POOL_REMEDY.to_owned(),
+            ),
+            Self::PoolBound => (
+                "postgres_pool_bound",
+                format!("many sessions of {subject} cannot share their connections to {cluster}"),
+                "Gives each a connection beside `pool.size`, until the server is full.",
+                "`bellwether sessions` shows what binds them. Release that after use, or leave room for them in max_connections.".to_owned(),
+            ),
         };
         let impact = match self {
             Self::Trust => Impact::Rejecting,
@@ -117,8 +143,10 @@ impl PostgresTrouble {
             | Self::Feedback
             | Self::Volatile
             | Self::IdleTimeout
+            | Self::PoolBound
             | Self::Asynchronous => Impact::Later,
-            Self::Full => Impact::Refusing,
+            Self::Full | Self::PoolFull => Impact::Refusing,
+            Self::PoolWait => Impact::Waiting,
             Self::Catalog | Self::Replica | Self::Position | Self::Behind => Impact::Covered,
         };
         let mut finding = Finding::new(cause, &format!("{cluster}/{subject}"), impact, title);

@@ -2,12 +2,14 @@
 
 use bytes::Buf as _;
 
+use super::lending::Drawn;
 use super::link::{Link, Owed, Own, Subject};
 use super::repeat::is_fatal;
+use super::statements::Prepared;
 use super::{Conditions, Hindrance, PIECE, Role, Session, Transaction, Unit};
 use crate::effects::{
     CHANGES_SESSION, DEFINES, DERIVED, DIFFERS, HIDDEN, HIDES, ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES,
-    SETS, SETS_ANY, SETS_LOCALLY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, releases,
+    RECALLS, SETS, SETS_ANY, SETS_LOCALLY, TEMPORARY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, releases,
 };
 use crate::frame::{self, Message};
 use crate::sql::{Kind, Traits};
@@ -21,6 +23,10 @@ impl Session {
         else {
             return;
         };
+        if link.handover.is_some() && !link.take_handover() {
+            *self.link(role) = Some(link);
+            return;
+        }
         if role == Role::Primary && link.peer.rest.0 == 0 && link.own.is_empty() {
             link.peer
                 .input
@@ -56,7 +62,11 @@ impl Session {
                 break;
             };
             let field = |kind| frame::field(message.content(), kind);
+            if message.kind() == b'S' {
+                link.backend.greeting.report(message.content());
+            }
             let is_passed = match message.kind() {
+                b'S' if link.is_untold && !self.is_untracked => false,
                 _ if is_fatal(message) => {
                     link.last_words = Some(message.content().to_vec());
                     false
@@ -100,26 +110,39 @@ impl Session {
             && let Some(traits) = traits.take()
         {
             self.forget(b"");
-            self.run(role, &traits, conditions);
+            self.run(link, role, &traits, conditions);
         }
         if role == Role::Primary {
-            self.follow_primary(message);
+            self.follow_primary(link, message);
         }
         match (message.kind(), link.owed.front()) {
             (b'1' | b'3', Some(Owed::Repair)) => {
                 link.answered();
                 return false;
             }
+            (kind @ (b'1' | b'3'), Some(Owed::Supply(name))) => {
+                link.backend.prepared.remove(name);
+                link.backend
+                    .prepared
+                    .extend((kind == b'1').then(|| (name.clone(), Prepared::default())));
+                link.answered();
+                return false;
+            }
             (kind @ (b't' | b'T' | b'n'), Some(Owed::Check(statement))) => {
                 if !statement.fits(message) {
                     statement.has_changed.set(true);
+                    link.outdated = Some(statement.name.clone());
                     self.repeat_on_primary();
                 }
-                if kind != b't' {
-                    link.answered();
+                if kind != b't'
+                    && let (Some(Owed::Check(statement)), None) = (link.answered(), &link.outdated)
+                {
+                    link.list(&statement);
                 }
                 return false;
             }
+            // The client has got those when it prepared the statement.
+            (b'N', Some(Owed::Supply(_))) => return false,
             (b'Z', Some(Owed::Split)) => {
                 link.answered();
                 // The server would have skipped the rest.
@@ -131,16 +154,22 @@ impl Session {
             (b'1', Some(Owed::Parse(_))) => {
                 if let Some(Owed::Parse(statement)) = link.answered() {
                     self.forget(&statement.name);
+                    link.list(&statement);
                     self.statements.insert(statement);
+                    if let Some(lending) = &mut self.lending {
+                        lending.has_prepared = true;
+                    }
                 }
             }
             (b'2', Some(Owed::Bind(name, is_unnamed))) => {
-                let statement = self.statements.get(name).cloned();
+                let (statement, is_unnamed) = (self.statements.get(name).cloned(), *is_unnamed);
                 match &statement {
-                    Some(statement) => self.run(role, &statement.traits(conditions.catalog), conditions),
-                    None => self.run(role, &Traits::write(HIDDEN), conditions),
+                    Some(statement) => {
+                        self.run(link, role, &statement.traits(conditions.catalog), conditions)
+                    }
+                    None => self.run(link, role, &Traits::write(HIDDEN), conditions),
                 }
-                if *is_unnamed {
+                if is_unnamed {
                     link.bound = statement.filter(|statement| !statement.name.is_empty());
                 }
                 link.answered();
@@ -153,6 +182,9 @@ impl Session {
                 };
                 if let Some(statement) = described {
                     statement.fits(message);
+                    if let Some(known) = link.backend.prepared.get_mut(&statement.name) {
+                        known.described(statement);
+                    }
                 }
                 if kind != b't' {
                     link.answered();
@@ -160,6 +192,7 @@ impl Session {
             }
             (b'3', Some(Owed::Close(_))) => {
                 if let Some(Owed::Close(Subject::Statement(name))) = link.answered() {
+                    link.backend.prepared.remove(&name);
                     self.forget(&name);
                 }
             }
@@ -191,9 +224,8 @@ impl Session {
     /// Takes note that the server which answers has dropped a statement.
     fn forget(&mut self, name: &[u8]) {
         self.statements.remove(name);
-        // Only the other server is in its place now.
-        for other in self.primary.iter_mut().chain(&mut self.replica) {
-            other.has_unnamed &= !name.is_empty();
+        if name.is_empty() {
+            self.forget_unnamed();
         }
     }
 
@@ -208,7 +240,27 @@ impl Session {
     }
 
     /// Takes note of a statement that begins to run.
-    fn run(&mut self, role: Role, traits: &Traits, conditions: &Conditions<'_>) {
+    fn run(&mut self, link: &mut Link, role: Role, traits: &Traits, conditions: &Conditions<'_>) {
+        if let Some(lending) = &mut self.lending {
+            lending.has_prepared = false;
+            lending.drawn = match traits.kind {
+                _ if traits.has(WRITES) => Drawn::ByLastStatement,
+                // Drivers send `COMMIT` and `DEALLOCATE` by themselves.
+                kind if kind == Kind::Control || !traits.deallocated.is_empty() => lending.drawn,
+                _ => lending.drawn.min(Drawn::Earlier),
+            };
+            self.news.has_recalled |=
+                traits.has(RECALLS) && !traits.has(DERIVED) && self.transaction.effects & WRITES == 0;
+            let backend = &mut link.backend;
+            backend.has_written |= traits.has(WRITES | DERIVED);
+            // A temporary table fixes `temp_buffers` for good.
+            backend.is_in_doubt |= traits.has(HIDES) || traits.effects & (PARTS | DEFINES) == TEMPORARY;
+            if traits.has(SETS | SETS_ANY | SETS_LOCALLY | UNKNOWN)
+                || (traits.has(releases(SETS)) && self.state.is_altered)
+            {
+                backend.context = None;
+            }
+        }
         if role == Role::Replica {
             return;
         }
@@ -249,19 +301,41 @@ impl Session {
         }
     }
 
-    fn follow_primary(&mut self, message: Message<'_>) {
+    fn follow_primary(&mut self, link: &mut Link, message: Message<'_>) {
         match (message.kind(), message.content()) {
             (b'S', _) => self.state.tell(message),
             (b'E', _) => self.state.failed(),
             (b'C', b"ROLLBACK\0") => self.state.rolled_back(),
-            (b'C', b"DEALLOCATE\0") => self.statements.deallocated(),
-            (b'C', b"DEALLOCATE ALL\0") => self.statements.remove_named(),
-            (b'C', b"DISCARD ALL\0") => {
-                self.statements.remove_named();
-                self.state.discard();
+            (b'C', b"DEALLOCATE\0") => {
+                if let Some(name) = self.statements.deallocated() {
+                    link.backend.prepared.remove(&name);
+                }
             }
-            (b'C', tag) if self.status == b'I' || tag == b"COMMIT\0" => self.may_have_committed(),
+            (b'C', tag @ (b"DEALLOCATE ALL\0" | b"DISCARD ALL\0")) => {
+                self.statements.remove_named();
+                link.backend.prepared.clear();
+                link.backend.has_resets = false;
+                if tag == b"DISCARD ALL\0" {
+                    self.state.discard();
+                    link.backend.context = None;
+                }
+            }
+            (b'C', tag) => {
+                if self.status == b'I' || tag == b"COMMIT\0" {
+                    self.may_have_committed();
+                }
+                if let Some(lending) = &mut self.lending
+                    && ![&b"INSERT"[..], b"SELECT", b"COMMIT"]
+                        .iter()
+                        .any(|drawing| tag.starts_with(drawing))
+                {
+                    lending.drawn = lending.drawn.min(Drawn::Earlier);
+                }
+            }
             (b'Z', &[status]) => {
+                if std::mem::take(&mut link.is_untold) {
+                    self.tell_differences(link);
+                }
                 (self.status, self.declined) = (status, None);
                 self.state.ready(status != b'I');
                 self.statements.leaving.clear();
@@ -271,6 +345,16 @@ impl Session {
                 }
             }
             _ => {}
+        }
+    }
+
+    fn tell_differences(&mut self, link: &Link) {
+        let news = link.backend.greeting.news_for(&self.state.told);
+        self.client.output.extend_from_slice(&news);
+        let mut rest = &news[..];
+        while let Ok(Some(message)) = Message::first(rest, rest.len()) {
+            self.state.tell(message);
+            rest = &rest[message.bytes().len()..];
         }
     }
 
@@ -319,6 +403,9 @@ impl Session {
         ) {
             (Some(Own::Inspect(question)), has_failed, _) => {
                 let question = Some(*question).filter(|question| !has_failed && question.is_whole());
+                link.backend.is_in_doubt |= question
+                    .as_ref()
+                    .is_some_and(|question| question.held & TEMPORARY != 0);
                 self.state.inspected(question, self.open_transaction());
                 if has_failed && self.status == b'T' && self.unit == Unit::Chosen {
                     self.status = b'E';
@@ -332,12 +419,8 @@ impl Session {
                 self.state.differs_from_new_logins = true;
                 link.last_words = Some(Vec::new());
             }
-            (Some(Own::Prepare(statement)), false, Role::Replica) => {
-                drop(link.prepared.insert(statement.name.clone(), statement));
-            }
-            // It would have failed at the old one too.
-            (Some(Own::Prepare(statement)), true, Role::Primary) => self.statements.outdate(&statement),
-            (Some(Own::Prepare(statement)), true, Role::Replica) => {
+            (Some(Own::Prepare(statement)), false, _) => link.list(&statement),
+            (Some(Own::Prepare(statement)), true, _) => {
                 link.close(&statement.name);
                 self.repeat_on_primary();
             }

@@ -1,5 +1,7 @@
 //! The values that a server reports by itself.
 
+use bytes::BytesMut;
+
 use crate::frame::{self, Message};
 use crate::sql::Name;
 
@@ -12,12 +14,17 @@ pub(super) const FORMATS: [&[u8]; 5] = [
     b"TimeZone",
 ];
 
+pub(super) const APPLICATION: &[u8] = b"application_name";
+
 /// What a server has said at the login.
 #[derive(Clone, Default)]
 pub struct Greeting {
     pub(super) formats: [Name; FORMATS.len()],
     key: Name,
     is_standby: bool,
+    /// Contents of its `ParameterStatus` messages, each name once.
+    reported: Vec<u8>,
+    commits_discard: bool,
 }
 
 impl Greeting {
@@ -27,8 +34,13 @@ impl Greeting {
         match message.kind() {
             b'K' => self.key = content.into(),
             b'S' => {
+                self.report(content);
                 let (name, value) = (frame::text(&mut content), frame::text(&mut content));
                 self.is_standby |= (name, value) == (b"in_hot_standby", b"on");
+                if name == b"server_version" {
+                    let major = value.iter().take_while(|byte| byte.is_ascii_digit()).count();
+                    self.commits_discard = (major, &value[..major]) >= (2, b"15");
+                }
                 if let Some(index) = FORMATS.iter().position(|known| *known == name) {
                     self.formats[index] = value.into();
                 }
@@ -37,10 +49,61 @@ impl Greeting {
         }
     }
 
+    fn values(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let mut rest = &self.reported[..];
+        std::iter::from_fn(move || {
+            (!rest.is_empty()).then(|| (frame::text(&mut rest), frame::text(&mut rest)))
+        })
+    }
+
+    pub(super) fn value(&self, name: &[u8]) -> Option<&[u8]> {
+        self.values()
+            .find_map(|(known, value)| (known == name).then_some(value))
+    }
+
+    /// Takes note of the content of a `ParameterStatus`, but leaves the formats as they are.
+    pub(super) fn report(&mut self, mut content: &[u8]) {
+        let (name, value) = (frame::text(&mut content), frame::text(&mut content));
+        let size = |(name, value): (&[u8], &[u8])| name.len() + value.len() + 2;
+        let start: usize = self
+            .values()
+            .take_while(|(known, _)| *known != name)
+            .map(size)
+            .sum();
+        let end = start + self.value(name).map_or(0, |old| size((name, old)));
+        self.reported
+            .splice(start..end, [name, &[0], value, &[0]].concat());
+    }
+
+    /// A `ParameterStatus` for each value that differs from what a client was told.
+    pub(super) fn news_for(&self, told: &Self) -> BytesMut {
+        let mut news = BytesMut::new();
+        if self.reported != told.reported {
+            for (name, value) in self
+                .values()
+                .filter(|(name, value)| told.value(name) != Some(value))
+            {
+                frame::write(&mut news, b'S', &[name, &[0], value, &[0]]);
+            }
+        }
+        news
+    }
+
+    /// True if the server commits `DISCARD ALL` without a Sync. Before version 15, not every release does.
+    pub(super) const fn commits_discard(&self) -> bool {
+        self.commits_discard
+    }
+
     /// Process ID and secret, for a cancel.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         &self.key
+    }
+
+    /// ID of the server's process.
+    #[must_use]
+    pub fn process(&self) -> u32 {
+        self.key.first_chunk().map_or(0, |id| u32::from_be_bytes(*id))
     }
 
     /// True if the server was in recovery. Those before version 14 do not tell.

@@ -2,13 +2,10 @@
 //!
 //! Invariant: a client's text reaches them only as a parameter, or as a name that the server has quoted.
 
-use std::fmt::Write as _;
 use std::rc::Rc;
 
 use bytes::{BufMut as _, BytesMut};
 
-use super::greeting::{FORMATS, Greeting};
-use super::state::SessionState;
 use crate::Catalog;
 use crate::effects::{CURSORS, Effects, LISTENS, LOCKS, PREPARES, SETS_ANY, TEMPORARY};
 use crate::frame::{self, Message};
@@ -63,15 +60,47 @@ where refclassid = 2615 and refobjid = pg_catalog.pg_my_temp_schema() and objid 
 const KEEP_LAST_VALUE: &str = "do $$ begin perform pg_catalog.set_config('bellwether.lastval', pg_catalog.lastval()::text, true); exception when others then null; end $$";
 const LAST_VALUE: &str = "select pg_catalog.current_setting('bellwether.lastval', true)";
 
-const RESET: &str = "set session authorization default; reset role; reset all\0";
-/// What the server has anyway may be beyond the rights of the role.
-const SET: &str = "select pg_catalog.set_config($1, value, false) from pg_catalog.convert_from(pg_catalog.decode($2, 'hex'), pg_catalog.getdatabaseencoding()) value
-where value is distinct from pg_catalog.current_setting($1, true)";
+pub(super) const RESET: &str = "set session authorization default; reset role; reset all\0";
+/// What the server has anyway may be beyond the rights of the role. The rows are taken in their order.
+pub(super) const SET: &str = "select pg_catalog.set_config(name, value, false) is null from (select pg_catalog.unnest(pg_catalog.string_to_array($1, ' ')) as name,
+pg_catalog.convert_from(pg_catalog.decode(pg_catalog.unnest(pg_catalog.string_to_array($2, ' ')), 'hex'), pg_catalog.getdatabaseencoding()) as value) wanted
+where name <> '' and value is distinct from pg_catalog.current_setting(name, true)";
 /// Nothing removes a setting again, and an empty value does not mean the same to a policy. So a server that has one is not used.
 const HAS_ANY: &str = "select from pg_catalog.unnest(pg_catalog.string_to_array($1, ' ')) name where pg_catalog.current_setting(name, true) <> ''";
 
 /// Names with the digits of their values.
 pub(super) type Settings = Rc<[(Name, Vec<u8>)]>;
+
+/// The parameters of [`SET`]: names and digits, with a space after each.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct Assignments([Vec<u8>; 2]);
+
+impl Assignments {
+    pub(super) fn add_digits(&mut self, name: &[u8], digits: &[u8]) {
+        for (list, word) in self.0.iter_mut().zip([name, digits]) {
+            list.extend_from_slice(word);
+            list.push(b' ');
+        }
+    }
+
+    pub(super) fn add(&mut self, name: &[u8], value: &[u8]) {
+        let halves = value.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        self.add_digits(
+            name,
+            &halves
+                .map(|half| b"0123456789abcdef"[usize::from(half)])
+                .collect::<Name>(),
+        );
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0[0].is_empty()
+    }
+
+    pub(super) fn parameters(&self) -> [&[u8]; 2] {
+        [&self.0[0], &self.0[1]]
+    }
+}
 
 /// The settings of a session, and what follows from them.
 #[derive(Default)]
@@ -122,7 +151,7 @@ impl Question {
         let text = asked.fold(NAMED.to_owned(), |text, (_, sql)| {
             text + "\nunion all select " + sql
         });
-        run(out, &text, &[[&std::mem::take(&mut self.names)]]);
+        run(out, &text, &[&std::mem::take(&mut self.names)]);
         sync(out);
     }
 
@@ -199,8 +228,8 @@ impl Question {
 
 /// Asks for `lastval`, in one exchange.
 pub(super) fn ask_last_value(out: &mut BytesMut) {
-    run(out, KEEP_LAST_VALUE, &[[]]);
-    run(out, LAST_VALUE, &[[]]);
+    run(out, KEEP_LAST_VALUE, &[]);
+    run(out, LAST_VALUE, &[]);
     sync(out);
 }
 
@@ -212,68 +241,55 @@ create temp sequence bellwether_lastval minvalue {} start {value}; perform pg_ca
 exception when others then null; end; end $$",
         i64::MIN
     );
-    run(out, &text, &[[]]);
+    run(out, &text, &[]);
     sync(out);
-}
-
-/// Gives another server the settings. Returns the number of exchanges.
-pub(super) fn restore(state: &SessionState, server: &Greeting, is_new: bool, out: &mut BytesMut) -> usize {
-    if !is_new {
-        frame::write(out, b'Q', &[RESET.as_bytes()]);
-    }
-    let formats = state.told.formats.each_ref().map(|value| {
-        value.iter().fold(String::new(), |mut digits, byte| {
-            _ = write!(digits, "{byte:02x}");
-            digits
-        })
-    });
-    let differing = (0..FORMATS.len()).filter(|index| state.told.formats[*index] != server.formats[*index]);
-    let mut all: Vec<_> = differing
-        .map(|index| [FORMATS[index], formats[index].as_bytes()])
-        .collect();
-    let settings = state
-        .settings()
-        .into_iter()
-        .flatten()
-        .flat_map(|settings| settings.iter());
-    all.extend(settings.map(|(name, value)| [&**name, &**value]));
-    if !all.is_empty() {
-        run(out, SET, &all);
-        sync(out);
-    }
-    usize::from(!is_new) + usize::from(!all.is_empty())
 }
 
 /// Gives a row for each of these settings that the server has, in one exchange.
 pub(super) fn ask_for_any(names: &[u8], out: &mut BytesMut) {
-    run(out, HAS_ANY, &[[names.trim_ascii_end()]]);
+    run(out, HAS_ANY, &[names.trim_ascii_end()]);
     sync(out);
 }
 
 /// Listens on channels whose names the server has quoted, in one exchange.
 pub(super) fn listen(channels: &[Name], out: &mut BytesMut) {
     for channel in channels {
-        run(out, [b"listen ", &**channel].concat(), &[[]]);
+        run(out, [b"listen ", &**channel].concat(), &[]);
     }
     sync(out);
 }
 
-/// Runs a statement once for each row of parameters.
-pub(super) fn run<const N: usize>(out: &mut BytesMut, statement: impl AsRef<[u8]>, rows: &[[&[u8]; N]]) {
+pub(super) fn run(out: &mut BytesMut, statement: impl AsRef<[u8]>, parameters: &[&[u8]]) {
     // It is left over if it has failed.
     frame::write(out, b'C', &[b"S", OWN]);
-    frame::write(out, b'P', &[OWN, statement.as_ref(), &[0; 3]]);
-    for row in rows {
-        let mut values = Vec::new();
-        values.put_u32(N as u32);
-        for value in row {
-            values.put_u32(value.len() as u32);
-            values.put_slice(value);
-        }
-        frame::write(out, b'B', &[&[0], OWN, &values, &[0, 0]]);
-        frame::write(out, b'E', &[&[0; 5]]);
-    }
+    parse(out, OWN, statement.as_ref());
+    execute(out, OWN, parameters);
     frame::write(out, b'C', &[b"S", OWN]);
+}
+
+/// The name ends with a zero, as for [`execute`].
+pub(super) fn parse(out: &mut BytesMut, name: &[u8], statement: &[u8]) {
+    frame::write(out, b'P', &[name, statement, &[0; 3]]);
+}
+
+pub(super) fn execute(out: &mut BytesMut, name: &[u8], parameters: &[&[u8]]) {
+    let mut values = Vec::new();
+    for value in parameters {
+        values.put_u32(value.len() as u32);
+        values.put_slice(value);
+    }
+    frame::write(
+        out,
+        b'B',
+        &[
+            &[0],
+            name,
+            &(parameters.len() as u32).to_be_bytes(),
+            &values,
+            &[0, 0],
+        ],
+    );
+    frame::write(out, b'E', &[&[0; 5]]);
 }
 
 pub(super) fn sync(out: &mut BytesMut) {

@@ -1,13 +1,14 @@
 //! One connection to a server, and the answers that it owes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
-use super::greeting::Greeting;
+use super::backend::Backend;
+use super::handover::Handover;
 use super::inspection::{self, Question, Settings};
 use super::peer::Peer;
 use super::state::SessionState;
-use super::statements::Statement;
+use super::statements::{Prepared, Statement, Statements};
 use crate::frame;
 use crate::sql::{Name, Traits};
 
@@ -16,7 +17,9 @@ pub(super) enum Owed {
     Parse(Rc<Statement>),
     /// A Parse or Close by which the proxy gives the server the unnamed statement of the session. The client does not see it.
     Repair,
-    /// A Describe after that, which shows whether a replica has the types that the client knows.
+    /// The same for a named one.
+    Supply(Name),
+    /// A Describe after that, which shows whether the server has the types that the client knows.
     Check(Rc<Statement>),
     /// A Describe that fails, so that the server skips the use of an outdated statement.
     Outdated,
@@ -86,9 +89,15 @@ pub(super) enum Unsynced {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Link {
     pub(super) peer: Peer,
-    pub(super) greeting: Greeting,
+    pub(super) backend: Backend,
+    pub(super) handover: Option<Handover>,
+    /// Its server reports only changes, and the client may have been told other values than the last session.
+    pub(super) is_untold: bool,
+    /// Nothing has followed the proxy's Flush.
+    is_flushed: bool,
     pub(super) owed: VecDeque<Owed>,
     /// Begun only while nothing is owed, and nothing of the client is sent meanwhile.
     pub(super) own: VecDeque<Own>,
@@ -99,12 +108,14 @@ pub(super) struct Link {
     pub(super) has_unnamed: bool,
     /// The statement in its unnamed portal.
     pub(super) bound: Option<Rc<Statement>>,
-    /// Of a replica; the primary has all.
-    pub(super) prepared: BTreeMap<Name, Rc<Statement>>,
+    /// It is not the first primary, which has every statement of the session without a list of them.
+    pub(super) is_later: bool,
+    /// It has been given all that it could prepare.
+    pub(super) has_all: bool,
+    /// The statement that it has just prepared with other types than the client knows.
+    pub(super) outdated: Option<Name>,
     /// The settings of the session that it has.
     settings: Option<(u64, [Option<Settings>; 2])>,
-    /// The settings that it has been shown not to have.
-    absent: Vec<u8>,
     /// What came before its [`Owed::Split`] has failed.
     pub(super) has_split_failed: bool,
     /// The error with which the server has ended the connection.
@@ -112,11 +123,61 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(greeting: Greeting) -> Box<Self> {
+    pub(super) fn new(mut backend: Backend) -> Box<Self> {
         Box::new(Self {
-            greeting,
+            peer: std::mem::take(&mut backend.buffers),
+            backend,
             ..Self::default()
         })
+    }
+
+    pub(super) fn has(&self, statement: &Statement) -> bool {
+        self.backend
+            .prepared
+            .get(&statement.name)
+            .is_some_and(|known| known.is(statement))
+    }
+
+    /// Takes note of a statement that it has prepared or described.
+    pub(super) fn list(&mut self, statement: &Statement) {
+        if self.is_later && !statement.name.is_empty() {
+            self.backend
+                .prepared
+                .insert(statement.name.clone(), Prepared::of(statement));
+        }
+    }
+
+    /// True while it prepares a statement for the client's next message. Nothing else is owed then.
+    pub(super) fn is_being_supplied(&self) -> bool {
+        matches!(
+            self.owed.front(),
+            Some(Owed::Supply(_) | Owed::Check(_) | Owed::Split)
+        )
+    }
+
+    /// True if nothing is owed, and no byte is on its way.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let peer = &self.peer;
+        !self.is_working()
+            && self.own.is_empty()
+            && self.last_words.is_none()
+            && !peer.is_closed
+            && peer.input.is_empty()
+            && peer.output.is_empty()
+            && peer.rest.0 == 0
+    }
+
+    /// Has the server send the answers so far.
+    pub(super) fn flush(&mut self) {
+        if !std::mem::replace(&mut self.is_flushed, true) {
+            frame::write(&mut self.peer.output, b'H', &[]);
+        }
+    }
+
+    /// Ends an exchange of the proxy whose result does not matter.
+    pub(super) fn sync(&mut self) {
+        inspection::sync(&mut self.peer.output);
+        self.begin_own(Own::Other);
     }
 
     /// True if a statement of the client may be running, or may have run without its Sync.
@@ -160,6 +221,7 @@ impl Link {
             _ => self.unsynced.max(Unsynced::Preparation),
         };
         self.has_unnamed |= owed.replaces_unnamed();
+        self.is_flushed = false;
         self.owed.push_back(owed);
     }
 
@@ -218,26 +280,45 @@ impl Link {
         }
     }
 
-    /// Gives it the settings of the session, unless it has them.
-    pub(super) fn restore(&mut self, state: &SessionState) {
+    /// Gives it the settings of the session, unless it has them. `is_alike` if its defaults are those of the session.
+    pub(super) fn restore(&mut self, state: &SessionState, statements: &Statements, is_alike: bool) {
         let wanted = (state.told_changes, state.settings());
         let has =
             (self.settings.as_ref()).map(|(told, settings)| (*told, settings.each_ref().map(Option::as_ref)));
-        if has != Some(wanted) {
-            let exchanges = inspection::restore(state, &self.greeting, has.is_none(), &mut self.peer.output);
-            self.settings = Some((wanted.0, wanted.1.map(Option::<&Settings>::cloned)));
-            self.own.extend((0..exchanges).map(|_| Own::Restore));
-            self.has_unnamed = false;
+        if has == Some(wanted) {
+            return;
         }
+        let (is_first, all) = (has.is_none(), state.assignments(&self.backend, is_alike));
+        self.settings = Some((wanted.0, wanted.1.map(Option::<&Settings>::cloned)));
+        self.has_unnamed = false;
+        if std::mem::replace(&mut self.backend.is_used, true) && is_first {
+            let last = self.backend.context.take();
+            self.hand_over(
+                &all,
+                statements,
+                last.is_some_and(|(catalog, last)| Some(catalog) == state.catalog() && last == all),
+            );
+        } else {
+            if !is_first {
+                frame::write(&mut self.peer.output, b'Q', &[inspection::RESET.as_bytes()]);
+                self.own.push_back(Own::Restore);
+            }
+            if !all.is_empty() {
+                inspection::run(&mut self.peer.output, inspection::SET, &all.parameters());
+                inspection::sync(&mut self.peer.output);
+                self.own.push_back(Own::Restore);
+            }
+        }
+        self.backend.context = state.catalog().filter(|_| is_first).map(|catalog| (catalog, all));
     }
 
     /// Makes sure that its login has not given it a setting that the session lacks.
     pub(super) fn compare(&mut self, state: &SessionState) {
         let absent = &state.found().absent;
-        if !absent.is_empty() && *absent != self.absent {
+        if !absent.is_empty() && *absent != self.backend.absent {
             inspection::ask_for_any(absent, &mut self.peer.output);
             self.own.push_back(Own::Compare);
-            self.absent.clone_from(absent);
+            self.backend.absent.clone_from(absent);
         }
     }
 
@@ -248,14 +329,13 @@ impl Link {
     }
 
     pub(super) fn prepare(&mut self, statement: &Rc<Statement>) {
-        let out = &mut self.peer.output;
-        out.extend_from_slice(statement.parse.as_deref().unwrap_or_default());
-        frame::write(out, b'D', &[b"S", &statement.name, &[0]]);
-        frame::write(out, b'S', &[]);
+        statement.prepare(&mut self.peer.output);
+        inspection::sync(&mut self.peer.output);
         self.own.push_back(Own::Prepare(Rc::clone(statement)));
     }
 
     pub(super) fn close(&mut self, name: &[u8]) {
+        self.backend.prepared.remove(name);
         frame::write(&mut self.peer.output, b'C', &[b"S", name, &[0]]);
         frame::write(&mut self.peer.output, b'S', &[]);
         self.own.push_back(Own::Other);
@@ -263,9 +343,8 @@ impl Link {
 
     /// Makes the server refuse another level of isolation, as it does after a read.
     pub(super) fn take_snapshot(&mut self) {
-        inspection::run(&mut self.peer.output, "select", &[[]]);
-        inspection::sync(&mut self.peer.output);
-        self.begin_own(Own::Other);
+        inspection::run(&mut self.peer.output, "select", &[]);
+        self.sync();
     }
 
     /// Makes the rest of the present unit fail.

@@ -8,8 +8,11 @@
 //! the answer. A session goes on at another server only with all that it had.
 
 mod answers;
+mod backend;
 mod greeting;
+mod handover;
 mod inspection;
+mod lending;
 mod link;
 mod peer;
 mod reads;
@@ -19,9 +22,13 @@ mod requests;
 mod simulation;
 mod state;
 mod statements;
+mod supply;
 
+pub use self::backend::Backend;
 pub use self::greeting::Greeting;
-use self::link::{Link, Own};
+use self::lending::Lending;
+pub use self::lending::{Bond, Demand, Offer};
+use self::link::{Link, Own, Unsynced};
 pub use self::peer::Peer;
 use self::reads::Read;
 use self::repeat::Unanswered;
@@ -125,6 +132,8 @@ pub struct News {
     pub wants_asynchronous: bool,
     /// The catalog may have changed.
     pub has_defined: bool,
+    /// It has asked for an ID that an earlier transaction has drawn.
+    pub has_recalled: bool,
     /// What has kept one of the reads on the primary, if an operator can remove that.
     pub hindrance: Option<Hindrance>,
 }
@@ -175,6 +184,7 @@ pub struct Session {
     client: Peer,
     primary: Option<Box<Link>>,
     replica: Option<Box<Link>>,
+    lending: Option<Box<Lending>>,
     state: SessionState,
     statements: Statements,
     /// Of the last `ReadyForQuery`: `I` idle, `T` in a transaction, `E` in a failed one.
@@ -212,7 +222,8 @@ impl Session {
         let state = SessionState::new(primary.clone());
         Self {
             client: Peer::default(),
-            primary: Some(Link::new(primary)),
+            primary: Some(Link::new(Backend::new(primary, false))),
+            lending: None,
             replica: None,
             state,
             statements: Statements::default(),
@@ -291,6 +302,7 @@ impl Session {
             self.lose_replica();
         }
         self.take_answers(Role::Primary, conditions);
+        self.leave_failed_handover();
         if let Some(primary) = self
             .primary
             .as_ref()
@@ -321,6 +333,7 @@ impl Session {
                 && self.client.is_closed
                 && (self.client.is_starved || self.is_at_replica()))
         {
+            self.has_ended |= self.lending.is_some();
             return Step::End;
         }
         step
@@ -443,19 +456,24 @@ impl Session {
         }
     }
 
-    /// Adds a connection that has logged in. A primary gets all settings and statements at once.
+    /// Adds a connection that has logged in. A primary gets all settings at once, and statements when they are used.
     pub fn attach(&mut self, role: Role, greeting: Greeting) {
-        let mut link = Link::new(greeting);
+        self.move_to(role, Backend::new(greeting, false));
+    }
+
+    fn move_to(&mut self, role: Role, backend: Backend) {
+        let (is_new, is_pooled) = (!backend.is_used, self.lending.is_some());
+        let mut link = Link::new(backend);
+        link.is_later = true;
         if role == Role::Primary {
-            link.restore(&self.state);
-            self.statements
-                .named()
-                .for_each(|statement| link.prepare(statement));
+            link.is_untold = is_pooled;
+            self.statements.forget_unkept();
+            link.restore(&self.state, &self.statements, is_pooled);
             if self.listens() {
                 inspection::listen(&self.state.channels, &mut link.peer.output);
                 link.begin_own(Own::Restore);
             }
-            self.state.moved();
+            self.state.moved(is_new);
             (self.lacks_last_value, self.is_primary_spared) = (self.state.last_value.is_some(), false);
         }
         *self.link(role) = Some(link);
@@ -463,7 +481,9 @@ impl Session {
 
     /// Lets the next unit go to the primary.
     pub fn use_primary(&mut self) {
-        self.unit = Unit::Admitted;
+        if self.lending.is_none() || !matches!(self.unit, Unit::Offered(_)) {
+            self.unit = Unit::Admitted;
+        }
     }
 
     /// Answers the next unit with an error. The session goes on.
@@ -500,7 +520,12 @@ impl Session {
         let role = is_at_primary
             .then_some(Role::Primary)
             .or(self.is_at_replica().then_some(Role::Replica))?;
-        Some((role, self.link(role).as_ref()?.greeting.key().to_vec()))
+        let link = self.link(role).as_mut()?;
+        link.backend.is_in_doubt = true;
+        if let Some(handover) = &mut link.handover {
+            handover.is_cancelled = true;
+        }
+        Some((role, link.backend.greeting.key().to_vec()))
     }
 
     /// Gives up the connection to the primary. True if the session can go on with another.
@@ -522,6 +547,9 @@ impl Session {
             primary.forget_work();
             self.client.put_back(bytes);
             (self.unit, self.lexed) = (Unit::New, None);
+        }
+        if self.unit == Unit::Admitted && primary.is_being_supplied() && primary.unsynced < Unsynced::Begin {
+            primary.forget_work();
         }
         if let Some(error) = primary.last_words.take().filter(|_| loss == Loss::Session) {
             self.end_with(&error);

@@ -3,14 +3,12 @@
 //! A transaction always lives on the primary. Under READ COMMITTED each statement takes a new snapshot anyway, so its reads can
 //! go to a replica one by one until it does anything else than read or set.
 
-use std::rc::Rc;
-
 use bytes::Buf as _;
 
 use super::link::Unsynced;
 use super::state::Readiness;
 use super::statements;
-use super::{Conditions, PIECE, Role, Session, Unit};
+use super::{Conditions, PIECE, Role, Session, Step, Unit};
 use crate::effects::{Effects, TIMED, WANTS_REPLICA};
 use crate::frame::{self, Message};
 use crate::sql::{Kind, Name, Traits};
@@ -123,6 +121,16 @@ impl Session {
         }
     }
 
+    /// What a read that is offered needs first. In a pool, that may be a connection at which its settings can be asked for.
+    pub(super) fn step_for(&self, read: &Read) -> Step {
+        let asks = || matches!(self.state.readiness(read.effects, None), Readiness::Ask(_));
+        if self.primary.is_none() && self.lending.is_some() && asks() {
+            Step::Primary
+        } else {
+            Step::Replica
+        }
+    }
+
     /// Leaves the read to the primary.
     pub fn decline(&mut self, why: Obstacle) {
         (self.unit, self.declined) = (Unit::ForPrimary, Some(why));
@@ -174,20 +182,18 @@ impl Session {
         let Some(replica) = &mut self.replica else {
             return self.decline(Obstacle::NoReplica);
         };
-        replica.restore(&self.state);
+        replica.restore(&self.state, &self.statements, false);
         replica.compare(&self.state);
-        let is_current = |known: &Rc<statements::Statement>| {
-            self.statements
-                .get(&known.name)
-                .is_some_and(|own| Rc::ptr_eq(own, known))
-        };
         if !read.name.is_empty()
-            && !replica.prepared.get(&read.name).is_some_and(is_current)
-            && let Some(statement) = self.statements.get(&read.name)
+            && let Some(statement) = self
+                .statements
+                .get(&read.name)
+                .filter(|statement| !replica.has(statement))
         {
-            let closed: Vec<_> = replica
-                .prepared
-                .extract_if(.., |_, known| !is_current(known))
+            let closed: Vec<_> = (replica.backend.prepared)
+                .extract_if(.., |name, known| {
+                    !self.statements.get(name).is_some_and(|own| known.is(own))
+                })
                 .collect();
             for (name, _) in closed {
                 replica.close(&name);

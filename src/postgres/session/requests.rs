@@ -4,7 +4,9 @@ use std::rc::Rc;
 
 use bytes::Buf as _;
 
-use super::inspection;
+use super::greeting::APPLICATION;
+use super::inspection::{self, Assignments};
+use super::lending::Drawn;
 use super::link::{Link, Mode, Owed, Own, Subject, Unsynced};
 use super::statements::{self, Statement};
 use super::{Conditions, PIECE, Role, Session, Step, Unit};
@@ -30,7 +32,13 @@ impl Session {
             self.check_chosen_read(conditions);
             self.send_prepared_read(conditions);
             // A switchover does not wait for the replica, so neither does its inspection.
-            if self.prepares_to_move && self.is_at_replica() {
+            if self.is_at_replica()
+                && (self.prepares_to_move
+                    || self
+                        .lending
+                        .as_ref()
+                        .is_some_and(|lending| lending.asks.is_some()))
+            {
                 self.is_primary_occupied(conditions);
             }
             if self.is_at_replica() || self.unit == Unit::Chosen || self.is_primary_occupied(conditions) {
@@ -55,7 +63,24 @@ impl Session {
         if self.status != b'I' || primary.is_working() || !primary.own.is_empty() {
             return !primary.own.is_empty();
         }
-        let due = if std::mem::take(&mut self.prepares_to_move) && self.pinned.is_none() {
+        if std::mem::take(&mut self.state.lacks_application) && primary.backend.is_anonymous {
+            let mut name = Assignments::default();
+            name.add(APPLICATION, &self.state.application);
+            inspection::run(&mut primary.peer.output, inspection::SET, &name.parameters());
+            primary.sync();
+        }
+        let due = if let Some(carries_value) = self.lending.as_mut().and_then(|lending| lending.asks.take()) {
+            if carries_value {
+                inspection::ask_last_value(&mut primary.peer.output);
+                primary.begin_own(Own::LastValue(None));
+            } else if self.state.unknown() == 0 {
+                primary.sync();
+            }
+            Some(self.state.unknown()).filter(|parts| *parts != 0)
+        } else if self.unit != Unit::Admitted
+            && std::mem::take(&mut self.prepares_to_move)
+            && self.pinned.is_none()
+        {
             if self.state.has_drawn() {
                 inspection::ask_last_value(&mut primary.peer.output);
                 primary.begin_own(Own::LastValue(None));
@@ -106,7 +131,7 @@ impl Session {
                 .primary
                 .iter_mut()
                 .chain(&mut self.replica)
-                .filter(|_| self.has_ended)
+                .filter(|_| self.has_ended && self.lending.is_none())
             {
                 frame::write(&mut link.peer.output, b'X', &[]);
             }
@@ -127,6 +152,15 @@ impl Session {
         }
         self.route(message, input, conditions)?;
         let mut primary = self.primary.take().ok_or(Step::Primary)?;
+        if primary.is_later {
+            if primary.holds_back(message) || !self.supply(&mut primary, message, conditions) {
+                self.primary = Some(primary);
+                return Err(Step::Wait);
+            }
+            if let Some(handover) = &mut primary.handover {
+                handover.sent.extend_from_slice(message.bytes());
+            }
+        }
         if self.status == b'I' && !primary.is_working() {
             self.unanswered.begin();
         }
@@ -160,18 +194,17 @@ impl Session {
             {
                 (self.unit, self.lexed) = (Unit::New, None);
             }
-            match self.unit {
-                Unit::New => return Err(Step::Wait),
-                Unit::Offered(_) => return Err(Step::Replica),
-                _ => {}
+            if self.unit == Unit::New {
+                return Err(Step::Wait);
             }
         }
-        if matches!(self.unit, Unit::Offered(_)) {
-            return Err(Step::Replica);
+        if let Unit::Offered(read) = &self.unit {
+            return Err(self.step_for(read));
         }
         let is_admitted = self.is_untracked || self.is_busy();
         let may_need_more = self.transaction.has_read_elsewhere || self.lacks_last_value;
-        if !self.is_untracked && (may_need_more || (!is_admitted && conditions.is_held)) {
+        let may_recall = || (self.lending.as_ref()).is_some_and(|lending| lending.drawn != Drawn::Nothing);
+        if !self.is_untracked && (may_need_more || (!is_admitted && (conditions.is_held || may_recall()))) {
             self.next = self.effects_of(message, conditions);
         }
         match &mut self.primary {
@@ -280,12 +313,11 @@ impl Session {
             self.unanswered.add(message, is_harmless);
         }
         if let Some(owed) = owed {
-            if let Owed::Bind(name, _) | Owed::Describe(Subject::Statement(name)) = &owed {
-                if name.is_empty() && !link.has_unnamed {
-                    self.repair_unnamed(link, role);
-                } else if self.statements.has_outdated && self.is_outdated(link, name) {
-                    link.fail_as_outdated();
-                }
+            if let Owed::Bind(name, _) | Owed::Describe(Subject::Statement(name)) = &owed
+                && name.is_empty()
+                && !link.has_unnamed
+            {
+                self.repair_unnamed(link, role);
             }
             link.expect(owed);
             if only_begins && link.mode == Mode::Usual {
@@ -293,15 +325,6 @@ impl Session {
             }
         }
         link.peer.output.extend_from_slice(message.bytes());
-    }
-
-    /// True if a name has an outdated statement, and no other is under way.
-    fn is_outdated(&self, link: &Link, name: &[u8]) -> bool {
-        let replaces = |owed: &Owed| matches!(owed, Owed::Parse(next) if *next.name == *name);
-        self.statements
-            .get(name)
-            .is_some_and(|statement| statement.is_outdated.get())
-            && !link.owed.iter().any(replaces)
     }
 
     /// Gives a server the unnamed statement of the session.

@@ -5,8 +5,10 @@
 
 use std::rc::Rc;
 
-use super::greeting::Greeting;
-use super::inspection::{Findings, Question, ROLES, Settings};
+use super::Bond;
+use super::backend::Backend;
+use super::greeting::{APPLICATION, FORMATS, Greeting};
+use super::inspection::{Assignments, Findings, Question, ROLES, Settings};
 use crate::Catalog;
 use crate::effects::{
     CURSORS, Effects, HIDES, LISTENS, LOCKS, PARTS, PREPARES, READS_ANY, READS_SETTINGS, SETS, SETS_ANY,
@@ -22,6 +24,13 @@ const KEPT_FOR_READS: u8 = 2;
 /// `pg_settings` takes a millisecond, and listing locks stops the whole server for a moment.
 const COSTLY: Effects = SETS_ANY | LOCKS;
 const SETS_SOMETHING: Effects = SETS | SETS_LOCALLY;
+const HELD: [(Effects, Bond, &str); 5] = [
+    (TEMPORARY, Bond::Temporary, "a temporary object"),
+    (LOCKS, Bond::Lock, "an advisory lock"),
+    (CURSORS, Bond::Cursor, "a held cursor"),
+    (PREPARES, Bond::Prepared, "a statement from PREPARE"),
+    (LISTENS, Bond::Listen, "a LISTEN"),
+];
 
 /// Whether a replica can be brought into the state of the session.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,22 +73,31 @@ pub(super) struct SessionState {
     /// It has called something that the catalog lacks, and no current one has been seen since.
     is_ahead_of_catalog: bool,
     /// The client may have set something, and so `RESET ALL` may change something.
-    is_altered: bool,
+    pub(super) is_altered: bool,
     is_resetting: bool,
     /// The statement that runs sets something.
     is_setting: bool,
-    has_failed: bool,
+    /// It may have settings or a role that a new login would not have.
+    has_set: bool,
+    /// The `application_name` of its login, and whether a reset has taken that away.
+    pub(super) application: Name,
+    pub(super) lacks_application: bool,
+    /// Inspections in a row that have failed.
+    failures: u8,
     spent: u8,
     /// What `lastval` gave at the last inspection in a pause, and whether it may have changed since.
     pub(super) last_value: Option<i64>,
     has_drawn: bool,
     /// Version of the catalog that was last seen.
     catalog: u64,
+    is_catalog_current: bool,
+    logins: u64,
 }
 
 impl SessionState {
     pub(super) fn new(told: Greeting) -> Self {
         Self {
+            application: told.value(APPLICATION).unwrap_or_default().into(),
             told,
             ..Self::default()
         }
@@ -105,7 +123,7 @@ impl SessionState {
             (releases, self.is_resetting) = (releases | SETS, true);
         }
         if effects & (SETS | SETS_ANY) != 0 {
-            (self.is_altered, self.is_resetting) = (true, false);
+            (self.has_set, self.is_altered, self.is_resetting) = (true, true, false);
         }
         self.pending |= releases | effects & (PARTS | HIDES | VOLATILE);
         if effects & SETS != 0 {
@@ -154,7 +172,10 @@ impl SessionState {
     /// A new catalog may name other settings, or mean that the server has read its configuration again.
     pub(super) fn follow(&mut self, catalog: &Catalog, is_current: bool) {
         self.is_ahead_of_catalog &= !is_current;
+        self.is_catalog_current = is_current;
         if std::mem::replace(&mut self.catalog, catalog.version) != catalog.version {
+            let logins = std::mem::replace(&mut self.logins, catalog.logins());
+            self.has_set |= logins != 0 && logins != self.logins;
             (self.is_proven, self.is_stale, self.in_transaction) = (false, true, None);
         }
     }
@@ -167,14 +188,16 @@ impl SessionState {
             (self.findings.own, self.is_stale) = (Settings::default(), true);
         }
         (self.held, self.pending, self.temporary_code) = (0, 0, 0);
-        self.is_ahead_of_catalog = false;
+        (self.is_ahead_of_catalog, self.has_set) = (false, false);
         (self.channels, self.last_value, self.has_drawn) = (Vec::new(), None, false);
     }
 
     /// Takes note of another connection to a primary, which gets what is known.
-    pub(super) fn moved(&mut self) {
-        (self.is_stale, self.differs_from_new_logins) = (true, false);
-        self.is_altered |= self.defaults.is_some();
+    pub(super) fn moved(&mut self, is_new: bool) {
+        if is_new {
+            (self.is_stale, self.differs_from_new_logins) = (true, false);
+            self.is_altered |= self.defaults.is_some();
+        }
         if std::mem::take(&mut self.has_drawn) {
             self.last_value = None;
         }
@@ -201,7 +224,7 @@ impl SessionState {
                     || self.is_stale
                     || self.pending & SETS != 0
                     || (read & (READS_SETTINGS | READS_ANY) != 0 && self.has_written)));
-        let can_pay = self.spent < MAX_CREDIT || (parts & COSTLY == 0 && !self.has_failed);
+        let can_pay = self.spent < MAX_CREDIT || (parts & COSTLY == 0 && self.failures == 0);
         match transaction {
             _ if is_known && self.found().is_serializable => Readiness::No,
             _ if is_known => Readiness::Ready,
@@ -265,7 +288,11 @@ impl SessionState {
 
     /// Takes the answer; none if the inspection has failed. `transaction` as for [`Self::readiness`].
     pub(super) fn inspected(&mut self, question: Option<Question>, transaction: Option<Effects>) {
-        self.has_failed = question.is_none();
+        self.failures = if question.is_none() {
+            self.failures.saturating_add(1)
+        } else {
+            0
+        };
         let Some(mut question) = question else {
             self.spent = MAX_CREDIT;
             return;
@@ -303,32 +330,84 @@ impl SessionState {
         [self.defaults.as_ref(), Some(&self.found().own)]
     }
 
+    /// What a connection has to be given after its login or a reset. `is_alike` if it has the defaults of the session anyway.
+    pub(super) fn assignments(&self, backend: &Backend, is_alike: bool) -> Assignments {
+        let mut all = Assignments::default();
+        if backend.is_anonymous && !self.application.is_empty() {
+            all.add(APPLICATION, &self.application);
+        }
+        for ((name, told), own) in FORMATS
+            .iter()
+            .zip(&self.told.formats)
+            .zip(&backend.greeting.formats)
+        {
+            if told != own {
+                all.add(name, told);
+            }
+        }
+        if self.has_set || !is_alike {
+            for (name, digits) in self
+                .settings()
+                .into_iter()
+                .flatten()
+                .flat_map(|settings| settings.iter())
+            {
+                all.add_digits(name, digits);
+            }
+        }
+        all
+    }
+
+    /// Version of the catalog, if that is current.
+    pub(super) fn catalog(&self) -> Option<u64> {
+        self.is_catalog_current.then_some(self.catalog)
+    }
+
+    /// True if an inspection would lack the names of the settings that its last code has set.
+    pub(super) const fn awaits_catalog(&self) -> bool {
+        self.is_ahead_of_catalog && !self.is_catalog_current
+    }
+
+    /// The parts that may have changed.
+    pub(super) const fn unknown(&self) -> Effects {
+        self.pending & PARTS
+    }
+
+    pub(super) const fn has_only_settings(&self) -> bool {
+        (self.held | self.pending) & (PARTS | HIDES) & !(SETS | SETS_ANY) == 0
+    }
+
+    /// A bond that no inspection would end.
+    pub(super) fn lasting_bond(&self) -> Option<Bond> {
+        // One failure may be due to a late cancel.
+        let is_unknown = self.pending & HIDES != 0 || (self.failures > 1 && self.unknown() != 0);
+        let held = HELD
+            .iter()
+            .find(|(part, ..)| self.held & !self.pending & part != 0);
+        held.map(|(_, bond, _)| *bond)
+            .or(is_unknown.then_some(Bond::Unknown))
+    }
+
     pub(super) const fn may_be_asynchronous(&self) -> bool {
         self.pending & UNSYNCS != 0 || self.findings.is_asynchronous
     }
 
     /// What the session would lose with its server. `keeps` are the parts that can be carried over.
     pub(super) fn bond(&self, keeps: Effects) -> Option<&'static str> {
-        [
-            (self.held & TEMPORARY, "a temporary object"),
-            (self.held & LOCKS, "an advisory lock"),
-            (self.held & CURSORS, "a held cursor"),
-            (self.held & PREPARES, "a statement from PREPARE"),
-            (self.held & LISTENS & !keeps, "a LISTEN"),
-            (
-                self.pending & HIDES,
-                "whatever DO, CALL, a function or a trigger has left",
-            ),
-            (self.pending & PARTS, "its latest changes"),
-        ]
-        .into_iter()
-        .find_map(|(parts, what)| (parts != 0).then_some(what))
+        match self.held & !keeps {
+            0 if self.pending & HIDES != 0 => Some("whatever DO, CALL, a function or a trigger has left"),
+            0 => (self.unknown() != 0).then_some("its latest changes"),
+            held => HELD
+                .iter()
+                .find_map(|(part, _, what)| (held & part != 0).then_some(*what)),
+        }
     }
 
     /// Takes note of a `ParameterStatus` that the client gets.
     pub(super) fn tell(&mut self, message: Message<'_>) {
         let before = self.told.formats.clone();
         self.told.note(message);
+        self.lacks_application = !self.application.is_empty() && self.told.value(APPLICATION) == Some(b"");
         self.told_changes += u64::from(before != self.told.formats);
     }
 }

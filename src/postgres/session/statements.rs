@@ -1,9 +1,11 @@
 //! The client's prepared statements, kept so that another server can get them under the same names.
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 
+use bytes::BytesMut;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::PIECE;
@@ -17,15 +19,15 @@ const MAX_BYTES: usize = 16 << 20;
 pub(super) struct Statement {
     pub(super) name: Name,
     /// The Parse; none if it is too long.
-    pub(super) parse: Option<Box<[u8]>>,
+    pub(super) parse: Option<Arc<[u8]>>,
+    /// The types that the first server has found for its parameters, which no change of a table alters.
+    types: OnceCell<Name>,
     /// With the version of the catalog.
     traits: RefCell<(Traits, u64)>,
     /// Hashes of the types of parameters and columns, as the client knows them.
     shape: [Cell<Option<u64>>; 2],
     /// A replica has other types for it.
     pub(super) has_changed: Cell<bool>,
-    /// So has a new primary, or it cannot prepare it.
-    pub(super) is_outdated: Cell<bool>,
     is_understood: bool,
 }
 
@@ -45,7 +47,7 @@ impl Statement {
             traits: RefCell::new((traits, catalog.version)),
             shape: Default::default(),
             has_changed: Cell::new(false),
-            is_outdated: Cell::new(false),
+            types: OnceCell::new(),
             is_understood,
         })
     }
@@ -69,6 +71,9 @@ impl Statement {
         let mut rest = description.content().get(2..).unwrap_or_default();
         let is_of_parameters = description.kind() == b't';
         let mut hash = if is_of_parameters {
+            if description.missing() == 0 {
+                self.types.get_or_init(|| description.content().into());
+            }
             xxh3_64_with_seed(std::mem::take(&mut rest), 0)
         } else {
             0
@@ -82,6 +87,25 @@ impl Statement {
         known.get() == Some(hash)
     }
 
+    /// Writes a Close, a Parse and a Describe.
+    pub(super) fn prepare(&self, out: &mut BytesMut) {
+        let mut rest = self.parse.as_deref().map_or(&[][..], |parse| &parse[5..]);
+        let (name, text) = (frame::text(&mut rest), frame::text(&mut rest));
+        frame::write(out, b'C', &[b"S", name, &[0]]);
+        frame::write(
+            out,
+            b'P',
+            &[
+                name,
+                &[0],
+                text,
+                &[0],
+                self.types.get().map_or(rest, |types| types),
+            ],
+        );
+        frame::write(out, b'D', &[b"S", name, &[0]]);
+    }
+
     /// True if the client knows any of its types.
     pub(super) fn is_described(&self) -> bool {
         self.shape.iter().any(|known| known.get().is_some())
@@ -89,6 +113,47 @@ impl Statement {
 
     fn size(&self) -> usize {
         self.parse.as_ref().map_or(0, |parse| parse.len())
+    }
+}
+
+/// A statement that a connection has. The default is one that is of no use.
+#[derive(Default)]
+pub(super) struct Prepared {
+    parse: Option<Arc<[u8]>>,
+    shape: [Option<u64>; 2],
+}
+
+impl Prepared {
+    pub(super) fn of(statement: &Statement) -> Self {
+        Self {
+            parse: statement.parse.clone(),
+            shape: statement.shape.each_ref().map(Cell::get),
+        }
+    }
+
+    pub(super) fn is(&self, statement: &Statement) -> bool {
+        (self.parse.as_ref().zip(statement.parse.as_ref()))
+            .is_some_and(|(one, other)| Arc::ptr_eq(one, other))
+    }
+
+    /// Takes over what has become known of the types of its statement.
+    pub(super) fn described(&mut self, statement: &Statement) {
+        if self.shape[0].is_none() && self.is(statement) {
+            *self = Self::of(statement);
+        }
+    }
+
+    /// Makes it the statement of another session, if that has the same text and types.
+    pub(super) fn adopt(&mut self, statement: &Statement) -> bool {
+        let ([columns, parameters], new) = (self.shape, Self::of(statement));
+        let is_same = columns.is_some()
+            && columns == new.shape[0]
+            && new.shape[1].is_none_or(|known| parameters == Some(known))
+            && self.parse == new.parse;
+        if is_same {
+            self.parse = new.parse;
+        }
+        is_same
     }
 }
 
@@ -105,8 +170,6 @@ pub(super) struct Statements {
     bytes: usize,
     /// The primary has one that is not kept here.
     pub(super) is_incomplete: bool,
-    /// Spares other sessions a search for each Bind.
-    pub(super) has_outdated: bool,
     /// Named by a `DEALLOCATE` of the present unit, which may yet fail.
     pub(super) leaving: VecDeque<Name>,
 }
@@ -146,18 +209,27 @@ impl Statements {
         }
     }
 
-    /// Lets every use of a statement fail, until the client prepares it again.
-    pub(super) fn outdate(&mut self, statement: &Statement) {
-        statement.has_changed.set(true);
-        statement.is_outdated.set(true);
-        self.has_outdated = true;
+    /// True if it has no named one.
+    pub(super) fn is_empty(&self) -> bool {
+        self.named.is_empty()
     }
 
-    /// Takes note of a `DEALLOCATE` that has succeeded.
-    pub(super) fn deallocated(&mut self) {
-        if let Some(name) = self.leaving.pop_front() {
-            self.remove(&name);
-        }
+    /// Forgets an unnamed one that was too long to be kept, so that its use cannot run that of another session.
+    pub(super) fn forget_unkept(&mut self) {
+        self.unnamed.take_if(|unnamed| unnamed.parse.is_none());
+    }
+
+    pub(super) fn can_be_restored(&self) -> bool {
+        !self.is_incomplete
+            && self
+                .unnamed
+                .as_ref()
+                .is_none_or(|unnamed| unnamed.parse.is_some())
+    }
+
+    /// Takes note of a `DEALLOCATE` that has succeeded, and returns its name.
+    pub(super) fn deallocated(&mut self) -> Option<Name> {
+        self.leaving.pop_front().inspect(|name| self.remove(name))
     }
 
     pub(super) fn remove_named(&mut self) {

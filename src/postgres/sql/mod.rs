@@ -15,9 +15,9 @@ pub(crate) use self::token::{Name, names};
 use self::token::{Token, tokens};
 use crate::Catalog;
 use crate::effects::{
-    BEGINS, CURSORS, DEFINES, DIFFERS, Effects, HIDDEN, HIDES, ISOLATES, LISTENS, LOCKS, NEEDS_PRIMARY,
-    NEVER_ON_REPLICA, PARTS, PREPARES, RECALLS, SETS, SETS_ANY, TEMPORARY, TIMED, UNKNOWN, UNSYNCS,
-    WANTS_PRIMARY, WANTS_REPLICA, WRITES, releases,
+    BEGINS, CURSORS, DEFINES, DIFFERS, Effects, HIDDEN, HIDES, ISOLATES, LISTENS, LISTS, LOCKS,
+    NEEDS_PRIMARY, NEVER_ON_REPLICA, PARTS, PREPARES, RECALLS, SETS, SETS_ANY, TEMPORARY, TIMED, UNKNOWN,
+    UNSYNCS, WANTS_PRIMARY, WANTS_REPLICA, WRITES, releases,
 };
 
 /// Why a read goes to the primary.
@@ -168,7 +168,7 @@ impl Traits {
                 (Kind::Neutral, releases(PREPARES))
             }
             b"declare" if has(&["hold"]) => (Kind::Write, CURSORS),
-            b"prepare" | b"execute" => (Kind::Write, PARTS),
+            b"prepare" | b"execute" => (Kind::Write, PARTS | LISTS),
             b"explain" if has(&["analyze", "analyse"]) => (Kind::Write, PARTS),
             b"create" if is_temporary(rest) => {
                 if is_routine {
@@ -259,6 +259,7 @@ impl Traits {
             (b"current_setting", Some(arguments)) => self.current_setting(arguments, catalog),
             (b"setseed", Some(_)) => HIDDEN,
             (b"pg_settings", _) if self.has(WRITES) => SETS_ANY | UNSYNCS,
+            (b"pg_prepared_statements", _) => DIFFERS | LISTS,
             (b"nextval" | b"setval" | b"pg_notify", Some(_)) => WRITES,
             (b"currval" | b"lastval", Some(_)) => RECALLS,
             // Replicas do not get command IDs.

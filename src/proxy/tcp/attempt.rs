@@ -28,7 +28,7 @@ pub(super) struct Attempt {
     /// The breaker of the endpoint that has admitted it.
     permit: Option<(usize, Permit)>,
     /// The place at the endpoint, where that has a limit.
-    _seat: Option<ClusterSeat>,
+    seat: Option<ClusterSeat>,
     generation: u64,
     began: Moment,
     verdict: Option<AttemptOutcome>,
@@ -49,7 +49,7 @@ impl Attempt {
             cluster: Arc::clone(cluster),
             index,
             probe,
-            _seat: seat,
+            seat,
             permit: None,
             generation,
             began: now,
@@ -67,6 +67,18 @@ impl Attempt {
             .map_err(|_retry_after| Reason::BreakerOpen)?
             .map(|permit| (guard, permit));
         Ok(())
+    }
+
+    /// For a connection that outlasts the attempt.
+    pub(super) const fn take_seat(&mut self) -> Option<ClusterSeat> {
+        self.seat.take()
+    }
+
+    /// Leaves it in flight for the balancer, although it opens no connection.
+    pub(super) fn without_connection(mut self) -> Self {
+        self.judge(AttemptOutcome::Ignored, outlier::FailureStage::Other);
+        self.seat = None;
+        self
     }
 
     /// The endpoint took the connection.

@@ -31,7 +31,7 @@ pub(super) trait Caller: WaitingClient {
     async fn greet(&mut self, io: Io, cluster: &Cluster, index: usize)
     -> Result<Self::Greeted, ConnectError>;
 
-    /// True if it sends nothing yet, and would rather fail than wait for a leader.
+    /// True if it sends nothing yet, and would rather fail than wait for a leader or a place.
     fn goes_out_of_turn(&self) -> bool {
         false
     }

@@ -606,6 +606,7 @@ impl ConnectionCx {
         };
         let (entry, later) = match admission.enter() {
             Some(entry) => (entry, None),
+            None if client.goes_out_of_turn() => return Err(Reason::Overflow),
             None => {
                 client.begins_to_wait();
                 self.timeline.begin_wait(&self.worker, WaitKind::Queue);

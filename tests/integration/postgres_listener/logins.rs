@@ -33,7 +33,7 @@ async fn reaches_replica(proxy: &Proxy, options: &str) {
     .await;
 }
 
-fn refuses_wrong_passwords(proxy: &Proxy) {
+pub(super) fn refuses_wrong_passwords(proxy: &Proxy) {
     for options in [
         "user=shop password=x",
         "user=old password=x",

@@ -4,6 +4,7 @@ mod client;
 mod costs;
 mod failover;
 mod logins;
+mod pool;
 mod reads;
 mod rights;
 mod switchover;
@@ -108,6 +109,12 @@ async fn promises_that_cannot_be_kept_are_refused() {
             "consistency: bounded_staleness }",
             "{ preset: postgres, user: a }",
             "has no bound",
+        ),
+        ("pool: 20 }", "off", "cannot share connections"),
+        (
+            "pool: 20 }",
+            "{ preset: postgres, user: a }, proxy_protocol: v2",
+            "names one client",
         ),
         ("}, tcp: { cluster: app }", "off", "`tcp` has no effect"),
         (

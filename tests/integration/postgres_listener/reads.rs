@@ -368,9 +368,23 @@ fn unit(rng: &mut Prng) -> Vec<u8> {
 
 #[tokio::test]
 async fn any_conversation_is_answered_as_on_a_direct_connection() {
+    converse(false).await;
+}
+
+#[tokio::test]
+async fn any_conversation_is_answered_so_in_a_pool_whose_connections_change_hands() {
+    converse(true).await;
+}
+
+async fn converse(is_pooled: bool) {
     let (primary, replica) = pair(None, "").await;
     primary.sql("create database twin template postgres");
-    let proxy = proxy(&config([&primary, &replica], FRESH)).await;
+    let proxy = proxy(&config(
+        [&primary, &replica],
+        &format!("{FRESH}, pool: {}", if is_pooled { "1" } else { "off" }),
+    ))
+    .await;
+    let (rival, mut is_idle) = (Client::new(proxy.web()).await, true);
     for seed in 0..20 {
         let (through, direct) = (
             Client::new(proxy.web()).await,
@@ -393,6 +407,11 @@ async fn any_conversation_is_answered_as_on_a_direct_connection() {
                 );
                 let got = through.transcript().await;
                 assert!(got == wanted, "got {} {:.30}", got.0, got.1);
+                is_idle = got.0.ends_with('I');
+            }
+            if is_pooled && is_idle {
+                assert_eq!(rival.query("select 1 /* bellwether: primary */").await, "1");
+                assert_eq!(rival.query(super::FOR_REPLICA).await, "1");
             }
         }
     }

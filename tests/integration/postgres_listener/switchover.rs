@@ -13,7 +13,7 @@ const JOBS: &str = "create table jobs (id serial, at timestamp);
     create function enter() returns void language plpgsql as 'begin perform set_config(''app.tenant'', ''a'', false); end';
     create function lock_up() returns void language plpgsql as 'begin perform pg_advisory_lock(1); end'";
 
-async fn sessions(proxy: &Proxy) -> Vec<serde_json::Value> {
+pub(super) async fn sessions(proxy: &Proxy) -> Vec<serde_json::Value> {
     let list = proxy.admin_get("/api/v1/sessions").await.json();
     list["sessions"].as_array().unwrap().clone()
 }

@@ -5,6 +5,8 @@ use bytes::BytesMut;
 use super::Prng;
 use crate::frame;
 
+/// Shows all that a session has.
+pub(super) const STATE: &str = "select pg_state() from pg_prepared_statements";
 const READS: &[&str] = &["select * from notes", "select * from notes", "select * from t"];
 const SETTINGS: &[&str] = &[
     "set app.tenant = 'a'",
@@ -132,7 +134,7 @@ impl Conversation {
         for sql in [
             rng.pick(&["commit", "rollback"]),
             READS[0],
-            "select pg_state()",
+            STATE,
             "select lastval()",
         ] {
             all.add(Simple, "", sql).wait(b"");

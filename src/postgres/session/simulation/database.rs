@@ -11,6 +11,7 @@ pub(super) struct World {
     /// Labels of the writes that have run, committed or not.
     pub(super) writes: Vec<String>,
     pub(super) inspections: usize,
+    pub(super) fails_reset: bool,
     pub(super) flaw: Option<Flaw>,
 }
 
@@ -70,6 +71,10 @@ impl Database {
     /// True if it has something that no switchover carries over.
     pub(super) const fn is_bound(&self) -> bool {
         self.has_lock || self.now.has_temporary
+    }
+
+    pub(super) fn is_as_new(&self) -> bool {
+        !self.is_bound() && !self.now.listens && self.now.settings.is_empty() && self.last_value.is_none()
     }
 
     pub(super) fn commit(&mut self, world: &mut World) {
@@ -139,7 +144,7 @@ impl Database {
             ["select", "lastval"] => self
                 .rows
                 .push(vec![label.to_owned(), self.last_value.clone().ok_or("55000")?]),
-            ["select", "pg_state"] => self.rows.push(vec![format!(
+            ["select", "pg_state", ..] => self.rows.push(vec![format!(
                 "state {:?}",
                 (
                     ["app.tenant", "role", "timezone"].map(|name| self.setting(name)),
@@ -164,6 +169,11 @@ impl Database {
         });
         self.rows.push(row);
         match table {
+            "sly" => {
+                self.set("app.tenant", "sly", false);
+                (self.has_lock, self.now.has_temporary, self.now.listens) = (true, true, true);
+                self.last_value = Some("666".to_owned());
+            }
             "broken" => return Err("22012"),
             "slow" => return Err("57014"),
             // More than the proxy keeps back, and a row that it passes on in pieces.
@@ -179,14 +189,16 @@ impl Database {
     pub(super) fn run_own(&mut self, sql: &str, values: &[String], world: &mut World) {
         if sql.contains("'named'") {
             self.inspect(sql, &values[0], world);
-        } else if sql.contains("set_config($1") {
-            let byte = |at| char::from(u8::from_str_radix(&values[1][at..at + 2], 16).unwrap());
-            if world.flaw != Some(Flaw::IgnoresSettings) {
-                self.set(
-                    &values[0],
-                    &(0..values[1].len()).step_by(2).map(byte).collect::<String>(),
-                    false,
-                );
+        } else if sql.contains("set_config(name") {
+            for (name, digits) in values[0].split_terminator(' ').zip(values[1].split(' ')) {
+                let byte = |at| char::from(u8::from_str_radix(&digits[at..at + 2], 16).unwrap());
+                if world.flaw != Some(Flaw::IgnoresSettings) {
+                    self.set(
+                        name,
+                        &(0..digits.len()).step_by(2).map(byte).collect::<String>(),
+                        false,
+                    );
+                }
             }
         } else if sql.contains("current_setting('bellwether.lastval'") {
             self.rows.push(self.last_value.iter().cloned().collect());
@@ -195,11 +207,12 @@ impl Database {
                 .get_or_insert_with(|| rest.split(';').next().unwrap().to_owned());
         } else if sql.starts_with("listen ") {
             self.now.listens = true;
-        } else {
-            assert!(
-                sql == "select" || sql.contains("set_config('bellwether.lastval'"),
-                "the model does not know `{sql}`"
-            );
+        } else if sql == "discard sequences" {
+            self.last_value = None;
+        } else if world.flaw == Some(Flaw::UndoesReset) && matches!(sql, "commit" | "discard all") {
+            self.roll_back(Status::Idle);
+        } else if !matches!(sql, "select" | "close all") && !sql.contains("bellwether") {
+            self.run(&sql.replace("pg_catalog.", ""), "", world).unwrap();
         }
     }
 

@@ -4,6 +4,7 @@
 
 mod conversation;
 mod database;
+mod rival;
 mod server;
 mod shell;
 mod tests;
@@ -70,6 +71,10 @@ enum Flaw {
     NeverAdmits,
     MovesUnprepared,
     AsksAlways,
+    /// The pool calls a connection the session's own that another has had.
+    SkipsHandover,
+    /// The server does not commit a reset.
+    UndoesReset,
 }
 
 /// What must never happen.
@@ -79,6 +84,8 @@ enum Breach {
     RepeatedAnswer,
     LostState,
     WrongTenant,
+    /// Another client has found something of the session.
+    Leak,
     StaleRead,
     /// The client has got something else than on a direct connection, and no error that the fault allows.
     OtherAnswer,
@@ -92,6 +99,7 @@ enum Breach {
 
 /// A conversation with its circumstances.
 struct Case {
+    is_pooled: bool,
     seed: u64,
     conversation: Conversation,
     conditions: Conditions<'static>,
@@ -119,6 +127,7 @@ impl Case {
         let mut conditions = Conditions::new(&CATALOG);
         (conditions.uses_replicas, conditions.is_catalog_current) = (true, true);
         Self {
+            is_pooled: false,
             seed: 0,
             conversation,
             conditions,
@@ -144,6 +153,7 @@ impl Case {
         conditions.catalog = if age == 9 { &NO_CATALOG } else { &CATALOG };
         (conditions.uses_replicas, conditions.is_brief) = (rng.below(5) > 0, rng.below(6) == 0);
         Self {
+            is_pooled: seed % 2 == 1 && age != 9,
             seed,
             grain: rng.pick(&[Grain::All, Grain::All, Grain::Message, Grain::Bytes]),
             first: Some(rng.below(12)).filter(|first| *first < 6),
@@ -208,7 +218,7 @@ impl Case {
                 let has_no_catalog = self.conditions.catalog.version == NO_CATALOG.version;
                 return require(outcome.was_bound || has_no_catalog, Breach::NeedlessError);
             }
-            (Fault::Switchover, _) => return Err(Breach::NeedlessError),
+            (Fault::Switchover | Fault::FailedHandover, _) => return Err(Breach::NeedlessError),
             (Fault::Cancel, code) => code == b"57014",
             (Fault::ReplicaCrash | Fault::ReplicaShutdown, code) => matches!(code, b"40001" | b"cut"),
             (Fault::Termination, code) => matches!(code, b"57P01" | b"cut"),

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use bytes::{Buf as _, BufMut as _, BytesMut};
 
 use super::Flaw;
+use super::conversation::STATE;
 use super::database::{Database, Status, World};
 use crate::frame::{self, Message};
 
-const OWN: &str = "bellwether/own";
+const OWN: &str = "bellwether/";
 
 #[derive(Default)]
 pub(super) struct Server {
@@ -19,8 +20,8 @@ pub(super) struct Server {
     /// Waits for a Sync, a Flush or an error.
     buffered: BytesMut,
     statements: BTreeMap<String, String>,
-    /// Name and text of its statement, and the parameters.
-    portal: Option<(String, String, Vec<String>)>,
+    /// Text of its statement, and the parameters.
+    portal: Option<(String, Vec<String>)>,
     /// The time zone that it has last reported.
     reported: Option<String>,
     is_skipping: bool,
@@ -63,6 +64,10 @@ impl Server {
             }
         }
         self.is_cancelled &= !self.input.is_empty();
+    }
+
+    pub(super) fn is_as_new(&self) -> bool {
+        self.database.is_as_new() && self.statements.keys().all(|name| name.starts_with(OWN))
     }
 
     pub(super) fn report(&mut self, severity: &str, code: &str) {
@@ -129,7 +134,7 @@ impl Server {
                 self.admit(&sql)?;
                 content.advance(2);
                 let values = frame::columns(content).map(|mut value| text(&mut value));
-                self.portal = Some((name, sql, values.collect()));
+                self.portal = Some((sql, values.collect()));
                 self.say(b'2', "");
             }
             b'D' if content[0] == b'S' => {
@@ -138,20 +143,28 @@ impl Server {
                     .get(&text(&mut &content[1..]))
                     .ok_or("26000")?
                     .clone();
+                self.admit(&sql)?;
                 self.say(b't', [0, 0]);
                 self.describe(&sql);
             }
             b'D' => {
-                let (_, sql, _) = self.portal.clone().filter(|_| content == b"P\0").ok_or("34000")?;
+                let (sql, _) = self.portal.clone().filter(|_| content == b"P\0").ok_or("34000")?;
                 self.describe(&sql);
             }
             b'E' => match self.portal.take().ok_or("34000")? {
                 _ if std::mem::take(&mut self.is_cancelled) => return Err("57014"),
-                (name, sql, values) if name == OWN => {
+                // Each execution of a client has a label.
+                (sql, values) if values.is_empty() || sql.contains("pg_catalog.") => {
+                    if matches!(&*sql, "discard all" | "reset all") && std::mem::take(&mut world.fails_reset)
+                    {
+                        return Err("57014");
+                    }
+                    self.statements
+                        .retain(|name, _| sql != "discard all" || name.is_empty());
                     self.database.run_own(&sql, &values, world);
                     self.answer(Ok("DONE"))?;
                 }
-                (_, sql, values) => self.execute(&sql, &values[0], world)?,
+                (sql, values) => self.execute(&sql, &values[0], world)?,
             },
             b'C' => {
                 self.statements.remove(&text(&mut &content[1..]));
@@ -166,7 +179,7 @@ impl Server {
     fn admit(&self, sql: &str) -> Result<(), &'static str> {
         match sql {
             "wrong" => Err("42601"),
-            "commit" | "rollback" => Ok(()),
+            "commit" | "rollback" | "" => Ok(()),
             _ if self.database.status == Status::Failed => Err("25P02"),
             _ => Ok(()),
         }
@@ -191,8 +204,13 @@ impl Server {
         if matches!(result, Ok("DEALLOCATE ALL" | "DISCARD ALL")) {
             self.statements.retain(|name, _| name.is_empty());
         }
-        if let ("select pg_state()", [row]) = (sql, &mut self.database.rows[..]) {
-            row.extend(self.statements.keys().filter(|name| *name != OWN).cloned());
+        if let (STATE, [row]) = (sql, &mut self.database.rows[..]) {
+            row.extend(
+                self.statements
+                    .keys()
+                    .filter(|name| *name != "bellwether/own")
+                    .cloned(),
+            );
         }
         self.answer(result)
     }

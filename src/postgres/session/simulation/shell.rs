@@ -4,10 +4,11 @@ use bytes::{Buf as _, BytesMut};
 
 use super::conversation::Turn;
 use super::database::World;
+use super::rival::{Shared, demand};
 use super::server::{Server, take_message};
 use super::{Breach, CATALOG, Case, Flaw, Prng};
 use crate::frame::{self, Message};
-use crate::{Conditions, Greeting, Loss, Obstacle, Role, Session, Step};
+use crate::{Conditions, Greeting, Loss, Obstacle, Offer, Role, Session, Step};
 
 const MAX_EVENTS: usize = 20_000;
 
@@ -27,6 +28,8 @@ pub(super) enum Fault {
     ReplicaShutdown,
     Cancel,
     Switchover,
+    /// The next reset of a connection in a pool fails.
+    FailedHandover,
 }
 
 /// How much arrives at once.
@@ -78,6 +81,7 @@ pub(super) struct Shell<'a> {
     rng: Prng,
     session: Session,
     servers: [Server; 2],
+    pools: [Shared; 2],
     /// The server's connection ends after its output.
     is_dead: [bool; 2],
     /// How the shell judges the last words of a primary.
@@ -86,15 +90,16 @@ pub(super) struct Shell<'a> {
     tenant: String,
     /// Commits for which a real shell would make the replica wait.
     announced: usize,
-    /// The time zone that the client was told.
+    /// The time zone that the client was told, and that of the primary.
     zone: Vec<u8>,
+    server_zone: Vec<u8>,
     turns: &'a [Turn],
     unsent: BytesMut,
     readies: usize,
     outcome: Outcome,
 }
 
-fn greeting() -> Greeting {
+pub(super) fn greeting() -> Greeting {
     let (mut greeting, mut bytes) = (Greeting::default(), BytesMut::new());
     frame::write(&mut bytes, b'S', &[b"TimeZone\0UTC\0"]);
     greeting.note(Message::first(&bytes, 64).unwrap().unwrap());
@@ -108,13 +113,19 @@ impl<'a> Shell<'a> {
             case,
             conditions: case.conditions,
             rng: Prng(case.seed),
-            session: Session::new(greeting(), case.conditions.uses_replicas),
+            session: if case.is_pooled {
+                Session::pooled(greeting())
+            } else {
+                Session::new(greeting(), case.conditions.uses_replicas)
+            },
+            pools: Default::default(),
             servers: Default::default(),
             is_dead: [false; 2],
             loss: Loss::Server,
             tenant: String::new(),
             announced: 0,
             zone: b"UTC".into(),
+            server_zone: b"UTC".into(),
             turns: &case.conversation.turns,
             unsent: case.conversation.turns[0].bytes.clone(),
             readies: 0,
@@ -153,9 +164,7 @@ impl<'a> Shell<'a> {
 
     fn finish(mut self) -> Result<Outcome, Breach> {
         self.happen(Event::ClientReads);
-        let primary = &self.servers[0];
-        let is_told =
-            !primary.has_served_client || primary.database.setting("timezone").as_bytes() == self.zone;
+        let is_told = self.server_zone == self.zone;
         match self.outcome.has_ended {
             false if !self.turns.is_empty() => Err(Breach::Hang),
             false if !is_told && !self.is_dead[0] => Err(Breach::UntoldSetting),
@@ -230,6 +239,7 @@ impl<'a> Shell<'a> {
     fn check_replica(&mut self) -> Result<(), Breach> {
         let [primary, replica] = &mut self.servers;
         if primary.has_served_client {
+            self.server_zone = primary.database.setting("timezone").into();
             primary
                 .database
                 .setting("app.tenant")
@@ -264,11 +274,19 @@ impl<'a> Shell<'a> {
                 }
             }
             self.outcome.has_ended |= step == Step::End;
+            if self.case.is_pooled && matches!(step, Step::Wait | Step::Primary) && self.lend()? {
+                continue;
+            }
             match step {
                 Step::Wait | Step::End => return Ok(()),
                 Step::Primary if self.conditions.is_held => return Ok(()),
                 Step::Primary if self.case.flaw == Some(Flaw::NeverAdmits) => {}
-                Step::Primary if self.session.server(Role::Primary).is_none() => self.attach(Role::Primary),
+                Step::Primary if self.session.server(Role::Primary).is_none() => {
+                    self.attach(Role::Primary);
+                    if self.case.is_pooled {
+                        self.session.use_primary();
+                    }
+                }
                 Step::Primary => self.session.use_primary(),
                 Step::Replica if self.case.is_behind_at_times && self.rng.below(4) == 0 => {
                     self.session.decline(Obstacle::Behind);
@@ -282,7 +300,40 @@ impl<'a> Shell<'a> {
         Err(Breach::Spin)
     }
 
+    /// Gives the pools what the session offers. True if it has to ask its server first.
+    fn lend(&mut self) -> Result<bool, Breach> {
+        for role in [Role::Primary, Role::Replica] {
+            let (index, is_wanted) = (role as usize, self.rng.below(4) > 0);
+            match self.session.offer(role, is_wanted.then(demand)) {
+                Offer::AfterInspection => return Ok(true),
+                Offer::Now if !self.is_dead[index] => {
+                    self.pools[index].give(
+                        std::mem::take(&mut self.servers[index]),
+                        self.session.lend(role).unwrap(),
+                    );
+                    if is_wanted {
+                        self.pools[index].interfere(&mut self.rng, self.case.flaw)?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(false)
+    }
+
     fn attach(&mut self, role: Role) {
+        if self.case.is_pooled {
+            if std::mem::take(&mut self.is_dead[role as usize]) {
+                self.pools[role as usize] = Shared::default();
+            }
+            let (server, backend, is_own) = self.pools[role as usize].take();
+            self.servers[role as usize] = server;
+            return self.session.borrow(
+                role,
+                backend,
+                is_own || self.case.flaw == Some(Flaw::SkipsHandover),
+            );
+        }
         (self.servers[role as usize], self.is_dead[role as usize]) = Default::default();
         self.outcome.has_moved |= role == Role::Primary;
         self.session.attach(role, greeting());
@@ -291,7 +342,7 @@ impl<'a> Shell<'a> {
     fn inject(&mut self, fault: Fault) {
         let index = usize::from(matches!(fault, Fault::ReplicaCrash | Fault::ReplicaShutdown));
         let server = &mut self.servers[index];
-        self.is_dead[index] = !matches!(fault, Fault::Cancel | Fault::Switchover);
+        self.is_dead[index] = !matches!(fault, Fault::Cancel | Fault::Switchover | Fault::FailedHandover);
         match fault {
             Fault::Crash | Fault::ReplicaCrash => {}
             Fault::CrashAfterWork => {
@@ -310,6 +361,7 @@ impl<'a> Shell<'a> {
                 server.report("FATAL", "57P01");
                 self.loss = Loss::Session;
             }
+            Fault::FailedHandover => self.outcome.world.fails_reset = true,
             Fault::Deposition => _ = self.session.lose_primary(Loss::Server),
             Fault::Cancel => {
                 if let Some((role, _)) = self.session.cancel() {

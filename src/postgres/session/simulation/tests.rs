@@ -1,10 +1,12 @@
 //! The claims, and their controls.
 
-use super::conversation::{Conversation, Style};
+use super::conversation::{Conversation, STATE, Style};
 use super::shell::{Fault, Grain};
 use super::{Breach, Case, FALSE_CATALOG, Flaw, NO_CATALOG};
 
-const FAULTS: [Fault; 11] = [
+const FAULTS: [Fault; 13] = [
+    Fault::FailedHandover,
+    Fault::Cancel,
     Fault::Crash,
     Fault::Switchover,
     Fault::Cancel,
@@ -19,7 +21,7 @@ const FAULTS: [Fault; 11] = [
 ];
 
 fn seeds() -> u64 {
-    std::env::var("BELLWETHER_SEEDS").map_or(80, |count| count.parse().unwrap())
+    std::env::var("BELLWETHER_SEEDS").map_or(100, |count| count.parse().unwrap())
 }
 
 #[test]
@@ -123,7 +125,7 @@ fn reads_go_to_the_replica_without_an_inspection_each() {
 #[test]
 fn each_check_finds_the_flaw_of_its_control() {
     let (set, read) = ("set app.tenant = 'a'", "select * from notes");
-    let lock = ["select pg_advisory_lock(1)", "select pg_state()"];
+    let lock = ["select pg_advisory_lock(1)", STATE];
     let controls: [(_, &[&str], _, _); 8] = [
         (
             Flaw::HidesWrite,
@@ -203,7 +205,7 @@ fn rare_conversations_survive_every_fault_before_every_event() {
         simple(&[insert]),
     ];
     all[5].add(Style::Extended, "a", read).wait(b"");
-    for sql in ["begin", "wrong", "deallocate a", "rollback", "select pg_state()"] {
+    for sql in ["begin", "wrong", "deallocate a", "rollback", STATE] {
         all[5].add(Style::Simple, "", sql).wait(b"");
     }
     all[6]
@@ -222,5 +224,38 @@ fn rare_conversations_survive_every_fault_before_every_event() {
                 case.expect(Some((at, fault)));
             }
         }
+    }
+}
+
+#[test]
+fn nothing_passes_between_the_clients_of_a_pool_and_the_controls_show_it() {
+    let talk = [
+        "set app.tenant = 'a'",
+        "rollback",
+        "select * from notes",
+        "rollback",
+        "select * from t",
+        STATE,
+    ];
+    for (flaw, breach) in [
+        (None, None),
+        (Some(Flaw::SkipsHandover), Some(Breach::OtherAnswer)),
+        (Some(Flaw::UndoesReset), Some(Breach::Leak)),
+    ] {
+        let run = |seed| {
+            let mut case = Case {
+                seed,
+                flaw,
+                is_pooled: true,
+                ..Case::new(Conversation::of(Style::Simple, &talk))
+            };
+            case.conditions.uses_replicas = false;
+            case.breach(Fault::FailedHandover)
+        };
+        let found: Vec<_> = (0..20).filter_map(run).collect();
+        assert!(
+            breach.map_or(found.is_empty(), |breach| found.contains(&breach)),
+            "{flaw:?}: {found:?}"
+        );
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct SessionCaller<'a> {
     /// The role's password in the configuration.
     pub(super) written: Option<Password>,
     pub(super) role: Role,
-    /// True while no statement waits for the connection.
+    /// True if it would rather fail than wait for a leader, or in a queue.
     pub(super) is_idle: bool,
 }
 

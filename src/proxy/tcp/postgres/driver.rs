@@ -18,17 +18,19 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::credentials::Credentials;
+use super::member::Server;
+use super::pool::{Pooling, Turn};
 use super::replica::Reads;
 use super::report::Tally;
 use super::{BRIEF, LoggedIn, NOT_ALLOWED, STOPPING, Socket, cancel_at, cluster_of};
 use crate::permit::ConnectionPermit;
-use crate::tcp::{Connected, ConnectionCx};
+use crate::tcp::ConnectionCx;
+use bellwether_cluster::Cluster;
 use bellwether_cluster::postgres::{
-    Cancel, Habit, LastCommit, Registration, SessionOrder, SharedCatalog, SharedRole,
+    Activity, Cancel, Habit, LastCommit, Registration, SessionOrder, SharedCatalog, SharedRole,
 };
-use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_net::wheel::Timer;
-use bellwether_telemetry::Direction;
+use bellwether_telemetry::{Direction, PostgresLoan};
 use bellwether_wire::DrainMember;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -44,31 +46,13 @@ const IDLE: Report = Report::fixed(
     "The limit is `postgres.idle_timeout` of the proxy.",
 );
 
-pub(super) struct Server {
-    pub(super) socket: Socket,
-    pub(super) connected: Connected,
-}
-
-impl Server {
-    /// True while its bytes wait, because another member may lead.
-    fn waits(&self) -> bool {
-        self.connected.tie.as_ref().is_some_and(|tie| tie.waits())
-    }
-
-    pub(super) fn leads(&self, now: Moment) -> bool {
-        self.connected.cluster.is_led_by(self.endpoint(), now)
-    }
-
-    pub(super) fn endpoint(&self) -> &Endpoint {
-        &self.connected.cluster.endpoints[self.connected.index]
-    }
-}
-
 enum Event {
     Step(Step),
     Cancel(Cancel),
     /// It has no primary although there is one.
     Reconnect,
+    /// Its pool has room for a connection.
+    Open,
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -78,6 +62,7 @@ pub(super) struct Driver {
     pub(super) client: Socket,
     pub(super) primary: Option<Server>,
     pub(super) replica: Option<Server>,
+    pub(super) pooling: Option<Box<Pooling>>,
     pub(super) startup: Startup,
     pub(super) credentials: Option<Credentials>,
     is_trusted: bool,
@@ -105,7 +90,7 @@ pub(super) struct Driver {
     pub(super) was_held: bool,
     /// Its next transaction has been through `hold`.
     pub(super) is_released: bool,
-    catalog: Arc<SharedCatalog>,
+    pub(super) catalog: Arc<SharedCatalog>,
     permit: Box<ConnectionPermit>,
     draining: DrainMember,
     pub(super) cut: DrainMember,
@@ -131,15 +116,20 @@ impl Driver {
             is_trusted,
             needs_key,
             role,
-            login,
-            connected,
+            greeting,
+            mut primary,
         } = logged_in;
-        let (cluster, wheel) = (Arc::clone(&connected.cluster), &cx.worker.tools.wheel);
-        let registration = cluster.register_session(login.greeting.key());
-        let mut session = Session::new(
-            login.greeting,
-            cx.tcp.terms.policy.level < ConsistencyLevel::Leader,
-        );
+        let (cluster, wheel) = (Arc::clone(&primary.cluster), &cx.worker.tools.wheel);
+        let registration = cluster.register_session(greeting.key());
+        let catalog = cluster.catalog(&startup.database(), wheel.recent());
+        let logins = catalog.get(wheel.recent()).0.catalog.logins();
+        let pooling = primary
+            .place()
+            .map(|_| Pooling::new(&cx, &cluster, &startup, logins));
+        let mut session = match pooling {
+            Some(_) => Session::pooled(greeting),
+            None => Session::new(greeting, cx.tcp.terms.policy.level < ConsistencyLevel::Leader),
+        };
         if startup.is_replication() {
             session.stop_tracking();
         } else if credentials.is_none() {
@@ -160,17 +150,15 @@ impl Driver {
             earned: wheel.recent(),
             is_due: false,
             settling: None,
-            catalog: cluster.catalog(&startup.database(), wheel.recent()),
+            catalog,
+            pooling,
             permit: ConnectionPermit::new(
                 &cx.worker,
                 Arc::clone(&cx.listener),
                 Rc::new(cx.peer.clone()),
                 true,
             ),
-            primary: Some(Server {
-                socket: login.socket,
-                connected,
-            }),
+            primary: Some(primary),
             replica: None,
             version: 0,
             is_orphaned: false,
@@ -191,6 +179,7 @@ impl Driver {
             timer,
             cx,
         });
+        driver.borrow(Role::Primary, PostgresLoan::Opened);
         driver.introduce();
         driver
     }
@@ -206,6 +195,7 @@ impl Driver {
                 Event::Step(Step::Lost(loss)) => Box::pin(self.examine(loss)).await,
                 Event::Step(Step::End) => return Box::pin(self.close()).await,
                 Event::Reconnect => Box::pin(self.reconnect()).await,
+                Event::Open => _ = Box::pin(self.open_primary()).await,
                 Event::Cancel(_sender_waits) => Box::pin(self.cancel()).await,
             }
         }
@@ -215,15 +205,24 @@ impl Driver {
         while let Poll::Ready(order) = self.registration.poll_order(task) {
             match order {
                 SessionOrder::Cancel(cancel) => return Poll::Ready(Event::Cancel(cancel)),
-                SessionOrder::Settle(done) => self.settle(done),
-                _ => {}
+                order => self.obey(order),
             }
         }
         self.review(task);
         let mut readable = [true; 3];
         self.read(&mut readable, task);
         loop {
-            let step = self.advance();
+            let mut step = self.advance();
+            let turn = if self.pooling.is_some() {
+                self.share(step, task)
+            } else {
+                Turn::Usual
+            };
+            match turn {
+                Turn::Usual => {}
+                Turn::Again => continue,
+                Turn::Queued | Turn::Open => step = Step::Wait,
+            }
             if step == Step::Primary && self.try_primary() {
                 continue;
             }
@@ -240,12 +239,18 @@ impl Driver {
             if std::mem::take(&mut self.is_due) && self.lacks_primary() {
                 return Poll::Ready(Event::Reconnect);
             }
-            self.show(step == Step::Primary);
+            self.show(match turn {
+                Turn::Usual => (step == Step::Primary).then_some(Activity::Waiting),
+                _ => Some(Activity::Queued),
+            });
             if self.settling.is_some() && !self.session.is_busy() {
                 self.settling = None;
             }
             if step == Step::Primary {
                 return Poll::Ready(Event::Step(step));
+            }
+            if turn == Turn::Open {
+                return Poll::Ready(Event::Open);
             }
             if !self.is_leaving(task) || !self.session.is_idle() {
                 self.was_held = false;
@@ -265,10 +270,7 @@ impl Driver {
 
     /// Applies what has changed around the session.
     fn review(&mut self, task: &mut Context<'_>) {
-        let tie = self
-            .primary
-            .as_mut()
-            .and_then(|primary| primary.connected.tie.as_mut());
+        let tie = self.primary.as_mut().and_then(|primary| primary.tie.as_mut());
         match tie.map(|tie| tie.poll_ended(task, self.cx.carried.get().down)) {
             Some(Some(reason)) => self.lose_server(reason),
             Some(None) => {}
@@ -308,6 +310,7 @@ impl Driver {
             (self.cx.listener, self.cx.tcp, self.cluster) =
                 (Arc::clone(listener), Arc::clone(tcp), Arc::clone(cluster));
             self.timer.set(self.timer.wheel().recent());
+            self.resize_pools();
             if !self.cx.admits_role() || (self.is_trusted && !self.cx.trusts_client(&self.cluster)) {
                 self.end(Reason::Denied, &NOT_ALLOWED);
             }
@@ -333,7 +336,7 @@ impl Driver {
             self.refresh_catalog();
         }
         // Its shutdown would wait for a session that loses nothing by going on at the next server.
-        let is_stopping = |server: &Server| server.connected.cluster.is_shutting_down(server.connected.index);
+        let is_stopping = |server: &Server| server.cluster.is_shutting_down(server.index);
         if self.session.is_idle()
             && self.session.bond().is_none()
             && self.primary.as_ref().is_some_and(is_stopping)
@@ -341,6 +344,7 @@ impl Driver {
             self.lose_server(Reason::UpstreamReset);
         }
         self.review_replica(now);
+        self.review_pool(now);
         self.report_hindrances(now);
         self.session.shrink();
         if now.since(self.earned) >= INSPECTION {
@@ -372,12 +376,13 @@ impl Driver {
             (Role::Primary, &mut self.primary, primary),
             (Role::Replica, &mut self.replica, replica),
         ] {
-            if let Some((server, peer)) = server
+            if let Some((socket, peer)) = server
                 .as_mut()
                 .filter(|server| !server.waits())
+                .and_then(Server::socket)
                 .zip(self.session.server(role))
             {
-                has_read |= server.socket.read(peer, is_readable, task).is_some();
+                has_read |= socket.read(peer, is_readable, task).is_some();
             }
         }
         let count = self.client.read(self.session.client(), client, task);
@@ -393,11 +398,11 @@ impl Driver {
             (Role::Primary, &mut self.primary),
             (Role::Replica, &mut self.replica),
         ] {
-            match (&mut *slot, self.session.server(role)) {
-                (Some(server), Some(_)) if server.waits() => {}
-                (Some(server), Some(peer)) => count += server.socket.write(peer, task),
-                (Some(_), None) => *slot = None,
-                (None, _) => {}
+            let Some(server) = slot else { continue };
+            match (server.waits(), server.socket(), self.session.server(role)) {
+                (false, Some(socket), Some(peer)) => count += socket.write(peer, task),
+                (_, Some(_), None) => *slot = None,
+                _ => {}
             }
         }
         count > 0
@@ -429,6 +434,10 @@ impl Driver {
         conditions.uses_replicas = self.cx.tcp.terms.policy.level < ConsistencyLevel::Leader;
         conditions.is_catalog_kept = !is_current && self.catalog.is_kept(&loaded);
         conditions.is_held = self.is_held() || self.cluster.holds_transactions();
+        if let Some(pooling) = &mut self.pooling {
+            pooling.logins = loaded.catalog.logins();
+            conditions.is_held |= pooling.is_overdue && !self.session.has_transaction();
+        }
         let age = self.timer.wheel().recent().since(self.cx.started);
         conditions.is_brief = self
             .habit
@@ -449,6 +458,10 @@ impl Driver {
         }
         if news.has_defined {
             self.catalog.outdate();
+            self.pooling.iter().for_each(|pooling| pooling.outdate_logins());
+        }
+        if news.has_recalled {
+            self.role.note_recall();
         }
         step
     }
@@ -461,7 +474,7 @@ impl Driver {
     /// Nothing is sent until the server has acted, or the cancel could hit the next statement.
     async fn cancel(&mut self) {
         if let Some((role, key)) = self.session.cancel()
-            && let Some(Server { connected, .. }) = if role == Role::Primary {
+            && let Some(server) = if role == Role::Primary {
                 &self.primary
             } else {
                 &self.replica
@@ -469,15 +482,15 @@ impl Driver {
         {
             _ = timeout(
                 BRIEF,
-                cancel_at(&self.cx.worker, &connected.cluster, connected.index, &key),
+                cancel_at(&self.cx.worker, &server.cluster, server.index, &key),
             )
             .await;
         }
     }
 
     async fn close(&mut self) {
-        // `pg_terminate_backend` at the primary could not stop it there.
-        if self.session.is_at_replica() {
+        // `pg_terminate_backend` at the primary could not stop it at a replica. A server does not notice that its client has gone.
+        if self.session.is_at_replica() || self.cx.reason == Some(Reason::Denied) {
             self.cancel().await;
         }
         let now = self.timer.wheel().now();
@@ -496,8 +509,14 @@ impl Driver {
         } else {
             Phase::Done
         };
+        if self.pooling.is_some()
+            && !self.session.is_at_primary()
+            && let Some(socket) = self.primary.as_mut().and_then(Server::socket)
+        {
+            socket.terminate();
+        }
         for server in [self.primary.take(), self.replica.take()].into_iter().flatten() {
-            server.connected.held.finish();
+            server.finish();
         }
         self.registration.set_busy(false);
         let (client, last) = (&mut self.client, self.session.client().output());

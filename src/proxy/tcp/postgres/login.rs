@@ -34,7 +34,7 @@ const FULL: Report = Report::fixed(
 
 const OTHER_SALT: &str = "names another salt than the stored one, as a pooler with its own passwords does";
 
-enum Secret {
+pub(super) enum Secret {
     Password(Password),
     /// As the server stores it; none for an unknown role.
     Stored(Option<String>),
@@ -102,7 +102,7 @@ pub(super) async fn authenticate(
 }
 
 /// Checks the password without the server.
-async fn check(client: &mut Socket, role: &str, secret: &Secret) -> Result<Proof, LoginError> {
+pub(super) async fn check(client: &mut Socket, role: &str, secret: &Secret) -> Result<Proof, LoginError> {
     let wrong = || {
         let message = format!("password authentication failed for user \"{role}\"");
         Report::new(
@@ -128,6 +128,12 @@ async fn check(client: &mut Socket, role: &str, secret: &Secret) -> Result<Proof
     let (keys, signature) = verify(client, &initial, &salt, secret).await?.ok_or_else(wrong)?;
     request(client, SASL_FINAL, signature.as_bytes()).await?;
     Ok(Proof::Key(LoginKey::Scram(salt, keys)))
+}
+
+/// Asks for a password that only the server can check.
+pub(super) async fn cleartext(client: &mut Socket) -> Result<Proof, LoginError> {
+    request(client, CLEARTEXT, &[]).await?;
+    Ok(Proof::Key(LoginKey::Cleartext(response(client).await?)))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]

@@ -7,6 +7,8 @@ mod caller;
 mod credentials;
 mod driver;
 mod login;
+mod member;
+mod pool;
 mod primary;
 mod replica;
 mod report;
@@ -23,7 +25,7 @@ use bellwether_core::shed::Priority;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Phase, Reason};
 use bellwether_postgres::startup::{Opening, Startup, cancel_request};
-use bellwether_postgres::{Report, Role, frame};
+use bellwether_postgres::{Greeting, Report, Role, frame};
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
@@ -32,6 +34,7 @@ use self::caller::SessionCaller;
 use self::credentials::Credentials;
 use self::driver::Driver;
 use self::login::Proof;
+use self::member::Server;
 use self::server::{ACCEPTED, Login, LoginError};
 pub(crate) use self::socket::Socket;
 use super::{Connected, ConnectionCx};
@@ -51,6 +54,7 @@ const LOGIN: Duration = Duration::from_mins(1);
 /// Time limit for a cancel, and for a last message.
 const BRIEF: Duration = Duration::from_secs(5);
 
+const AUTHENTICATION_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0";
 const TOO_MANY_CONNECTIONS: &[u8] = b"53300";
 const NOT_ALLOWED: Report = Report::fixed(
     "28000",
@@ -83,8 +87,9 @@ struct LoggedIn {
     /// The server has asked for one.
     needs_key: bool,
     role: Arc<SharedRole>,
-    login: Box<Login>,
-    connected: Connected,
+    /// What the client is told.
+    greeting: Greeting,
+    primary: Server,
 }
 
 /// The end of a connection without a session: the reason for the log, and the error for the client.
@@ -208,6 +213,43 @@ impl ConnectionCx {
             role: Role::Primary,
             is_idle: false,
         };
+        let pooled = match self.pool_settings() {
+            Some(_) if !startup.is_replication() => {
+                Box::pin(self.log_in_to_pool(&cluster, &mut caller)).await?
+            }
+            _ => None,
+        };
+        let (mut logged_in, mut said) = match pooled {
+            Some(pooled) => pooled,
+            None => self.log_in_at_server(cluster, caller).await?,
+        };
+        if logged_in.primary.place().is_some() {
+            let (welcome, told) =
+                pool::welcome(&said, &startup).map_err(|_no_chance| self.unserved(Reason::Overload))?;
+            (said, logged_in.greeting) = (welcome.freeze(), told);
+        }
+        if let Some(credentials) = &logged_in.credentials {
+            let (cluster, wheel) = (&logged_in.primary.cluster, &self.worker.tools.wheel);
+            cluster.set_postgres_trouble(PostgresTrouble::Login, &startup.user(), None);
+            if credentials.has_proof() {
+                cluster.set_postgres_trouble(PostgresTrouble::Password, &startup.user(), None);
+            }
+            let catalog = cluster.catalog(&startup.database(), wheel.now());
+            catalog.refresh(cluster, wheel);
+            _ = timeout(Duration::from_secs(1), catalog.settled(wheel.recent())).await;
+        }
+        // The session finds out if the client has left.
+        _ = client.send(&[AUTHENTICATION_OK, &said].concat()).await;
+        Ok(logged_in)
+    }
+
+    /// Lets the client log in at a connection of its own. Also returns the messages with which the server has ended that.
+    async fn log_in_at_server(
+        &mut self,
+        cluster: Arc<Cluster>,
+        caller: SessionCaller<'_>,
+    ) -> Result<(LoggedIn, Bytes), Refusal> {
+        let (startup, mut caller) = (caller.startup, caller);
         let (mut login, mut connected) = self.reach(cluster, &mut caller).await?;
         let (cluster, role) = (Arc::clone(&connected.cluster), startup.user());
         let needs_key = login.request.0 != ACCEPTED;
@@ -248,38 +290,30 @@ impl ConnectionCx {
                 return Err((Reason::Unauthenticated, NO_PASSWORD.into()));
             }
         };
-        cluster.set_postgres_trouble(
-            PostgresTrouble::Login,
-            &role,
-            relayed.as_deref().filter(|_| may_move),
-        );
-        if credentials.as_ref().is_some_and(Credentials::has_proof) {
-            cluster.set_postgres_trouble(PostgresTrouble::Password, &role, None);
+        if let Some(why) = relayed.filter(|_| may_move) {
+            cluster.set_postgres_trouble(PostgresTrouble::Login, &role, Some(&why));
         }
         let credentials = credentials.filter(|_| may_move);
-        if credentials.is_some() {
-            if login.greeting.is_standby() {
-                drop((login, connected));
-                caller.credentials = credentials.as_ref();
-                (login, connected) = self.reach(Arc::clone(&cluster), &mut caller).await?;
-            }
-            let wheel = &self.worker.tools.wheel;
-            let catalog = cluster.catalog(&startup.database(), wheel.now());
-            catalog.refresh(&cluster, wheel);
-            _ = timeout(Duration::from_secs(1), catalog.settled(wheel.recent())).await;
+        if credentials.is_some() && login.greeting.is_standby() {
+            drop((login, connected));
+            caller.credentials = credentials.as_ref();
+            (login, connected) = self.reach(Arc::clone(&cluster), &mut caller).await?;
         }
-        // The session finds out if the client has left.
-        _ = login::request(client, ACCEPTED, &[]).await;
-        _ = client.send(&login.said).await;
-        Ok(LoggedIn {
-            startup,
+        let (said, greeting) = (login.said.split().freeze(), login.greeting.clone());
+        let primary = match credentials.is_some() && self.pool_settings().is_some() {
+            true => self.bring_to_pool(*login, connected, startup),
+            false => Server::own(*login, connected).0,
+        };
+        let logged_in = LoggedIn {
+            startup: startup.clone(),
             credentials,
             is_trusted,
             needs_key,
             role: shared,
-            login,
-            connected,
-        })
+            greeting,
+            primary,
+        };
+        Ok((logged_in, said))
     }
 
     async fn reach(
@@ -295,10 +329,6 @@ impl ConnectionCx {
 
     /// The error for a client that has got no server.
     fn no_server(&self, reason: Reason) -> Report {
-        let is_limit = matches!(
-            reason,
-            Reason::Overflow | Reason::QueueFull | Reason::QueueTimeout | Reason::Overload
-        );
         let cause = self
             .cause
             .as_ref()
@@ -307,7 +337,7 @@ impl ConnectionCx {
             "the proxy has no server for this session: {}{cause}",
             reason.name()
         );
-        match is_limit {
+        match is_limit(reason) {
             true => Report::new(
                 "53300",
                 &message,
@@ -343,6 +373,13 @@ impl ConnectionCx {
     }
 }
 
+const fn is_limit(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::Overflow | Reason::QueueFull | Reason::QueueTimeout | Reason::Overload
+    )
+}
+
 fn report_refusal(kind: PostgresTrouble, cluster: &Cluster, index: usize, error: &[u8]) {
     let why = format!("says: {}", String::from_utf8_lossy(frame::field(error, b'M')));
     cluster.set_postgres_trouble(kind, &cluster.endpoints[index].label, Some(&why));
@@ -350,7 +387,7 @@ fn report_refusal(kind: PostgresTrouble, cluster: &Cluster, index: usize, error:
 
 async fn cancel(worker: &Rc<Worker>, cluster: &Arc<Cluster>, key: &Bytes) {
     // The session may be that of another proxy, or of the process before this one.
-    if !cluster.cancel_session(key).await {
+    if !cluster.cancel_session(key).await && !cluster.cancel_in_predecessor(key).await {
         let mut all = tokio::task::JoinSet::new();
         for index in 0..cluster.endpoints.len() {
             let (worker, cluster, key) = (Rc::clone(worker), Arc::clone(cluster), key.clone());

@@ -11,19 +11,57 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::caller::SessionCaller;
-use super::driver::{Driver, Server, ready_if};
+use super::driver::{Driver, ready_if};
+use super::member::{Found, Server};
 use super::server::{Login, LoginError};
 use super::{BRIEF, TOO_MANY_CONNECTIONS};
 use crate::tcp::Connected;
-use bellwether_cluster::postgres::SessionOrder;
-use bellwether_telemetry::PostgresFailover;
+use bellwether_cluster::postgres::{Registration, SessionOrder};
+use bellwether_telemetry::{PostgresFailover, PostgresLoan};
+use bellwether_wire::DrainMember;
 
 const MAY_BE_LOST: &str = "the primary has changed, and may lack the last commits of this session";
 const LOOK: &str = "Look whether they are there. Synchronous replication prevents such a loss.";
 /// Interval at which a `BEGIN` looks whether it still has to wait.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const ENDED: Report = Report::fixed(
+    "57P01",
+    "terminating connection due to administrator command",
+    "The command was `bellwether sessions --end`.",
+);
+
+/// The end of a wait for the primary.
+enum Reached {
+    /// The one that the session has.
+    Same,
+    Pool(Found),
+    Connection(Result<Box<Login>, Bytes>, Box<Connected>),
+}
+
+/// Returns the result of `work`, unless an order comes before, or without one the end of the process.
+pub(super) async fn unless_ordered<T>(
+    registration: &mut Registration,
+    cut: &DrainMember,
+    work: impl Future<Output = T>,
+) -> Result<T, Option<SessionOrder>> {
+    tokio::select! {
+        biased;
+        order = poll_fn(|task| registration.poll_order(task)) => Err(Some(order)),
+        () = poll_fn(|task| ready_if(cut.poll_draining(task))) => Err(None),
+        result = work => Ok(result),
+    }
+}
 
 impl Driver {
+    /// A cancel is only for a statement that waits here.
+    pub(super) fn obey(&mut self, order: SessionOrder) {
+        match order {
+            SessionOrder::Settle(done) => self.settle(done),
+            SessionOrder::End => self.end(Reason::Denied, &ENDED),
+            _cancel => drop(self.session.cancel()),
+        }
+    }
+
     /// True if transactions have to wait before they begin.
     pub(super) fn is_held(&self) -> bool {
         self.cluster
@@ -37,15 +75,17 @@ impl Driver {
         (self.cluster.leadership.as_ref()).is_some_and(|leadership| leadership.group.queue.is_paused(now))
     }
 
+    /// True unless a pause or a failover holds its next transaction.
+    pub(super) fn has_turn(&self) -> bool {
+        // It may have waited while others still do, but another pause may have begun since.
+        (!self.is_held() || (self.is_released && !self.is_paused()) || self.session.waits_to_recall())
+            && !(self.session.waits_to_begin() && self.cluster.holds_transactions())
+    }
+
     /// Lets a transaction begin, unless it has to wait.
     pub(super) fn try_primary(&mut self) -> bool {
         self.registration.set_busy(true);
-        // It may have waited while others still do, but another pause may have begun since.
-        let has_turn =
-            !self.is_held() || (self.is_released && !self.is_paused()) || self.session.waits_to_recall();
-        let may_begin = self.session.server(Role::Primary).is_some()
-            && has_turn
-            && !(self.session.waits_to_begin() && self.cluster.holds_transactions());
+        let may_begin = self.session.server(Role::Primary).is_some() && self.has_turn();
         if may_begin {
             (self.was_held, self.is_released) = (false, false);
             self.session.use_primary();
@@ -62,7 +102,7 @@ impl Driver {
             role: Role::Primary,
             is_idle: false,
         };
-        let begins = self.session.waits_to_begin();
+        let (begins, listens) = (self.session.waits_to_begin(), self.session.listens());
         let waiting = async {
             let wheel = self.cx.worker.tools.wheel.clone();
             let limit =
@@ -82,24 +122,22 @@ impl Driver {
                 Some(mut placement) => {
                     self.cx.place(&mut placement, &self.cluster, &mut caller).await?;
                     placement.skip();
-                    Ok(None)
+                    Ok(Reached::Same)
                 }
+                None if self.pooling.is_some() && !listens => self
+                    .cx
+                    .find_primary(&self.cluster, &mut caller)
+                    .await
+                    .map(Reached::Pool),
                 None => Box::pin(self.cx.connect(Arc::clone(&self.cluster), &mut caller))
                     .await
-                    .map(Some),
+                    .map(|(login, connected)| Reached::Connection(login, Box::new(connected))),
             }
         };
         self.was_held = self.primary.is_some();
-        let result = tokio::select! {
-            biased;
-            order = poll_fn(|task| self.registration.poll_order(task)) => Err(order),
-            () = poll_fn(|task| ready_if(self.cut.poll_draining(task))) => return,
-            result = waiting => Ok(result),
-        };
-        let result = match result {
+        let result = match unless_ordered(&mut self.registration, &self.cut, waiting).await {
             Ok(result) => result,
-            Err(SessionOrder::Settle(done)) => return self.settle(done),
-            Err(_cancel) => return drop(self.session.cancel()),
+            Err(order) => return order.into_iter().for_each(|order| self.obey(order)),
         };
         self.is_released = result.is_ok();
         match result {
@@ -107,8 +145,9 @@ impl Driver {
             _ if self.client.io.has_peer_closed() => {
                 self.end(Reason::ClientClosed, &self.cx.no_server(Reason::ClientClosed));
             }
-            Ok(None) => self.leave_former_primary(),
-            Ok(Some((login, connected))) => self.adopt(login, connected),
+            Ok(Reached::Pool(found)) => self.join(found),
+            Ok(Reached::Same) => self.leave_former_primary(),
+            Ok(Reached::Connection(login, connected)) => self.adopt(login, *connected),
             Err(reason) => {
                 self.session.refuse(&self.cx.no_server(reason));
                 self.cx.cause = None;
@@ -156,6 +195,12 @@ impl Driver {
             role: Role::Primary,
             is_idle: true,
         };
+        if self.pooling.is_some() && !self.session.listens() {
+            return match self.cx.find_primary(&self.cluster, &mut caller).await {
+                Ok(found) => self.join(found),
+                Err(_) => self.cx.cause = None,
+            };
+        }
         match timeout(
             BRIEF,
             Box::pin(self.cx.connect(Arc::clone(&self.cluster), &mut caller)),
@@ -168,22 +213,31 @@ impl Driver {
         }
     }
 
+    fn join(&mut self, found: Found) {
+        self.primary = Some(self.cx.join_pool(found, &self.startup));
+        self.tell_of_lost_commits();
+    }
+
     fn adopt(&mut self, login: Result<Box<Login>, Bytes>, connected: Connected) {
-        match login {
-            Ok(login) => {
-                self.end_if_deaf();
-                self.session.attach(Role::Primary, login.greeting);
-                self.primary = Some(Server {
-                    socket: login.socket,
-                    connected,
-                });
-                self.tell_of_lost_commits();
-            }
-            Err(error) => {
-                self.session.end_with(&error);
-                self.cx.reason = Some(self.cx.refused(error).0);
-            }
+        let login = match login {
+            Ok(login) => *login,
+            Err(error) => return self.end_refused(error),
+        };
+        self.end_if_deaf();
+        if self.pooling.is_some() {
+            self.primary = Some(self.cx.bring_to_pool(login, connected, &self.startup));
+            self.borrow(Role::Primary, PostgresLoan::Opened);
+        } else {
+            let (server, greeting) = Server::own(login, connected);
+            self.session.attach(Role::Primary, greeting);
+            self.primary = Some(server);
         }
+        self.tell_of_lost_commits();
+    }
+
+    pub(super) fn end_refused(&mut self, error: Bytes) {
+        self.session.end_with(&error);
+        self.cx.reason = Some(self.cx.refused(error).0);
     }
 
     /// Ends a session that may have missed a notification, because writes have gone on before it listened again.
@@ -224,13 +278,13 @@ impl Driver {
 
     /// A server that stops refuses logins before it ends its sessions.
     async fn is_stopping(&self) -> bool {
-        let Some(Server { connected, .. }) = &self.primary else {
+        let Some(server) = &self.primary else {
             return true;
         };
-        let (cluster, worker) = (&connected.cluster, &self.cx.worker);
+        let (cluster, worker) = (&server.cluster, &self.cx.worker);
         let test = Box::pin(async {
             match cluster
-                .connect_aside(connected.index, &worker.tools.wheel, worker.id)
+                .connect_aside(server.index, &worker.tools.wheel, worker.id)
                 .await
             {
                 Ok(io) => matches!(
@@ -240,9 +294,7 @@ impl Driver {
                 Err(error) => error.failure().is_some(),
             }
         });
-        cluster
-            .is_stopping(connected.index, &worker.tools.wheel, test)
-            .await
+        cluster.is_stopping(server.index, &worker.tools.wheel, test).await
     }
 
     pub(super) fn lose_server(&mut self, reason: Reason) {
@@ -250,8 +302,8 @@ impl Driver {
             commit.locate(&self.cluster);
         }
         // A reset keeps bytes that are still on their way from reaching it.
-        if let Some(mut server) = self.primary.take() {
-            server.socket.io.abort();
+        if let Some(socket) = self.primary.take().as_mut().and_then(Server::socket) {
+            socket.io.abort();
         }
         let goes_on = match self.is_paused() {
             true => self.session.leave_primary(),

@@ -16,15 +16,19 @@ use bellwether_core::shed::Priority;
 use bellwether_core::{Moment, Reason};
 
 use bellwether_core::status::PostgresTrouble;
+use bellwether_postgres::startup::Startup;
 use bellwether_postgres::{Obstacle, Role, frame};
 
 use super::caller::SessionCaller;
-use super::driver::{Driver, IN_USE, Server};
+use super::driver::{Driver, IN_USE};
+use super::member::Server;
 use super::report::OLD_PASSWORD;
+use super::server::Login;
 use crate::tcp::Connected;
+use crate::tcp::attempt::Attempt;
 use bellwether_cluster::group::GroupSnapshot;
 use bellwether_cluster::postgres::PositionSource;
-use bellwether_cluster::{Ask, Tried};
+use bellwether_cluster::{Ask, NoPick, Picked, Tried};
 
 /// A login costs as much as hundreds of reads, so a session tries another replica no sooner.
 const CHANGE_AFTER: Duration = Duration::from_secs(1);
@@ -41,7 +45,9 @@ pub(super) struct Reads {
     /// Logins in a row that replicas have refused.
     refusals: u8,
     /// Has answered since the connection was opened. A replica that restarts may go back behind its earlier answers.
-    source: Option<Rc<PositionSource>>,
+    source: Option<(Rc<PositionSource>, Moment)>,
+    /// In a pool, this lets the balancer count the session.
+    attempt: Option<Box<Attempt>>,
 }
 
 impl Driver {
@@ -62,10 +68,7 @@ impl Driver {
             return Err(Obstacle::Session);
         }
         let among = self.candidates(now)?;
-        let present = self
-            .replica
-            .as_ref()
-            .map(|replica| endpoint_of(&replica.connected));
+        let present = self.replica.as_ref().map(|replica| replica.endpoint().state.id);
         let kept = among
             .iter()
             .map(group::Member::index)
@@ -80,6 +83,11 @@ impl Driver {
                 .await
                 .ok_or(Obstacle::NoReplica)?,
         };
+        if self.pooling.is_some() {
+            let only = among.iter().filter(|place| place.index() == index).collect();
+            let opened = self.borrow_replica(&only).await.ok_or(Obstacle::NoReplica)?;
+            self.reads.source.take_if(|(_, asked)| *asked < opened);
+        }
         match self.needs_barrier() {
             true => self.pass_barrier(index).await.ok_or(Obstacle::Behind),
             false => Ok(()),
@@ -150,12 +158,13 @@ impl Driver {
             .reads
             .source
             .as_ref()
-            .is_none_or(|known| !Rc::ptr_eq(known, &replica))
+            .is_none_or(|(known, _)| !Rc::ptr_eq(known, &replica))
         {
+            let asked = wheel.now();
             replica.ask().await?;
-            self.reads.source = Some(Rc::clone(&replica));
+            self.reads.source = Some((Rc::clone(&replica), asked));
         }
-        let own = endpoint_of(&self.primary.as_ref()?.connected);
+        let own = self.primary.as_ref()?.endpoint().state.id;
         let primary = cluster
             .endpoints
             .iter()
@@ -170,10 +179,46 @@ impl Driver {
 
     async fn open_replica(&mut self, among: &Set) -> Option<usize> {
         self.close_replica();
-        // The log names the primary.
-        let logged = (self.cx.asked.take(), self.cx.attempts);
-        self.replica = self.connect_to_any(among).await;
-        (self.cx.asked, self.cx.attempts) = logged;
+        if self.pooling.is_some() {
+            return self.choose_replica(among);
+        }
+        let opened = self.connect_to_any(among, &self.startup.clone()).await;
+        let replica = opened.map(|(login, connected)| {
+            let (server, greeting) = Server::own(*login, connected);
+            self.session.attach(Role::Replica, greeting);
+            server
+        });
+        self.change_replica(replica);
+        Some(self.replica.as_ref()?.index)
+    }
+
+    /// Joins the pool of a replica.
+    fn choose_replica(&mut self, among: &Set) -> Option<usize> {
+        let (cluster, worker) = (Arc::clone(&self.cluster), Rc::clone(&self.cx.worker));
+        let (index, attempt) = match self.pick(among, &Tried::new(), &RetryState::new(None, false)) {
+            Ok(picked) => {
+                let (index, generation) = (picked.index, worker.reader.current().generation);
+                let attempt =
+                    Attempt::begin(&cluster, picked, generation, &worker, worker.tools.wheel.recent());
+                (index, Some(Box::new(attempt.without_connection())))
+            }
+            // The limits count connections, and the session needs no new one.
+            Err(NoPick::AtLimit) => (
+                among
+                    .iter()
+                    .nth(worker.rng.borrow_mut().next_u64() as usize % among.len())?
+                    .index(),
+                None,
+            ),
+            Err(_) => return None,
+        };
+        self.change_replica(Some(self.cx.join_pool((cluster, index, None), &self.startup)));
+        self.reads.attempt = attempt;
+        Some(index)
+    }
+
+    pub(super) fn change_replica(&mut self, replica: Option<Server>) {
+        self.replica = replica;
         let now = self.cx.worker.tools.wheel.now();
         self.reads = Reads {
             opened: now,
@@ -182,41 +227,45 @@ impl Driver {
             not_before: now.plus((CHANGE_AFTER * (1 << self.reads.refusals.min(6))).min(IN_USE)),
             refusals: self.reads.refusals,
             source: None,
+            attempt: None,
         };
-        Some(self.replica.as_ref()?.connected.index)
     }
 
-    async fn connect_to_any(&mut self, among: &Set) -> Option<Server> {
-        let (cluster, worker) = (Arc::clone(&self.cluster), Rc::clone(&self.cx.worker));
-        let hash = cluster
-            .balancer
-            .policy()
-            .is_hashing()
-            .then(|| self.cx.hash(&cluster))
-            .flatten();
-        let mut caller = SessionCaller {
-            client: &mut self.client,
-            startup: &self.startup,
-            credentials: self.credentials.as_ref(),
-            written: self.cx.written_password(),
-            role: Role::Replica,
-            is_idle: false,
+    fn pick(&self, among: &Set, tried: &Tried, retries: &RetryState<'_>) -> Result<Picked, NoPick> {
+        let (cluster, worker) = (&self.cluster, &self.cx.worker);
+        let hash = (cluster.balancer.policy().is_hashing()).then(|| self.cx.hash(cluster));
+        let ask = Ask {
+            tried,
+            among: Some(among),
+            needs: retries.needs_of_connection(hash.flatten()),
+            priority: Priority::Normal,
+            request_class: RequestClass::Lasting,
+            guard: self.cx.guard(cluster),
         };
+        cluster.pick(&ask, worker.tools.wheel.recent(), &mut worker.rng.borrow_mut())
+    }
+
+    pub(super) async fn connect_to_any(
+        &mut self,
+        among: &Set,
+        startup: &Startup,
+    ) -> Option<(Box<Login>, Connected)> {
+        let cluster = Arc::clone(&self.cluster);
         let (mut tried, mut retries) = (Tried::new(), RetryState::new(None, false));
         while tried.len() < among.len() && !retries.needs_pause() {
-            let ask = Ask {
-                tried: &tried,
-                among: Some(among),
-                needs: retries.needs_of_connection(hash),
-                priority: Priority::Normal,
-                request_class: RequestClass::Lasting,
-                guard: self.cx.guard(&cluster),
+            let picked = self.pick(among, &tried, &retries).ok()?;
+            let mut caller = SessionCaller {
+                client: &mut self.client,
+                startup,
+                credentials: self.credentials.as_ref(),
+                written: self.cx.written_password(),
+                role: Role::Replica,
+                is_idle: false,
             };
-            let picked = cluster
-                .pick(&ask, worker.tools.wheel.recent(), &mut worker.rng.borrow_mut())
-                .ok()?;
-            let index = picked.index;
+            // The log names the primary.
+            let (index, logged) = (picked.index, (self.cx.asked.take(), self.cx.attempts));
             let opened = self.cx.open(&cluster, picked, None, None, &mut caller).await;
+            (self.cx.asked, self.cx.attempts) = logged;
             if let Ok((Err(error), ..)) = &opened {
                 self.reads.refusals = self.reads.refusals.saturating_add(1);
                 // One refusal may come from a replica that does not have the role yet.
@@ -232,7 +281,6 @@ impl Driver {
                 if std::mem::take(&mut self.reads.refusals) > 1 {
                     cluster.set_postgres_trouble(PostgresTrouble::Password, &self.startup.user(), None);
                 }
-                self.session.attach(Role::Replica, login.greeting);
                 let connected = Connected {
                     cluster,
                     index,
@@ -242,10 +290,7 @@ impl Driver {
                     _attempt: attempt,
                     _seat: None,
                 };
-                return Some(Server {
-                    socket: login.socket,
-                    connected,
-                });
+                return Some((login, connected));
             }
             tried.push(u32::try_from(index).ok()?);
             retries.not_connected();
@@ -256,8 +301,8 @@ impl Driver {
     /// Whether a member may get the next read. Ejection is for failed connections, so it does not concern an open one.
     fn status(&self, snapshot: &GroupSnapshot, member: group::Member, now: Moment) -> MemberStatus {
         let is_own = || {
-            let own = self.replica.as_ref().map(|replica| &replica.connected);
-            own.and_then(|own| snapshot.member(own.index, endpoint_of(own))) == Some(member)
+            let own = self.replica.as_ref();
+            own.and_then(|own| snapshot.member(own.index, own.endpoint().state.id)) == Some(member)
         };
         match snapshot.status(&self.cluster, member, now) {
             _ if snapshot
@@ -283,7 +328,7 @@ impl Driver {
             return;
         };
         let snapshot = leadership.group.snapshot();
-        let member = snapshot.member(replica.connected.index, endpoint_of(&replica.connected));
+        let member = snapshot.member(replica.index, replica.endpoint().state.id);
         // A database that does not answer the proxy's questions is reported as reserved.
         let is_reserved = |member| {
             snapshot
@@ -304,17 +349,11 @@ impl Driver {
     }
 
     fn close_replica(&mut self) {
-        if let Some(Server { socket, connected }) =
-            self.replica.take().filter(|_| !self.session.is_at_replica())
-        {
-            socket.terminate();
-            connected.held.finish();
+        if let Some(mut server) = self.replica.take().filter(|_| !self.session.is_at_replica()) {
+            server.socket().into_iter().for_each(super::Socket::terminate);
+            server.finish();
         }
-        self.reads.source = None;
+        (self.reads.source, self.reads.attempt) = (None, None);
         self.session.lose_replica();
     }
-}
-
-fn endpoint_of(connected: &Connected) -> u64 {
-    connected.cluster.endpoints[connected.index].state.id
 }

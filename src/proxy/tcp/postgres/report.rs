@@ -6,7 +6,8 @@ use bellwether_core::Moment;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_postgres::{Hindrance, News, Obstacle};
 
-use super::driver::{Driver, Server};
+use super::driver::Driver;
+use super::member::Server;
 use bellwether_cluster::postgres::Activity;
 use bellwether_telemetry::PostgresRead;
 
@@ -88,17 +89,19 @@ impl Driver {
     }
 
     /// To be called before every wait.
-    pub(super) fn show(&mut self, is_waiting: bool) {
+    pub(super) fn show(&mut self, waiting: Option<Activity>) {
         let session = &self.session;
         let is_active = session.is_at_primary() || session.is_at_replica();
         self.registration
             .set_activity(match (is_active, session.has_transaction()) {
-                _ if is_waiting => Activity::Waiting,
+                _ if let Some(waiting) = waiting => waiting,
                 (true, true) => Activity::ActiveInTransaction,
                 (true, false) => Activity::Active,
                 (false, true) => Activity::IdleInTransaction,
                 (false, false) => Activity::Idle,
             });
+        self.registration
+            .set_process(self.primary.as_ref().and_then(Server::process));
         let servers = [&self.primary, &self.replica].map(Option::as_ref);
         let (bond, login) = (
             session.bond(),

@@ -159,6 +159,18 @@ impl Login {
         self.read_until(b'R').await
     }
 
+    /// Gives a wrong password, if the server asks for one.
+    pub(super) async fn fail(&mut self) -> Result<(), LoginError> {
+        match self.request.0 {
+            SASL => {
+                let challenge = self.challenge(None).await?;
+                self.prove(&challenge, &Keys::default()).await
+            }
+            MD5 => self.answer(&[b"md5\0"]).await,
+            _ => Ok(()),
+        }
+    }
+
     /// Logs in without the client.
     pub(super) async fn repeat(
         &mut self,

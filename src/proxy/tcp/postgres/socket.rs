@@ -77,7 +77,7 @@ impl Socket {
     }
 
     /// Ends an idle connection to a server without a line in its log, if that needs no wait.
-    pub(super) fn terminate(mut self) {
+    pub(super) fn terminate(&mut self) {
         _ = Pin::new(&mut self.io).poll_write(&mut Context::from_waker(Waker::noop()), b"X\0\0\0\x04");
     }
 

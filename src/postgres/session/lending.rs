@@ -1,0 +1,210 @@
+//! A session in a pool: when it gives its connection away, and how it takes one.
+//!
+//! One that would lose nothing gives it at once. Any other keeps it until somebody waits, so a pool with room costs no inspection.
+
+use std::time::Duration;
+
+use super::backend::Backend;
+use super::greeting::Greeting;
+use super::link::Link;
+use super::{Role, Session, Unit};
+use crate::effects::{BEGINS, RECALLS, WRITES};
+
+/// Time in which a client uses what it has just prepared.
+const PROMPT: Duration = Duration::from_millis(20);
+/// Time for which a session waits for a catalog that knows its last statement.
+const RELOAD: Duration = Duration::from_secs(1);
+/// Time after which a client will hardly ask for the ID of its last row.
+const FORGOTTEN: Duration = Duration::from_secs(5);
+
+/// What keeps a session at its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Bond {
+    /// A temporary object.
+    Temporary,
+    /// An advisory lock.
+    Lock,
+    /// A cursor `WITH HOLD`.
+    Cursor,
+    /// A `PREPARE`, or statements beyond the limits.
+    Prepared,
+    /// A `LISTEN`.
+    Listen,
+    /// It is expected to ask for `lastval` or `currval`.
+    Sequence,
+    /// Something for which the server cannot be asked.
+    Unknown,
+}
+
+/// Whether a session gives its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Offer {
+    /// Yes: [`Session::lend`].
+    Now,
+    /// It is in use.
+    Busy,
+    /// Only on [`Demand`].
+    IfWanted,
+    /// After the answer to a question, which the next [`Session::advance`] sends.
+    AfterInspection,
+    /// It is to be asked again in a moment.
+    Soon,
+    /// No.
+    Bound(Bond),
+}
+
+/// Circumstances under which another session waits.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Demand {
+    /// Time since the last bytes from or to the client.
+    pub idle: Duration,
+    /// Time in which a client may ask for the ID that it has drawn.
+    pub patience: Duration,
+    /// True if sessions of its role do that outside a transaction.
+    pub recalls: bool,
+    /// True unless the last load of the catalog has failed.
+    pub expects_catalog: bool,
+}
+
+/// A value from a sequence that only its connection knows.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Drawn {
+    #[default]
+    Nothing,
+    Earlier,
+    ByLastStatement,
+}
+
+/// What only a session in a pool has.
+#[derive(Default)]
+pub(super) struct Lending {
+    /// Its own part of the connections that it has given, for the case that it gets them back.
+    parked: [Option<Box<Link>>; 2],
+    pub(super) drawn: Drawn,
+    /// It has run nothing since its last Parse.
+    pub(super) has_prepared: bool,
+    /// An inspection is due, and whether that is to include `lastval`.
+    pub(super) asks: Option<bool>,
+}
+
+impl Session {
+    /// Begins without a connection. `told` is what the client has got at its login.
+    #[must_use]
+    pub fn pooled(told: Greeting) -> Self {
+        Self {
+            primary: None,
+            lending: Some(Box::default()),
+            ..Self::new(told, false)
+        }
+    }
+
+    /// Takes a connection. `is_own` if no other session has had it since this one.
+    pub fn borrow(&mut self, role: Role, mut backend: Backend, is_own: bool) {
+        let parked = (self.lending.as_mut()).and_then(|lending| lending.parked[role as usize].take());
+        match parked.filter(|_| is_own) {
+            Some(mut link) => {
+                (link.peer, link.backend) = (std::mem::take(&mut backend.buffers), backend);
+                *self.link(role) = Some(link);
+            }
+            None => self.move_to(role, backend),
+        }
+    }
+
+    /// Says whether it would give a connection.
+    pub fn offer(&mut self, role: Role, demand: Option<Demand>) -> Offer {
+        let is_needed = matches!(self.unit, Unit::Offered(_) | Unit::Chosen) || self.is_untracked;
+        let (link, is_used) = match role {
+            Role::Primary => (&self.primary, self.is_busy() || self.client.is_inside_message()),
+            Role::Replica => (&self.replica, self.is_at_replica()),
+        };
+        let Some(link) = link
+            .as_deref()
+            .filter(|link| !is_needed && !is_used && link.is_at_rest())
+        else {
+            return Offer::Busy;
+        };
+        let is_synced = link.is_quiet() && link.handover.is_none();
+        match role {
+            Role::Primary => self.offer_primary(is_synced, demand),
+            Role::Replica if is_synced => Offer::Now,
+            Role::Replica => {
+                self.replica.iter_mut().for_each(|replica| replica.sync());
+                Offer::AfterInspection
+            }
+        }
+    }
+
+    fn offer_primary(&mut self, is_synced: bool, demand: Option<Demand>) -> Offer {
+        let is_known = is_synced && self.bond().is_none() && self.statements.can_be_restored();
+        let Some(lending) = &mut self.lending else {
+            return Offer::Busy;
+        };
+        // Locks and temporary objects must end with their session, not at the next handover.
+        if self.has_ended {
+            return if is_synced && self.state.has_only_settings() {
+                Offer::Now
+            } else {
+                Offer::Busy
+            };
+        }
+        if is_known
+            && lending.drawn == Drawn::Nothing
+            && !lending.has_prepared
+            && !self.state.awaits_catalog()
+        {
+            return Offer::Now;
+        }
+        if let Some(bond) = self
+            .state
+            .lasting_bond()
+            .or((!self.statements.can_be_restored()).then_some(Bond::Prepared))
+        {
+            return Offer::Bound(bond);
+        }
+        let Some(demand) = demand else {
+            return Offer::IfWanted;
+        };
+        let goes_on = self.next & (WRITES | BEGINS) != 0 && self.next & RECALLS == 0;
+        let may_recall = lending.drawn == Drawn::ByLastStatement && !goes_on;
+        if self.next & RECALLS != 0
+            || (may_recall && demand.idle < demand.patience)
+            || ((lending.has_prepared || !is_synced) && demand.idle < PROMPT)
+            || (self.state.awaits_catalog() && demand.expects_catalog && demand.idle < RELOAD)
+        {
+            return Offer::Soon;
+        }
+        if may_recall && demand.recalls && demand.idle < FORGOTTEN {
+            return Offer::Bound(Bond::Sequence);
+        }
+        let carries_value = std::mem::take(&mut lending.drawn) != Drawn::Nothing && demand.recalls;
+        if is_known && !carries_value {
+            return Offer::Now;
+        }
+        lending.asks = Some(carries_value);
+        Offer::AfterInspection
+    }
+
+    /// Gives a connection, after [`Offer::Now`].
+    pub fn lend(&mut self, role: Role) -> Option<Backend> {
+        let mut link = self.link(role).take()?;
+        let mut backend = std::mem::take(&mut link.backend);
+        link.peer.shrink();
+        backend.buffers = std::mem::take(&mut link.peer);
+        self.lending.as_mut()?.parked[role as usize] = Some(link);
+        Some(backend)
+    }
+
+    /// Takes note that one server has replaced the unnamed statement, which the others then lack.
+    pub(super) fn forget_unnamed(&mut self) {
+        let parked = self
+            .lending
+            .iter_mut()
+            .flat_map(|lending| lending.parked.iter_mut().flatten());
+        for other in self.primary.iter_mut().chain(&mut self.replica).chain(parked) {
+            other.has_unnamed = false;
+        }
+    }
+}

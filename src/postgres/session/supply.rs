@@ -1,0 +1,149 @@
+//! Gives a primary the prepared statements of the session, each when a message needs it. They keep the client's names.
+//!
+//! Invariant: a statement that was prepared anew is used only after the server has shown that it has the columns which the client knows.
+
+use std::rc::Rc;
+
+use super::inspection;
+use super::link::{Link, Mode, Owed, Unsynced};
+use super::statements;
+use super::{Conditions, Session, Unit};
+use crate::effects::LISTS;
+use crate::frame::{self, Message};
+use crate::sql::{Name, Traits};
+
+/// What a message needs, and the server lacks.
+enum Lack {
+    Statement(Name),
+    /// Any statement of this name, which is only removed or found taken. The real one might no longer be valid.
+    Name(Name),
+    All,
+}
+
+impl Session {
+    /// True if the primary has all that the message needs.
+    pub(super) fn supply(
+        &mut self,
+        link: &mut Link,
+        message: Message<'_>,
+        conditions: &Conditions<'_>,
+    ) -> bool {
+        if self.is_untracked
+            || link.mode != Mode::Usual
+            || (self.statements.is_empty() && !link.backend.has_resets)
+        {
+            return true;
+        }
+        if link.is_being_supplied() {
+            return false;
+        }
+        let outdated = link.outdated.take();
+        let Some(lack) = self.lack(link, message, conditions) else {
+            return true;
+        };
+        // What came before may remove the statement.
+        if !link.owed.is_empty() {
+            if link.unsynced != Unsynced::Nothing {
+                link.flush();
+            }
+            return false;
+        }
+        match lack {
+            Lack::Statement(name) if outdated.as_ref() == Some(&name) => {
+                link.fail_as_outdated();
+                return true;
+            }
+            Lack::Statement(name) => {
+                let Some(statement) = self.statements.get(&name) else {
+                    return true;
+                };
+                statement.prepare(&mut link.peer.output);
+                for owed in [
+                    Owed::Supply(name.clone()),
+                    Owed::Supply(name),
+                    Owed::Check(Rc::clone(statement)),
+                ] {
+                    link.expect(owed);
+                }
+                link.flush();
+            }
+            Lack::Name(name) => {
+                let is_synced = link.unsynced == Unsynced::Nothing;
+                inspection::parse(&mut link.peer.output, &[&*name, &[0]].concat(), b"");
+                link.expect(Owed::Supply(name));
+                // After a failure the server would skip a Query, and no Sync follows that.
+                if is_synced { link.split() } else { link.flush() }
+            }
+            Lack::All => {
+                self.supply_all(link);
+                if link.own.is_empty() {
+                    return self.supply(link, message, conditions);
+                }
+            }
+        }
+        self.unit = Unit::Admitted;
+        false
+    }
+
+    fn lack(&mut self, link: &Link, message: Message<'_>, conditions: &Conditions<'_>) -> Option<Lack> {
+        let (kind, mut content) = (message.kind(), message.content());
+        match kind {
+            b'B' => _ = frame::text(&mut content),
+            b'D' => content = content.strip_prefix(b"S")?,
+            b'P' | b'Q' => self.lexed = Some(self.lex(message, conditions)),
+            _ => return None,
+        }
+        let name = if kind == b'Q' {
+            Name::new()
+        } else {
+            statements::name(&mut content)
+        };
+        let own = |name: &Name| self.statements.get(name).filter(|_| !name.is_empty());
+        let is_missing = |name: &Name| own(name).is_some() && !link.backend.prepared.contains_key(name);
+        let of_text = |traits: &Traits| {
+            if traits.has(LISTS) && !link.has_all && link.unsynced == Unsynced::Nothing && self.status != b'E'
+            {
+                return Some(Lack::All);
+            }
+            traits
+                .deallocated
+                .iter()
+                .find(|name| is_missing(name))
+                .cloned()
+                .map(Lack::Name)
+        };
+        match kind {
+            b'P' if is_missing(&name) => Some(Lack::Name(name)),
+            b'P' | b'Q' => of_text(self.lexed.as_ref()?),
+            _ if own(&name).is_some_and(|statement| !link.has(statement)) => Some(Lack::Statement(name)),
+            _ => of_text(
+                &self
+                    .upcoming(Some(link), &name)
+                    .or_else(|| own(&name))?
+                    .traits(conditions.catalog),
+            ),
+        }
+    }
+
+    fn supply_all(&self, link: &mut Link) {
+        link.has_all = true;
+        link.close_resets();
+        let lacking: Vec<_> = self
+            .statements
+            .named()
+            .filter(|statement| !link.has(statement))
+            .collect();
+        for statement in lacking {
+            // One that is no longer valid must not fail the transaction.
+            if self.has_transaction() {
+                inspection::run(&mut link.peer.output, "savepoint bellwether", &[]);
+            }
+            link.prepare(statement);
+            if self.has_transaction() {
+                inspection::run(&mut link.peer.output, "rollback to bellwether", &[]);
+                inspection::run(&mut link.peer.output, "release bellwether", &[]);
+                link.sync();
+            }
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! A login to a pool. The proxy checks the password first, so that no stranger gets a place. Then the primary decides, unless it has
+//! accepted the same key with the same startup packet within the last second.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bellwether_core::{Moment, Reason};
+use bellwether_postgres::Greeting;
+use bellwether_postgres::frame::{self, Message};
+use bellwether_postgres::password::SCRAM;
+use bellwether_postgres::startup::Startup;
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::{FULL, Pools, SWEEP, Unopened};
+use crate::leader::tie::while_tied;
+use crate::tcp::ConnectionCx;
+use crate::tcp::postgres::caller::SessionCaller;
+use crate::tcp::postgres::credentials::{Credentials, md5_digits};
+use crate::tcp::postgres::login::{self, Proof, Secret};
+use crate::tcp::postgres::member::{Found, Server, Source};
+use crate::tcp::postgres::server::{ACCEPTED, CLEARTEXT, Login, LoginError, MD5, nonce};
+use crate::tcp::postgres::{BRIEF, LOGIN, LoggedIn, Refusal};
+use bellwether_cluster::Cluster;
+use bellwether_cluster::postgres::{LoginKey, SharedRole};
+
+/// Time for which the primary's consent holds.
+const CONSENT: Duration = Duration::from_secs(1);
+/// Time after which the primary is asked again for its method.
+const METHOD: Duration = Duration::from_secs(5);
+/// Time after which a login goes beside a pool that is busy. Its client may have to log in before it ends those transactions.
+const PATIENCE: Duration = Duration::from_millis(100);
+/// Answers that are remembered.
+const MOST: usize = 1024;
+
+/// An answer of the primary, with the time at which it was asked for. One client at a time asks.
+type Remembered<T> = Arc<tokio::sync::Mutex<Option<(Moment, T)>>>;
+
+#[derive(Default)]
+pub(super) struct Logins {
+    /// The code of the request for a password, and the messages before it.
+    methods: Mutex<HashMap<u64, Remembered<(u32, Bytes)>>>,
+    /// The number of `definitions` at the time, and the messages of the login.
+    consents: Mutex<HashMap<u64, Remembered<(u64, Bytes)>>>,
+    /// Counts commits with DDL.
+    definitions: AtomicU64,
+}
+
+impl Logins {
+    pub(super) fn outdate(&self) {
+        self.definitions.fetch_add(1, Ordering::Release);
+    }
+}
+
+fn remembered<T>(all: &Mutex<HashMap<u64, Remembered<T>>>, key: u64) -> Remembered<T> {
+    let mut all = all.lock();
+    if all.len() % MOST == MOST - 1 {
+        all.retain(|_, answer| Arc::strong_count(answer) > 1);
+    }
+    Arc::clone(all.entry(key).or_default())
+}
+
+/// The messages of a login as this client is to get them. The server's key would cancel the statements of others.
+pub(in super::super) fn welcome(mut said: &[u8], startup: &Startup) -> std::io::Result<(BytesMut, Greeting)> {
+    let (mut out, mut told) = (BytesMut::new(), Greeting::default());
+    let mut key = [nonce()?, nonce()?].concat();
+    // A positive number that is the ID of no process.
+    key[0] = key[0] & 0x3f | 0x40;
+    let printable = |byte| if (b' '..=b'~').contains(&byte) { byte } else { b'?' };
+    let name: Vec<u8> = startup.application().bytes().map(printable).collect();
+    while let Ok(Some(message)) = Message::first(said, said.len()) {
+        let start = out.len();
+        match (message.kind(), message.content()) {
+            (b'v', _) => {}
+            (b'K', real) => frame::write(&mut out, b'K', &[&key[..real.len().min(key.len())]]),
+            (b'S', content) if content.starts_with(b"application_name\0") && !name.is_empty() => {
+                frame::write(&mut out, b'S', &[b"application_name\0", &name, &[0]]);
+            }
+            _ => out.extend_from_slice(message.bytes()),
+        }
+        if let Ok(Some(written)) = Message::first(&out[start..], out.len()) {
+            told.note(written);
+        }
+        said = &said[message.bytes().len()..];
+    }
+    Ok((out, told))
+}
+
+impl ConnectionCx {
+    /// None if the proxy cannot check this client, which has then been told nothing.
+    pub(in super::super) async fn log_in_to_pool(
+        &mut self,
+        cluster: &Arc<Cluster>,
+        caller: &mut SessionCaller<'_>,
+    ) -> Result<Option<(LoggedIn, Bytes)>, Refusal> {
+        let (pools, startup) = (Pools::of(cluster), caller.startup);
+        let mut found = self
+            .find_primary(cluster, caller)
+            .await
+            .map_err(|reason| self.unserved(reason))?;
+        let packet = (
+            found.0.endpoints[found.1].state.id,
+            startup.anonymous().packet().to_vec(),
+        );
+        let method = remembered(&pools.logins.methods, pools.hasher.hash_one(&packet));
+        let asking = Box::pin(self.ask_before_login(&method, (&found.0, found.1), caller));
+        let Ok(Some((code, before, secret))) = while_tied(found.2.as_deref_mut(), asking).await else {
+            return Ok(None);
+        };
+        let role = startup.user();
+        let exchange = async {
+            caller
+                .client
+                .send(&before)
+                .await
+                .map_err(|_closed| LoginError::ClientGone)?;
+            match &secret {
+                Some(secret) => login::check(caller.client, &role, secret).await,
+                None if code == CLEARTEXT => login::cleartext(caller.client).await,
+                None => Ok(Proof::None),
+            }
+        };
+        let key = match timeout(LOGIN, exchange).await {
+            Ok(Ok(Proof::Key(key))) => Some(key),
+            Ok(Ok(Proof::None)) => None,
+            Ok(Ok(_)) => return Err(self.unserved(Reason::Unauthenticated)),
+            Ok(Err(LoginError::Refused(own))) => {
+                let real = timeout(BRIEF, Box::pin(self.fail_at_server(&found, startup))).await;
+                return Err(self.refused(real.ok().flatten().unwrap_or(own)));
+            }
+            Ok(Err(gone)) => return Err((Reason::ClientClosed, gone)),
+            Err(_elapsed) => return Err(self.unserved(Reason::ClientTimeout)),
+        };
+        let proved = match (&secret, &key) {
+            (Some(Secret::Stored(stored)), _) => stored.as_deref().map(str::as_bytes),
+            (Some(Secret::Password(password)), _) => Some(password.0.as_bytes()),
+            (_, Some(LoginKey::Cleartext(password))) => Some(&**password),
+            _ => None,
+        };
+        let is_named = !startup.application().is_empty();
+        let consent = remembered(
+            &pools.logins.consents,
+            pools.hasher.hash_one((&packet, is_named, code, proved)),
+        );
+        let (asked, definitions) = (
+            self.worker.tools.wheel.now(),
+            pools.logins.definitions.load(Ordering::Acquire),
+        );
+        let mut consent = consent.lock().await;
+        let (primary, said) = match &*consent {
+            Some((at, (known, said))) if asked.since(*at) < CONSENT && *known >= definitions => {
+                (self.join_pool(found, startup), said.clone())
+            }
+            _ => {
+                // Until the server has accepted the key, it must not become the newest of its role.
+                let credentials = Credentials::new(key.clone(), &SharedRole::default());
+                let mut caller = SessionCaller {
+                    client: caller.client,
+                    credentials: Some(&credentials),
+                    written: caller.written.clone(),
+                    ..*caller
+                };
+                let is_known = consent.take().is_some() || code != CLEARTEXT;
+                let (began, definitions) = (
+                    self.worker.tools.wheel.now(),
+                    pools.logins.definitions.load(Ordering::Acquire),
+                );
+                let (primary, said) =
+                    Box::pin(self.ask_for_consent(found, &mut caller, asked, is_known)).await?;
+                *consent = Some((began, (definitions, said.clone())));
+                (primary, said)
+            }
+        };
+        let role = cluster.postgres_role(&role);
+        let logged_in = LoggedIn {
+            startup: startup.clone(),
+            is_trusted: key.is_none(),
+            credentials: Some(Credentials::new(key, &role)),
+            needs_key: code != ACCEPTED,
+            role,
+            greeting: Greeting::default(),
+            primary,
+        };
+        Ok(Some((logged_in, said)))
+    }
+
+    async fn begin_aside(&self, cluster: &Cluster, index: usize, startup: &Startup) -> Option<Login> {
+        let io = cluster
+            .connect_aside(index, &self.worker.tools.wheel, self.worker.id)
+            .await
+            .ok()?;
+        Login::begin(io, startup).await.ok()
+    }
+
+    /// The server's method with the messages before it, and what the client has to know, if the proxy is to check that.
+    async fn ask_before_login(
+        &self,
+        method: &Remembered<(u32, Bytes)>,
+        (cluster, index): (&Cluster, usize),
+        caller: &SessionCaller<'_>,
+    ) -> Option<(u32, Bytes, Option<Secret>)> {
+        let asking = async {
+            let (mut method, now) = (method.lock().await, self.worker.tools.wheel.now());
+            if method.as_ref().is_none_or(|(at, _)| now.since(*at) >= METHOD)
+                && let Some(mut login) = self.begin_aside(cluster, index, caller.startup).await
+            {
+                let can_repeat = matches!(login.request.0, ACCEPTED | CLEARTEXT | MD5) || login.offers(SCRAM);
+                *method = can_repeat.then(|| (now, (login.request.0, login.said.split().freeze())));
+                // A server that waits for a password expects a client without one to leave silently.
+                if login.finish().await.is_ok() {
+                    login.socket.terminate();
+                }
+            }
+            method.clone()
+        };
+        let (role, (_, (code, before))) = (caller.startup.user(), timeout(BRIEF, asking).await.ok()??);
+        let secret = match (code, &caller.written) {
+            (CLEARTEXT, _) => None,
+            (ACCEPTED, _) if self.trusts_client(cluster) => None,
+            (MD5, Some(password)) => Some(Secret::Stored(Some(format!(
+                "md5{}",
+                md5_digits(password, &role)
+            )))),
+            (_, Some(password)) => Some(Secret::Password(password.clone())),
+            _ => Some(Secret::Stored(Some(
+                cluster.postgres_verifier(index, &role).await.ok()??,
+            ))),
+        };
+        Some((code, before, secret))
+    }
+
+    /// Gives the server a wrong password, so that its log and its error are the same as without the proxy.
+    async fn fail_at_server(&self, (cluster, index, _): &Found, startup: &Startup) -> Option<Bytes> {
+        match self.begin_aside(cluster, *index, startup).await?.fail().await {
+            Err(LoginError::Refused(error)) => Some(error),
+            _ => None,
+        }
+    }
+
+    /// Logs in at the primary. The pool makes room only for a client that `is_known` to have the password.
+    async fn ask_for_consent(
+        &mut self,
+        mut found: Found,
+        caller: &mut SessionCaller<'_>,
+        since: Moment,
+        is_known: bool,
+    ) -> Result<(Server, Bytes), Refusal> {
+        let (wheel, wait) = (
+            self.worker.tools.wheel.clone(),
+            self.pool_settings().unwrap_or_default().wait,
+        );
+        let mut place = self.place_at(&found, caller.startup);
+        loop {
+            let granted = poll_fn(|task| place.poll_grant(None, since, self.worker.id, task));
+            if is_known && timeout(PATIENCE, granted).await.is_err() {
+                place.leave();
+            }
+            match self.open_for(&mut place, &found.0, caller).await {
+                Ok((mut login, connected)) => {
+                    let said = login.said.split().freeze();
+                    place.opened(self.pooled(*login, connected, false));
+                    return Ok((Server::new(found, Source::Pool(place)), said));
+                }
+                Err(Unopened::Full(error)) if is_known && wheel.now().since(since) < wait => {
+                    if !place.make_room(&error, wheel.now()).await && !place.has_others() {
+                        wheel.sleep_until(wheel.now().plus(SWEEP)).await;
+                    }
+                }
+                Err(Unopened::Full(error)) if error.is_empty() => {
+                    return Err((Reason::Overflow, FULL.into()));
+                }
+                Err(Unopened::Full(error) | Unopened::Refused(error)) => return Err(self.refused(error)),
+                Err(Unopened::Unreachable(reason)) => {
+                    place.leave();
+                    if !self.may_reconnect(&found.0, since).await {
+                        return Err(self.unserved(reason));
+                    }
+                    found = self
+                        .find_primary(&found.0, caller)
+                        .await
+                        .map_err(|reason| self.unserved(reason))?;
+                    place = self.place_at(&found, caller.startup);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! The pools of one cluster, which all workers share. [`Pool`] decides; this module opens, moves and closes the connections.
+//!
+//! A session stays tied to its member, as without a pool. Only its connection there comes and goes.
+
+mod login;
+mod place;
+mod session;
+
+use std::collections::BTreeMap;
+use std::hash::RandomState;
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bellwether_core::{Moment, Reason};
+use bellwether_postgres::startup::Startup;
+use bellwether_postgres::{Backend, Pool, Report, frame};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+pub(super) use self::login::welcome;
+pub(super) use self::place::Place;
+pub(super) use self::session::{Pooling, Turn};
+use super::caller::SessionCaller;
+use super::member::{Found, Server, Source};
+use super::server::Login;
+use super::{Socket, TOO_MANY_CONNECTIONS, is_limit};
+use crate::tcp::{Connected, ConnectionCx};
+use bellwether_cluster::pool::Held;
+use bellwether_cluster::{Cluster, ClusterSeat};
+use bellwether_net::IdleState;
+use bellwether_net::wheel::Wheel;
+use bellwether_snapshot::postgres::PoolSettings;
+use bellwether_telemetry::WorkerId;
+
+const SWEEP: Duration = Duration::from_millis(250);
+/// Time for which a pool does not grow after a refusal, each of which is a line in the server's log.
+const BACK_OFF: Duration = Duration::from_secs(1);
+/// Pause before a primary that has taken no connection is tried again.
+const RECONNECT: Duration = Duration::from_millis(100);
+
+const FULL: Report = Report::fixed(
+    "53300",
+    "sorry, too many clients already",
+    "No connection of the proxy's pool has become free within `pool.wait`. Nothing has been executed, so try again.",
+);
+
+/// The time of a [`Pool`].
+fn time(now: Moment) -> Duration {
+    now.since(Moment::ZERO)
+}
+
+/// A connection of a pool.
+pub(super) struct Pooled {
+    pub(super) socket: Socket,
+    /// Its session has this while it has the connection.
+    backend: Backend,
+    is_anonymous: bool,
+    /// Hashes of its startup packet, and of all that makes logins differ; none until a session has had it.
+    kind: Option<(u64, u64)>,
+    pub(super) process: u32,
+    pub(super) opened: Moment,
+    /// The one whose runtime gets the events of the socket.
+    worker: WorkerId,
+    held: Held,
+    _seats: [Option<ClusterSeat>; 2],
+}
+
+impl Pooled {
+    /// Returns when the server no longer counts it.
+    async fn close(mut self) {
+        _ = timeout(BACK_OFF, async {
+            self.socket.say(b'X', &[]).await.and(self.socket.fill().await)
+        })
+        .await;
+        self.held.finish();
+    }
+
+    fn terminate(mut self) {
+        self.socket.terminate();
+        self.held.finish();
+    }
+
+    fn is_quiet(&mut self) -> bool {
+        self.socket.io.idle_state() == IdleState::Quiet
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct PoolKey {
+    endpoint: u64,
+    listener: Arc<str>,
+    role: String,
+    database: String,
+}
+
+struct SharedPool {
+    key: PoolKey,
+    state: Mutex<Pool<Box<Pooled>>>,
+    /// Bound sessions beside its size.
+    outside: AtomicUsize,
+    /// Times that a session has given up a connection which it would rather have kept.
+    demands: AtomicU32,
+}
+
+/// What the sessions of one cluster share. Ordering: Relaxed; lone values.
+#[derive(Default)]
+struct Pools {
+    all: Mutex<BTreeMap<PoolKey, Weak<SharedPool>>>,
+    logins: login::Logins,
+    places: AtomicU64,
+    /// Has a secret key, so that no client can choose a packet or a password that is taken for another.
+    hasher: RandomState,
+}
+
+impl Pools {
+    fn of(cluster: &Cluster) -> Arc<Self> {
+        cluster.postgres_pools()
+    }
+
+    fn join(self: &Arc<Self>, key: PoolKey, size: usize, wheel: &Wheel) -> Arc<SharedPool> {
+        let mut all = self.all.lock();
+        all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let pool = Arc::new(SharedPool {
+                key,
+                state: Mutex::new(Pool::new(size)),
+                outside: 0.into(),
+                demands: 0.into(),
+            });
+            all.insert(pool.key.clone(), Arc::downgrade(&pool));
+            tokio::task::spawn_local(Arc::clone(self).sweep(Arc::clone(&pool), wheel.clone()));
+            pool
+        })
+    }
+
+    /// Runs for as long as the pool has a session or a connection.
+    async fn sweep(self: Arc<Self>, pool: Arc<SharedPool>, wheel: Wheel) {
+        loop {
+            wheel.sleep_until(wheel.now().plus(SWEEP)).await;
+            let closed = pool.state.lock().sweep(time(wheel.now()), |free| free.is_quiet());
+            closed.into_iter().for_each(|free| free.terminate());
+            let mut all = self.all.lock();
+            if Arc::strong_count(&pool) == 1 && pool.state.lock().count() == 0 {
+                all.remove(&pool.key);
+                return;
+            }
+        }
+    }
+
+    /// The pool that has to give up a connection, because the member has no room for one more of `needy`.
+    fn donor(&self, needy: &SharedPool, error: &[u8], now: Moment) -> Option<Arc<SharedPool>> {
+        let shares_limit = |other: &PoolKey| match frame::field(error, b'R') {
+            b"InitializeSessionUserId" => other.role == needy.key.role,
+            b"CheckMyDatabase" => other.database == needy.key.database,
+            _ => true,
+        };
+        // With the one that was refused.
+        let wanted = needy.state.lock().count();
+        let all = self.all.lock();
+        let others = all
+            .iter()
+            .filter(|(key, _)| **key != needy.key && shares_limit(key));
+        let ranked = others.filter_map(|(key, other)| {
+            // Without an error it is a limit of the cluster, which may be one for all members.
+            let is_near = key.endpoint == needy.key.endpoint;
+            let other = other.upgrade().filter(|_| is_near || error.is_empty())?;
+            let state = other.state.lock();
+            let (count, unused) = (
+                state.count(),
+                state.free_since().map(|since| time(now).saturating_sub(since)),
+            );
+            drop(state);
+            let can_spare = count > wanted || unused > Some(BACK_OFF) || (wanted <= 1 && count > 0);
+            can_spare.then_some(((is_near, unused, count), other))
+        });
+        ranked.max_by_key(|(rank, _)| *rank).map(|(_, other)| other)
+    }
+}
+
+/// Why a pool has got no new connection.
+enum Unopened {
+    /// With the server's error, or empty for a limit of the cluster.
+    Full(Bytes),
+    Refused(Bytes),
+    Unreachable(Reason),
+}
+
+impl ConnectionCx {
+    pub(super) fn pool_settings(&self) -> Option<PoolSettings> {
+        self.listener.postgres_of(&self.tcp)?.pool
+    }
+
+    /// Waits for a primary like any connection, but opens none.
+    pub(super) async fn find_primary(
+        &mut self,
+        cluster: &Arc<Cluster>,
+        caller: &mut SessionCaller<'_>,
+    ) -> Result<Found, Reason> {
+        let mut placement = self.placement(cluster).ok_or(Reason::NoUpstream)?;
+        if caller.is_idle {
+            placement.go_out_of_turn();
+        }
+        let placed = self.place(&mut placement, cluster, caller).await?;
+        placement.skip();
+        let (cluster, index) = (
+            placed.later.unwrap_or_else(|| Arc::clone(cluster)),
+            placed.leader.ok_or(Reason::NoEndpoint)?,
+        );
+        let tie = self.tie(&placement, &cluster, index);
+        self.asked = Some((Arc::clone(&cluster), index));
+        Ok((cluster, index, Some(tie)))
+    }
+
+    /// A member, with a place in its pool for this session.
+    pub(super) fn join_pool(&self, found: Found, startup: &Startup) -> Server {
+        let place = self.place_at(&found, startup);
+        Server::new(found, Source::Pool(place))
+    }
+
+    /// The same with a connection that was opened beside the pool.
+    pub(super) fn bring_to_pool(&self, login: Login, mut connected: Connected, startup: &Startup) -> Server {
+        let found = (
+            Arc::clone(&connected.cluster),
+            connected.index,
+            connected.tie.take(),
+        );
+        let mut place = self.place_at(&found, startup);
+        place.opened(self.pooled(login, connected, false));
+        Server::new(found, Source::Pool(place))
+    }
+
+    fn place_at(&self, (cluster, index, _): &Found, startup: &Startup) -> Place {
+        let key = PoolKey {
+            endpoint: cluster.endpoints[*index].state.id,
+            listener: Arc::clone(&self.listener.name),
+            role: startup.user(),
+            database: startup.database(),
+        };
+        let pools = Pools::of(cluster);
+        Place::new(pools.join(key, self.pool_size(), &self.worker.tools.wheel), pools)
+    }
+
+    /// After a reload without `pool`, every session keeps its own connection.
+    pub(super) fn pool_size(&self) -> usize {
+        self.pool_settings().map_or(usize::MAX, |pool| pool.size)
+    }
+
+    pub(super) fn pooled(&self, login: Login, connected: Connected, is_anonymous: bool) -> Box<Pooled> {
+        let Connected {
+            held,
+            _attempt: mut attempt,
+            _seat: seat,
+            ..
+        } = connected;
+        Box::new(Pooled {
+            socket: login.socket,
+            process: login.greeting.process(),
+            backend: Backend::new(login.greeting, is_anonymous),
+            is_anonymous,
+            kind: None,
+            opened: self.worker.tools.wheel.now(),
+            worker: self.worker.id,
+            held: held.for_all_workers(),
+            _seats: [seat, attempt.take_seat()],
+        })
+    }
+
+    /// Logs in at the primary, if that is still the member of this place. It waits for no leader and in no queue.
+    async fn open_for(
+        &mut self,
+        place: &mut Place,
+        cluster: &Arc<Cluster>,
+        caller: &mut SessionCaller<'_>,
+    ) -> Result<(Box<Login>, Connected), Unopened> {
+        place.close().await;
+        caller.is_idle = true;
+        let connected = Box::pin(self.connect(Arc::clone(cluster), caller)).await;
+        caller.is_idle = false;
+        match connected {
+            Ok((_, connected))
+                if connected.cluster.endpoints[connected.index].state.id != place.endpoint() =>
+            {
+                Err(Unopened::Unreachable(Reason::LeaderChanged))
+            }
+            Ok((Ok(login), connected)) => Ok((login, connected)),
+            Ok((Err(error), _)) if frame::field(&error, b'C') == TOO_MANY_CONNECTIONS => {
+                Err(Unopened::Full(error))
+            }
+            Ok((Err(error), _)) => Err(Unopened::Refused(error)),
+            Err(reason) if is_limit(reason) => Err(Unopened::Full(Bytes::new())),
+            Err(reason) => Err(Unopened::Unreachable(reason)),
+        }
+    }
+
+    /// Waits a moment after a primary has taken no connection. False if `hold` has passed since the first time.
+    async fn may_reconnect(&self, cluster: &Cluster, since: Moment) -> bool {
+        let wheel = &self.worker.tools.wheel;
+        let waited = wheel.now().since(since);
+        let may_wait = (cluster.leadership.as_ref()).is_some_and(|leadership| waited < leadership.max_wait());
+        if may_wait {
+            wheel.sleep_until(wheel.now().plus(RECONNECT)).await;
+        }
+        may_wait
+    }
+}

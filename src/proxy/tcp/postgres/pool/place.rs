@@ -1,0 +1,230 @@
+//! The part of one session in one pool. Dropping it gives back whatever it has.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bellwether_core::Moment;
+use bellwether_postgres::{Backend, Grant, Wish};
+
+use super::{BACK_OFF, Pooled, Pools, SharedPool, time};
+use bellwether_telemetry::{PostgresLoan, WorkerId};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Away,
+    Waiting,
+    /// It has a connection, or the room for one.
+    Counted,
+    /// It has a connection beside the size.
+    Outside,
+}
+
+pub(in super::super) struct Place {
+    pools: Arc<Pools>,
+    pool: Arc<SharedPool>,
+    id: u64,
+    state: State,
+    pub(in super::super) connection: Option<Box<Pooled>>,
+    /// To be closed before the next one is opened.
+    pub(super) replaced: Option<Box<Pooled>>,
+}
+
+impl Place {
+    pub(super) fn new(pool: Arc<SharedPool>, pools: Arc<Pools>) -> Self {
+        Self {
+            id: pools.places.fetch_add(1, Relaxed),
+            pools,
+            pool,
+            state: State::Away,
+            connection: None,
+            replaced: None,
+        }
+    }
+
+    pub(super) fn endpoint(&self) -> u64 {
+        self.pool.key.endpoint
+    }
+
+    pub(super) fn resize(&self, size: usize) {
+        self.pool.state.lock().resize(size);
+    }
+
+    /// Waits for a connection of one of these kinds, or for the room to open one. A login has no kinds.
+    pub(super) fn poll_grant(
+        &mut self,
+        kinds: Option<[u64; 2]>,
+        since: Moment,
+        worker: WorkerId,
+        task: &Context<'_>,
+    ) -> Poll<PostgresLoan> {
+        let wish = kinds.map_or(Wish::login(self.id), |kinds| Wish::transaction(self.id, kinds));
+        let grant = match self.state {
+            State::Away => self.pool.state.lock().ask(wish, time(since), task.waker()),
+            State::Waiting => self.pool.state.lock().fetch(self.id),
+            State::Counted | State::Outside => return Poll::Ready(PostgresLoan::Opened),
+        };
+        self.state = if grant.is_some() {
+            State::Counted
+        } else {
+            State::Waiting
+        };
+        let (mut pooled, loan) = match grant {
+            None => return Poll::Pending,
+            Some(Grant::Own(pooled)) => (pooled, PostgresLoan::Own),
+            Some(Grant::Shared(pooled)) => (pooled, PostgresLoan::Shared),
+            Some(Grant::Room(Some(pooled))) => (pooled, PostgresLoan::Opened),
+            Some(_) => return Poll::Ready(PostgresLoan::Opened),
+        };
+        let is_usable = loan != PostgresLoan::Opened
+            && pooled.is_quiet()
+            && (std::mem::replace(&mut pooled.worker, worker) == worker
+                || pooled.socket.io.move_here().is_ok());
+        if !is_usable {
+            self.replaced = Some(pooled);
+            return Poll::Ready(PostgresLoan::Opened);
+        }
+        self.connection = Some(pooled);
+        Poll::Ready(loan)
+    }
+
+    /// Closes the connection in whose place another is to be opened.
+    pub(super) async fn close(&mut self) {
+        if let Some(replaced) = self.replaced.take() {
+            Box::pin(replaced.close()).await;
+        }
+    }
+
+    /// Takes a new connection, for which it need not have got room.
+    pub(super) fn opened(&mut self, pooled: Box<Pooled>) {
+        match self.state {
+            State::Counted => self.pool.state.lock().grow(time(pooled.opened)),
+            _ => self.step_outside(),
+        }
+        self.connection = Some(pooled);
+    }
+
+    /// Gives up the room for which the server has opened no connection.
+    pub(super) fn refused(&mut self, until: Moment) {
+        if self.state == State::Counted {
+            self.pool.state.lock().refused(self.id, time(until));
+            self.state = State::Away;
+        }
+        self.leave();
+    }
+
+    /// Has another pool close a connection, because the server is full. True if that is done, so that the next try may succeed.
+    pub(super) async fn make_room(&mut self, error: &[u8], now: Moment) -> bool {
+        let has_free = self.pool.state.lock().free_since().is_some();
+        let donor = self.pools.donor(&self.pool, error, now).filter(|_| !has_free);
+        self.replaced = (donor.as_ref()).and_then(|donor| donor.state.lock().shed(time(now.plus(BACK_OFF))));
+        let has_room = self.replaced.is_some();
+        if !has_room {
+            self.refused(if donor.is_some() { now } else { now.plus(BACK_OFF) });
+        }
+        self.close().await;
+        has_room
+    }
+
+    /// True if the pool has a connection that is not this session's.
+    pub(super) fn has_others(&self) -> bool {
+        self.pool.state.lock().count() > usize::from(self.state == State::Counted)
+    }
+
+    /// True if others need its connection, or it does not count. Otherwise the task is woken when they do.
+    pub(super) fn is_wanted(&self, task: &Context<'_>) -> bool {
+        self.state == State::Outside || self.pool.state.lock().wants(self.id, task.waker())
+    }
+
+    /// Time for which a session may expect a question for its last ID. It shrinks while none of the pool has asked one.
+    pub(super) fn patience(&self, recalls: bool) -> Duration {
+        let demands = if recalls {
+            0
+        } else {
+            self.pool.demands.load(Relaxed)
+        };
+        Duration::from_millis(100) / demands.clamp(1, 100)
+    }
+
+    pub(super) fn count_demand(&self) {
+        self.pool.demands.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn give(&mut self, backend: Backend, now: Moment) {
+        let Some(mut pooled) = self.connection.take() else {
+            return;
+        };
+        let kind = pooled
+            .kind
+            .filter(|_| backend.can_be_shared())
+            .map(|(_, kind)| kind);
+        pooled.backend = backend;
+        let mut pool = self.pool.state.lock();
+        if std::mem::replace(&mut self.state, State::Away) == State::Outside {
+            self.pool.outside.fetch_sub(1, Relaxed);
+            pool.admit();
+        }
+        let surplus = pool.give(self.id, pooled, kind, time(now));
+        drop(pool);
+        if let Some(surplus) = surplus {
+            surplus.terminate();
+        }
+    }
+
+    /// Keeps its connection, which no longer counts.
+    pub(super) fn step_outside(&mut self) {
+        self.leave();
+        self.pool.outside.fetch_add(1, Relaxed);
+        self.state = State::Outside;
+    }
+
+    /// Ends its wait, or gives up its room.
+    pub(super) fn leave(&mut self) {
+        self.replaced = None;
+        match std::mem::replace(&mut self.state, State::Away) {
+            State::Away => {}
+            State::Waiting => self.pool.state.lock().withdraw(self.id),
+            State::Counted => self.pool.state.lock().release(self.id),
+            State::Outside => _ = self.pool.outside.fetch_sub(1, Relaxed),
+        }
+    }
+
+    /// True if it has one of the pool's connections, for which others wait.
+    pub(super) fn keeps_others_waiting(&self) -> bool {
+        self.state == State::Counted && self.pool.state.lock().waiting() > 0
+    }
+
+    pub(super) fn outside(&self) -> usize {
+        self.pool.outside.load(Relaxed)
+    }
+
+    /// The role and the database, and a sentence about the pool that continues "The server".
+    pub(super) fn describe(&self) -> (String, String) {
+        let (key, pool) = (&self.pool.key, self.pool.state.lock());
+        let more = if pool.is_capped() {
+            "; it or the cluster's `limits` allow no more"
+        } else {
+            ""
+        };
+        (
+            format!("{}@{}", key.role, key.database),
+            format!(
+                "has {} of the pool's connections and {} of bound sessions{more}. Sessions that wait: {}",
+                pool.count(),
+                self.outside(),
+                pool.waiting()
+            ),
+        )
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        if let Some(pooled) = self.connection.take() {
+            pooled.held.finish();
+        }
+        self.leave();
+        self.pool.state.lock().disown(self.id);
+    }
+}

@@ -1,0 +1,400 @@
+//! A session in a pool: it gives its connections between two transactions, and waits for one before the next.
+
+use std::future::poll_fn;
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bellwether_core::group::Set;
+use bellwether_core::status::PostgresTrouble;
+use bellwether_core::{Moment, Reason};
+use bellwether_postgres::startup::Startup;
+use bellwether_postgres::{Bond, Demand, Offer, Role, Step};
+use tokio::time::timeout;
+
+use super::{BACK_OFF, FULL, Place, Pools, Unopened};
+use crate::tcp::ConnectionCx;
+use crate::tcp::postgres::caller::SessionCaller;
+use crate::tcp::postgres::driver::Driver;
+use crate::tcp::postgres::member::Server;
+use crate::tcp::postgres::primary::unless_ordered;
+use bellwether_cluster::Cluster;
+use bellwether_net::wheel::Timer;
+use bellwether_snapshot::Tcp;
+use bellwether_telemetry::{PostgresBond, PostgresLoan, WorkerId};
+
+/// Longest wait of a read for a connection to its replica. Then the primary answers.
+const REPLICA_WAIT: Duration = Duration::from_millis(100);
+/// A wait that `status` reports.
+const LONG: Duration = Duration::from_secs(1);
+/// Bound sessions that are no problem even for a small pool, such as those that listen.
+const FEW: usize = 10;
+
+pub(in super::super) struct Pooling {
+    pools: Arc<Pools>,
+    /// Hashes of its startup packet, with and without the name of its application.
+    packets: [u64; 2],
+    /// Of the catalog.
+    pub(in super::super) logins: u64,
+    wait: Duration,
+    waits_since: Option<Moment>,
+    unreachable_since: Option<Moment>,
+    bond: Option<PostgresBond>,
+    /// Others wait, so a pipeline has to come to an end.
+    pub(in super::super) is_overdue: bool,
+    timer: Timer,
+    /// Whose gauges count it.
+    counted: (Arc<Tcp>, WorkerId),
+}
+
+/// What follows a look at the pool.
+#[derive(PartialEq, Eq)]
+pub(in super::super) enum Turn {
+    /// What would follow without one.
+    Usual,
+    /// The session has more to do.
+    Again,
+    Queued,
+    /// [`Driver::open_primary`].
+    Open,
+}
+
+impl Pooling {
+    pub(in super::super) fn new(
+        cx: &ConnectionCx,
+        cluster: &Cluster,
+        startup: &Startup,
+        logins: u64,
+    ) -> Box<Self> {
+        let (pools, anonymous) = (Pools::of(cluster), startup.anonymous());
+        Box::new(Self {
+            packets: [&*startup.application(), ""]
+                .map(|name| pools.hasher.hash_one((anonymous.packet(), name))),
+            pools,
+            logins,
+            wait: cx.pool_settings().unwrap_or_default().wait,
+            waits_since: None,
+            unreachable_since: None,
+            bond: None,
+            is_overdue: false,
+            timer: cx.worker.tools.wheel.timer(),
+            counted: (Arc::clone(&cx.tcp), cx.worker.id),
+        })
+    }
+
+    /// Connections of the same kind would get the same from a login.
+    fn kinds(&self, role: Role, cluster: &Cluster) -> [u64; 2] {
+        self.packets
+            .map(|packet| packet ^ self.logins ^ cluster.transport ^ role as u64)
+    }
+
+    /// A connection that replaces that of another application gets no name, so that it serves both.
+    fn opens_anonymous(&self, place: &Place) -> bool {
+        (place.replaced.as_ref().and_then(|replaced| replaced.kind))
+            .is_some_and(|(packet, _)| packet != self.packets[0])
+    }
+
+    fn begin_wait(&mut self, now: Moment) -> Moment {
+        let (tcp, worker) = &self.counted;
+        *self.waits_since.get_or_insert_with(|| {
+            tcp.metrics.postgres_wait_began(*worker);
+            now
+        })
+    }
+
+    /// Without a result if the statement no longer needs a connection.
+    fn end_wait(&mut self, result: Option<PostgresLoan>) {
+        if let Some(since) = self.waits_since.take() {
+            let (tcp, worker) = &self.counted;
+            tcp.metrics
+                .postgres_wait_ended(*worker, result, self.timer.wheel().recent().since(since));
+            self.unreachable_since.take_if(|_| result.is_some());
+        }
+    }
+
+    fn set_bond(&mut self, bond: Option<PostgresBond>) {
+        if self.bond != bond {
+            let (tcp, worker) = &self.counted;
+            tcp.metrics
+                .postgres_bond_moved(*worker, std::mem::replace(&mut self.bond, bond), bond);
+        }
+    }
+
+    fn wake_at(&self, time: Moment, task: &mut Context<'_>) {
+        self.timer.set(time);
+        if self.timer.poll_expired(task).is_ready() {
+            task.waker().wake_by_ref();
+        }
+    }
+
+    /// Lets the next logins ask the server, because roles or databases may have changed.
+    pub(in super::super) fn outdate_logins(&self) {
+        self.pools.logins.outdate();
+    }
+}
+
+impl Drop for Pooling {
+    fn drop(&mut self) {
+        self.end_wait(None);
+        self.set_bond(None);
+    }
+}
+
+impl Driver {
+    fn pooled(&mut self, role: Role) -> Option<(&mut Pooling, &mut Place)> {
+        let server = if role == Role::Primary {
+            &mut self.primary
+        } else {
+            &mut self.replica
+        };
+        self.pooling.as_deref_mut().zip(server.as_mut()?.place())
+    }
+
+    /// Gives what the session does not need, and gets it a connection for its next transaction.
+    pub(in super::super) fn share(&mut self, step: Step, task: &mut Context<'_>) -> Turn {
+        if matches!(step, Step::Wait | Step::Primary | Step::End) {
+            self.offer(Role::Replica, task);
+            if self.offer(Role::Primary, task) == Some(Offer::AfterInspection) {
+                return Turn::Again;
+            }
+        }
+        if self.session.server(Role::Primary).is_some() {
+            return Turn::Usual;
+        }
+        let is_due = step == Step::Primary && self.has_turn();
+        let Some(pooling) = &mut self.pooling else {
+            return Turn::Usual;
+        };
+        let Some(place) = self.primary.as_mut().and_then(Server::place) else {
+            pooling.end_wait(None);
+            return Turn::Usual;
+        };
+        // Its handover has failed.
+        if place.connection.is_some() {
+            place.replaced = place.connection.take();
+        }
+        if !is_due {
+            place.leave();
+            pooling.end_wait(None);
+            return Turn::Usual;
+        }
+        // It may have repeated the statement on another connection.
+        if pooling.waits_since.is_some() && self.session.client().is_closed() {
+            self.end(Reason::ClientClosed, &self.cx.no_server(Reason::ClientClosed));
+            return Turn::Again;
+        }
+        let now = pooling.timer.wheel().recent();
+        let (since, kinds) = (
+            pooling.begin_wait(now),
+            pooling.kinds(Role::Primary, &self.cluster),
+        );
+        match place.poll_grant(Some(kinds), since, self.cx.worker.id, task) {
+            Poll::Ready(PostgresLoan::Opened) => Turn::Open,
+            Poll::Ready(loan) => {
+                self.borrow(Role::Primary, loan);
+                Turn::Usual
+            }
+            Poll::Pending if now.since(since) < pooling.wait => {
+                // Until then the tick looks again.
+                if now.since(since) + 2 * LONG >= pooling.wait {
+                    pooling.wake_at(since.plus(pooling.wait), task);
+                }
+                Turn::Queued
+            }
+            Poll::Pending => {
+                let (subject, why) = place.describe();
+                self.cluster
+                    .set_postgres_trouble(PostgresTrouble::PoolFull, &subject, Some(&why));
+                place.leave();
+                pooling.end_wait(Some(PostgresLoan::Timeout));
+                self.session.refuse(&FULL);
+                Turn::Again
+            }
+        }
+    }
+
+    fn offer(&mut self, role: Role, task: &mut Context<'_>) -> Option<Offer> {
+        let server = if role == Role::Primary {
+            &mut self.primary
+        } else {
+            &mut self.replica
+        };
+        let place = server
+            .as_mut()?
+            .place()
+            .filter(|place| place.connection.is_some())?;
+        let pooling = self.pooling.as_mut()?;
+        let (mut offer, now) = (self.session.offer(role, None), pooling.timer.wheel().recent());
+        if offer == Offer::IfWanted && place.is_wanted(task) {
+            let mut demand = Demand::default();
+            if self.session.client().output().is_empty() {
+                demand.idle = now.since(self.used);
+            }
+            demand.recalls = self.role.recalls();
+            demand.patience = place.patience(demand.recalls);
+            demand.expects_catalog = !self.catalog.get(now).0.has_failed();
+            offer = self.session.offer(role, Some(demand));
+            if offer == Offer::Now {
+                place.count_demand();
+            }
+        }
+        match offer {
+            Offer::Now => place.give(self.session.lend(role)?, now),
+            Offer::Soon => {
+                self.catalog.refresh(&self.cluster, pooling.timer.wheel());
+                pooling.wake_at(now.plus(Duration::from_millis(1)), task);
+            }
+            Offer::Bound(_) if place.is_wanted(task) => place.step_outside(),
+            _ => {}
+        }
+        match offer {
+            Offer::Bound(bond) => pooling.set_bond(Some(label(bond))),
+            Offer::Now | Offer::IfWanted if role == Role::Primary => {
+                pooling.is_overdue = false;
+                pooling.set_bond(None);
+            }
+            _ => {}
+        }
+        Some(offer)
+    }
+
+    /// Gives the session the connection that its place has got.
+    pub(in super::super) fn borrow(&mut self, role: Role, loan: PostgresLoan) -> Option<()> {
+        let kinds = self.pooling.as_ref()?.kinds(role, &self.cluster);
+        let (pooling, place) = self.pooled(role)?;
+        let pooled = place.connection.as_mut()?;
+        let name = usize::from(pooled.is_anonymous);
+        pooled.kind.get_or_insert((pooling.packets[name], kinds[name]));
+        pooling.end_wait(Some(loan));
+        let backend = std::mem::take(&mut pooled.backend);
+        self.session.borrow(role, backend, loan == PostgresLoan::Own);
+        Some(())
+    }
+
+    /// Opens the connection for which the pool has given room.
+    pub(in super::super) async fn open_primary(&mut self) -> Option<()> {
+        let (pooling, place) = (self.pooling.as_mut()?, self.primary.as_mut()?.place()?);
+        let anonymous = pooling.opens_anonymous(place).then(|| self.startup.anonymous());
+        let mut caller = SessionCaller {
+            client: &mut self.client,
+            startup: anonymous.as_ref().unwrap_or(&self.startup),
+            credentials: self.credentials.as_ref(),
+            written: self.cx.written_password(),
+            role: Role::Primary,
+            is_idle: true,
+        };
+        let opening = self.cx.open_for(place, &self.cluster, &mut caller);
+        let opened = unless_ordered(&mut self.registration, &self.cut, opening).await;
+        let now = pooling.timer.wheel().now();
+        match opened {
+            Err(order) => self.obey(order?),
+            Ok(Ok((login, connected))) => {
+                place.opened(self.cx.pooled(*login, connected, anonymous.is_some()));
+                self.borrow(Role::Primary, PostgresLoan::Opened);
+                self.try_primary();
+            }
+            Ok(Err(Unopened::Full(error))) => _ = place.make_room(&error, now).await,
+            // A new password or `NOLOGIN` ends no session on a direct connection either.
+            Ok(Err(Unopened::Refused(_))) if place.has_others() => place.refused(now.plus(BACK_OFF)),
+            Ok(Err(Unopened::Refused(error))) => self.end_refused(error),
+            Ok(Err(Unopened::Unreachable(reason))) => {
+                self.primary = None;
+                if !self
+                    .cx
+                    .may_reconnect(&self.cluster, *pooling.unreachable_since.get_or_insert(now))
+                    .await
+                {
+                    pooling.unreachable_since = None;
+                    self.session.refuse(&self.cx.no_server(reason));
+                }
+                self.cx.cause = None;
+            }
+        }
+        Some(())
+    }
+
+    /// Gets a connection to its replica, which is the only one in `among`. Returns the time at which that was opened.
+    pub(in super::super) async fn borrow_replica(&mut self, among: &Set) -> Option<Moment> {
+        if self.session.server(Role::Replica).is_none() {
+            let (kinds, worker) = (
+                self.pooling.as_ref()?.kinds(Role::Replica, &self.cluster),
+                self.cx.worker.id,
+            );
+            let (pooling, place) = self.pooled(Role::Replica)?;
+            let now = pooling.timer.wheel().recent();
+            let granted = poll_fn(|task| place.poll_grant(Some(kinds), now, worker, task));
+            let Ok(loan) = timeout(REPLICA_WAIT.min(pooling.wait), granted).await else {
+                place.leave();
+                return None;
+            };
+            if loan == PostgresLoan::Opened {
+                Box::pin(self.open_pooled_replica(among)).await?;
+            }
+            self.borrow(Role::Replica, loan);
+        }
+        Some(self.pooled(Role::Replica)?.1.connection.as_ref()?.opened)
+    }
+
+    async fn open_pooled_replica(&mut self, among: &Set) -> Option<()> {
+        let (pooling, place) = self.pooled(Role::Replica)?;
+        let is_anonymous = pooling.opens_anonymous(place);
+        place.close().await;
+        let startup = if is_anonymous {
+            self.startup.anonymous()
+        } else {
+            self.startup.clone()
+        };
+        let opened = self.connect_to_any(among, &startup).await;
+        let place = self.replica.as_mut()?.place()?;
+        match opened {
+            Some((login, connected)) => place.opened(self.cx.pooled(*login, connected, is_anonymous)),
+            None if place.has_others() => place.refused(self.cx.worker.tools.wheel.now().plus(BACK_OFF)),
+            None => self.change_replica(None),
+        }
+        Some(())
+    }
+
+    /// Applies a reload.
+    pub(in super::super) fn resize_pools(&mut self) {
+        if let Some((pooling, settings)) = self.pooling.as_mut().zip(self.cx.pool_settings()) {
+            pooling.wait = settings.wait;
+        }
+        for place in self
+            .primary
+            .iter_mut()
+            .chain(&mut self.replica)
+            .filter_map(Server::place)
+        {
+            place.resize(self.cx.pool_size());
+        }
+    }
+
+    /// To be called every second.
+    pub(in super::super) fn review_pool(&mut self, now: Moment) -> Option<()> {
+        let (pooling, place) = (self.pooling.as_mut()?, self.primary.as_mut()?.place()?);
+        pooling.is_overdue = place.keeps_others_waiting();
+        let trouble = match pooling.waits_since {
+            Some(since) if now.since(since) >= LONG => PostgresTrouble::PoolWait,
+            _ if pooling.bond.is_some() && place.outside() > self.cx.pool_size().max(FEW) => {
+                PostgresTrouble::PoolBound
+            }
+            _ => return None,
+        };
+        let (subject, why) = place.describe();
+        self.cluster.set_postgres_trouble(trouble, &subject, Some(&why));
+        Some(())
+    }
+}
+
+const fn label(bond: Bond) -> PostgresBond {
+    match bond {
+        Bond::Temporary => PostgresBond::Temporary,
+        Bond::Lock => PostgresBond::Lock,
+        Bond::Cursor => PostgresBond::Cursor,
+        Bond::Prepared => PostgresBond::Prepared,
+        Bond::Listen => PostgresBond::Listen,
+        Bond::Sequence => PostgresBond::Sequence,
+        _ => PostgresBond::Unknown,
+    }
+}

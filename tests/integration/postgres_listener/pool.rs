@@ -1,0 +1,349 @@
+//! Sessions that share connections. With a pool of one, each change of client is a handover.
+
+use futures_util::future::join_all;
+
+use super::client::{Client, execute, message, parse, query, sync};
+use super::logins::{ROLES, psql_at, refuses_wrong_passwords};
+use super::switchover::sessions;
+use super::{FOR_REPLICA, FRESH, PAUSE, RESUME, config, pair, reach_replica, session, status_has, waiting};
+use crate::support::postgres::Postgres;
+use crate::support::proxy::{Proxy, proxy};
+use crate::support::{eventually, eventually_async};
+
+const PROCESS: &str = "select pg_backend_pid()";
+/// All that a session can leave.
+const STATE: &str = "select concat_ws(' ', current_user, session_user, nullif(current_setting('app.tenant', true), ''), current_setting('timezone'),
+    (select count(*) from pg_locks where locktype = 'advisory'), to_regclass('litter'), (select count(*) from pg_listening_channels()),
+    (select count(*) from pg_cursors))";
+/// The proxy does not see what a constraint calls.
+const SCHEMA: &str = "create role clerk; create table jobs (id serial);
+    create function litter() returns bool language plpgsql as $$ begin set app.tenant = sly; perform pg_advisory_lock(7); listen sly;
+        create temp table litter (); execute 'declare sly cursor with hold for select'; set role clerk; return true; end $$;
+    create table sly (n int check (litter()))";
+
+async fn pooled(keys: &str, schema: &str) -> (Postgres, Postgres, Proxy) {
+    let (primary, replica) = pair(None, schema).await;
+    let proxy = proxy(&with_workers(&primary, &replica, keys)).await;
+    (primary, replica, proxy)
+}
+
+fn with_workers(primary: &Postgres, replica: &Postgres, keys: &str) -> String {
+    config([primary, replica], keys) + "runtime: { threads: 4, overload: off, drain: { min: 0s, max: 2m } }\n"
+}
+
+fn connections(server: &Postgres) -> usize {
+    server
+        .sql("select count(*) from pg_stat_activity where usename = 'plain'")
+        .parse()
+        .unwrap()
+}
+
+async fn queued(proxy: &Proxy, count: usize) {
+    let all = async || {
+        sessions(proxy)
+            .await
+            .iter()
+            .filter(|one| one["state"] == "queued")
+            .count()
+    };
+    eventually_async("statements are queued", || async { all().await == count }).await;
+}
+
+async fn sleeps(server: &Postgres, client: &Client) {
+    client.send(&query("select pg_sleep(600)")).await;
+    eventually("it runs", || {
+        server.sql("select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == "1"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
+    let (primary, _replica, proxy) = pooled("pool: 1", SCHEMA).await;
+    let (one, other, direct) = (
+        session(&proxy, &[]).await,
+        session(&proxy, &[]).await,
+        Client::new(primary.address()).await,
+    );
+    let clean = direct.query(STATE).await;
+    // After a `SET` the handover discards all, and otherwise it keeps plans.
+    for before in ["", "set local work_mem = '1MB';"] {
+        let control = one
+            .query(&format!(
+                "{before} insert into jobs default values; insert into sly values (1); {STATE}"
+            ))
+            .await;
+        assert!(
+            control.contains("clerk plain sly") && control.ends_with("1 litter 1 1"),
+            "{control}"
+        );
+        assert_eq!(other.query("rollback").await, "WARNING 25P01");
+        assert_eq!(other.query(STATE).await, clean);
+    }
+    assert_eq!(other.query("select currval('jobs_id_seq')").await, "ERROR 55000");
+    for statement in [
+        "set app.tenant = 'a'; set timezone = 'Japan'",
+        "set default_transaction_isolation = serializable",
+        "vacuum t",
+        "set role clerk",
+        "reset all",
+        "set session authorization clerk",
+        "begin; set app.tenant = 'b'; rollback",
+        "discard all",
+    ] {
+        assert_eq!(
+            one.query(statement).await,
+            direct.query(statement).await,
+            "{statement}"
+        );
+        assert_eq!(other.query("wrong").await, "ERROR 42601");
+        assert_eq!(other.query(STATE).await, clean, "{statement}");
+        assert_eq!(one.query(STATE).await, direct.query(STATE).await, "{statement}");
+        assert_eq!(one.query(PROCESS).await, other.query(PROCESS).await);
+    }
+    // The server has reported this value already, but to the other client.
+    other.query("set timezone = 'Cuba'").await;
+    one.send(&query("set timezone = 'Cuba'")).await;
+    assert_eq!(one.transcript().await.0, "CSZI");
+
+    one.query("insert into jobs default values").await;
+    assert_eq!(
+        other
+            .query("insert into jobs default values; select lastval()")
+            .await,
+        "4"
+    );
+    assert_eq!(one.query("select currval('jobs_id_seq')").await, "3");
+    one.query("select 1").await;
+    other.query("select 1").await;
+    assert_eq!(one.query("select lastval()").await, "3");
+}
+
+#[tokio::test]
+async fn prepared_statements_mean_what_they_do_on_direct_connections() {
+    let schema = "insert into t values (1); create schema s; create table s.t as select 'text' as n";
+    let (primary, _replica, proxy) = pooled("pool: 1", schema).await;
+    let through = [session(&proxy, &[]).await, session(&proxy, &[]).await];
+    let direct = [
+        Client::new(primary.address()).await,
+        Client::new(primary.address()).await,
+    ];
+    let both = async |client: usize, messages: &[Vec<u8>]| {
+        let wanted = direct[client].ask(messages).await;
+        assert_eq!(through[client].ask(messages).await, wanted);
+        wanted
+    };
+    let (prepare, run) = (
+        [parse("rows", "table t"), execute("rows"), sync()],
+        [execute("rows"), sync()],
+    );
+    both(0, &prepare).await;
+    assert_eq!(both(1, &run).await, "ERROR 26000");
+    assert_eq!(both(0, &prepare).await, "ERROR 42P05");
+    both(1, &prepare).await;
+    both(0, &run).await;
+    both(1, &[query("select name from pg_prepared_statements")]).await;
+    primary.sql("alter table t alter n type bigint");
+    both(0, &[query("deallocate rows")]).await;
+    both(0, &prepare).await;
+    assert_eq!(both(1, &run).await, "ERROR 0A000");
+    assert_eq!(both(0, &run).await, "1");
+    both(1, &[query("deallocate rows; set search_path = s")]).await;
+    assert_eq!(both(1, &prepare).await, "text");
+    assert_eq!(both(0, &[query("execute rows")]).await, "1");
+    assert_eq!(both(1, &run).await, "text");
+    both(0, &[parse("", "select 'mine'"), sync()]).await;
+    assert_eq!(both(1, &[execute(""), sync()]).await, "ERROR 26000");
+    assert_eq!(both(0, &[execute(""), sync()]).await, "mine");
+}
+
+#[tokio::test]
+async fn transactions_wait_in_order_and_neither_a_cancel_nor_a_stranger_harms_another() {
+    let (primary, replica, proxy) = pooled("pool: 1", &format!("{SCHEMA}; {ROLES}")).await;
+    let all = join_all((0..4).map(|_| session(&proxy, &[]))).await;
+    sleeps(&primary, &all[0]).await;
+    all[1].cancel(proxy.web()).await;
+    for (ahead, client) in all[1..].iter().enumerate() {
+        client
+            .send(&query("insert into jobs default values returning id"))
+            .await;
+        queued(&proxy, ahead + 1).await;
+    }
+    status_has(&proxy, "postgres_pool_wait").await;
+    all[2].cancel(proxy.web()).await;
+    assert_eq!(all[2].answer().await, "ERROR 57014");
+    let late = Client::new(proxy.web()).await;
+    queued(&proxy, 2).await;
+    all[0].cancel(proxy.web()).await;
+    assert_eq!(
+        [
+            all[0].answer().await,
+            all[1].answer().await,
+            all[3].answer().await
+        ],
+        ["ERROR 57014", "1", "2"]
+    );
+
+    let process = late.query(PROCESS).await;
+    let stranger = Client::connect(proxy.web()).await;
+    stranger
+        .send(&message(0, "\0\x03\0\0user\0plain\0database\0postgres\0\0")[1..])
+        .await;
+    assert_eq!(stranger.next().await.unwrap().0, b'R');
+    let port = proxy.web().port();
+    for user in ["shop", "old", "open"] {
+        assert_eq!(psql_at(port, &format!("user={user}")), "in");
+    }
+    refuses_wrong_passwords(&proxy);
+    assert_eq!(late.query(PROCESS).await, process);
+    late.query("alter role shop nologin").await;
+    assert!(psql_at(port, "user=shop").contains("not permitted to log in"));
+
+    proxy
+        .reload(&with_workers(&primary, &replica, "pool: { size: 1, wait: 50ms }"))
+        .await;
+    late.query("begin").await;
+    assert_eq!(
+        all[0].query("insert into jobs default values").await,
+        "ERROR 53300"
+    );
+    status_has(&proxy, "postgres_pool_full").await;
+    proxy.reload(&with_workers(&primary, &replica, "")).await;
+    assert_eq!(all[0].query("select count(*) from jobs").await, "2");
+    let ended = proxy
+        .admin_post("/api/v1/sessions/end", r#"{"role": "plain"}"#)
+        .await;
+    assert_eq!(ended.json()["sessions"].as_array().unwrap().len(), 5);
+    assert_eq!([all[0].answer().await, late.answer().await], ["FATAL 57P01"; 2]);
+}
+
+#[tokio::test]
+async fn bound_sessions_starve_nobody_and_share_again() {
+    let (primary, _replica, proxy) = pooled("pool: 1", "").await;
+    let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
+    for (reason, bind, release) in [
+        (
+            "lock",
+            "begin; select pg_advisory_lock(1); rollback",
+            "select pg_advisory_unlock(1)",
+        ),
+        ("listen", "listen jobs", "unlisten jobs"),
+        ("cursor", "declare rows cursor with hold for select", "close rows"),
+        ("prepared", "prepare rows as select", "deallocate rows"),
+        (
+            "temporary",
+            "create temp table litter as select 1",
+            "drop table litter",
+        ),
+    ] {
+        one.query(bind).await;
+        assert_ne!(other.query(PROCESS).await, one.query(PROCESS).await, "{reason}");
+        assert_eq!(
+            proxy
+                .metrics()
+                .await
+                .sum("bellwether_postgres_pool_bound_sessions", &[("reason", reason)]),
+            1.0
+        );
+        assert!(matches!(&*one.query(release).await, "" | "t"), "{reason}");
+        eventually(reason, || connections(&primary) == 1).await;
+    }
+    assert_eq!(other.query("set temp_buffers = '1MB'").await, "");
+
+    primary.sql("alter role plain set work_mem = '77MB'");
+    let new = session(&proxy, &[]).await;
+    eventually_async("old connections are retired", || async {
+        other.query("select 1").await;
+        new.query("show work_mem").await == "77MB"
+    })
+    .await;
+    primary.sql("select pg_terminate_backend(pid, 20000) from pg_stat_activity where usename = 'plain'");
+    assert_eq!(
+        one.query("insert into t values (1); select count(*) from t")
+            .await,
+        "1"
+    );
+
+    let show = "select current_setting('application_name') || ' ' || current_setting('lock_timeout')";
+    let mut kinds = Vec::new();
+    for (more, wanted) in [
+        ("application_name\0web", "web 0"),
+        ("application_name\0jobs", "jobs 0"),
+        ("options\0-c lock_timeout=7s", " 7s"),
+    ] {
+        kinds.push((
+            Client::to(proxy.web(), &format!("postgres\0{more}")).await,
+            wanted,
+        ));
+    }
+    for (client, wanted) in kinds.iter().chain(&kinds) {
+        assert_eq!(client.query(show).await, *wanted);
+        client.query("discard all").await;
+        assert_eq!(client.query(show).await, *wanted);
+    }
+    assert_eq!(kinds[0].0.query(PROCESS).await, kinds[1].0.query(PROCESS).await);
+}
+
+#[tokio::test]
+async fn a_full_server_means_waiting_and_unused_connections_close() {
+    let (primary, _replica, proxy) =
+        pooled("pool: 9", "alter role plain nosuperuser connection limit 2").await;
+    primary.sql("create database other");
+    let work = async |database| {
+        let client = Client::to(proxy.web(), database).await;
+        for statement in ["begin", "select pg_sleep(0.01)", "commit"].repeat(3) {
+            assert_eq!(client.query(statement).await, "");
+        }
+        client
+    };
+    let mut idle = join_all(["postgres"; 8].map(work)).await;
+    idle.extend(join_all(["other"; 8].map(work)).await);
+    drop(idle);
+    primary.sql("drop database other");
+    eventually("none is left", || connections(&primary) == 0).await;
+}
+
+#[tokio::test]
+async fn replicas_a_switchover_and_a_replacement_work_with_a_pool() {
+    let (mut primary, replica, mut proxy) = pooled(&format!("pool: 1, {FRESH}"), "").await;
+    let listener = session(&proxy, &["listen jobs"]).await;
+    let mut all = Vec::new();
+    for tenant in 0..12 {
+        all.push(session(&proxy, &[&format!("set app.tenant = '{tenant}'")]).await);
+        reach_replica(&proxy, &all[tenant]).await;
+    }
+    assert_eq!(connections(&replica), 1);
+    all[0].query("begin").await;
+    assert_eq!(
+        all[1].query(FOR_REPLICA).await,
+        "1",
+        "it needs no connection to the primary"
+    );
+    all[0].query("commit").await;
+
+    assert_eq!(proxy.admin_post(PAUSE, r#"{"max": "1m"}"#).await.status, 200);
+    for client in &all {
+        client
+            .send(&query(
+                "notify jobs; insert into t values (1) returning current_setting('app.tenant')",
+            ))
+            .await;
+    }
+    waiting(&proxy, 12).await;
+    primary.stop();
+    replica.sql("select pg_promote()");
+    proxy.admin_post(RESUME, "{}").await;
+    for (tenant, client) in all.iter().enumerate() {
+        assert_eq!(client.answer().await, tenant.to_string());
+        assert_eq!(listener.next().await.unwrap().0, b'A');
+    }
+
+    let _predecessor = proxy.begin_replacement().await;
+    eventually_async("the new process lists them", || async {
+        sessions(&proxy).await.len() == 13
+    })
+    .await;
+    sleeps(&replica, &all[0]).await;
+    all[0].cancel(proxy.web()).await;
+    assert_eq!(all[0].answer().await, "ERROR 57014");
+}
