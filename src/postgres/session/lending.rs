@@ -115,7 +115,10 @@ impl Session {
 
     /// Says whether it would give a connection.
     pub fn offer(&mut self, role: Role, demand: Option<Demand>) -> Offer {
-        let is_needed = matches!(self.unit, Unit::Offered(_) | Unit::Chosen) || self.is_untracked;
+        if self.is_untracked && role == Role::Primary {
+            return Offer::Bound(Bond::Unknown);
+        }
+        let is_needed = matches!(self.unit, Unit::Offered(_) | Unit::Chosen);
         let (link, is_used) = match role {
             Role::Primary => (&self.primary, self.is_busy() || self.client.is_inside_message()),
             Role::Replica => (&self.replica, self.is_at_replica()),
@@ -179,7 +182,8 @@ impl Session {
         if may_recall && demand.recalls && demand.idle < FORGOTTEN {
             return Offer::Bound(Bond::Sequence);
         }
-        let carries_value = std::mem::take(&mut lending.drawn) != Drawn::Nothing && demand.recalls;
+        let carries_value =
+            std::mem::take(&mut lending.drawn) != Drawn::Nothing && (may_recall || demand.recalls);
         if is_known && !carries_value {
             return Offer::Now;
         }

@@ -201,6 +201,7 @@ impl Link {
 
     /// Takes note of a message that is sent.
     pub(super) fn expect(&mut self, owed: Owed) {
+        self.is_flushed = false;
         let is_bind = |owed: &Owed| matches!(owed, Owed::Bind(..));
         match (self.mode, &owed) {
             (Mode::Skipping, Owed::Sync) => self.mode = Mode::Usual,
@@ -221,7 +222,6 @@ impl Link {
             _ => self.unsynced.max(Unsynced::Preparation),
         };
         self.has_unnamed |= owed.replaces_unnamed();
-        self.is_flushed = false;
         self.owed.push_back(owed);
     }
 

@@ -28,7 +28,7 @@ async fn pooled(keys: &str, schema: &str) -> (Postgres, Postgres, Proxy) {
 }
 
 fn with_workers(primary: &Postgres, replica: &Postgres, keys: &str) -> String {
-    config([primary, replica], keys) + "runtime: { threads: 4, overload: off, drain: { min: 0s, max: 2m } }\n"
+    config([primary, replica], keys) + "runtime: { worker_threads: 4, overload: off, drain: { min: 0s, max: 2m } }\n"
 }
 
 fn connections(server: &Postgres) -> usize {
@@ -74,7 +74,7 @@ async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
             ))
             .await;
         assert!(
-            control.contains("clerk plain sly") && control.ends_with("1 litter 1 1"),
+            control.contains("clerk plain sly") && control.ends_with("1 litter 0 1"),
             "{control}"
         );
         assert_eq!(other.query("rollback").await, "WARNING 25P01");

@@ -242,13 +242,26 @@ impl ConnectionCx {
         }
     }
 
+    /// True if the server accepts the password, which it does before it counts its connections.
+    async fn check_at_server(&self, (cluster, index, _): &Found, caller: &SessionCaller<'_>) -> Option<bool> {
+        let mut login = self.begin_aside(cluster, *index, caller.startup).await?;
+        if login
+            .repeat(caller.credentials?, (&caller.startup.user(), None))
+            .await
+            .is_ok()
+        {
+            login.socket.terminate();
+        }
+        Some(login.request.0 == ACCEPTED)
+    }
+
     /// Logs in at the primary. The pool makes room only for a client that `is_known` to have the password.
     async fn ask_for_consent(
         &mut self,
         mut found: Found,
         caller: &mut SessionCaller<'_>,
         since: Moment,
-        is_known: bool,
+        mut is_known: bool,
     ) -> Result<(Server, Bytes), Refusal> {
         let (wheel, wait) = (
             self.worker.tools.wheel.clone(),
@@ -260,10 +273,15 @@ impl ConnectionCx {
             if is_known && timeout(PATIENCE, granted).await.is_err() {
                 place.leave();
             }
-            match self.open_for(&mut place, &found.0, caller).await {
+            let opened = self.open_for(&mut place, &found.0, caller).await;
+            if !is_known && matches!(opened, Err(Unopened::Full(_))) {
+                is_known =
+                    timeout(BRIEF, Box::pin(self.check_at_server(&found, caller))).await == Ok(Some(true));
+            }
+            match opened {
                 Ok((mut login, connected)) => {
                     let said = login.said.split().freeze();
-                    place.opened(self.pooled(*login, connected, false));
+                    place.opened(self.pooled(*login, connected, caller.startup));
                     return Ok((Server::new(found, Source::Pool(place)), said));
                 }
                 Err(Unopened::Full(error)) if is_known && wheel.now().since(since) < wait => {

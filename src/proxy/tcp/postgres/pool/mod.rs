@@ -226,7 +226,7 @@ impl ConnectionCx {
             connected.tie.take(),
         );
         let mut place = self.place_at(&found, startup);
-        place.opened(self.pooled(login, connected, false));
+        place.opened(self.pooled(login, connected, startup));
         Server::new(found, Source::Pool(place))
     }
 
@@ -246,7 +246,8 @@ impl ConnectionCx {
         self.pool_settings().map_or(usize::MAX, |pool| pool.size)
     }
 
-    pub(super) fn pooled(&self, login: Login, connected: Connected, is_anonymous: bool) -> Box<Pooled> {
+    pub(super) fn pooled(&self, login: Login, connected: Connected, startup: &Startup) -> Box<Pooled> {
+        let is_anonymous = startup.application().is_empty();
         let Connected {
             held,
             _attempt: mut attempt,

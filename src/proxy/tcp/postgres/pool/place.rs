@@ -144,7 +144,7 @@ impl Place {
         } else {
             self.pool.demands.load(Relaxed)
         };
-        Duration::from_millis(100) / demands.clamp(1, 100)
+        Duration::from_millis(250) / demands.clamp(1, 50)
     }
 
     pub(super) fn count_demand(&self) {

@@ -290,7 +290,7 @@ impl Driver {
         match opened {
             Err(order) => self.obey(order?),
             Ok(Ok((login, connected))) => {
-                place.opened(self.cx.pooled(*login, connected, anonymous.is_some()));
+                place.opened(self.cx.pooled(*login, connected, caller.startup));
                 self.borrow(Role::Primary, PostgresLoan::Opened);
                 self.try_primary();
             }
@@ -348,7 +348,7 @@ impl Driver {
         let opened = self.connect_to_any(among, &startup).await;
         let place = self.replica.as_mut()?.place()?;
         match opened {
-            Some((login, connected)) => place.opened(self.cx.pooled(*login, connected, is_anonymous)),
+            Some((login, connected)) => place.opened(self.cx.pooled(*login, connected, &startup)),
             None if place.has_others() => place.refused(self.cx.worker.tools.wheel.now().plus(BACK_OFF)),
             None => self.change_replica(None),
         }
