@@ -51,6 +51,7 @@ tests/released/check.py
 
 step "documentation"
 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
+ci/site.sh target/site
 
 step "examples"
 # The build of the tests has the executable; one of its own would have other features, and compile most crates again.
