@@ -25,7 +25,7 @@ PATH=$tools/bin:$PATH
 
 book=$(mktemp -d)
 trap 'rm -rf "$book"' EXIT
-cp ci/site/{book.toml,manual.css} "$book"
+cp ci/site/{book.toml,manual.css,mermaid-init.js} "$book"
 python3 ci/site/pages.py "$book/src"
 touch "$book/src/.bellwether-manual"
 RUST_LOG=warn mdbook-mermaid install "$book"
