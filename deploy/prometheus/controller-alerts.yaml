@@ -1,4 +1,4 @@
-# Alerts on the controller of a mesh; docs/gateway.md lists its metrics. `bellwether-gateway check` names what they count.
+# Alerts on the controller of a mesh; docs/gateway-controller.md lists its metrics. `bellwether-gateway check` names what they count.
 groups:
   - name: bellwether-controller
     rules:

@@ -187,7 +187,7 @@ class Stack:
     #: Nothing for clients of the database itself.
     application: type[Site] | None = None
     #: The page and the heading of the proxy's file, and the listener that the users go to.
-    guide: tuple[str, ...] = ("leadership.md",)
+    guide: tuple[str, ...] = ("primary-replica.md",)
     listener = "web"
     #: The table with what is written, in its column `key`.
     table: str
