@@ -499,16 +499,16 @@ struct Pause {
 }
 
 #[derive(Debug, Serialize)]
-struct Paused {
+pub(super) struct Paused {
     #[serde(flatten)]
     group: GroupView,
     /// Connections that were open before, and can still write.
-    open_connections: usize,
+    pub(super) open_connections: usize,
     /// Time after which a waiting write fails, also in a pause.
     max_wait_seconds: f64,
     /// Sessions of PostgreSQL that have something which no other server can be given.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    ending_sessions: Vec<SessionView>,
+    pub(super) ending_sessions: Vec<SessionView>,
 }
 
 /// Holds writes for a planned switchover.
@@ -524,41 +524,50 @@ pub(super) async fn pause(
         Some(text) => Duration::parse(text)
             .map_err(|_refusal| Problem::new(400, "`max` is a duration with a unit, like `5s`"))?,
     };
+    Ok(problem::ok(&hold_writes(&context, &name, most, &reason).await?))
+}
+
+pub(super) async fn hold_writes(
+    context: &Arc<AdminContext>,
+    name: &str,
+    most: Duration,
+    reason: &str,
+) -> Result<Paused, Problem> {
     if most.is_zero() || most > MAX_PAUSE {
         return Err(Problem::new(400, "`max` is above 0 and at most 10m"));
     }
-    let (is_postgres, max_wait) = with(&context, &name, |cluster, leadership| {
+    let (is_postgres, max_wait) = with(context, name, |cluster, leadership| {
         if leadership.hold.is_none() {
             return Err(Problem::new(409, format!("cluster `{name}` holds nothing"))
                 .help("`leader.hold` is off in the configuration"));
         }
         let evidence = format!("for {} at most: {reason}", most.written());
-        push_event(&context, cluster, "paused", evidence);
+        push_event(context, cluster, "paused", evidence);
         Ok((cluster.is_postgres(), leadership.max_wait()))
     })?;
-    give(&context, Some(&name), Order::HoldAll(most)).await;
+    give(context, Some(name), Order::HoldAll(most)).await;
     let mut ending_sessions = Vec::new();
     if is_postgres {
         // A command that is interrupted must not leave the pause half done.
         let draining = tokio::spawn(end_of_transactions(
-            Arc::clone(&context),
-            name.clone(),
+            Arc::clone(context),
+            name.to_owned(),
             most,
             max_wait,
         ));
         draining
             .await
             .map_err(|error| Problem::new(500, error.to_string()))??;
-        ending_sessions = give(&context, Some(&name), Order::List).await.sessions;
+        ending_sessions = give(context, Some(name), Order::List).await.sessions;
         ending_sessions.retain(|session| session.bond_in_pause.is_some());
     }
-    with(&context, &name, |cluster, leadership| {
-        Ok(problem::ok(&Paused {
+    with(context, name, |cluster, leadership| {
+        Ok(Paused {
             group: view(cluster, leadership, context.clock.now()),
             open_connections: leadership.group.queue.open_writers(),
             max_wait_seconds: max_wait.as_secs_f64(),
             ending_sessions,
-        }))
+        })
     })
 }
 
@@ -632,11 +641,15 @@ pub(super) async fn resume(
     with(&context, &name, |_, _| Ok(()))?;
     context.kept.resumes.add();
     give(&context, Some(&name), Order::PrepareToResume).await;
-    give(&context, Some(&name), Order::Release).await;
+    Ok(problem::ok(&release_writes(&context, &name).await?))
+}
+
+pub(super) async fn release_writes(context: &AdminContext, name: &str) -> Result<GroupView, Problem> {
+    give(context, Some(name), Order::Release).await;
     let now = context.clock.now();
-    with(&context, &name, |cluster, leadership| {
-        push_event(&context, cluster, "resumed", String::new());
-        Ok(problem::ok(&view(cluster, leadership, now)))
+    with(context, name, |cluster, leadership| {
+        push_event(context, cluster, "resumed", String::new());
+        Ok(view(cluster, leadership, now))
     })
 }
 
@@ -687,8 +700,12 @@ pub(super) async fn accept_epoch(
 ) -> Result<Response, Problem> {
     let accept: Accept = read(&body)?;
     let reason = said(accept.reason, "no reason given")?;
+    Ok(problem::ok(&accept_lower(&context, &name, &reason)?))
+}
+
+pub(super) fn accept_lower(context: &AdminContext, name: &str, reason: &str) -> Result<GroupView, Problem> {
     let now = context.clock.now();
-    with(&context, &name, |cluster, leadership| {
+    with(context, name, |cluster, leadership| {
         let snapshot = leadership.group.snapshot();
         // If only the members decide, all of them may have been reset, and then no other source can confirm it.
         let is_disbelieved = snapshot.view.leader_at(now).is_none()
@@ -706,10 +723,10 @@ pub(super) async fn accept_epoch(
                 ),
             );
         }
-        tracing::warn!(cluster = &*name, reason, "an operator accepts the epoch");
-        push_event(&context, cluster, "accept-epoch", reason.clone());
+        tracing::warn!(cluster = name, reason, "an operator accepts the epoch");
+        push_event(context, cluster, "accept-epoch", reason.to_owned());
         leadership.apply(GroupEvent::AcceptEpoch, now);
-        Ok(problem::ok(&view(cluster, leadership, now)))
+        Ok(view(cluster, leadership, now))
     })
 }
 

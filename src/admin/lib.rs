@@ -24,6 +24,7 @@ mod gauges;
 pub mod guard;
 mod heartbeat;
 mod inspect;
+mod leader_orders;
 mod leaders;
 mod leads;
 mod limits;
@@ -69,6 +70,7 @@ pub use explain::{
 pub use fleet::{FleetRedisView, FleetView};
 pub use forecast::TransactionCase;
 pub use inspect::{ActionView, ClusterShare};
+pub use leader_orders::LeaderOrders;
 pub use leaders::{GroupMemberView, GroupView, Leaders, epoch_number};
 pub use order_gate::{OrderGate, OrdersRefused};
 pub use placement::{MemberState, Placement};

@@ -43,6 +43,13 @@ impl Problem {
         self.help = Some(help.into());
         self
     }
+
+    pub(super) fn into_text(self) -> String {
+        match self.help {
+            Some(help) => format!("{}; {help}", self.detail),
+            None => self.detail,
+        }
+    }
 }
 
 impl IntoResponse for Problem {

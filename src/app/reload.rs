@@ -354,7 +354,7 @@ impl Supervisor {
 
     pub(super) fn reconcile_discovery(&mut self) {
         if let Some(controller) = &self.tasks.controller {
-            controller.reconcile(&self.plan, &self.registry.mesh());
+            controller.reconcile(&self.plan);
         }
         let wanted = PlannedSource::all(&self.plan);
         let services = Arc::clone(&self.cell.load().services);
@@ -515,6 +515,9 @@ impl Supervisor {
                 let known = self.epochs.as_ref().and_then(|epochs| epochs.of(&cluster.name));
                 if let Some(durable) = known {
                     leadership.apply(GroupEvent::Restored(durable), self.clock.now());
+                }
+                if let Some(controller) = &self.tasks.controller {
+                    controller.share_leader(&self.plan, &cluster.name, leadership, cancel.clone());
                 }
                 let group = Arc::clone(&leadership.group);
                 let watch = cluster_move::watch(Arc::clone(&cluster.name), group, self.control_cx());

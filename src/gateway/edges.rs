@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 
 use bellwether_link::protocol::Report;
+use bellwether_translate::Name;
 use bellwether_translate::workload::AUDIENCE;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -156,41 +158,64 @@ async fn find_controller(client: &kube::Client) -> Result<String> {
     }
 }
 
-async fn ask(client: &kube::Client, controller: &str) -> Result<Overview> {
-    let (namespace, name) = controller
-        .split_once('/')
-        .ok_or("write --controller NAMESPACE/NAME")?;
-    let failed = |error: api::Error| match error.code {
+/// Asks the controller, by way of the API server.
+pub(crate) struct Viewer {
+    client: kube::Client,
+    controller: Name,
+    token: String,
+}
+
+impl Viewer {
+    /// `controller` is its Service, as `NAMESPACE/NAME`.
+    pub(crate) async fn new(client: &kube::Client, controller: Option<String>) -> Result<Self> {
+        let controller = match controller {
+            Some(named) => named,
+            None => find_controller(client).await?,
+        };
+        let (namespace, name) = controller
+            .split_once('/')
+            .ok_or("write --controller NAMESPACE/NAME")?;
+        let controller = Name::new(namespace, name);
+        let request = json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": { "audiences": [AUDIENCE], "expirationSeconds": 600 } });
+        let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{name}-viewer/token");
+        let token = api::write(client, Write::Create, &path, &request).await;
+        let token = token.map_err(|error| failure(&controller, &error))?;
+        Ok(Self {
+            client: client.clone(),
+            controller,
+            token: token["status"]["token"].as_str().unwrap_or_default().to_owned(),
+        })
+    }
+
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        let Name { namespace, name } = &self.controller;
+        let request = http::Request::get(format!(
+            "/api/v1/namespaces/{namespace}/services/https:{name}:8443/proxy{path}"
+        ));
+        let answer = api::send(
+            &self.client,
+            request.header(TOKEN_HEADER, &self.token).body(Vec::new()),
+        )
+        .await;
+        let answer = answer.map_err(|error| failure(&self.controller, &error))?;
+        serde_json::from_value(answer).context("cannot read the controller's answer")
+    }
+}
+
+fn failure(controller: &Name, error: &api::Error) -> String {
+    let Name { namespace, name } = controller;
+    match error.code {
         Some(403) => format!("{error}; you need the Role {name}-viewer in namespace {namespace}"),
+        Some(404) => {
+            format!("controller {controller}: {error}; it must have a mesh, and be as new as this command")
+        }
         _ => format!("controller {controller}: {error}"),
-    };
-    let request = json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": { "audiences": [AUDIENCE], "expirationSeconds": 600 } });
-    let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{name}-viewer/token");
-    let token = api::write(client, Write::Create, &path, &request)
-        .await
-        .map_err(failed)?;
-    let request = http::Request::get(format!(
-        "/api/v1/namespaces/{namespace}/services/https:{name}:8443/proxy{PATH}"
-    ));
-    let request = request.header(
-        TOKEN_HEADER,
-        token["status"]["token"].as_str().unwrap_or_default(),
-    );
-    serde_json::from_value(
-        api::send(client, request.body(Vec::new()))
-            .await
-            .map_err(failed)?,
-    )
-    .context("cannot read the controller's answer")
+    }
 }
 
 impl Overview {
-    /// `controller` is its Service, as `NAMESPACE/NAME`.
     pub(crate) async fn fetch(client: &kube::Client, controller: Option<String>) -> Result<Self> {
-        match controller {
-            Some(named) => ask(client, &named).await,
-            None => ask(client, &find_controller(client).await?).await,
-        }
+        Viewer::new(client, controller).await?.get(PATH).await
     }
 
     pub(crate) fn keep_only(&mut self, namespace: &str) {
@@ -232,20 +257,7 @@ impl Overview {
                 edge.failed.to_string(),
             ]
         }));
-        let widths: [usize; 6] = std::array::from_fn(|column| {
-            rows.iter()
-                .map(|row| row[column].len().min(200))
-                .max()
-                .unwrap_or(0)
-        });
-        let mut lines = Vec::from_iter(rows.iter().map(|row| {
-            Vec::from_iter(
-                row.iter()
-                    .zip(widths)
-                    .map(|(cell, width)| format!("{cell:width$}")),
-            )
-            .join("   ")
-        }));
+        let mut lines = table(&rows);
         if self.edges.is_empty() {
             lines = vec![format!(
                 "No sidecar has reported a call{scope} in the last minute."
@@ -258,6 +270,23 @@ impl Overview {
         lines.extend(findings);
         printable(&lines)
     }
+}
+
+pub(crate) fn table<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        rows.iter()
+            .map(|row| row[column].len().min(200))
+            .max()
+            .unwrap_or(0)
+    });
+    Vec::from_iter(rows.iter().map(|row| {
+        Vec::from_iter(
+            row.iter()
+                .zip(widths)
+                .map(|(cell, width)| format!("{cell:width$}")),
+        )
+        .join("   ")
+    }))
 }
 
 /// Pods have written some of these lines.

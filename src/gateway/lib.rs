@@ -9,6 +9,7 @@ mod client;
 mod control;
 mod edges;
 mod follow;
+mod leader;
 mod offline;
 mod protocol;
 
@@ -37,6 +38,8 @@ enum Command {
     Edges(edges::Options),
     /// Beside a proxy: fetch the files of its Gateway from the controller, and reload it
     Follow(follow::Options),
+    /// Show whom the callers of a Service follow, or pause and resume them all for a switchover
+    Leader(leader::Options),
     /// Translate manifests without a cluster, and print the status that each object would get
     Translate(offline::Options),
 }
@@ -49,6 +52,7 @@ pub fn main() -> ExitCode {
         Command::Control(options) => serve(control::run(*options)),
         Command::Edges(options) => serve(edges::run(options)),
         Command::Follow(options) => serve(follow::run(options)),
+        Command::Leader(options) => serve(leader::run(options)),
         Command::Translate(options) => offline::run(&options),
     };
     ended.unwrap_or_else(|error| {

@@ -14,6 +14,7 @@ mod connection;
 mod credentials;
 mod folder;
 mod journal;
+pub mod leaders;
 mod parts;
 pub mod protocol;
 mod sidecar;

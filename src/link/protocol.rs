@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::Files;
+use crate::leaders::GroupReport;
 
 /// Of the poll.
 pub const PATH: &str = "/v1/mesh";
@@ -53,6 +54,10 @@ pub struct Report {
     pub seconds: f64,
     /// Calls to this pod.
     pub calls: Vec<Calls>,
+    /// Its clusters with a leader.
+    pub groups: Vec<GroupReport>,
+    /// IDs of the orders in its directory. None from a sidecar that is older than orders.
+    pub orders: Option<BTreeSet<u64>>,
 }
 
 /// Of one caller to one port.

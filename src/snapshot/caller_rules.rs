@@ -85,24 +85,40 @@ impl Rule {
     }
 }
 
-fn refuses(set: &[Rule], view: &RequestView<'_>, sent: &str) -> bool {
-    let mut refusing = set.iter().filter(|rule| rule.refuses(view.connection)).peekable();
-    if refusing.peek().is_none() {
-        return false;
+/// The rules of a set, up to one that opens the whole port by its number. No request gets past that one.
+fn reachable<'a>(set: &'a [Rule], connection: &ConnectionFacts) -> &'a [Rule] {
+    let opens_port = |rule: &Rule| {
+        rule.peers.is_none()
+            && rule.for_bytes.requests.is_none()
+            && (rule.conditions.connection.as_ref().zip(connection.port))
+                .is_some_and(|(wanted, port)| wanted.ports.contains(&port))
+    };
+    &set[..set.iter().position(opens_port).unwrap_or(set.len())]
+}
+
+/// Index of the rule that refuses a request.
+fn refusing(set: &[Rule], view: &RequestView<'_>, sent: &str) -> Option<usize> {
+    let set = reachable(set, view.connection);
+    if !set.iter().any(|rule| rule.refuses(view.connection)) {
+        return None;
     }
     // Servers resolve dot segments, doubled slashes and backslashes in too many ways to list.
     let is_plain = path::normalise(sent).is_ok() && path::difference(sent) == path::PathDifference::Escapes;
     if !is_plain {
-        return refusing
-            .any(|rule| rule.conditions.path == PathMatch::Any || could_name(&rule.conditions.path, sent));
+        return set.iter().position(|rule| {
+            rule.refuses(view.connection)
+                && (rule.conditions.path == PathMatch::Any || could_name(&rule.conditions.path, sent))
+        });
     }
     readings::of(view.path)
         .iter()
         .map(String::as_str)
         .chain([view.path])
-        .any(|path| {
-            let first = set.iter().find(|rule| rule.takes(&RequestView { path, ..*view }));
-            first.is_some_and(|rule| rule.refuses(view.connection))
+        .find_map(|path| {
+            let first = set
+                .iter()
+                .position(|rule| rule.takes(&RequestView { path, ..*view }));
+            first.filter(|first| set[*first].refuses(view.connection))
         })
 }
 
@@ -119,19 +135,34 @@ impl Listener {
 
     /// A rule that refuses this caller some request. Nothing of such a caller may pass unread.
     pub(super) fn restricting_rule(&self, connection: &ConnectionFacts) -> Option<&PassedRule> {
-        let mut rules = self.caller_rules().flat_map(|(_, set)| set);
+        let mut rules = self
+            .caller_rules()
+            .flat_map(|(_, set)| reachable(set, connection));
         Some(&rules.find(|rule| rule.refuses(connection))?.for_bytes)
     }
 
-    /// True if the first rule of a set refuses this caller every request.
+    /// True if the first rule of a set for its port refuses this caller every request.
     pub fn shuts_out(&self, connection: &ConnectionFacts) -> bool {
-        let mut first = self.caller_rules().filter_map(|(_, set)| set.first());
+        let mut first = self
+            .caller_rules()
+            .filter_map(|(_, set)| set.iter().find(|rule| rule.conditions.port_matches(connection)));
         first.any(|rule| rule.for_bytes.requests.is_none() && rule.refuses(connection))
     }
 
     /// Name of a set that refuses the request. `view` has the normalised form of the path `sent`.
     pub fn refusing_set(&self, view: &RequestView<'_>, sent: &str) -> Option<&str> {
         self.caller_rules()
-            .find_map(|(name, set)| refuses(set, view, sent).then_some(name.as_str()))
+            .find_map(|(name, set)| refusing(set, view, sent).map(|_| name.as_str()))
+    }
+
+    /// The same in words for the log. A rule for some requests has its number in the set.
+    pub(super) fn refusing_rule(&self, view: &RequestView<'_>, sent: &str) -> Option<String> {
+        self.caller_rules().find_map(|(name, set)| {
+            let index = refusing(set, view, sent)?;
+            Some(match set[index].for_bytes.requests {
+                Some(_) => format!("rule {} of `{name}`", index + 1),
+                None => format!("`{name}`"),
+            })
+        })
     }
 }

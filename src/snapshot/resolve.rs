@@ -145,6 +145,29 @@ impl Listener {
         })
     }
 
+    /// For the log: what has denied a request for which [`Self::resolve`] has found `index`.
+    pub fn denied_by(
+        &self,
+        snapshot: &Snapshot,
+        view: &RequestView<'_>,
+        sent: &str,
+        index: Option<usize>,
+    ) -> String {
+        let mut guards =
+            (self.loosely_named(view, index)).filter_map(|guard| self.route_at(snapshot, Some(guard)));
+        let route = guards
+            .find(|guard| !admits_address(guard, view))
+            .or_else(|| self.route_at(snapshot, index));
+        (self.refusing_rule(view, sent))
+            .or_else(|| {
+                Some(format!(
+                    "route `{}`, in another reading of the request,",
+                    route?.name
+                ))
+            })
+            .unwrap_or_else(|| "a route".to_owned())
+    }
+
     /// Routes of [`Self::loose_guards`] that would hold in spite of `taken` but for the case or the last slash of the path. Many
     /// frameworks ignore both.
     fn loosely_named(&self, view: &RequestView<'_>, taken: Option<usize>) -> impl Iterator<Item = usize> {

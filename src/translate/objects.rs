@@ -88,10 +88,16 @@ impl Object {
         let generation = metadata["generation"].as_i64().unwrap_or(1);
         let (uid, created) = (text("uid"), text("creationTimestamp"));
         let has_own_status = !matches!(spec, Spec::Service(_) | Spec::Data(_)) && json["status"].is_object();
+        let fingerprint = digest(&format!(
+            "{key} {uid} {generation} {created} {annotations:?} {content}"
+        ));
+        // After the fingerprint, so that an order waits for no translation.
+        if kind == Kind::BellwetherPolicy {
+            annotations = texts(&metadata["annotations"]);
+            annotations.retain(|key, _| key == crate::mesh::ORDERS);
+        }
         Self {
-            fingerprint: digest(&format!(
-                "{key} {uid} {generation} {created} {annotations:?} {content}"
-            )),
+            fingerprint,
             key,
             uid: uid.into(),
             resource_version: text("resourceVersion").into(),
@@ -158,6 +164,11 @@ impl Object {
 
     pub(crate) fn status(&self) -> Value {
         serde_json::from_str(&self.status).unwrap_or_default()
+    }
+
+    /// Spares most objects the parsing of their status.
+    pub(crate) fn status_mentions(&self, text: &str) -> bool {
+        self.status.contains(text)
     }
 
     /// The content of a Secret or ConfigMap.

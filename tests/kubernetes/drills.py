@@ -11,6 +11,7 @@ from drills_operations import api_requests, api_server_away, chart_values, contr
 from drills_pods import admission, goal, identity, lifecycle, unprotected
 from drills_routes import bad_file, bad_policy, canary, file_routes, gateway, peers, refused_routes, service_policy
 from drills_stores import nats, redis_cluster, sentinel
+from drills_switchover import shared_epoch, switchover
 from drills_traffic import addresses, unmeshed
 from shop import Workloads
 
@@ -30,6 +31,8 @@ LONG = [
     redis_cluster,
     redis_leader,
     postgres_leader,
+    shared_epoch,
+    switchover,
     controllers_away,
     upgrade,
     chart_values,

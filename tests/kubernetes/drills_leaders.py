@@ -66,7 +66,10 @@ def once(caller: Running, host: str, statement: str, user: str = "shop") -> str:
 def start_postgres(lab: MeshLab) -> tuple[Running, Running]:
     role = re.findall(r"```sql\n(.*?)```", (ROOT / "docs/postgres.md").read_text(), re.DOTALL)[0].replace("'secret'", f"'{PASSWORD}'")
     schema = role + "create role shop login password 'its-own'; create table orders (id int); grant all on orders to shop"
-    [primary] = lab.start(pod("data/db-0", PRIMARY))
+    first = pod("data/db-0", PRIMARY)
+    probe = {"exec": {"command": ["test", "!", "-e", "/tmp/unready"]}, "periodSeconds": 2, "timeoutSeconds": 10}
+    first["spec"]["containers"][0]["readinessProbe"] = probe
+    [primary] = lab.start(first)
     until("the primary", lambda: once(primary, "127.0.0.1", schema, "app") == "ok")
     [replica] = lab.start(
         pod("data/db-1", f"until {BIN}/pg_basebackup -h {primary.address} -D /tmp/db -RN -c fast; do sleep 1; done; {SERVE}")

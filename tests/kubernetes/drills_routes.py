@@ -3,6 +3,7 @@
 import collections
 import json
 import re
+import uuid
 
 import yaml
 
@@ -170,12 +171,14 @@ def service_policy(lab: MeshLab) -> None:
     billing = lab.app("billing")
     lab.add(service("shop/reports", "legacy"))
     lab.becomes("control: without a policy, a slow request is answered", lambda: web.request("reports", "/slow").status, 200)
-    breaker = {"consecutive_failures": 2, "open_duration": "10m", "max_open_duration": "10m"}
-    retry = {"num_retries": 2, "retry_on": "per_try_timeout"}
-    lab.add(policy("shop/reports", reference("reports"), route={"timeout": "900ms", "retry": retry, "circuit_breaker": breaker}))
-    lab.becomes("with one, it times out", lambda: web.request("reports", "/slow").status, 504)
+    lab.equal("control: and a failure is passed on", web.request("reports", "/flaky?before").status, 500)
+    lab.add(policy("shop/reports", reference("reports"), route={"retry": {"num_retries": 2, "retry_on": "5xx"}}))
+    lab.becomes("with one, two retries hide two failures", lambda: web.request("reports", f"/flaky?{uuid.uuid4()}").status, 200)
     retried = r'_retries_total\{.*route="reports.shop:80/policy".*\} [1-9]'
-    lab.check("after retries", re.search(retried, get(f"{web.address}:9901", "/metrics")[1]))
+    lab.check("the caller's sidecar has made them", re.search(retried, get(f"{web.address}:9901", "/metrics")[1]))
+    breaker = {"consecutive_failures": 2, "open_duration": "10m", "max_open_duration": "10m"}
+    lab.add(policy("shop/reports", reference("reports"), route={"timeout": "900ms", "circuit_breaker": breaker}))
+    lab.becomes("a slow request times out", lambda: web.request("reports", "/slow").status, 504)
     lab.becomes("and the breaker opens", lambda: web.request("reports", "/slow").status, 503)
 
     lab.becomes("control: another namespace may call", lambda: at_orders(lab, lab.visitor, "/"), {"other/default"})
@@ -187,6 +190,8 @@ def service_policy(lab: MeshLab) -> None:
     )
     lab.becomes("a policy on the namespace refuses it", lambda: at_orders(lab, lab.visitor, "/"), {"403"})
     lab.becomes("a rule on the Service refuses web", lambda: at_orders(lab, web), {"403"})
+    cause = f"rule 1 of `allow:orders.shop:80/policy:orders` does not admit {spiffe_id('shop', 'web')}"
+    lab.becomes("the log names rule and caller", lambda: cause in run("kubectl -n shop logs -l app=orders -c bellwether --tail 100"))
     lab.equal("others pass", [at_orders(lab, web, "/"), at_orders(lab, billing)], [{"shop/web"}, {"shop/billing"}])
     lab.undo.close()
     open_to_web(lab)

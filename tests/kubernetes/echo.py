@@ -1,9 +1,11 @@
 """An application for pods, which answers with what it has seen. It knows nothing about the mesh.
 
-    serve [grpc]        HTTP on 8080, where /slow takes 3 s; the caller's address on 9090; the pod's name by gRPC on 7070
+    serve [grpc]        HTTP on 8080, where /slow takes 3 s and /flaky?KEY gets 500 twice;
+                        the caller's address on 9090; the pod's name by gRPC on 7070
     grpc TARGET COUNT   prints the answers to that many calls
 """
 
+import collections
 import json
 import socket
 import socketserver
@@ -12,6 +14,8 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler
+
+CALLS: collections.Counter[str] = collections.Counter()
 
 
 class Server(socketserver.ThreadingTCPServer):
@@ -28,7 +32,8 @@ class Http(BaseHTTPRequestHandler):
             time.sleep(3)
         headers = {name.lower(): ",".join(self.headers.get_all(name, [])) for name in self.headers}
         body = json.dumps({"backend": socket.gethostname(), "path": self.path, "headers": headers}).encode()
-        self.send_response_only(200)
+        CALLS[self.path] += 1
+        self.send_response_only(500 if self.path.startswith("/flaky") and CALLS[self.path] <= 2 else 200)
         self.send_header("x-echo", "1")
         self.send_header("content-length", str(len(body)))
         self.end_headers()

@@ -12,6 +12,7 @@ import shutil
 import sys
 from pathlib import Path
 
+import images
 from control_plane import ROOT, ControlPlane, attempt, until
 
 SECTIONS = {"sidecar": ["A mesh in Kubernetes", "Without capture"], "mesh-without-controller": ["Setting it up"]}
@@ -52,6 +53,8 @@ def main() -> int:
     definitions = [file.read_text() for file in Path(os.environ["GATEWAY_API_DATA"]).glob("crd/standard/gateway.*.yaml")]
     if page == "sidecar" and not definitions:
         sys.exit("set GATEWAY_API_DATA; see tests/kubernetes/README.md")
+    if page == "sidecar":
+        images.load_postgres(Path(os.environ["NODE_PROGRAMS"]))
     os.chdir(folder)
     Path("standard-install.yaml").write_text("\n---\n".join(definitions))
     shutil.copytree(ROOT / "deploy", "deploy")

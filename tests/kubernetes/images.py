@@ -17,6 +17,7 @@ BELLWETHER = "docker.io/library/bellwether:0.2.0"
 GATEWAY = "docker.io/library/bellwether-gateway:0.2.0"
 PYTHON = "docker.io/library/python:3.13-alpine"
 REDIS = "docker.io/library/redis:8-alpine"
+POSTGRES = "docker.io/library/postgres:18-alpine"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
@@ -62,14 +63,38 @@ def copy_libraries(linked: list[Path], conda: Path, root: Path) -> None:
         shutil.copy(library, copy)
 
 
+def copy_busybox(programs: Path, root: Path) -> None:
+    (root / "bin").mkdir(parents=True)
+    busybox = shutil.copy(next(programs.glob("debian/**/bin/busybox")), root / "bin")
+    for applet in set(run(f"{busybox} --list").split()) - {"busybox"}:
+        (root / "bin" / applet).symlink_to("busybox")
+
+
+def load_postgres(programs: Path) -> None:
+    """A stand-in with the programs and the user of the public image."""
+    with tempfile.TemporaryDirectory(dir="/var/lib") as temporary:
+        root, conda = Path(temporary, "image"), programs / "conda"
+        copy_busybox(programs, root)
+        linked = [conda / "bin" / name for name in ["postgres", "initdb", "pg_ctl", "pg_basebackup", "pg_isready", "psql"]]
+        linked += [conda / f"lib/{name}.so" for name in ["plpgsql", "dict_snowball", "libpqwalreceiver"]]
+        for file in linked:
+            copy = root / "usr/local" / file.relative_to(conda)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(file, copy)
+        copy_libraries(linked, conda, root)
+        shutil.copytree(conda / "share", root / "usr/local/share", ignore=shutil.ignore_patterns("doc", "man", "locale", "terminfo"))
+        (root / "etc").mkdir()
+        (root / "etc/passwd").write_text("postgres:x:70:70::/tmp:/bin/sh\n")
+        (root / "tmp").mkdir()
+        (root / "tmp").chmod(0o1777)
+        load(POSTGRES, root, {"Cmd": ["postgres"]})
+
+
 def load_stand_ins(programs: Path) -> None:
     """The image for sandboxes, and Python and Redis with BusyBox in place of the public images. They also run programs from a volume."""
     with tempfile.TemporaryDirectory(dir="/var/lib") as temporary:
         root = Path(temporary, "image")
-        (root / "bin").mkdir(parents=True)
-        busybox = shutil.copy(next(programs.glob("debian/**/bin/busybox")), root / "bin")
-        for applet in set(run(f"{busybox} --list").split()) - {"busybox"}:
-            (root / "bin" / applet).symlink_to("busybox")
+        copy_busybox(programs, root)
         load(PAUSE, root, {"User": "65535", "Entrypoint": ["/bin/sleep", "2147483647"]})
 
         conda, local = programs / "conda", root / "usr/local"

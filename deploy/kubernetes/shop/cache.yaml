@@ -1,4 +1,6 @@
-# A primary and a replica of Redis, behind one Service that leads to the primary. See docs/sidecar.md.
+# A primary and a replica of Redis, behind one Service that leads to the primary.
+# `redis-cli failover` in cache-0 changes their roles; a write at that moment can get READONLY.
+# The pods forget their data and roles in a restart. If both then claim to lead, calls are refused, so use Sentinel for real data.
 apiVersion: gateway.bellwether.dev/v1alpha1
 kind: BellwetherPolicy
 metadata: { name: cache, namespace: shop }
@@ -33,10 +35,11 @@ spec:
     metadata:
       labels: { app: cache }
     spec:
-      securityContext: { runAsUser: 1000 }
+      securityContext: { runAsUser: 1000, runAsNonRoot: true, seccompProfile: { type: RuntimeDefault } }
       containers:
         - name: redis
           image: redis:8-alpine
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           command:
             - sh
             - -c

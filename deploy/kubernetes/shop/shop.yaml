@@ -3,7 +3,7 @@ kind: Namespace
 metadata:
   name: shop
   labels:
-    pod-security.kubernetes.io/enforce: privileged   # capture needs NET_ADMIN
+    pod-security.kubernetes.io/enforce: privileged   # without the CNI plugin, capture needs NET_ADMIN
 ---
 apiVersion: v1
 kind: Service
@@ -32,11 +32,12 @@ spec:
       labels: { app: orders }
     spec:
       serviceAccountName: orders
-      securityContext: { runAsUser: 1000 }
+      securityContext: { runAsUser: 1000, runAsNonRoot: true, seccompProfile: { type: RuntimeDefault } }
       volumes: [{ name: app, configMap: { name: app } }]
       containers:
         - name: app
           image: python:3.13-alpine
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           command: [python3, /srv/app.py, serve]
           volumeMounts: [{ name: app, mountPath: /srv }]
           readinessProbe:
@@ -65,11 +66,12 @@ spec:
       labels: { app: web }
     spec:
       serviceAccountName: web
-      securityContext: { runAsUser: 1000 }
+      securityContext: { runAsUser: 1000, runAsNonRoot: true, seccompProfile: { type: RuntimeDefault } }
       volumes: [{ name: app, configMap: { name: app } }]
       containers:
         - name: app
           image: python:3.13-alpine
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           command: [python3, /srv/app.py, repeat]
           volumeMounts: [{ name: app, mountPath: /srv }]
 ---
@@ -91,10 +93,11 @@ spec:
       labels: { app: billing }
     spec:
       serviceAccountName: billing
-      securityContext: { runAsUser: 1000 }
+      securityContext: { runAsUser: 1000, runAsNonRoot: true, seccompProfile: { type: RuntimeDefault } }
       volumes: [{ name: app, configMap: { name: app } }]
       containers:
         - name: app
           image: python:3.13-alpine
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           command: [python3, /srv/app.py, repeat]
           volumeMounts: [{ name: app, mountPath: /srv }]

@@ -7,9 +7,12 @@ use serde::Deserialize as _;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
+use super::leaders::{GroupReports, SharedGroup, called_port, known_orders};
 use bellwether_admin::{AdminContext, OperatorCommand, ReloadOutcome};
-use bellwether_compile::Plan;
+use bellwether_cluster::group::Leadership;
+use bellwether_compile::{DiscoveryTask, Plan};
 use bellwether_discovery::DiscoverySource;
 use bellwether_discovery::kubernetes::{Pod, refresh};
 use bellwether_link::protocol::{Calls, Own};
@@ -26,7 +29,10 @@ pub(crate) struct Controller {
     followed: watch::Sender<BTreeSet<String>>,
     /// Signals a change of the called ports.
     called: watch::Sender<()>,
-    _task: JoinSet<()>,
+    groups: GroupReports,
+    state: Arc<MeshState>,
+    admin: Arc<AdminContext>,
+    task: JoinSet<()>,
 }
 
 impl Controller {
@@ -39,8 +45,23 @@ impl Controller {
         let own = link.attach(&state.directory);
         describe_pod(&state, &own.borrow());
         let ((followed, services), (called, calls)) = (watch::channel(BTreeSet::new()), watch::channel(()));
-        let mut task = JoinSet::new();
-        task.spawn(async move {
+        let mut this = Self {
+            followed: followed.clone(),
+            called,
+            groups: GroupReports::default(),
+            state: Arc::clone(&state),
+            admin: Arc::clone(&admin),
+            task: JoinSet::new(),
+        };
+        let groups = this.groups.subscribe();
+        let mut news = groups.clone();
+        // A new leader or a receipt does not wait for the end of the poll.
+        this.task.spawn(async move {
+            while news.changed().await.is_ok() {
+                followed.send_modify(|_| ());
+            }
+        });
+        this.task.spawn(async move {
             let (refusals, mut window) = (watch::Sender::new(Vec::new()), CallWindow::default());
             let report = || {
                 let mut report = window.report(
@@ -48,6 +69,8 @@ impl Controller {
                     Instant::now(),
                 );
                 report.problems.clone_from(&refusals.borrow());
+                report.orders = known_orders(&state.directory.borrow());
+                report.groups = groups.borrow().values().cloned().collect();
                 let snapshot = admin.cell.load();
                 let callers = snapshot
                     .listeners
@@ -68,28 +91,54 @@ impl Controller {
                 load_files(files, own, calls, &state, &admin, &refusals)
             );
         });
-        Self {
-            followed,
-            called,
-            _task: task,
-        }
+        this
     }
 
     /// Tells the poll and the files what is followed now.
-    pub(crate) fn reconcile(&self, plan: &Plan, state: &MeshState) {
-        let mut services: BTreeSet<String> = called(state).into_iter().map(|(_, service)| service).collect();
-        services.extend(plan.discovery.iter().filter_map(|task| match &task.source {
-            DiscoverySource::Kubernetes { watch, service } => Some(format!(
-                "{}/{}",
-                super::told_namespace(watch, state)?,
-                service.name
-            )),
-            _ => None,
-        }));
+    pub(crate) fn reconcile(&self, plan: &Plan) {
+        let mut services: BTreeSet<String> = called(&self.state)
+            .into_iter()
+            .map(|(_, service)| service)
+            .collect();
+        services.extend(plan.discovery.iter().filter_map(|task| self.service_of(task)));
         if *self.followed.borrow() != services {
             self.followed.send_replace(services);
         }
         self.called.send_replace(());
+    }
+
+    /// Joins a new cluster with a leader to the other callers of its Service, if it has one.
+    pub(crate) fn share_leader(
+        &self,
+        plan: &Plan,
+        cluster: &Arc<str>,
+        leadership: &Leadership,
+        cancel: CancellationToken,
+    ) {
+        let task = plan.discovery.iter().find(|task| task.cluster == *cluster);
+        // A cluster whose password is withheld has no discovery until it gets one.
+        let named = called_port(cluster).map(|(service, _)| service);
+        if let Some(service) = task.map_or(named, |task| self.service_of(task)) {
+            let shared = SharedGroup {
+                cluster: Arc::clone(cluster),
+                service,
+                state: Arc::clone(&self.state),
+                admin: Arc::clone(&self.admin),
+                reports: self.groups.clone(),
+            };
+            shared.start(leadership, cancel);
+        }
+    }
+
+    fn service_of(&self, task: &DiscoveryTask) -> Option<String> {
+        let DiscoverySource::Kubernetes { watch, service } = &task.source else {
+            return None;
+        };
+        Some(format!(
+            "{}/{}",
+            super::told_namespace(watch, &self.state)?,
+            service.name
+        ))
     }
 }
 

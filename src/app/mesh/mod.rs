@@ -1,6 +1,7 @@
 //! The supervisor's part in a mesh: the directory of Services, the snapshot for those that are followed, and the status.
 
 mod controller;
+mod leaders;
 mod own_pod;
 
 use std::sync::Arc;

@@ -20,6 +20,8 @@ pub enum EntryKind {
     Slice,
     /// The files with the routes and policies of a Service.
     Share,
+    /// What the callers of a Service share about its leader.
+    Leaders,
 }
 
 impl EntryKind {
@@ -30,6 +32,7 @@ impl EntryKind {
             Self::Service => "service/",
             Self::Slice => "slice/",
             Self::Share => "share/",
+            Self::Leaders => "leaders/",
         }
     }
 
@@ -41,7 +44,7 @@ impl EntryKind {
     /// `NAMESPACE/NAME` of the Service that the entry with this key belongs to.
     pub fn service_of(key: &str) -> Option<&str> {
         let of_slice = || Some(key.strip_prefix(Self::Slice.prefix())?.rsplit_once('/')?.0);
-        [Self::Service, Self::Share]
+        [Self::Service, Self::Share, Self::Leaders]
             .iter()
             .find_map(|kind| key.strip_prefix(kind.prefix()))
             .or_else(of_slice)

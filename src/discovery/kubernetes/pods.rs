@@ -223,9 +223,14 @@ impl Pod {
 
     /// Its own addresses.
     pub fn addresses(&self) -> Vec<IpAddr> {
-        let has_them = !self.spec.host_network && !matches!(&*self.status.phase, "Succeeded" | "Failed");
+        let has_them = !self.spec.host_network && !self.has_ended();
         let own = self.status.addresses.iter().filter(|_| has_them);
         own.filter_map(|address| address.ip.parse().ok()).collect()
+    }
+
+    /// True if its containers will not run again.
+    pub fn has_ended(&self) -> bool {
+        matches!(&*self.status.phase, "Succeeded" | "Failed")
     }
 
     /// True if Services send it traffic.

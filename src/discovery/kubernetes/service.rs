@@ -31,7 +31,7 @@ pub struct KubernetesService {
 /// State of one cluster.
 #[derive(Debug)]
 pub struct ServiceFollower {
-    cluster: Arc<str>,
+    pub(super) cluster: Arc<str>,
     pub(super) service: KubernetesService,
     /// Members of the last event that had some; `None` before the first.
     reported: Option<Vec<DiscoveredEndpoint>>,

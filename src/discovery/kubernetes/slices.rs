@@ -302,6 +302,21 @@ impl EndpointSlice {
         }
     }
 
+    /// Lets the pod at this address serve as a terminating one does, if it is not ready.
+    pub(super) fn keep(&mut self, address: IpAddr) {
+        for endpoint in self.endpoints.iter_mut().flatten() {
+            if endpoint.priority().is_none()
+                && endpoint
+                    .addresses
+                    .first()
+                    .is_some_and(|own| own.parse() == Ok(address))
+            {
+                endpoint.conditions.terminating = Some(true);
+                endpoint.conditions.serving = Some(true);
+            }
+        }
+    }
+
     /// The zone of a node, if an endpoint shows it.
     pub(super) fn zone_of(&self, node: &str) -> Option<String> {
         self.endpoints()

@@ -1,6 +1,6 @@
 //! The directory of a sidecar with a controller, which has all pods and slices too. Nothing here asks the API server.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +31,8 @@ pub struct Told {
     current_at: Option<Instant>,
     /// Ends the wait of the poll.
     hurry: Arc<Notify>,
+    /// By cluster, the pod that is a member whether it is ready or not.
+    kept: BTreeMap<Arc<str>, IpAddr>,
 }
 
 /// The pod at an address.
@@ -57,6 +59,7 @@ impl ServiceDirectory {
                 pods: BTreeSet::new(),
                 current_at: None,
                 hurry,
+                kept: BTreeMap::new(),
             }),
             failure: None,
         }
@@ -111,6 +114,19 @@ impl ServiceDirectory {
             .try_for_each(|told| told.entries.keep_in(path))
     }
 
+    /// Keeps the pod at this address in a cluster while its Service lists it, ready or not. True if that is a change.
+    pub fn keep_member(&mut self, cluster: &Arc<str>, address: Option<IpAddr>) -> bool {
+        self.told.as_mut().is_some_and(|told| match address {
+            Some(address) => told.kept.insert(Arc::clone(cluster), address) != Some(address),
+            None => told.kept.remove(cluster).is_some(),
+        })
+    }
+
+    /// What [`Self::keep_member`] has set.
+    pub fn kept_member(&self, cluster: &str) -> Option<IpAddr> {
+        self.told.as_ref()?.kept.get(cluster).copied()
+    }
+
     /// Notes that the controller has answered a poll that was sent at this time.
     pub fn confirm(&mut self, asked: Instant) {
         if let Some(told) = &mut self.told {
@@ -143,7 +159,7 @@ impl Told {
 
     /// The sidecar of some pod of a Service, if one has any. `port` is that of the pods.
     pub fn any_sidecar(&self, namespace: &str, service: &str, port: u16) -> Option<Sidecar> {
-        let pods = self.slices(namespace, service).pods();
+        let pods = self.slices(namespace, service, None).pods();
         let mut sidecars = pods
             .iter()
             .filter_map(|pod| Some(self.sidecar(pod, namespace)?.at(port)));
@@ -158,9 +174,12 @@ impl Told {
         self.entries.read::<EndpointSlice>(key)?.zone_of(node)
     }
 
-    fn slices(&self, namespace: &str, service: &str) -> EndpointSlices {
+    fn slices(&self, namespace: &str, service: &str, kept: Option<IpAddr>) -> EndpointSlices {
         let mut slices = EndpointSlices::default();
-        for slice in self.entries.slices(namespace, service) {
+        for mut slice in self.entries.slices(namespace, service) {
+            if let Some(address) = kept {
+                slice.keep(address);
+            }
             slices.put(slice);
         }
         slices
@@ -186,7 +205,11 @@ impl Told {
     }
 
     fn event(&self, cluster: &mut ServiceFollower, namespace: &str) -> DiscoveryEvent {
-        let slices = self.slices(namespace, &cluster.service.name);
+        let slices = self.slices(
+            namespace,
+            &cluster.service.name,
+            self.kept.get(&cluster.cluster).copied(),
+        );
         let known = slices
             .pods()
             .into_iter()
@@ -320,6 +343,36 @@ mod tests {
             Sidecar::Of("shop/a".into())
         );
         assert_eq!(told.zone_of("n").as_deref(), Some("z"));
+    }
+
+    #[test]
+    fn only_the_kept_pod_is_a_member_without_being_ready() {
+        let unready = |ip: &str| json!({ "addresses": [ip], "conditions": { "ready": false } });
+        let slice = json!({
+            "metadata": { "name": "db-1", "namespace": "shop", "resourceVersion": "1", "labels": { "kubernetes.io/service-name": "db" } },
+            "endpoints": [unready("10.0.0.1"), unready("10.0.0.2")],
+        });
+        let mut directory = with(&[&Entry::of_slice(&slice).unwrap()]);
+        let service = KubernetesService {
+            name: "db".to_owned(),
+            port: ServicePort::Target(5432),
+            node: None,
+            hold: Duration::ZERO,
+        };
+        let mut members = |kept: &str| {
+            assert!(directory.keep_member(&"db".into(), kept.parse().ok()));
+            let mut cluster = ServiceFollower::new("db".into(), service.clone(), &[]);
+            let members = directory
+                .told()
+                .unwrap()
+                .event(&mut cluster, "shop")
+                .members
+                .unwrap();
+            Vec::from_iter(members.iter().map(|member| member.address.to_string()))
+        };
+        assert_eq!(members("10.0.0.2"), ["10.0.0.2:5432"]);
+        assert!(members("10.0.0.3").is_empty(), "it has left the Service");
+        assert!(members("none").is_empty());
     }
 
     #[test]

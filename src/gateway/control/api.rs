@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use bellwether_translate::Name;
+use bellwether_translate::{Kind, Name};
 use http::Method;
 use kube::Resource as _;
 use kube::core::{ApiResource, DynamicObject, Status};
@@ -94,11 +94,17 @@ pub(crate) fn path(resource: &ApiResource, name: &Name) -> String {
     }
 }
 
+pub(crate) fn policy_path(name: &Name) -> String {
+    let kind = Kind::BellwetherPolicy;
+    path(&kind.resource(kind.versions()[0]), name)
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Write {
     Create,
     Apply,
     JsonPatch,
+    MergePatch,
     Delete,
 }
 
@@ -125,6 +131,11 @@ pub(crate) async fn write(
         Write::JsonPatch => (
             Method::PATCH,
             "json-patch+json",
+            "?fieldManager=bellwether-gateway",
+        ),
+        Write::MergePatch => (
+            Method::PATCH,
+            "merge-patch+json",
             "?fieldManager=bellwether-gateway",
         ),
         Write::Delete => (Method::DELETE, "json", ""),

@@ -72,6 +72,10 @@ impl Health {
         *self.mesh.lock() = figures;
     }
 
+    pub(super) fn is_writer(&self) -> bool {
+        !self.is_cut_off() && self.last_turn.lock().1.is_writer
+    }
+
     pub(super) fn is_cut_off(&self) -> bool {
         self.failing
             .lock()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_translate::{Kind, LastGoodCertificate, Name, Object};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::api::{self, Write};
 use super::referenced::DeletedSecret;
@@ -74,12 +74,14 @@ async fn read(client: &kube::Client, name: &Name) -> Result<Content, api::Error>
     let Some(secret) = api::get(client, &path(name)).await? else {
         return Ok(Content::default());
     };
-    let secret = Object::read(Kind::Secret, &secret);
-    let content = (secret.entries()).and_then(|entries| serde_json::from_str(entries.get(KEY)?).ok());
-    Ok(content.unwrap_or_else(|| {
+    Ok(content(&secret).unwrap_or_else(|| {
         tracing::warn!("`{KEY}` in Secret {name} cannot be read, and is ignored");
         Content::default()
     }))
+}
+
+fn content(secret: &Value) -> Option<Content> {
+    serde_json::from_str(Object::read(Kind::Secret, secret).entries()?.get(KEY)?).ok()
 }
 
 /// The smallest first, so that the large entries of one tenant push out no others.
@@ -103,14 +105,21 @@ fn fitting<T: Serialize>(mut entries: Vec<T>) -> Vec<T> {
 mod tests {
     use super::*;
 
-    /// Later versions must read this.
     #[test]
-    fn the_stored_form_is_read_and_written() {
-        let stored = json!({
-            "certificates": [{ "namespace": "shop", "name": "tls", "uid": "1", "pem": "text" }],
-            "deleted": [{ "namespace": "shop", "name": "login", "uid": "2", "entries": { "password": "a" }, "until": 1000 }],
-        });
-        assert_eq!(json!(Content::deserialize(&stored).unwrap()), stored);
+    fn the_first_stored_form_is_read_whole() {
+        let secret = serde_json::from_str(include_str!("../../../tests/stored/last-good-1.json")).unwrap();
+        let read = content(&secret).unwrap();
+        assert_eq!((read.certificates.len(), read.deleted.len()), (1, 1));
+        let stored = Object::read(Kind::Secret, &secret);
+        assert_eq!(
+            json!(read),
+            stored.entries().unwrap()[KEY].parse::<Value>().unwrap()
+        );
+
+        let mut objects = bellwether_translate::Objects::default();
+        super::super::referenced::Referenced::default().restore(&read.deleted[0], &mut objects);
+        let login = objects.get(&Name::new("data", "login").of(Kind::Secret)).unwrap();
+        assert_eq!(login.entries().unwrap()["password"], "only-for-web");
     }
 
     #[test]

@@ -56,8 +56,8 @@ pub(super) struct Rounds {
     translator: Translator,
     /// Something that the translation depends on has changed.
     is_outdated: bool,
-    /// A Gateway or class has changed, perhaps in a way that the translation does not show.
-    has_new_owners: bool,
+    /// Kinds with an object that has changed, perhaps in a way that the translation does not show.
+    changed_kinds: BTreeSet<Kind>,
     summary: Summary,
     pod_failures: BTreeMap<Name, String>,
     translation: Translation,
@@ -98,7 +98,7 @@ impl Rounds {
             holder: Holder::Unknown,
             translator: Translator::new(settings),
             is_outdated: true,
-            has_new_owners: true,
+            changed_kinds: Kind::ALL.into(),
             summary: Summary::default(),
             pod_failures: BTreeMap::new(),
             translation: Translation::default(),
@@ -157,6 +157,11 @@ impl Rounds {
             {
                 continue;
             }
+            if let Some((mesh, _)) = &self.mesh
+                && self.changed_kinds.remove(&Kind::BellwetherPolicy)
+            {
+                mesh.publish_leaders(&self.objects);
+            }
             self.summarize_pods();
             if std::mem::take(&mut self.is_outdated) {
                 let began = Instant::now();
@@ -182,7 +187,9 @@ impl Rounds {
     }
 
     fn take(&mut self, change: Change) {
-        self.has_new_owners |= matches!(change, Change::Objects(Kind::GatewayClass | Kind::Gateway, _));
+        if let Change::Objects(kind, _) = &change {
+            self.changed_kinds.insert(*kind);
+        }
         match change {
             Change::Objects(kind, Update::All(objects)) => {
                 self.listed_kinds.insert(kind);
@@ -395,7 +402,7 @@ impl Rounds {
     }
 
     fn start_writes(&mut self) {
-        if std::mem::take(&mut self.has_new_owners) {
+        if self.changed_kinds.remove(&Kind::GatewayClass) | self.changed_kinds.remove(&Kind::Gateway) {
             let classes = self.objects.of(Kind::GatewayClass);
             self.due
                 .extend(classes.map(|class| Target::Finalizer(class.key().clone())));

@@ -27,10 +27,10 @@ use super::admission::{self, Admission};
 use super::api::{self, Write};
 use super::health::Health;
 use super::lease::Holder;
-use super::mesh::{Mesh, PodIdentity, REPORTS_PATH};
+use super::mesh::{Detail, LEADER_REPORTS_PATH, Mesh, PodIdentity, REPORTS_PATH};
 use super::pods::Report;
 use crate::protocol::{Answer, MAX_WAIT_SECONDS, PATH, Poll, Version};
-use crate::{Problem, edges};
+use crate::{Problem, edges, leader};
 use bellwether_link::protocol::PATH as MESH_PATH;
 
 const MAX_CONNECTIONS: usize = 30_000;
@@ -332,6 +332,10 @@ impl Server {
         }
         let (head, body) = request.into_parts();
         let invalid = || unauthorized("the token or ticket is missing, has expired, or is not for this");
+        let reports = |detail| {
+            let reports = credential(&head, "Ticket").and_then(|ticket| mesh.reports_for(ticket, detail));
+            to_json(&reports.ok_or_else(invalid)?).map(whole)
+        };
         match (&head.method, head.uri.path()) {
             (&Method::POST, MESH_PATH) => {
                 let pod = match credential(&head, "Bearer") {
@@ -341,13 +345,9 @@ impl Server {
                 mesh.answer(&pod.ok_or_else(invalid)?, &read_poll(body).await?)
                     .await
             }
-            (&Method::GET, REPORTS_PATH) => to_json(
-                &credential(&head, "Ticket")
-                    .and_then(|ticket| mesh.reports_for(ticket))
-                    .ok_or_else(invalid)?,
-            )
-            .map(whole),
-            (&Method::GET, edges::PATH) => {
+            (&Method::GET, REPORTS_PATH) => reports(Detail::All),
+            (&Method::GET, LEADER_REPORTS_PATH) => reports(Detail::Leaders),
+            (&Method::GET, path) if path == edges::PATH || path.starts_with(leader::PATH) => {
                 let token = head
                     .headers
                     .get(edges::TOKEN_HEADER)
@@ -356,7 +356,14 @@ impl Server {
                 if !mesh.is_viewer(&self.review(token.ok_or_else(invalid)?).await?.account_name) {
                     return Err(invalid());
                 }
-                to_json(&mesh.overview(&self.client).await).map(whole)
+                match path
+                    .strip_prefix(leader::PATH)
+                    .and_then(|service| service.split_once('/'))
+                {
+                    Some((namespace, name)) => to_json(&mesh.callers(&Name::new(namespace, name)).await),
+                    None => to_json(&mesh.overview(&self.client).await),
+                }
+                .map(whole)
             }
             _ => Err(refusal(StatusCode::NOT_FOUND, "there is no such path")),
         }

@@ -312,14 +312,10 @@ fn resolve(
     };
     match listener.resolve(&view.snapshot, request, sent) {
         Ok(resolved) if resolved.is_denied => {
-            if let Some(set) = listener.refusing_set(request, sent) {
-                let peer = request
-                    .connection
-                    .peer
-                    .as_deref()
-                    .unwrap_or("a client without a SPIFFE ID");
-                cx.refusal.detail = Some(format!("`{set}` does not admit {peer}").into());
-            }
+            let rule = listener.denied_by(&view.snapshot, request, sent, resolved.index);
+            let peer = request.connection.peer.as_deref();
+            let peer = peer.unwrap_or("a client without a SPIFFE ID");
+            cx.refusal.detail = Some(format!("{rule} does not admit {peer}").into());
             Err(Reason::Denied)
         }
         Ok(resolved)

@@ -212,7 +212,7 @@ impl RequestCx {
                 .refusal
                 .detail
                 .as_deref()
-                .filter(|_| self.refusal.is_about_request)
+                .filter(|_| self.refusal.is_about_request || self.record.reason == Some(Reason::Denied))
                 .unwrap_or(""),
             terminated_by: self.record.reason.map_or(TerminatedBy::None, Reason::fault),
             phase: self.phase.get(),

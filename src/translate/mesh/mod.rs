@@ -4,6 +4,7 @@ pub(crate) mod annotations;
 mod file;
 mod identity;
 mod inject;
+mod leaders;
 pub(crate) mod services;
 mod unprotected;
 
@@ -16,6 +17,7 @@ pub use self::file::{Additions, Defaults, SidecarFiles};
 pub use self::identity::{IDENTITY_WANTED, Identity};
 pub use self::inject::Injector;
 pub use self::inject::checks::{check_namespace, check_pod, check_workload};
+pub use self::leaders::{LeaderPolicy, ORDERS};
 pub use self::services::Services;
 pub use self::unprotected::is_unprotected;
 use crate::translation::File;

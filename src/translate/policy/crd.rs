@@ -79,6 +79,7 @@ pub fn policy_crd() -> String {
                     { "name": "Status", "type": "string", "jsonPath": ".status.ancestors[0].conditions[0].reason" },
                     { "name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp" },
                     { "name": "Warning", "type": "string", "jsonPath": ".status.ancestors[*].conditions[?(@.type==\"Enforced\")].reason" },
+                    { "name": "Leader", "type": "string", "jsonPath": ".status.leaders[?(@.confirmed==true)].pod" },
                 ],
                 "schema": { "openAPIV3Schema": {
                     "type": "object",

@@ -304,15 +304,20 @@ fn the_allow_of_a_namespace_holds_on_every_port_unless_a_service_has_its_own() {
         CALLERS.join(" ")
     );
 
-    let mesh = Mesh::new(&[wide, policy("orders", "Service/orders", REFUNDS)]);
+    let mesh = Mesh::new(&[wide.clone(), policy("orders", "Service/orders", REFUNDS)]);
     let pod = mesh.pod("orders");
     assert_eq!(admitted(&pod, "GET :8080/"), "web");
     assert_eq!(admitted(&pod, "POST :8080/refund"), "billing");
     assert_eq!(
         [82, 83, 7777].map(|port| connected(&pod, port)),
-        ["web", "ops", "web ops"]
+        ["web", "ops", "ops"]
     );
     assert_eq!(connected(&mesh.pod("db"), 7777), "ops");
+
+    let open = Mesh::new(&[wide, policy("db", "Service/db", "route: { allow: off }")]).pod("db");
+    assert_eq!(connected(&open, 5432), CALLERS.join(" "));
+    assert_eq!(connected(&open, 7777), "ops");
+    assert_eq!(admitted(&open, "GET :7777/"), "ops");
 }
 
 #[test]

@@ -29,6 +29,9 @@ spec:
         - name: Warning
           type: string
           jsonPath: ".status.ancestors[*].conditions[?(@.type==\"Enforced\")].reason"
+        - name: Leader
+          type: string
+          jsonPath: ".status.leaders[?(@.confirmed==true)].pod"
       schema:
         openAPIV3Schema:
           type: object

@@ -19,7 +19,7 @@ use super::super::api::{self, Write};
 use super::super::watch::{Update, watch_always};
 use super::issuer::{self, Data, Issuer, Roots};
 use super::trust::Trust;
-use super::{Mesh, now};
+use super::{Detail, Mesh, now};
 use crate::{Context as _, Problem, Result};
 
 const TURN: Duration = Duration::from_secs(2);
@@ -236,7 +236,7 @@ impl Keeper {
     }
 
     async fn all_trust(&mut self, roots: u64) -> bool {
-        let have_all = self.mesh.is_ready() && self.mesh.survey().await.all_trust(roots);
+        let have_all = self.mesh.is_ready() && self.mesh.survey(Detail::All).await.all_trust(roots);
         self.reported
             .take_if(|(reported, _)| !have_all || *reported != roots);
         have_all && self.reported.get_or_insert((roots, Instant::now())).1.elapsed() >= SETTLING

@@ -5,6 +5,7 @@
 mod directory;
 mod issuer;
 mod keeper;
+mod leaders;
 mod policies;
 mod poll;
 mod reports;
@@ -24,8 +25,8 @@ use tokio::task::JoinSet;
 
 use self::directory::Directory;
 use self::policies::Policies;
-pub(super) use self::reports::REPORTS_PATH;
 use self::reports::Reports;
+pub(super) use self::reports::{Detail, LEADER_REPORTS_PATH, REPORTS_PATH};
 pub(super) use self::ticket::Holder as PodIdentity;
 use self::ticket::Tickets;
 use self::trust::Trust;
@@ -86,6 +87,7 @@ struct View {
     is_listed: bool,
     pods: BTreeMap<Name, Arc<Pod>>,
     translated: Option<Arc<Translated>>,
+    leaders: Vec<leaders::Stored>,
     trust: Option<Arc<Trust>>,
     /// Why the issuer cannot sign.
     issuer_problem: Option<String>,
@@ -145,6 +147,7 @@ impl Mesh {
     ) {
         sources::start(self, tasks, client, changes.clone());
         keeper::start(self, tasks, client);
+        tasks.spawn(leaders::record(Arc::clone(self), client.clone()));
     }
 
     pub(super) fn is_ready(&self) -> bool {

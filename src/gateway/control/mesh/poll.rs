@@ -118,7 +118,12 @@ impl Mesh {
         };
         let mut views = self.view.subscribe();
         drop(timeout(POD_PATIENCE, views.wait_for(|view| waiting.pod(view).is_some())).await);
-        self.reports.record(holder, poll.report.clone());
+        let led = poll
+            .followed
+            .iter()
+            .filter(|service| views.borrow().leaders_of(service).is_some());
+        self.reports
+            .record(holder, led.cloned().collect(), poll.report.clone());
         while !waiting.is_due(&views.borrow_and_update()) && Instant::now() < waiting.deadline {
             drop(timeout_at(waiting.deadline, views.changed()).await);
         }

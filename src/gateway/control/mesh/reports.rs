@@ -24,6 +24,8 @@ use crate::edges::{Overview, PodProblem};
 use crate::{Context as _, Result};
 
 pub(crate) const REPORTS_PATH: &str = "/v1/mesh/reports";
+/// A path of its own, so that an older replica fails in place of naming no callers.
+pub(crate) const LEADER_REPORTS_PATH: &str = "/v1/mesh/reports/leaders";
 /// Longer than a pod needs to give up on a replica that has vanished.
 const KEPT: Duration = Duration::from_secs(40);
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,36 +34,62 @@ const REPLICA_TICKET: Duration = Duration::from_secs(600);
 /// How long before its end the issuer is a problem.
 const ISSUER_NOTICE: Duration = Duration::from_secs(7 * 86_400);
 
+/// How much of each report a survey needs.
+#[derive(Clone, Copy)]
+pub(crate) enum Detail {
+    All,
+    Leaders,
+}
+
+/// The parts of a [`Reported`].
+type Received = (Instant, Holder, Vec<String>, Report);
+
 /// By the UID of the pod.
 #[derive(Default)]
-pub(super) struct Reports(Mutex<BTreeMap<String, (Instant, Holder, Report)>>);
+pub(super) struct Reports(Mutex<BTreeMap<String, Received>>);
 
 #[derive(Serialize, Deserialize)]
-struct Reported {
+pub(super) struct Reported {
     age: Duration,
     holder: Holder,
-    report: Report,
+    /// The Services with a leader that the pod follows.
+    #[serde(default)]
+    pub(super) led: Vec<String>,
+    pub(super) report: Report,
 }
 
 impl Reports {
-    pub(super) fn record(&self, holder: &Holder, report: Report) {
+    pub(super) fn record(&self, holder: &Holder, led: Vec<String>, report: Report) {
         self.0
             .lock()
-            .insert(holder.uid.clone(), (Instant::now(), holder.clone(), report));
+            .insert(holder.uid.clone(), (Instant::now(), holder.clone(), led, report));
     }
 
     pub(super) fn forget_old(&self) {
         self.0.lock().retain(|_, (at, ..)| at.elapsed() < KEPT);
     }
 
-    fn all(&self) -> Vec<Reported> {
+    fn all(&self, detail: Detail) -> Vec<Reported> {
+        let part = |led: &[String], whole: &Report| {
+            let mut part = Report::default();
+            match detail {
+                Detail::All => part.clone_from(whole),
+                Detail::Leaders if led.is_empty() => {}
+                Detail::Leaders => {
+                    part.groups.clone_from(&whole.groups);
+                    part.orders.clone_from(&whole.orders);
+                }
+            }
+            part
+        };
         self.0
             .lock()
             .values()
-            .map(|(at, holder, report)| Reported {
+            .map(|(at, holder, led, report)| Reported {
                 age: at.elapsed(),
                 holder: holder.clone(),
-                report: report.clone(),
+                led: led.clone(),
+                report: part(led, report),
             })
             .collect()
     }
@@ -69,9 +97,9 @@ impl Reports {
 
 pub(super) struct Survey {
     /// The last report of each pod; none for a ready pod with an injected sidecar that is silent.
-    pods: BTreeMap<Name, Option<Reported>>,
+    pub(super) pods: BTreeMap<Name, Option<Reported>>,
     /// Of replicas that did not answer.
-    failures: Vec<String>,
+    pub(super) failures: Vec<String>,
 }
 
 impl Survey {
@@ -86,13 +114,17 @@ impl Survey {
 
 impl Mesh {
     /// The reports here, for another replica.
-    pub(in super::super) fn reports_for(&self, ticket: &str) -> Option<impl Serialize + use<>> {
+    pub(in super::super) fn reports_for(
+        &self,
+        ticket: &str,
+        detail: Detail,
+    ) -> Option<impl Serialize + use<>> {
         self.tickets
             .verify(ticket, now())
-            .map(|Replica| self.reports.all())
+            .map(|Replica| self.reports.all(detail))
     }
 
-    pub(super) async fn survey(&self) -> Survey {
+    pub(super) async fn survey(&self, detail: Detail) -> Survey {
         let slices = self
             .view
             .borrow()
@@ -109,10 +141,10 @@ impl Mesh {
         let answers = join_all(
             others
                 .iter()
-                .map(|address| timeout(REPLICA_TIMEOUT, self.ask(*address))),
+                .map(|address| timeout(REPLICA_TIMEOUT, self.ask(*address, detail))),
         )
         .await;
-        let (mut all, mut failures) = (self.reports.all(), Vec::new());
+        let (mut all, mut failures) = (self.reports.all(detail), Vec::new());
         for (address, answer) in others.iter().zip(answers) {
             match answer.context("no answer").flatten() {
                 Ok(reports) => all.extend(reports),
@@ -139,9 +171,13 @@ impl Mesh {
         Survey { pods, failures }
     }
 
-    async fn ask(&self, replica: SocketAddr) -> Result<Vec<Reported>> {
+    async fn ask(&self, replica: SocketAddr, detail: Detail) -> Result<Vec<Reported>> {
         let ticket = self.tickets.issue(&Replica, now() + REPLICA_TICKET);
-        let request = Request::get(REPORTS_PATH)
+        let path = match detail {
+            Detail::All => REPORTS_PATH,
+            Detail::Leaders => LEADER_REPORTS_PATH,
+        };
+        let request = Request::get(path)
             .header(header::HOST, SERVER_NAME)
             .header(header::AUTHORIZATION, format!("Ticket {ticket}"));
         let (status, body) =
@@ -185,7 +221,7 @@ impl Mesh {
     /// Who calls whom, and what needs a look.
     pub(in super::super) async fn overview(&self, client: &kube::Client) -> Overview {
         let (Survey { pods, mut failures }, missing) =
-            tokio::join!(self.survey(), self.missing_replicas(client));
+            tokio::join!(self.survey(Detail::All), self.missing_replicas(client));
         failures.extend(missing);
         let view = self.view.borrow();
         failures.extend(view.issuer_problem.clone());

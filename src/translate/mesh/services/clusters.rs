@@ -19,6 +19,7 @@ pub(crate) struct ClusterFile {
     /// Without endpoints if a password is needed: a caller that cannot find the leader would write to a replica.
     pub(super) public: File,
     pub(super) secret: Option<(leader::Accounts, File)>,
+    pub(super) has_leader: bool,
 }
 
 impl ClusterFile {
@@ -79,10 +80,12 @@ pub(crate) fn of_port(
             None => ClusterFile {
                 public: file,
                 secret: None,
+                has_leader,
             },
             Some(accounts) => ClusterFile {
                 public: withheld(&name, stand_in.clone(), name == called),
                 secret: Some((accounts, file)),
+                has_leader,
             },
         }),
         name,

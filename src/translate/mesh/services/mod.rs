@@ -55,6 +55,7 @@ pub struct Services {
     /// By the namespace of the Services.
     rules: BTreeMap<Arc<str>, Vec<RuleSets>>,
     of_namespaces: BTreeMap<Arc<str>, NamespaceRules>,
+    with_leader: BTreeSet<(Name, u16)>,
 }
 
 impl Services {
@@ -83,6 +84,9 @@ impl Services {
         }
         for (service, mut by_namespace) in by_service {
             let own = by_namespace.remove(&service.namespace).unwrap_or_default();
+            let with_leader = own.iter().flat_map(|part| &part.with_leader);
+            all.with_leader
+                .extend(with_leader.map(|port| (service.clone(), *port)));
             for (namespace, consumers) in by_namespace {
                 if consumers.iter().any(|part| !part.routed.is_empty()) {
                     let share = ServiceShare::new(service, &[&consumers, &own]);
@@ -133,6 +137,23 @@ impl Services {
         shares
     }
 
+    /// The ports of a Service to which a valid policy gives a leader.
+    #[must_use]
+    pub fn ports_with_leader(&self, service: &Name) -> Vec<u16> {
+        let ports = self
+            .with_leader
+            .range((service.clone(), 0)..=(service.clone(), u16::MAX));
+        ports.map(|(_, port)| *port).collect()
+    }
+
+    /// True if all leaders of a Service need a password that this pod does not get.
+    #[must_use]
+    pub fn withholds(&self, service: &Name, pod: &Pod) -> bool {
+        self.with_secrets
+            .get(service)
+            .is_some_and(|share| share.withholds_all(pod))
+    }
+
     /// The rules for the callers of this pod.
     #[must_use]
     pub fn rules_for(&self, pod: &Pod) -> Files {
@@ -157,6 +178,7 @@ pub(crate) struct Part {
     without_routes: Vec<Entry>,
     /// The ports that callers must not use.
     closed: BTreeSet<u16>,
+    with_leader: Vec<u16>,
     selector: api::Labels,
     rules: Vec<Rule>,
     /// Only in the part for the policies of the Service.
@@ -172,6 +194,7 @@ impl Part {
             routed: BTreeSet::new(),
             without_routes: Vec::new(),
             closed: BTreeSet::new(),
+            with_leader: Vec::new(),
             selector: spec.selector.clone(),
             rules: Vec::new(),
             ports: Vec::new(),
@@ -242,7 +265,10 @@ pub(crate) fn of_policies(spec: &api::Service, is_too_large: bool, scope: &mut S
             continue;
         }
         match clusters::of_port(scope, Port::Number(port.port), &Usage::default()) {
-            Ok(cluster) if !(is_too_large && cluster.has_leader) => _ = part.share.needs.cluster(cluster),
+            Ok(cluster) if !(is_too_large && cluster.has_leader) => {
+                part.with_leader.extend(cluster.has_leader.then_some(port.port));
+                part.share.needs.cluster(cluster);
+            }
             _ => _ = part.closed.insert(port.port),
         }
     }

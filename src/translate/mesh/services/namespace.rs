@@ -1,8 +1,6 @@
 //! Who may call the pods of a namespace, by the policies for all of it.
 //!
-//! Its `allow` holds on every port of every pod, except where a Service has one of its own. `caller_rules` cannot say "all ports
-//! but these" for connections. So a pod with such a port gets the namespace's `allow` on the other ports that it is known to have,
-//! and on the rest it admits the callers of both.
+//! Its `allow` holds on every port of every pod, except where a Service has one of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,15 +71,15 @@ pub(super) struct ServedPort {
     /// None if the Service does not say.
     is_http: Option<bool>,
     /// By the policies of the Service.
-    allow: Option<Callers>,
+    has_allow: bool,
 }
 
 impl ServedPort {
-    pub(super) fn new(port: &api::ServicePort, allow: Option<Callers>) -> Self {
+    pub(super) fn new(port: &api::ServicePort, has_allow: bool) -> Self {
         Self {
             target: Target::of(port),
             is_http: (is_parsed(port) || declared(port).is_some()).then(|| is_parsed(port)),
-            allow,
+            has_allow,
         }
     }
 }
@@ -133,7 +131,7 @@ impl NamespaceRules {
         for (set, lines) in &self.sets {
             for line in lines {
                 match line.port {
-                    Target::All => written.extend(for_all_ports(set, &line.callers, &served, pod)),
+                    Target::All => written.extend(for_all_ports(set, &line.callers, &served)),
                     _ => written.extend(on_ports(set, &http, &line.conditions, &line.callers)),
                 }
             }
@@ -142,43 +140,22 @@ impl NamespaceRules {
     }
 }
 
-fn for_all_ports(set: &str, callers: &Callers, served: &[(u16, &ServedPort)], pod: &Pod) -> Vec<String> {
-    let mut decided = BTreeSet::new();
-    let mut of_both = callers.clone();
-    for (number, port) in served {
-        let Some(own) = &port.allow else { continue };
-        decided.insert(*number);
-        match (&mut of_both, own) {
-            (Callers::Only(all), Callers::Only(more)) => all.extend_from_slice(more),
-            _ => of_both = Callers::Anybody,
-        }
-    }
-    let mut written = Vec::new();
-    if !decided.is_empty() {
-        let listed = served.iter().map(|(number, _)| *number);
-        let known: BTreeSet<u16> = listed.chain(container_ports(pod)).chain(HTTP_PORTS).collect();
-        written.extend(on_ports(set, &decided, "", &Callers::Anybody));
-        written.extend(on_ports(set, &(&known - &decided), "", callers));
-    }
-    written.push(rules::write(set, "", &of_both));
-    written
+/// The sets of the Services decide on the ports that are excepted here.
+fn for_all_ports(set: &str, callers: &Callers, served: &[(u16, &ServedPort)]) -> Vec<String> {
+    let decided = served.iter().filter(|(_, port)| port.has_allow);
+    let exception = on_ports(
+        set,
+        &decided.map(|(number, _)| *number).collect(),
+        "",
+        &Callers::Anybody,
+    );
+    exception
+        .into_iter()
+        .chain([rules::write(set, "", callers)])
+        .collect()
 }
 
 fn on_ports(set: &str, ports: &BTreeSet<u16>, conditions: &str, callers: &Callers) -> Option<String> {
     let conditions = format!("port: {:?}, {conditions}", Vec::from_iter(ports));
     (!ports.is_empty()).then(|| rules::write(set, &conditions, callers))
-}
-
-/// A `Pod` shows them only in its manifest.
-fn container_ports(pod: &Pod) -> Vec<u16> {
-    let manifest = json!(pod);
-    let containers = ["containers", "initContainers"]
-        .into_iter()
-        .filter_map(|field| manifest["spec"][field].as_array())
-        .flatten();
-    let ports = containers
-        .filter_map(|container| container["ports"].as_array())
-        .flatten();
-    let numbers = ports.filter_map(|port| u16::try_from(port["containerPort"].as_u64()?).ok());
-    numbers.filter(|number| *number > 0).collect()
 }

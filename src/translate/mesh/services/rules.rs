@@ -126,7 +126,7 @@ pub(super) fn add_port(
         }
     }
     report_unprotected(&restricting, service, port, scope);
-    part.ports.push(ServedPort::new(port, access.allow.clone()));
+    part.ports.push(ServedPort::new(port, access.allow.is_some()));
     part.rules
         .extend(access.allow.map(|callers| Rule::new(name, target, None, callers)));
 }

@@ -88,6 +88,11 @@ impl ServiceShare {
             .any(|cluster| cluster.secret_for(pod).is_some())
     }
 
+    pub(super) fn withholds_all(&self, pod: &Pod) -> bool {
+        let mut with_leader = self.clusters.values().filter(|cluster| cluster.has_leader);
+        with_leader.all(|cluster| cluster.secret.is_some() && cluster.secret_for(pod).is_none())
+    }
+
     /// For this pod, or for any.
     pub(super) fn files(&self, pod: Option<&Pod>) -> Files {
         let clusters = self.clusters.values().map(|cluster| {
