@@ -14,6 +14,7 @@
 //!   store: { endpoints: [10.0.0.1:2379, 10.0.0.2:2379, 10.0.0.3:2379], leader: etcd }
 //! ";
 //! let proxy = bellwether::Proxy::start(yaml).await?;
+//! proxy.ready().await?;
 //! let url = format!("http://{}/", proxy.address("web")?); // for clients such as reqwest
 //! proxy.reload(yaml.replace("10.0.0.3", "10.0.0.4")).await?;
 //! proxy.shutdown().await
@@ -41,11 +42,12 @@
 //!
 //! # The other modules
 //!
-//! They are the crates that the executable is made of. Released public items keep their paths and signatures; only the configuration's
-//! structs and enums grow, by the keys and words that the YAML gains. New programs should use [`Proxy`] and [`Client`].
+//! They are the crates that the executable is made of. Released public items keep their paths and signatures.
+//! New programs should use [`Proxy`] and [`Client`].
 
 mod library;
 
+pub use bellwether_app::embedded::Status;
 pub use library::{Client, Proxy};
 
 pub use bellwether_admin as admin;

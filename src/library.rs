@@ -15,7 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
-use bellwether_app::embedded::{EmbeddedProxy, OpenListeners};
+use bellwether_app::embedded::{EmbeddedProxy, OpenListeners, Status};
 
 /// A proxy that runs on threads of its own inside this process. Dropping it begins a shutdown without waiting for it.
 #[derive(Debug)]
@@ -29,6 +29,32 @@ impl Proxy {
     /// The configuration has errors, or a port or a file cannot be opened. The message names the line and the fix.
     pub async fn start(yaml: impl Into<String>) -> io::Result<Self> {
         EmbeddedProxy::start(yaml.into()).await.map(Self)
+    }
+
+    /// Waits until discovery has answered, leaders are known and the first health checks have ended, as `/readyz` does.
+    ///
+    /// A source of endpoints that never answers keeps it waiting, so give it a timeout.
+    ///
+    /// # Errors
+    /// The proxy has stopped.
+    pub async fn ready(&self) -> io::Result<()> {
+        self.0.ready().await
+    }
+
+    /// The metrics in the text format of Prometheus, also with `admin: off`.
+    ///
+    /// # Errors
+    /// The proxy has stopped.
+    pub async fn metrics(&self) -> io::Result<String> {
+        self.0.metrics().await
+    }
+
+    /// What is wrong, as judged within the last second, also with `admin: off`.
+    ///
+    /// # Errors
+    /// The proxy has stopped.
+    pub async fn status(&self) -> io::Result<Status> {
+        self.0.status().await
     }
 
     /// Address of a listener. With port 0 in the configuration, it has the port that the kernel chose.

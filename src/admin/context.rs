@@ -57,6 +57,19 @@ pub struct AdminContext {
 }
 
 impl AdminContext {
+    /// The text of a scrape. **Blocks** for some milliseconds.
+    pub fn metrics(&self) -> String {
+        super::gauges::prepare_scrape(self);
+        self.recorder.render()
+    }
+
+    /// The JSON of `GET /api/v1/overview`, with secrets masked.
+    pub fn overview(&self) -> String {
+        // Only an unknown name is an error.
+        let document = super::status::overview::overview(self, None).unwrap_or_default();
+        self.cell.load().mask.json(&document.to_string())
+    }
+
     /// Start time of the process in milliseconds since 1970.
     pub(super) fn started_millis(&self) -> u64 {
         self.started

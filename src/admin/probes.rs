@@ -84,10 +84,7 @@ async fn startupz(State(context): State<Arc<AdminContext>>) -> Response {
 async fn metrics(State(context): State<Arc<AdminContext>>, request: HeaderMap) -> Response {
     let coding = ContentCoding::accepted(&(&request).into());
     // Rendering many series takes milliseconds and reads /proc, so it must not block the control runtime.
-    let scraped = tokio::task::spawn_blocking(move || {
-        super::gauges::prepare_scrape(&context);
-        scrape(context.recorder.render(), coding)
-    });
+    let scraped = tokio::task::spawn_blocking(move || scrape(context.metrics(), coding));
     (scraped.await)
         .unwrap_or_else(|_| problem::Problem::new(500, "the metrics could not be rendered").into_response())
 }

@@ -77,7 +77,8 @@ impl Supervisor {
         const BOTH: [Direction; 2] = [Direction::Inbound, Direction::Outbound];
         let runtime = &self.plan.runtime;
         let (min, max) = match leaving {
-            Leaving::Told | Leaving::Replaced => (runtime.drain_min, runtime.drain_max),
+            Leaving::Told => (self.stop_times.min, self.stop_times.max),
+            Leaving::Replaced => (runtime.drain_min, runtime.drain_max),
             Leaving::Interrupted => (Duration::ZERO, runtime.drain_max),
             Leaving::Now => (Duration::ZERO, Duration::ZERO),
         };

@@ -6,21 +6,22 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::sockets::Sockets;
 use super::supervisor::Supervisor;
 use super::upgrade::Successor;
 use super::worker::{Handle, WorkerOrder};
 use super::{MACHINE_REFUSES, ProcessEnd, Signal, StartOptions, file_events, scratch};
-use bellwether_admin::{OperatorCommand, ReloadOutcome};
+use bellwether_admin::{AdminContext, OperatorCommand, ReloadOutcome};
 use bellwether_config::{read, render};
 use bellwether_net::proxy_protocol::Presence;
 use bellwether_net::{Detached, PeerInfo, SocketAddress};
@@ -29,6 +30,9 @@ use bellwether_telemetry::{diagnostics, threads};
 
 /// Time for which the end waits for a thread that is blocked, as by a disk or a name server.
 const THREAD_LIMIT: Duration = Duration::from_secs(10);
+
+/// Interval at which a caller that waits for readiness looks at it.
+const READY_STEP: Duration = Duration::from_millis(10);
 
 type Reply = oneshot::Sender<io::Result<()>>;
 
@@ -40,6 +44,40 @@ pub struct EmbeddedProxy {
     reloads: mpsc::Sender<(String, Reply)>,
     ended: oneshot::Receiver<io::Result<()>>,
     thread: thread::JoinHandle<()>,
+    /// None until the start has succeeded.
+    control: Option<Control>,
+}
+
+#[derive(Debug)]
+struct Control {
+    runtime: tokio::runtime::Handle,
+    /// Weak, because the end waits for threads that run as long as a snapshot exists.
+    admin: Weak<AdminContext>,
+}
+
+/// What `bellwether status` would report.
+#[derive(Debug, Clone)]
+pub struct Status {
+    affects_users: bool,
+    headline: String,
+    json: String,
+}
+
+impl Status {
+    /// True if users get errors or wait. The command then ends with code 7.
+    pub const fn affects_users(&self) -> bool {
+        self.affects_users
+    }
+
+    /// One line for people.
+    pub fn headline(&self) -> &str {
+        &self.headline
+    }
+
+    /// Problems, routes and clusters, as from `bellwether status -o json`.
+    pub fn json(&self) -> &str {
+        &self.json
+    }
 }
 
 impl EmbeddedProxy {
@@ -57,9 +95,13 @@ impl EmbeddedProxy {
             reloads,
             ended,
             thread,
+            control: None,
         };
         match started.await {
-            Ok(()) => Ok(proxy),
+            Ok(control) => Ok(Self {
+                control: Some(control),
+                ..proxy
+            }),
             Err(_) => proxy.shutdown().await.and(Err(stopped())),
         }
     }
@@ -67,6 +109,51 @@ impl EmbeddedProxy {
     /// Its listeners, which follow each reload.
     pub const fn listeners(&self) -> &Arc<OpenListeners> {
         &self.listeners
+    }
+
+    /// Waits until `/readyz` would return 200.
+    pub async fn ready(&self) -> io::Result<()> {
+        self.on_control(|admin| async move {
+            while !admin.readiness.is_ready() {
+                tokio::time::sleep(READY_STEP).await;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// The text of a scrape.
+    pub async fn metrics(&self) -> io::Result<String> {
+        self.on_control(
+            |admin| async move { Ok(tokio::task::spawn_blocking(move || admin.metrics()).await?) },
+        )
+        .await
+    }
+
+    /// Its present problems.
+    pub async fn status(&self) -> io::Result<Status> {
+        self.on_control(|admin| async move {
+            let json = admin.overview();
+            let overview: serde_json::Value = serde_json::from_str(&json)?;
+            Ok(Status {
+                affects_users: overview["verdict"] != "fine",
+                headline: overview["headline"].as_str().unwrap_or_default().to_owned(),
+                json,
+            })
+        })
+        .await
+    }
+
+    /// Runs a task on the control runtime, so that it needs nothing of the caller's runtime, and ends with the proxy.
+    async fn on_control<T, F>(&self, task: impl FnOnce(Arc<AdminContext>) -> F) -> io::Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = io::Result<T>> + Send + 'static,
+    {
+        let control = self.control.as_ref().ok_or_else(stopped)?;
+        let admin = control.admin.upgrade().ok_or_else(stopped)?;
+        let running = AbortOnDropHandle::new(control.runtime.spawn(task(admin)));
+        running.await.map_err(|_cancelled| stopped())?
     }
 
     /// Replaces the configuration.
@@ -125,7 +212,7 @@ async fn serve(
     yaml: String,
     listeners: Arc<OpenListeners>,
     reloads: mpsc::Receiver<(String, Reply)>,
-    ready: oneshot::Sender<()>,
+    ready: oneshot::Sender<Control>,
 ) -> io::Result<()> {
     let yaml = Arc::new(Mutex::new(yaml));
     let current = Arc::clone(&yaml);
@@ -174,7 +261,10 @@ async fn serve(
         apply_reloads(reloads, &yaml, &commands).await;
         stop.send(Signal::Stop(Signal::INTERRUPT)).await
     });
-    ready.send(()).unwrap_or(());
+    drop(ready.send(Control {
+        runtime: tokio::runtime::Handle::current(),
+        admin: Arc::downgrade(&supervisor.admin),
+    }));
     let ended = Box::pin(supervisor.supervise()).await;
     supervisor.end_streams().await;
     match ended {

@@ -20,10 +20,12 @@ mod identity;
 mod leaders;
 mod members;
 mod mesh;
+mod metrics_listener;
 mod namespaces;
 mod origins;
 mod pending_reload;
 mod planned_source;
+mod preflight;
 mod pressure;
 mod quic;
 mod registries;
@@ -34,6 +36,7 @@ pub mod report;
 pub mod scratch;
 pub mod sockets;
 mod status;
+mod stop_times;
 pub mod supervisor;
 mod svid_relay;
 pub mod systemd;
@@ -80,7 +83,9 @@ use bellwether_telemetry::{
 use epochs::Epochs;
 use handover_state::HandoverState;
 use origins::Origins;
+pub use preflight::preflight;
 use sockets::Sockets;
+use stop_times::StopTimes;
 use supervisor::{Inbox, Outbox, Supervisor, Tasks};
 pub use supervisor::{ProcessEnd, ReadConfig as Source, Signal};
 
@@ -127,7 +132,7 @@ pub struct RunningProxy {
     pub diagnostics: Diagnostics,
     /// Admin listeners, which are served when the process is ready; until then, a previous process responds at the same
     /// addresses.
-    operators: Vec<Operators>,
+    operators: Operators,
 }
 
 /// Failure of a start. All objects and threads of the attempt are gone.
@@ -155,15 +160,19 @@ impl RunningProxy {
                 }
             }
         }
-        for Operators {
-            listener,
-            router,
-            rules,
-        } in self.operators.drain(..)
-        {
+        if let Some(listener) = self.operators.admin.take() {
+            let context = &self.supervisor.admin;
             let cancel = self.supervisor.operators.clone();
-            let serving = tokio::spawn(admin::serve(listener, router, rules, cancel));
-            self.supervisor.serving_operators.push(serving);
+            let serving = admin::serve(
+                listener,
+                admin::router(context),
+                Some(Arc::clone(context)),
+                cancel,
+            );
+            self.supervisor.serving_operators.push(tokio::spawn(serving));
+        }
+        if let Some(listener) = self.operators.metrics.take() {
+            self.supervisor.serve_metrics(listener);
         }
         if let Some(activated) = self.supervisor.sockets.activated.take() {
             for address in activated.left() {
@@ -197,7 +206,7 @@ struct OpenedResources {
     admin: Arc<AdminContext>,
     commands: mpsc::Receiver<admin::OperatorCommand>,
     voter: Option<bellwether_raft::Voter>,
-    operators: Vec<Operators>,
+    operators: Operators,
 }
 
 /// Starts the proxy. Must be called on the control runtime.
@@ -240,8 +249,9 @@ async fn start_in(
             });
         }
     };
-    let admin = opened.plan.admin.as_ref().and(opened.operators.first());
-    let admin = admin.map(|admin| admin.listener.local_addr().clone());
+    preflight(&options.document, &mut diagnostics);
+    let admin = opened.operators.admin.as_ref();
+    let admin = admin.map(|listener| listener.local_addr().clone());
     let (outbox, inbox) = channels(opened.commands, options.signals);
     let mut supervisor = Supervisor {
         transactions: transactions::start(opened.store, &opened.parts.cell, &opened.workers).await,
@@ -254,6 +264,7 @@ async fn start_in(
         workers: opened.workers,
         sockets: options.sockets,
         plan: opened.plan,
+        stop_times: StopTimes::of(&options.document),
         events: shared.events,
         admin: opened.admin,
         vitals: opened.parts.vitals,
@@ -390,7 +401,7 @@ fn open(
         log_level,
         control,
     ));
-    let opened = open_operators(&plan, &admin, sockets, document, diagnostics).and_then(|operators| {
+    let opened = open_operators(&plan, sockets, document, diagnostics).and_then(|operators| {
         let voter = voter::open(&plan, sockets, &parts, document, diagnostics).ok()?;
         Some((operators, voter))
     });
@@ -578,57 +589,36 @@ fn admin_url(address: &SocketAddress, settings: Option<&compile::AdminSettings>)
     }
 }
 
-/// An admin listener that is open, but not served yet.
+/// The listeners for operators, open but not served yet.
+#[derive(Default)]
 struct Operators {
-    listener: tcp::WorkerListener,
-    router: admin::Router,
-    /// Source of TLS settings and tokens; none for the metrics listener.
-    rules: Option<Arc<AdminContext>>,
+    admin: Option<tcp::WorkerListener>,
+    metrics: Option<tcp::WorkerListener>,
 }
 
 /// Opens the admin listener and the separate listener for metrics. None if one of them cannot be opened.
 fn open_operators(
     plan: &compile::Plan,
-    context: &Arc<AdminContext>,
     sockets: &mut Sockets,
     document: &Document,
     diagnostics: &mut Diagnostics,
-) -> Option<Vec<Operators>> {
-    let mut wanted = Vec::new();
+) -> Option<Operators> {
+    let mut open = |role, address, span| {
+        (sockets.operators(role, address))
+            .map_err(|error| diagnostics.push(unavailable(role, address, span, &error)))
+            .ok()
+    };
+    let mut operators = Operators::default();
     if let Some(admin) = &plan.admin {
         let written = document.config.admin.value.as_ref();
         let span = written.map_or(Span::DEFAULT, |admin| admin.address.span);
-        wanted.push((
-            "admin",
-            &admin.address,
-            span,
-            admin::router(context),
-            Some(Arc::clone(context)),
-        ));
+        operators.admin = Some(open("admin", &admin.address, span)?);
     }
-    if let Some(address) = plan.metrics.as_ref().and_then(|metrics| metrics.address.as_ref()) {
-        wanted.push((
-            "metrics",
-            address,
-            Span::DEFAULT,
-            admin::public_router(context),
-            None,
-        ));
+    if let Some(address) = metrics_listener::address(plan) {
+        let span = metrics_listener::span(document);
+        operators.metrics = Some(open(metrics_listener::ROLE, address, span)?);
     }
-    let opened = wanted.into_iter().map(|(role, address, span, router, rules)| {
-        match sockets.operators(role, address) {
-            Ok(listener) => Some(Operators {
-                listener,
-                router,
-                rules,
-            }),
-            Err(error) => {
-                diagnostics.push(unavailable(role, address, span, &error));
-                None
-            }
-        }
-    });
-    opened.collect()
+    Some(operators)
 }
 
 fn unavailable(role: &str, address: &Address, span: Span, error: &io::Error) -> Diagnostic {
@@ -648,7 +638,10 @@ fn unavailable(role: &str, address: &Address, span: Span, error: &io::Error) -> 
             || "held by another process".to_owned(),
             |holder| format!("held by {holder}"),
         ))
-        .help("stop it, or set `admin.address` (or `admin: off`)")
+        .help(match role {
+            metrics_listener::ROLE => "stop it, or change `telemetry.metrics.address`",
+            _ => "stop it, or set `admin.address` (or `admin: off`)",
+        })
 }
 
 /// Reports a resource that the machine does not provide. Returns the exit code.

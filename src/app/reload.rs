@@ -20,10 +20,11 @@ use super::leaders::LeaderKeeper;
 use super::pending_reload::{NewSources, PendingReload, ReloadRequests};
 use super::planned_source::PlannedSource;
 use super::sockets::{Fresh, Sockets};
+use super::stop_times::StopTimes;
 use super::supervisor::{Supervisor, Watched};
 use super::watch::{FileWatch, WatchOptions};
 use super::worker::WorkerOrder;
-use super::{cluster_move, mesh, registry_move, replicas, report, scratch, systemd};
+use super::{cluster_move, mesh, preflight, registry_move, replicas, report, scratch, systemd};
 use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
 use bellwether_cluster::{Cluster, Endpoint, probe};
 use bellwether_compile::diff;
@@ -200,6 +201,7 @@ impl Supervisor {
                 &diagnostics,
             )));
         }
+        preflight::outputs(&document, &mut diagnostics);
         let changes = diff::between(&self.plan.outline, &compiled.plan.outline).to_string();
         Ok(NextConfig {
             document,
@@ -228,7 +230,14 @@ impl Supervisor {
         let Some(fresh) = self.bind(&compiled.snapshot.listeners, &document, &mut diagnostics) else {
             return self.refusal(&diagnostics);
         };
+        // The last step that can fail, because it takes effect at once.
+        if let Err(problem) = self.move_metrics(&compiled.plan, &document) {
+            self.sockets.quic.close_unsent();
+            diagnostics.push(*problem);
+            return self.refusal(&diagnostics);
+        }
 
+        self.stop_times = StopTimes::of(&document);
         if let Some(sources) = sources {
             self.adopt_sources(sources, &mut compiled.snapshot);
         }

@@ -67,6 +67,11 @@ pub fn key(listener: &Listener) -> Arc<str> {
     }
 }
 
+/// Key of a socket that no worker serves. It cannot be equal to that of a listener.
+fn single_key(role: &str, address: &Address) -> String {
+    format!("{role} {address}")
+}
+
 impl Sockets {
     /// Starts without open sockets, but with those that other processes have opened for this one.
     pub fn given(inherited: Option<Inherited>, activated: Activated) -> Self {
@@ -147,16 +152,36 @@ impl Sockets {
 
     /// Opens a socket that no worker serves, or takes over that of the previous process.
     pub(super) fn single(&mut self, role: &str, address: &Address) -> io::Result<BoundSocket> {
-        // The key cannot be equal to that of a normal listener.
-        let key = format!("{role} {address}");
+        let key = single_key(role, address);
         let inherited = self.inherited.as_mut().and_then(|inherited| inherited.take(&key));
         let bound = match inherited {
             Some(bound) => bound,
-            None => bind_workers(&address.to_listen()?, 1, &ListenOptions::default())?,
+            None => {
+                let address = address.to_listen()?;
+                let options = ListenOptions {
+                    // For a move such as from 127.0.0.1:9901 to :9901, during which the old socket is still open.
+                    reuse_port: address
+                        .ip()
+                        .is_some_and(|wanted| self.port_of(role) == Some(wanted.port())),
+                    ..ListenOptions::default()
+                };
+                bind_workers(&address, 1, &options)?
+            }
         };
         let socket = bound.into_iter().next().ok_or(io::ErrorKind::NotConnected)?;
         self.operators.push((key, socket.try_clone()?));
         Ok(socket)
+    }
+
+    fn port_of(&self, role: &str) -> Option<u16> {
+        let (_, socket) = self.operators.iter().find(|(key, _)| key.starts_with(role))?;
+        Some(socket.local_addr().ok()?.ip()?.port())
+    }
+
+    /// Closes the duplicate of a socket from [`Self::single`].
+    pub(super) fn release_single(&mut self, role: &str, address: &Address) {
+        let released = single_key(role, address);
+        self.operators.retain(|(key, _)| *key != released);
     }
 
     /// All sockets with their keys, for a handover.

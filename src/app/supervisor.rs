@@ -16,7 +16,7 @@ use bellwether_core::status::words::one_line;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, Interval};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::acme::AcmeTask;
@@ -29,6 +29,7 @@ use super::origins::Origins;
 use super::pending_reload::{self, PendingReload};
 use super::planned_source::PlannedSource;
 use super::sockets::{Fresh, Sockets};
+use super::stop_times::StopTimes;
 use super::systemd;
 use super::task_set::TaskSet;
 use super::test_connects;
@@ -72,6 +73,7 @@ pub struct Supervisor {
     pub(super) workers: Vec<Handle>,
     pub(super) sockets: Sockets,
     pub(super) plan: Plan,
+    pub(super) stop_times: StopTimes,
     pub(super) events: Arc<Events>,
     pub(super) admin: Arc<AdminContext>,
     pub(super) vitals: Arc<Vitals>,
@@ -129,6 +131,7 @@ pub(super) struct Tasks {
         TaskSet<Arc<str>, (heartbeat::HeartbeatSettings, Option<Arc<probe::CheckSettings>>)>,
     pub(super) leaders: TaskSet<Arc<str>, ()>,
     pub(super) watches: TaskSet<Watched, BTreeSet<PathBuf>>,
+    pub(super) metrics_listener: Option<DropGuard>,
     pub(super) config_comparison: Option<AbortOnDropHandle<()>>,
     /// Conditions of readiness for clusters without a first response of discovery.
     pub(super) undiscovered: HashMap<Arc<str>, Awaited>,

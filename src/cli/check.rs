@@ -12,8 +12,6 @@ use bellwether_config::check::{same_registries, surprises};
 use bellwether_config::render::{self, Look};
 use bellwether_config::{ConfigReader, Diagnostic, Diagnostics, Document, Severity};
 
-use crate::preflight;
-
 /// Default locations of the configuration file.
 const SEARCHED: [&str; 2] = ["./bellwether.yaml", "/etc/bellwether/bellwether.yaml"];
 
@@ -118,7 +116,7 @@ pub fn run(args: &CheckArgs) -> ExitCode {
 pub fn examine(document: &Document, out: &mut Diagnostics) -> Option<Compiled> {
     let compiled = compile::dry_run(document, out)?;
     surprises(document, out);
-    preflight::outputs(document, out);
+    bellwether_app::preflight(document, out);
     Some(compiled)
 }
 

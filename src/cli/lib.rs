@@ -13,7 +13,6 @@ pub mod fleet;
 pub mod leader;
 pub mod loglevel;
 pub mod orders;
-mod preflight;
 pub mod reload;
 pub mod run;
 pub mod schema;

@@ -432,8 +432,14 @@ pub fn log_settings(document: &Document) -> LogSettings {
 
 /// File in which learned state survives a restart. Needed before anything is compiled.
 pub fn state_file(document: &Document) -> Option<&Path> {
-    let file = document.effective.runtime.state_file.as_ref()?;
-    Some(&file.path)
+    static FROM_ENVIRONMENT: std::sync::LazyLock<Option<std::ffi::OsString>> =
+        std::sync::LazyLock::new(|| {
+            std::env::var_os("BELLWETHER_STATE_FILE").filter(|path| !path.is_empty())
+        });
+    match &document.effective.runtime.state_file {
+        Some(file) => Some(&file.path),
+        None => FROM_ENVIRONMENT.as_deref().map(Path::new),
+    }
 }
 
 /// Settings of the metrics recorder. Needed before the first snapshot is compiled; a reload can change only some of them.
@@ -556,7 +562,7 @@ fn runtime(document: &Document) -> RuntimeSettings {
         wait_for_app: runtime.drain.wait_for_app.value,
         watch: runtime.reload.watch.value,
         debounce: runtime.reload.debounce.value,
-        state_file: runtime.state_file.as_ref().map(|file| file.path.clone()),
+        state_file: state_file(document).map(Path::to_path_buf),
     }
 }
 

@@ -178,30 +178,13 @@ pub(super) fn warn_of_restart(
     out: &mut Diagnostics,
 ) {
     let block = &next.config.telemetry.metrics;
-    let written = block.value.as_ref();
-    let wanted = written
-        .and_then(|metrics| metrics.address.as_ref())
-        .map(|at| address(&at.value));
-    let changes = [
-        (
-            "address",
-            wanted.as_ref() != running.and_then(|metrics| metrics.address.as_ref()),
-        ),
-        (
-            "path",
-            written
-                .zip(running)
-                .is_some_and(|(new, old)| new.path.0.as_str() != &*old.path),
-        ),
-    ];
-    for (key, _) in changes.into_iter().filter(|(_, has_changed)| *has_changed) {
+    if let Some((new, old)) = block.value.as_ref().zip(running)
+        && new.path.0.as_str() != &*old.path
+    {
         out.push(
-            Diagnostic::warning(
-                "W0608",
-                format!("a change of `telemetry.metrics.{key}` needs a restart"),
-            )
-            .at(block.span, "metrics are still served as at the start")
-            .help("restart or replace the proxy to apply it"),
+            Diagnostic::warning("W0608", "a change of `telemetry.metrics.path` needs a restart")
+                .at(block.span, "metrics are still served at the path of the start")
+                .help("restart or replace the proxy to apply it"),
         );
     }
 }

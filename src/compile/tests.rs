@@ -417,12 +417,12 @@ fn some_keys_need_a_restart() {
 }
 
 #[test]
-fn a_reload_says_that_metrics_stay_where_they_are() {
+fn a_reload_says_that_metrics_keep_their_path() {
     let text = |keys: &str| format!("{QUICKSTART}telemetry: {{ metrics: {{ {keys} }} }}\n");
     let port = "address: ':9901'";
     for (before, after, warns) in [
-        ("", port, true),
-        (port, "", true),
+        ("", port, false),
+        (port, "", false),
         ("", "path: /m", true),
         (port, port, false),
     ] {

@@ -202,7 +202,7 @@ object! {
         record: Sp<DnsRecord> = "a";
         /// time between queries; auto: 3 s, or a shorter TTL; ttl: that of the answer, within 1 s … 5 m
         refresh: Sp<WordOr<Ttl, Duration>> = "auto" in (1, u32::MAX);
-        /// time for which the last endpoints are kept after a failure or an empty response
+        /// time for which the last endpoints are kept when the name no longer exists; while lookups fail, they always stay
         hold: Sp<Duration> = "30s";
     }
 }

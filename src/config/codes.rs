@@ -106,7 +106,7 @@ pub const CODES: &[(&str, &str)] = &[
     ("E0516", "an undo that needs a response which can be lost"),
     ("E0517", "a step that needs a response which may not exist yet"),
     ("E0518", "HTTP/3 on a listener that cannot have it"),
-    ("E0601", "a file that is named is not there"),
+    ("E0601", "a file that is named is missing or cannot be read"),
     ("E0602", "a certificate or key that cannot be used"),
     ("E0603", "an address that cannot be bound"),
     (

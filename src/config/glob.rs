@@ -23,7 +23,11 @@ pub fn matches(pattern: &Path, name: &OsStr) -> bool {
 #[must_use]
 pub fn files(pattern: &Path) -> Option<Vec<PathBuf>> {
     if !is_pattern(pattern) {
-        return pattern.exists().then(|| vec![pattern.to_path_buf()]);
+        // If that cannot be known, reading the file gives the reason.
+        return pattern
+            .try_exists()
+            .unwrap_or(true)
+            .then(|| vec![pattern.to_path_buf()]);
     }
     let mut found = Vec::new();
     for entry in std::fs::read_dir(pattern.with_file_name(".")).ok()? {

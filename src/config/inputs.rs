@@ -12,7 +12,7 @@ pub(crate) struct RecordedInputs {
     pub(crate) contents: FirstAnswers<Result<Vec<u8>, crate::Advice>>,
     /// Length and hash of the files that others have read for this configuration.
     pub(crate) noted: FirstAnswers<(usize, u64)>,
-    pub(crate) exists: FirstAnswers<bool>,
+    pub(crate) exists: FirstAnswers<Result<bool, crate::Advice>>,
     pub(crate) matches: FirstAnswers<Option<Vec<PathBuf>>>,
     pub(crate) canonical: FirstAnswers<PathBuf>,
 }

@@ -66,7 +66,7 @@ object! {
         /// disk space for routes with `buffer`
         buffer: Sp<super::content::BufferSpace> = "{}";
         /// file that keeps learned state over a restart: endpoints, breakers, leaders
-        state_file: Option<Sp<OutputPath>> = none;
+        state_file: Option<Sp<OutputPath>> = none as "$BELLWETHER_STATE_FILE";
     }
 }
 
@@ -94,9 +94,9 @@ object! {
     /// Graceful shutdown.
     Drain = "runtime.drain" {
         /// time in which the proxy is not ready but still accepts connections
-        min: Sp<Duration> = "15s" as "5s sidecar, 15s edge";
+        min: Sp<Duration> = "15s" as "5s sidecar, 15s edge; 2s for a stop outside Kubernetes and systemd";
         /// then the process exits; requests that are cut off are counted in the log (exit code 8)
-        max: Sp<Duration> = "60s" as "30s sidecar, 60s edge";
+        max: Sp<Duration> = "60s" as "30s sidecar, 60s edge; 6s for a stop in Docker without `min`";
         /// outbound listeners stay until the application has closed its connections
         wait_for_app: Sp<bool> = "false" as "true in profile sidecar";
     }

@@ -348,8 +348,14 @@ impl ConfigReader {
         }
     }
 
-    pub(crate) fn exists(&self, path: &Path) -> bool {
-        self.inputs.exists.get(path, Path::is_file)
+    /// True if there is such a file. The error says why that cannot be known.
+    pub(crate) fn exists(&self, path: &Path) -> Result<bool, Advice> {
+        use std::io::ErrorKind::{NotADirectory, NotFound};
+        self.inputs.exists.get(path, |path| match path.metadata() {
+            Ok(found) => Ok(found.is_file()),
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(false),
+            Err(error) => Err(in_words(&error, path)),
+        })
     }
 
     /// File in the same directory with a similar name.

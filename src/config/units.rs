@@ -1929,14 +1929,26 @@ impl Lower for FilePath {
     fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
         let written = text(node, &Self::ty(), cx)?;
         let (path, shown) = resolve(&written, node.span, cx)?;
-        if !cx.reader.exists(&path) {
-            let noun = match cx.field() {
-                "cert" => "certificate file",
-                "key" => "key file",
-                "ca" => "certificate file of the authority",
-                "crl" => "revocation list",
-                _ => "file",
-            };
+        let noun = match cx.field() {
+            "cert" => "certificate file",
+            "key" => "key file",
+            "ca" => "certificate file of the authority",
+            "crl" => "revocation list",
+            _ => "file",
+        };
+        let exists = match cx.reader.exists(&path) {
+            Ok(exists) => exists,
+            Err(why) => {
+                let diagnostic = Diagnostic::error("E0601", format!("the {noun} cannot be read"))
+                    .at(node.span, why)
+                    .help(
+                        "let the user of the proxy enter every folder on the way, also behind symbolic links",
+                    );
+                cx.out.push(diagnostic);
+                return Some(Self { written, path });
+            }
+        };
+        if !exists {
             let diagnostic = Diagnostic::error("E0601", format!("{noun} not found"))
                 .at(node.span, format!("no such file: {}", shown.display()))
                 .because(Cause::NoFile);

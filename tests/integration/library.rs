@@ -5,6 +5,7 @@ mod calls;
 
 use std::io::ErrorKind;
 use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
 use std::{env, fs};
 
 use bellwether::{Client, Proxy};
@@ -150,6 +151,47 @@ async fn a_client_follows_reloads_and_errors_name_their_cause() {
     );
     proxy.shutdown().await.unwrap();
     post(client).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn the_host_sees_readiness_metrics_and_status_without_an_admin_listener() {
+    let app = Upstream::named("app");
+    let inventory = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = start(&format!(
+        "listeners: {{ web: 127.0.0.1:0 }}\nroutes: [{{ cluster: app }}]\n\
+         clusters: {{ app: {{ discovery: {{ http: {{ url: 'http://{}/' }} }} }} }}\n",
+        inventory.local_addr().unwrap()
+    ))
+    .await;
+    let early = tokio::time::timeout(Duration::from_millis(100), proxy.ready());
+    early.await.expect_err("discovery has not answered");
+    let address = app.address();
+    let _inventory = Upstream::on(inventory, move |mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            peer.answer(&request, 200, "", format!("[\"{address}\"]").as_bytes())
+                .await?;
+        }
+        Ok(())
+    });
+    soon("readiness", proxy.ready()).await.unwrap();
+    let web = proxy.address("web").unwrap();
+    assert_eq!(get(web, "/").await.text(), "app");
+    assert!(proxy.metrics().await.unwrap().contains(&address.to_string()));
+    eventually_async("all is well", || async {
+        !proxy.status().await.unwrap().affects_users()
+    })
+    .await;
+
+    app.stopped().await;
+    eventually_async("the outage is reported", || async {
+        get(web, "/").await;
+        proxy.status().await.unwrap().affects_users()
+    })
+    .await;
+    let status = proxy.status().await.unwrap();
+    let json: serde_json::Value = serde_json::from_str(status.json()).unwrap();
+    assert_eq!(json["headline"], status.headline());
+    proxy.shutdown().await.unwrap();
 }
 
 #[tokio::test]

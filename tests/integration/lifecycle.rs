@@ -18,7 +18,7 @@ use crate::support::{eventually, eventually_async, soon};
 
 fn draining(upstream: &Upstream, min: &str, max: &str) -> String {
     to(&[upstream.address()])
-        + &format!("runtime:\n  worker_threads: 2\n  drain: {{ min: {min}, max: {max} }}\n")
+        + &format!("runtime:\n  overload: off\n  worker_threads: 2\n  drain: {{ min: {min}, max: {max} }}\n")
 }
 
 #[tokio::test]
@@ -359,7 +359,7 @@ async fn scenario_37_a_sidecar_ends_under_load_and_its_application_is_the_last_t
             "  - cluster: app\n",
             "  - cluster: app\n    listeners: [web, out]\n",
         )
-        + "runtime:\n  worker_threads: 2\n  drain: { min: 500ms, max: 60s, wait_for_app: true }\n";
+        + "runtime:\n  overload: off\n  worker_threads: 2\n  drain: { min: 500ms, max: 60s, wait_for_app: true }\n";
     let (leaving, staying) = tokio::join!(proxy(&config), proxy(&config));
     let (web, out) = (leaving.web(), leaving.listener("out"));
     let loads = [Load::get(web, 4), Load::post(web, 4), Load::h2(web, 4)];
@@ -562,7 +562,7 @@ async fn scenario_40_a_successor_knows_what_was_learned() {
          broken:\n    endpoints: [{}]\n  ordered:\n    endpoints: [{}]\n  flaky:\n    endpoints: [{}, {}]\n    \
          load_balancing: round_robin\n    outlier_detection: {{ rehearsals: false, base_ejection_time: 100s, max_ejection_time: 200s }}\n  \
          checked:\n    endpoints: [{}]\n    health_check: {{ path: /health, interval: 1s, timeout: 500ms, healthy_threshold: 100 }}\n  \
-         app:\n    endpoints: [{}, {}]\nruntime:\n  worker_threads: 2\n  drain: {{ min: 300ms, max: 20s }}\n",
+         app:\n    endpoints: [{}, {}]\nruntime:\n  overload: off\n  self_health: false\n  worker_threads: 2\n  drain: {{ min: 300ms, max: 20s }}\n",
         broken.address(),
         ordered.address(),
         good.address(),

@@ -110,6 +110,7 @@ mod status_incidents;
 mod streaming;
 mod strong;
 mod support;
+mod surroundings;
 mod tap;
 mod tcp;
 mod tls;

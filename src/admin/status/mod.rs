@@ -10,7 +10,7 @@ mod harm;
 mod members;
 pub(super) mod monitor;
 mod notices;
-mod overview;
+pub(super) mod overview;
 mod protections;
 mod routes;
 mod sources;

@@ -29,7 +29,7 @@ const EVENTS: usize = 40;
 const EVENTS_SEARCHED: u64 = 500;
 
 /// Overview of the proxy, or of the route or cluster with this name.
-pub(super) fn overview(context: &AdminContext, name: Option<&str>) -> Result<Arc<Value>, Problem> {
+pub(crate) fn overview(context: &AdminContext, name: Option<&str>) -> Result<Arc<Value>, Problem> {
     let (snapshot, mut state) = (context.cell.load(), context.kept.status.state.lock());
     if let (None, Some(known)) = (name, &state.overview) {
         return Ok(Arc::clone(known));

@@ -1,4 +1,4 @@
-//! Files that `run` creates or serves, examined by `check` without creating them.
+//! Files that `run` creates or serves, examined without creating them.
 //!
 //! `check` often runs on another machine or as another user than the proxy, so these are notices and not errors.
 
@@ -7,8 +7,31 @@ use std::path::Path;
 use bellwether_config::{Diagnostic, Diagnostics, Document};
 use rustix::fs::{Access, access};
 
-/// Adds a notice for each file that this user could not write on this machine, and each folder that it could not serve.
-pub(crate) fn outputs(document: &Document, out: &mut Diagnostics) {
+/// Adds a notice for each file or folder that this user could not use on this machine. **Blocks**.
+pub fn preflight(document: &Document, out: &mut Diagnostics) {
+    outputs(document, out);
+    served_folders(document, out);
+}
+
+fn served_folders(document: &Document, out: &mut Diagnostics) {
+    let config = &document.config;
+    for root in config
+        .routes
+        .iter()
+        .filter_map(|route| Some(&route.files.as_ref()?.root))
+    {
+        // The dot makes a file fail too.
+        if let Err(error) = access(root.path.join("."), Access::EXEC_OK) {
+            out.push(Diagnostic::notice("H0770", "no file would be found on this machine").at(root.span, format!("{}: {error}", root.path.display()))
+.help("name a folder that the user of the proxy may read; a relative path starts at the folder of this file"));
+        }
+    }
+}
+
+/// Adds a notice for each file that this user could not write on this machine.
+///
+/// A reload does only this part, because a served folder that hangs must not block it.
+pub(super) fn outputs(document: &Document, out: &mut Diagnostics) {
     const FATAL: &str = "the proxy would not start on this machine";
     let config = &document.config;
     let log = config.telemetry.access_log.value.as_ref().map(|log| &log.output);
@@ -24,17 +47,6 @@ pub(crate) fn outputs(document: &Document, out: &mut Diagnostics) {
                 .at(policy.buffer.span, obstacle)
                 .help("set `runtime.buffer.directory` to a folder that the user of the proxy may change"),
         );
-    }
-    for root in config
-        .routes
-        .iter()
-        .filter_map(|route| Some(&route.files.as_ref()?.root))
-    {
-        // The dot makes a file fail too.
-        if let Err(error) = access(root.path.join("."), Access::EXEC_OK) {
-            out.push(Diagnostic::notice("H0770", "no file would be found on this machine").at(root.span, format!("{}: {error}", root.path.display()))
-.help("name a folder that the user of the proxy may read; a relative path starts at the folder of this file"));
-        }
     }
     let files = [
         log.map(|log| (out.sources.directory(log.span).join(&log.value), log.span, FATAL)),
