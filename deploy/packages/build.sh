@@ -1,22 +1,23 @@
 #!/usr/bin/env bash
 # Makes the files of a release for this machine's architecture: a Debian package, an archive, the profile that the executable
 # was optimised with, and a checksum for each. deploy/pgo/build.sh builds the executable, with --profile or after a training.
-# --binary packs a finished executable instead, without a profile.
+# --binary packs a finished executable instead, without a profile. --site adds the manual as ci/site.sh builds it.
 # Needs dpkg-dev. The same executable and commit give the same bytes. MAINTAINER is the contact in the package (default: the last committer).
 set -euo pipefail
 umask 022
 
 usage() {
-    echo "usage: $0 [--profile FILE | --binary FILE] [--out FOLDER] [--revision NUMBER]" >&2
+    echo "usage: $0 [--profile FILE | --binary FILE] [--site FOLDER] [--out FOLDER] [--revision NUMBER]" >&2
     exit 2
 }
 
 top=$(realpath "$(dirname "$0")/../..")
-binary='' profile='' out=$top/target/packages revision=1
+binary='' profile='' site='' out=$top/target/packages revision=1
 while [ $# -ge 2 ]; do
     case $1 in
         --binary) binary=$(realpath -e "$2") ;;
         --profile) profile=$(realpath -e "$2") ;;
+        --site) site=$(realpath -e "$2") ;;
         --out) out=$(realpath -m "$2") ;;
         --revision) revision=$2 ;;
         *) usage ;;
@@ -56,7 +57,8 @@ install_files() {
     install -D -m 644 -t "$share/zsh/$2" deploy/completions/_bellwether
     # The folders keep their names, so that the links of the manual work.
     find README.md SECURITY.md docs config deploy/{grafana,prometheus,systemd} -type f \
-        -regex '.*\.\(md\|png\|svg\|yaml\|json\|service\|socket\)' -exec install -D -m 644 {} "$doc/{}" \;
+        -regex '.*\.\(md\|png\|svg\|yaml\|json\|service\|socket\|sysusers\)' -exec install -D -m 644 {} "$doc/{}" \;
+    [ -z "$site" ] || cp -r --no-preserve=mode "$site" "$doc/html"
 }
 
 build_archive() {
@@ -74,6 +76,7 @@ build_deb() {
     architecture=$(dpkg --print-architecture)
     install_files "$root/usr" vendor-completions
     install -D -m 644 -t "$root/lib/systemd/system" deploy/systemd/bellwether{.service,.socket,-capture.service}
+    install -D -m 644 deploy/systemd/bellwether.sysusers "$root/usr/lib/sysusers.d/bellwether.conf"
     install -D -m 644 -t "$root/etc/bellwether" deploy/packages/debian/bellwether.yaml
     install -D -m 755 -t "$root/DEBIAN" deploy/packages/debian/{postinst,prerm,postrm}
     echo /etc/bellwether/bellwether.yaml >"$root/DEBIAN/conffiles"

@@ -38,18 +38,17 @@ def load(name: str, root: Path, config: Json) -> None:
 
 
 def load_bellwether(binary: Path, name: str = BELLWETHER, gateway: Path | None = None) -> None:
-    """Runs the commands of the Dockerfile that follow the build. With `gateway`, the image has the controller too."""
-    lines = [line for line in (ROOT / "Dockerfile").read_text().splitlines() if not line.lstrip().startswith("#")]
-    text = "\n".join(lines).replace("\\\n", " ")
+    """Makes the image as the Dockerfile does after the build. With `gateway`, the image has the controller too."""
+    text = (ROOT / "Dockerfile").read_text()
 
     def rest_of(beginning: str) -> str:
         return re.findall(f"{beginning}(.*)", text)[0]
 
     with tempfile.TemporaryDirectory(dir="/var/lib") as temporary:
         root = Path(temporary, "image")
-        commands = rest_of("(?=mkdir -p /image)") + (" && " + rest_of("(?=install -s )") if gateway else "")
-        variables = {**os.environ, "binary": str(binary), "gateway": str(gateway)}
-        subprocess.run(["sh", "-c", commands.replace("/image", str(root))], env=variables, check=True)
+        subprocess.run([ROOT / "deploy/docker/files.sh", root, binary], check=True)
+        if gateway:
+            subprocess.run(["install", "-s", gateway, root / "bellwether-gateway"], check=True)
         config = {"User": rest_of("\nUSER "), "Entrypoint": json.loads(rest_of("\nENTRYPOINT ")), "Cmd": json.loads(rest_of("\nCMD "))}
         load(name, root, config)
 

@@ -1,0 +1,69 @@
+# A tag such as v1.2.3 makes a release. See docs/contributing/releases.md.
+name: release
+on:
+  push:
+    tags: ["v[0-9]*"]
+permissions:
+  contents: read
+jobs:
+  test:
+    uses: ./.github/workflows/ci.yml
+
+  site:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - run: deploy/release/check-tag.sh "$GITHUB_REF_NAME"
+      - run: ci/site.sh target/site
+      - uses: actions/upload-artifact@v4
+        with: { name: site, path: target/site, if-no-files-found: error }
+
+  build:
+    needs: site
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 180
+    container:
+      # Its C library is the oldest with which the executables run, and goes into the images.
+      image: rust:1.95-bookworm
+      # For buildah.
+      options: --privileged
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - run: deploy/release/install-tools.sh
+      - run: deploy/release/compile.sh target/executables
+      - run: deploy/packages/try.sh --binary target/executables/bellwether
+      - uses: actions/download-artifact@v4
+        with: { name: site, path: target/site }
+      - run: deploy/release/pack.sh target/executables target/site target/parts
+        env:
+          SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}
+      - uses: actions/upload-artifact@v4
+        with: { name: "parts-${{ matrix.runner }}", path: target/parts, if-no-files-found: error }
+
+  publish:
+    needs: [test, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      REGISTRY_HOST: ghcr.io
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with: { name: site, path: target/site }
+      - uses: actions/download-artifact@v4
+        with: { pattern: parts-*, path: target/parts, merge-multiple: true }
+      - run: buildah login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY_HOST" <<<"$GH_TOKEN"
+      - run: helm registry login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY_HOST" <<<"$GH_TOKEN"
+      - run: deploy/release/publish.sh target/parts target/site "$REGISTRY_HOST/$GITHUB_REPOSITORY_OWNER" target/downloads
+      - run: >-
+          gh release create "$GITHUB_REF_NAME" target/downloads/* --verify-tag --prerelease=${{ contains(github.ref_name, '-') }}
+          --notes "See the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
