@@ -91,6 +91,9 @@ _bellwether() {
             bellwether,wait)
                 cmd="bellwether__subcmd__wait"
                 ;;
+            bellwether__subcmd__capture,agent)
+                cmd="bellwether__subcmd__capture__subcmd__agent"
+                ;;
             bellwether__subcmd__capture,install)
                 cmd="bellwether__subcmd__capture__subcmd__install"
                 ;;
@@ -99,6 +102,9 @@ _bellwether() {
                 ;;
             bellwether__subcmd__capture,show)
                 cmd="bellwether__subcmd__capture__subcmd__show"
+                ;;
+            bellwether__subcmd__capture,wait)
+                cmd="bellwether__subcmd__capture__subcmd__wait"
                 ;;
             bellwether__subcmd__config,show)
                 cmd="bellwether__subcmd__config__subcmd__show"
@@ -166,12 +172,38 @@ _bellwether() {
             return 0
             ;;
         bellwether__subcmd__capture)
-            opts="-h --help install remove show"
+            opts="-h --help install remove show wait agent"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__capture__subcmd__agent)
+            opts="-h --netns-dir --conf-dir --bin-dir --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --netns-dir)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --conf-dir)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --bin-dir)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 *)
                     COMPREPLY=()
                     ;;
@@ -238,6 +270,24 @@ _bellwether() {
                 return 0
             fi
             case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__capture__subcmd__wait)
+            opts="-h --rules --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --rules)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 *)
                     COMPREPLY=()
                     ;;

@@ -187,10 +187,12 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -l admin-to
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand fleet" -s h -l help -d 'Print help (see more with \'--help\')'
-complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show" -s h -l help -d 'Print help'
-complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show" -f -a "install" -d 'Redirect new TCP connections of this whole network namespace; replaces earlier capture rules'
-complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show" -f -a "remove" -d 'Delete the capture rules, if there are any'
-complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show" -f -a "show" -d 'List the capture rules with their packet counts; exit code 1 if there are none'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show wait agent" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show wait agent" -f -a "install" -d 'Redirect new TCP connections of this whole network namespace; replaces earlier capture rules'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show wait agent" -f -a "remove" -d 'Delete the capture rules, if there are any'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show wait agent" -f -a "show" -d 'List the capture rules with their packet counts; exit code 1 if there are none'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show wait agent" -f -a "wait" -d 'In a pod, without privileges: wait until its node has installed the capture rules'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and not __fish_seen_subcommand_from install remove show wait agent" -f -a "agent" -d 'On a node: install the CNI plugin, and the capture rules of pods that wait for them'
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l inbound -d 'Redirect connections from other hosts to the listener on this port' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l outbound -d 'Redirect connections of local processes to the listener on this port' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -l except-user -d 'Users whose connections are not captured; the proxy must run as one of them [default: 64102]' -r
@@ -201,6 +203,12 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fis
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from install" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from remove" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from show" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from wait" -l rules -d 'The rules to ask for, as the options of `install` in one argument' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from wait" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from agent" -l netns-dir -d 'Folder in which the container runtime mounts the network namespaces of pods' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from agent" -l conf-dir -d 'Add the plugin to the CNI configuration in this folder, until the agent stops' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from agent" -l bin-dir -d 'Folder with the node\'s CNI plugins, at the same path as on the node' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand capture; and __fish_seen_subcommand_from agent" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand schema" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand reload" -l admin-token-file -d 'File with the token of `admin.auth`; `$BELLWETHER_ADMIN_TOKEN` holds the token itself' -r -F

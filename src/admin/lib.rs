@@ -172,9 +172,14 @@ fn replication_routes() -> Router<Arc<AdminContext>> {
 /// Router for `telemetry.metrics.address`: probes and metrics without control, for all clients that reach the address.
 /// Host names are not checked, because scrapers use various names of this machine, and there is nothing to change.
 pub fn public_router(context: &Arc<AdminContext>) -> Router {
-    finish(probes::routes(&context.metrics_path), context).layer(
-        tower_http::catch_panic::CatchPanicLayer::custom(problem::panicked),
+    let learning = middleware::from_fn_with_state(Arc::clone(context), probes::learn_source);
+    finish(
+        probes::routes(&context.metrics_path).route_layer(learning),
+        context,
     )
+    .layer(tower_http::catch_panic::CatchPanicLayer::custom(
+        problem::panicked,
+    ))
 }
 
 fn finish(router: Router<Arc<AdminContext>>, context: &Arc<AdminContext>) -> Router {

@@ -1,9 +1,11 @@
 //! Probes and metrics: `/livez`, `/readyz`, `/startupz` and the scrape, under the paths that are usual for them.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{RawQuery, State};
+use axum::extract::{RawQuery, Request, State};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -12,8 +14,39 @@ use serde::Serialize;
 use super::context::AdminContext;
 use super::paths::{self, LIVEZ, READYZ, STARTUPZ};
 use super::problem;
+use super::security::AdminToken;
 use bellwether_message::compression::{BodyEncoder, ContentCoding};
 use bellwether_message::fail;
+use bellwether_net::PeerInfo;
+
+/// What the kubelet sends with its probes of a sidecar.
+static PROBE_KEY: LazyLock<Option<AdminToken>> =
+    LazyLock::new(|| AdminToken::new(&std::env::var("BELLWETHER_PROBE_KEY").ok()?));
+/// Less than the kubelet waits for a probe.
+const LEARNING_TIME: Duration = Duration::from_millis(500);
+
+/// Tells a mesh the address of the kubelet, which neither the pod nor its Node object need name.
+pub(super) async fn learn_source(
+    State(context): State<Arc<AdminContext>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if let Some(key) = &*PROBE_KEY
+        && let Some(sent) = request.headers().get("x-bellwether-probe-key")
+        && key.is(sent.as_bytes())
+        && let Some(client) = request
+            .extensions()
+            .get::<PeerInfo>()
+            .and_then(|peer| peer.peer.ip())
+    {
+        let snapshot = context.cell.load();
+        if let Some(mesh) = snapshot.listeners.iter().find_map(|listener| listener.mesh()) {
+            // The question goes on, so a later probe finds its answer.
+            _ = tokio::time::timeout(LEARNING_TIME, mesh.learn_probe_source(client.ip())).await;
+        }
+    }
+    next.run(request).await
+}
 
 /// Routes of the probes and the metrics.
 pub(super) fn routes(metrics_path: &str) -> Router<Arc<AdminContext>> {

@@ -49,7 +49,7 @@ impl AdminToken {
 
     /// True if this is the secret. The time does not depend on the position of the first difference, so it reveals only
     /// the length of the secret.
-    fn is(&self, given: &[u8]) -> bool {
+    pub(super) fn is(&self, given: &[u8]) -> bool {
         if self.0.is_empty() || self.0.len() != given.len() {
             return false;
         }

@@ -92,6 +92,9 @@ enum Job {
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
+    if capture::plugin::is_called() {
+        return capture::plugin::run();
+    }
     // Not a part of `Cli`, because the manual page is generated from that and must not change with each commit.
     let matches = Cli::command()
         .long_version(bellwether_version::LONG)

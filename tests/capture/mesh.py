@@ -233,6 +233,39 @@ def only_the_probes_of_the_node_pass_a_strict_sidecar(node: Pod, server: Pod) ->
 
 
 @scenario
+def the_key_of_the_kubelet_shows_another_address_of_the_node(node: Pod, server: Pod) -> None:
+    def passes_after(client: Pod, key: str) -> bool:
+        client.run("curl", "-s", "--noproxy", "*", "-H", f"x-bellwether-probe-key: {key}", f"http://{server.v4}:9901/readyz")
+        return not client.is_reset((server.v4, WEB), b"GET /healthz HTTP/1.1\r\nhost: a\r\n\r\n")
+
+    mesh, other = Mesh(), neighbour(node, "other", 3)
+    mesh.api.pod("other", other.v4, None)
+    os.environ.update(BELLWETHER_PROBES=f"http:{WEB}:/healthz", BELLWETHER_PROBE_KEY="right")
+    serve(server)
+    mesh.join(server, "orders", "strict", more="telemetry: { metrics: { address: ':9901' } }")
+    server.capture("install --inbound 15006 --outbound 15001 --except-port 9901")
+    assert not passes_after(node, "wrong")
+    eventually(lambda: passes_after(node, "right"))
+    assert not passes_after(other, "right")
+    assert [node.get((server.v4, WEB), path)[0] for path in ("/healthz", "/")] == [200, 403]
+
+
+@scenario
+def a_pod_is_found_by_its_second_address(client: Pod, server: Pod) -> None:
+    mesh = Mesh()
+    for number in range(300):
+        mesh.api.pod(f"other-{number}", "10.0.0.1", None)
+    os.environ.update(BELLWETHER_NODE_IP="192.0.2.9", BELLWETHER_PROBES="")
+    server.serve((server.v6, WEB), app)
+    mesh.join(server, "orders", "strict")
+    mesh.api.objects["pods"]["server"]["status"]["podIPs"] = [{"ip": server.v4}, {"ip": server.v6}]
+    mesh.join(client, "web")
+    client.configure(more=mesh.file(client, "permissive").replace("networks: [", "networks: ['2001:db8::/64', "))
+    client.run(BINARY, "reload")
+    assert call(client, server.v6)[0] == server.v6
+
+
+@scenario
 def a_probe_that_asks_the_sidecar_has_its_port_tested(node: Pod, server: Pod) -> None:
     mesh = Mesh()
     mesh.api.pod("server", server.v4, "orders", startupProbe={"httpGet": {"port": 9901, "path": f"/readyz?port={DB}"}})

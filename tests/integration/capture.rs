@@ -74,6 +74,8 @@ mod mesh {
         the_services_of_a_pod_say_which_of_its_ports_are_http,
         a_port_that_takes_both_http_and_tls_keeps_its_own_tls,
         the_headers_of_an_ingress_controller_reach_the_application_unchanged,
+        the_key_of_the_kubelet_shows_another_address_of_the_node,
+        a_pod_is_found_by_its_second_address,
         a_probe_that_asks_the_sidecar_has_its_port_tested,
         a_client_whose_pod_is_gone_loses_its_connection,
         an_excepted_port_stays_plain_and_a_drain_sends_callers_away,
@@ -92,6 +94,17 @@ mod callers {
         a_backslash_passes_unless_it_could_evade_a_rule,
         a_liveness_probe_leaves_the_sidecar_ready,
         a_service_without_pods_is_an_outage_only_while_it_is_called,
+    }
+}
+
+mod cni {
+    use super::run;
+
+    scenarios! {
+        a_pod_waits_until_the_agent_has_captured_it,
+        the_agent_serves_only_the_user_of_the_proxy,
+        the_plugin_needs_nothing_of_its_node_and_fails_no_pod,
+        the_list_names_the_plugin_only_while_it_can_run,
     }
 }
 

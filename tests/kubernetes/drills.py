@@ -3,10 +3,12 @@
 
 import argparse
 import sys
+from pathlib import Path
 
-from drills_lab import MeshLab
+from drills_lab import CHART_FOLDER, MeshLab
 from drills_leaders import postgres_leader, redis_leader
 from drills_manifests import manifests
+from drills_nodes import cni, node_restart, own_dns, probe_source, spread
 from drills_operations import api_requests, api_server_away, chart_values, controllers_away, issuer, new_root, upgrade
 from drills_pods import admission, goal, identity, lifecycle, unprotected
 from drills_routes import bad_file, bad_policy, canary, file_routes, gateway, peers, refused_routes, service_policy
@@ -33,6 +35,11 @@ LONG = [
     postgres_leader,
     shared_epoch,
     switchover,
+    own_dns,
+    probe_source,
+    cni,
+    node_restart,
+    spread,
     controllers_away,
     upgrade,
     chart_values,
@@ -48,6 +55,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"parts:\n{summary}", formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--away", type=float, default=300, metavar="SECONDS", help="how long all controllers are away (300)")
     parser.add_argument("--patience", type=float, default=180, metavar="SECONDS", help="how long a claim may take to come true (180)")
+    parser.add_argument("--old", type=Path, nargs=2, metavar=("EXECUTABLES", "SOURCE"), help="folders of a release to install, and to upgrade from")
     parser.add_argument(
         "parts",
         nargs="*",
@@ -57,7 +65,14 @@ def main() -> int:
     )
     options = parser.parse_args()
     named = [part for part in QUICK + LONG if {"all", part.__name__} & set(options.parts)]
-    return MeshLab(options, Workloads()).run(goal, *(named if options.parts else QUICK))
+    parts = named if options.parts else QUICK
+    if options.old:
+        options.old = executables, source = [folder.resolve() for folder in options.old]
+        for needed in [executables / "bellwether", executables / "bellwether-gateway", source / CHART_FOLDER]:
+            if not needed.exists():
+                parser.error(f"--old: {needed} does not exist")
+        parts = [upgrade, *(part for part in parts if part is not upgrade)]
+    return MeshLab(options, Workloads()).run(goal, *parts)
 
 
 if __name__ == "__main__":

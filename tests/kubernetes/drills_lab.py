@@ -17,12 +17,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import images
 from control_plane import Json, attempt, run, until
 from gateway_lab import SYSTEM, Lab, Reply, manifest, name_of, request
 from shop import KEPT_LOGS, LABEL, PROGRAMS, Load, Workloads, container, is_ready, keep_logs, process, statuses, template
 
 RELEASE = "bellwether"
-CHART = f"{RELEASE} deploy/helm/bellwether-gateway -n {SYSTEM}"
+CHART_FOLDER = "deploy/helm/bellwether-gateway"
+CHART = f"{RELEASE} {CHART_FOLDER} -n {SYSTEM}"
 INSTALL = f"helm install {CHART} --create-namespace --set mesh.enabled=true"
 ECHO = f"{PROGRAMS}/conda/bin/python3 /shared/echo.py"
 UNMESHED = {"bellwether/mesh": "false"}
@@ -124,6 +126,8 @@ class MeshLab(Lab):
         super().__init__(Path(shutil.which("bellwether-gateway") or sys.exit("start the node with --controller")))
         self.options = options
         self.shop = shop
+        #: The one that is installed.
+        self.chart = CHART_FOLDER
         #: Is closed after each part.
         self.undo = contextlib.ExitStack()
         threading.Thread(target=keep_logs, daemon=True).start()
@@ -150,13 +154,22 @@ class MeshLab(Lab):
         except Exception:  # noqa: BLE001 -- the other parts must run, whatever has ended this one
             self.check(claim, False, traceback.format_exc() + attempt("kubectl get pods --all-namespaces")[1])
 
+    def install_mesh(self) -> None:
+        image = ""
+        if old := getattr(self.options, "old", None):
+            executables, source = old
+            images.load_bellwether(executables / "bellwether", f"{images.GATEWAY}-old", executables / "bellwether-gateway")
+            image = f" --set image={images.GATEWAY}-old"
+            self.chart = str(source / CHART_FOLDER)
+        run(INSTALL.replace(CHART_FOLDER, self.chart) + image)
+
     def need_gateway_api(self) -> None:
         if not self.exists("GatewayClass", "bellwether"):
             self.create_definitions("standard")
             until("Helm to see them", lambda: self.upgrade() or self.exists("GatewayClass", "bellwether"))
 
     def upgrade(self, options: str = "") -> None:
-        run(f"helm upgrade {CHART} --reuse-values --wait {options}")
+        run(f"helm upgrade {RELEASE} {self.chart} -n {SYSTEM} --reuse-values --wait {options}")
         until("the end of former controllers", lambda: len(self.items("Pod", SYSTEM)) == 2)
 
     def equal(self, claim: str, seen: object, expected: object) -> None:

@@ -13,9 +13,9 @@ from cryptography.exceptions import InvalidSignature
 
 import gateway_lab
 import images
-from authority import Authority
+from authority import Authority, spiffe_id
 from control_plane import run, start, until
-from drills_lab import CHART, RELEASE, RESET, MeshLab, Running, outcome, pod, service
+from drills_lab import CHART, CHART_FOLDER, RELEASE, RESET, MeshLab, Running, outcome, pod, policy, reference, service
 from drills_routes import BILLING, REFUNDS, at_orders, file_with, open_gateway
 from drills_stores import redis
 from gateway_lab import SYSTEM, manifest, name_of
@@ -140,21 +140,35 @@ def controllers_away(lab: MeshLab) -> None:
 
 
 def upgrade(lab: MeshLab) -> None:
-    """`helm upgrade` to another image, and a restart of all pods"""
+    """`helm upgrade` to another image, or from the release of --old, and a restart of all pods"""
 
     def sidecar_images() -> set[str]:
         return {each["image"] for running in shop_pods(lab) for each in running.item["spec"]["initContainers"]}
 
     image = images.GATEWAY + "-next"
     run(f"ctr -n k8s.io images tag {images.GATEWAY} {image}")
+    lab.add(policy("shop/billing", reference("billing"), route={"allow": {"peers": [spiffe_id("shop", "web")]}}))
+
+    def check_policy(when: str) -> None:
+        lab.becomes(f"a policy holds {when}", lambda: [lab.app(name).seen_as("billing") for name in ["web", "orders"]], ["shop/web", "403"])
+
     with under_load(lab):
+        check_policy("before")
+        lab.chart = CHART_FOLDER
+        run(f"kubectl apply --server-side --force-conflicts -f {CHART_FOLDER}/crds")
         old = list(map(name_of, lab.items("Pod", SYSTEM) + lab.pods("shop/edge")))
         lab.upgrade(f"--set image={image}")
         lab.soon("controllers and Gateways are replaced", lambda: not any(lab.exists("Pod", name) for name in old))
         lab.check("running sidecars stay", image not in sidecar_images())
+        check_policy("at these")
+        lab.add(service("shop/newer", "newer"))
+        [newer] = lab.start(pod("shop/newer"))
+        lab.equal("a new sidecar calls them", newer.seen_as("orders"), "shop/default")
+        lab.becomes("they learn of it, and call it", lambda: lab.app("web").seen_as("newer"), "shop/web")
         run("kubectl -n shop rollout restart deployment " + " ".join(APPS))
         lab.shop.settle(*APPS)
         lab.equal("restarted pods have the new one", sidecar_images(), {image})
+        check_policy("afterwards")
 
 
 def api_server_away(lab: MeshLab) -> None:

@@ -7,7 +7,7 @@ import subprocess
 import shop
 from authority import spiffe_id
 from control_plane import Json, has_feature_gates, run, until
-from drills_lab import INSTALL, RELEASE, RESET, UNMESHED, MeshLab, pod, policy, reference, service
+from drills_lab import RELEASE, RESET, UNMESHED, MeshLab, pod, policy, reference, service
 from gateway_lab import SYSTEM, manifest
 from shop import LABEL, SERVICES, container, readable_ports, statuses
 
@@ -39,7 +39,7 @@ def goal(lab: MeshLab) -> None:
 
     with lab.shop.load("web", "once://orders") as load, lab.shop.load("billing", "once://orders"):
         lab.soon("control: and calls can be read on the network", lambda: readable_ports(0.5))
-        run(INSTALL)
+        lab.install_mesh()
         run("kubectl label namespace shop bellwether/mesh=true")
         run("kubectl -n shop rollout restart deployment,statefulset,daemonset")
         lab.shop.settle(*APPS)

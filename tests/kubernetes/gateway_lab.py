@@ -41,7 +41,7 @@ APIS = {"Deployment": "apps/v1", "EndpointSlice": "discovery.k8s.io/v1", "Lease"
         "BellwetherPolicy": "gateway.bellwether.dev/v1alpha1", "ClusterRole": "rbac.authorization.k8s.io/v1",
         "PodDisruptionBudget": "policy/v1", "ResourceQuota": "v1", "LimitRange": "v1",
         **dict.fromkeys(["Ingress", "IngressClass"], "networking.k8s.io/v1"),
-        **dict.fromkeys(["Namespace", "Service", "Secret", "ConfigMap", "ServiceAccount", "Pod", "Event"], "v1")}
+        **dict.fromkeys(["Namespace", "Service", "Secret", "ConfigMap", "ServiceAccount", "Pod", "Event", "Node"], "v1")}
 
 
 def manifest(kind: str, name: str, **fields: Any) -> Json:

@@ -221,6 +221,24 @@ class Trial(Shop):
         self.check_call("a pod without a sidecar may not", "legacy", f"get://{orders}/healthz", "^failed")
         self.check_call("control: a meshed pod may, by the pod's address", "web", f"get://{orders}/healthz")
 
+    def second_addresses(self) -> None:
+        """A call to the second address of a pod, and probes from a second address of the node."""
+        self.configure("strict")
+        self.deploy("orders", "web")
+        first = self.pod("orders")["status"]["podIP"]
+        server = template("orders", container("app", "exec python3 /shared/echo.py serve"), True, terminationGracePeriodSeconds=1)
+        apply(resource("v1", "Pod", "both", spec=server["spec"]) | {"metadata": {"name": "both", "labels": LABEL | {"app": "both"}}})
+        until("a server for both families", lambda: is_ready(self.pod("both")))
+        second = self.pod("both")["status"]["podIPs"][1]["ip"]
+        seen = until("its answer", lambda: re.findall("backend.*", self.execute("web", "app", f"wget -qO- http://[{second}]:8080/")), 30)
+        self.check("a call to a pod's second address has mutual TLS", "ns/shop/sa/web" in seen[0], seen)
+        run("kubectl delete pod both")
+
+        run("ip address replace 192.0.2.77/24 dev eth0")
+        run(f"ip route replace {run(f'ip route show {first}').strip()} src 192.0.2.77")
+        self.check("probes pass from another address of the node", until("a probe", lambda: get(f"{first}:8080", "/healthz")[0] == 200, 30))
+        self.check("but no other path", get(f"{first}:8080")[0] == 403)
+
     def exceptions(self) -> None:
         """An excepted port stays open in plain text."""
         self.configure("strict")
@@ -493,6 +511,7 @@ PARTS = [
     "admission",
     "adoption",
     "probes",
+    "second_addresses",
     "exceptions",
     "authorization",
     "failures",

@@ -24,15 +24,19 @@ from control_plane import GATES, HOST, ROOT, SERVER, ControlPlane, Json, attempt
 NAME, ZONE = "node1", "east"
 HOST6 = "2001:db8::1"
 PODS, PODS6 = "10.244.0.0/24", "fd00:244::/64"
+SECOND = "node2"
+#: Each node has its own.
+CNI_CONF, CNI_BIN = Path("/var/lib/cni/net.d"), Path("/var/lib/cni/bin")
 #: The kubelet insists on these settings of the whole machine, so it gets copies.
 KERNEL = {"vm/overcommit_memory": 1, "vm/panic_on_oom": 0, "kernel/panic": 10, "kernel/panic_on_oops": 1,
           "kernel/keys/root_maxkeys": 1000000, "kernel/keys/root_maxbytes": 25000000}
 
 
-def prepare_namespaces() -> None:
+def prepare_namespaces(name: str, *empty_folders: str) -> None:
     run("mount --make-rprivate /")
-    run(f"hostname {NAME}")
-    for folder in ["/run", "/var/lib", "/var/log"]:
+    run(f"hostname {name}")
+    # The chart's defaults must not reach the CNI files of this machine.
+    for folder in [*empty_folders, *filter(os.path.isdir, ["/etc/cni", "/opt/cni"])]:
         run(f"mount -t tmpfs tmpfs {folder}")
     run("umount -l /sys")
     run("mount -t sysfs sysfs /sys")
@@ -44,6 +48,9 @@ def prepare_namespaces() -> None:
     run("mount --make-rshared /")
     for setting, value in [("ipv4/ip_forward", 1), ("ipv6/conf/all/forwarding", 1), ("ipv6/conf/default/accept_dad", 0)]:
         Path("/proc/sys/net", setting).write_text(str(value))
+
+
+def prepare_network() -> None:
     run("ip -batch -", f"""link set lo up
         link add eth0 up type veth peer name nowhere
         link set nowhere up
@@ -59,7 +66,8 @@ def write_credentials(folder: Path) -> None:
     run(f"""openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName={names}
         -addext basicConstraints=critical,CA:FALSE -keyout api.key -out api.crt""")
     # Only a node may ask for the certificates of its pods.
-    for file, user, group in [("kubeconfig", "admin", "system:masters"), ("kubelet.conf", f"system:node:{NAME}", "system:nodes")]:
+    nodes = [(f"{name}.conf", f"system:node:{name}", "system:nodes") for name in [NAME, SECOND]]
+    for file, user, group in [("kubeconfig", "admin", "system:masters"), *nodes]:
         token = secrets.token_hex()
         with open("tokens.csv", "a") as tokens:
             tokens.write(f"{token},{user},{user},{group}\n")
@@ -75,14 +83,20 @@ def write(file: str, content: Json) -> None:
     Path(file).write_text(json.dumps(content, indent=1))
 
 
-def write_settings(folder: Path, installed: Path) -> None:
-    Path("cni").mkdir()
+def install_cni(installed: Path, *subnets: str) -> None:
+    CNI_CONF.mkdir(parents=True)
+    CNI_BIN.mkdir()
+    for plugin in installed.glob("debian/usr/lib/cni/*"):
+        (CNI_BIN / plugin.name).symlink_to(plugin)
     addresses = {
         "type": "host-local",
-        "ranges": [[{"subnet": PODS}], [{"subnet": PODS6}]],
+        "ranges": [[{"subnet": subnet}] for subnet in subnets],
         "routes": [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}],
     }
-    write("cni/10.conflist", {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": addresses}]})
+    write(f"{CNI_CONF}/10.conflist", {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": addresses}]})
+
+
+def write_settings(folder: Path) -> None:
     Path("containerd.toml").write_text(f"""version = 2
 [plugins."io.containerd.internal.v1.opt"]
 path = "/var/lib/opt"
@@ -91,7 +105,7 @@ sandbox_image = "{images.PAUSE}"
 disable_cgroup = true
 disable_apparmor = true
 restrict_oom_score_adj = true
-cni = {{ bin_dir = "{installed}/debian/usr/lib/cni", conf_dir = "{folder}/cni" }}
+cni = {{ bin_dir = "{CNI_BIN}", conf_dir = "{CNI_CONF}" }}
 """)
     write("audit.yaml", {"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["ResponseStarted", "ResponseComplete"],
                          "rules": [{"level": "Metadata", "userGroups": ["system:serviceaccounts"]}]})
@@ -114,10 +128,23 @@ cni = {{ bin_dir = "{installed}/debian/usr/lib/cni", conf_dir = "{folder}/cni" }
 """)
 
 
+def start_kubelet(name: str, addresses: str, zone: str, options: str = "") -> None:
+    """With kube-proxy."""
+    suffix = "" if name == NAME else f"-{name}"
+    # KubeletInUserNamespace adds no API: it lets the kubelet run without the rights of the whole machine.
+    gates = "KubeletInUserNamespace=true" + (f",{GATES}" if has_feature_gates() else "")
+    start(f"kubelet{suffix}", f"""kubelet --config kubelet.yaml --kubeconfig {name}.conf --node-ip {addresses}
+        --node-labels topology.kubernetes.io/zone={zone} --feature-gates {gates} {options}""")
+    start(f"kube-proxy{suffix}", """kube-proxy --kubeconfig kubeconfig --cluster-cidr 10.244.0.0/16,fd00:244::/48 --oom-score-adj 0
+        --conntrack-max-per-core 0 --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0""")
+
+
 def start_node(folder: Path, installed: Path, binary: Path) -> None:
-    prepare_namespaces()
+    prepare_namespaces(NAME, "/run", "/var/lib", "/var/log")
+    prepare_network()
     write_credentials(folder)
-    write_settings(folder, installed)
+    write_settings(folder)
+    install_cni(installed, PODS, PODS6)
     start("etcd", "etcd --data-dir /var/lib/etcd")
     start("containerd", "containerd -c containerd.toml")
     api = ControlPlane()
@@ -127,12 +154,7 @@ def start_node(folder: Path, installed: Path, binary: Path) -> None:
         --max-endpoints-per-slice 2 --controllers deployment,replicaset,statefulset,daemonset,job,cronjob,endpoint,endpointslice,resourcequota
         --controllers serviceaccount,root-ca-cert-publisher,garbagecollector,namespace,validatingadmissionpolicy-status-controller""")
     start("scheduler", "kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0")
-    # KubeletInUserNamespace adds no API: it lets the kubelet run without the rights of the whole machine.
-    gates = "KubeletInUserNamespace=true" + (f",{GATES}" if has_feature_gates() else "")
-    start("kubelet", f"""kubelet --config kubelet.yaml --kubeconfig kubelet.conf --node-ip {HOST},{HOST6}
-        --node-labels topology.kubernetes.io/zone={ZONE} --feature-gates {gates}""")
-    start("kube-proxy", f"""kube-proxy --kubeconfig kubeconfig --cluster-cidr {PODS},{PODS6} --oom-score-adj 0
-        --conntrack-max-per-core 0 --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0""")
+    start_kubelet(NAME, f"{HOST},{HOST6}", ZONE)
     start("coredns", "coredns")
     images.load_stand_ins(installed)
     images.load_bellwether(binary)

@@ -25,6 +25,19 @@ mesh:
   resources:
     requests: { cpu: 50m, memory: 32Mi }
     limits: { memory: 256Mi }
+  # Nodes install the capture rules, so that meshed pods pass the Pod Security level `restricted`. See docs/cni.md.
+  cni:
+    enabled: false
+    # Of the agents. It needs the level `privileged`, and the `imagePullSecrets`.
+    namespace: kube-system
+    # With false, no file of a node is changed, and each new pod waits for the agent.
+    chained: true
+    # Folders of the nodes. GKE, k3s and MicroK8s have others.
+    confDir: /etc/cni/net.d
+    binDir: /opt/cni/bin
+    netnsDir: /var/run/netns
+    resources:
+      requests: { cpu: 10m, memory: 32Mi }
   trustDomain: cluster.local
   # A Secret in this namespace with the authority that signs, which you or cert-manager keep. Empty means that the controller makes one.
   issuer: ""

@@ -25,6 +25,9 @@ spec:
 
     - name: account
       expression: object.spec.?serviceAccountName.orValue('default')
+    # Shows the sidecar which address is the kubelet's. A policy has no random numbers, and the pod has no UID yet.
+    - name: probeKey
+      expression: dyn(object.metadata).?ownerReferences[?0].uid.orValue('')
     # What the kubelet will ask without a certificate: probes and hooks. One that names a `host` goes elsewhere.
     - name: probes
       expression: >-
@@ -81,6 +84,7 @@ spec:
               args: ['run', '--config', '/etc/bellwether/bellwether.yaml'],
               env: [
                 Object.spec.initContainers.env{name: 'BELLWETHER_WORKLOAD', value: request.namespace + '/' + variables.account},
+                Object.spec.initContainers.env{name: 'BELLWETHER_PROBE_KEY', value: variables.probeKey},
                 Object.spec.initContainers.env{name: 'BELLWETHER_PROBES', value: variables.probes}
               ] + [
                 ['BELLWETHER_POD', 'metadata.name'],
@@ -90,12 +94,14 @@ spec:
                 name: e[0], valueFrom: Object.spec.initContainers.env.valueFrom{fieldRef: {'fieldPath': e[1]}}}),
               ports: [Object.spec.initContainers.ports{name: 'proxy-metrics', containerPort: 9901}],
               startupProbe: Object.spec.initContainers.startupProbe{
-                httpGet: Object.spec.initContainers.startupProbe.httpGet{path: '/startupz', port: 9901},
+                httpGet: Object.spec.initContainers.startupProbe.httpGet{path: '/startupz', port: 9901, httpHeaders: [
+                  Object.spec.initContainers.startupProbe.httpGet.httpHeaders{name: 'x-bellwether-probe-key', value: variables.probeKey}]},
                 periodSeconds: 1,
                 failureThreshold: 60
               },
               readinessProbe: Object.spec.initContainers.readinessProbe{
-                httpGet: Object.spec.initContainers.readinessProbe.httpGet{path: '/readyz', port: 9901},
+                httpGet: Object.spec.initContainers.readinessProbe.httpGet{path: '/readyz', port: 9901, httpHeaders: [
+                  Object.spec.initContainers.readinessProbe.httpGet.httpHeaders{name: 'x-bellwether-probe-key', value: variables.probeKey}]},
                 periodSeconds: 2,
                 timeoutSeconds: 5
               },

@@ -198,6 +198,39 @@ impl Pod {
         Ok(found.min_by_key(Self::is_terminating))
     }
 
+    /// As [`Self::at`], but also by a second address. For that all pods are read, unless the pod `last` (`NAME.NAMESPACE`) has it.
+    pub async fn at_any(
+        api: &KubernetesApi,
+        address: IpAddr,
+        last: Option<&str>,
+    ) -> Result<Option<Self>, String> {
+        let has_it = |pod: &Self| pod.addresses().contains(&address);
+        let finding = async {
+            let requests = ApiRequests::new(api, true).await?;
+            let mut found = match last.and_then(|last| last.rsplit_once('.')) {
+                Some((name, namespace)) => Self::read(&requests, namespace, name).await.ok().filter(has_it),
+                None => None,
+            };
+            let mut next = String::new();
+            while found.as_ref().is_none_or(Self::is_terminating) {
+                let target = format!("/api/v1/pods?limit=250&continue={next}");
+                let page: ObjectList<Self> = requests.read(Resource::Pods, &target).await?;
+                found = page
+                    .items
+                    .into_iter()
+                    .filter(has_it)
+                    .chain(found)
+                    .min_by_key(Self::is_terminating);
+                next = encoded(&page.metadata.next_page);
+                if next.is_empty() {
+                    break;
+                }
+            }
+            Ok(found)
+        };
+        finding.await.map_err(WatchFailure::into_text)
+    }
+
     /// The pod with this name in the namespace of `api`.
     pub async fn named(api: &KubernetesApi, name: &str) -> Result<Self, String> {
         let reading = async {

@@ -1,12 +1,14 @@
 //! Facts that the kernel has about a redirected connection.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::time::Duration;
 
 use rustix::net::netlink::SOCK_DIAG;
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 
 use super::netlink::{self, ACK, field};
+use super::rules::TO_SIDECAR;
 use crate::Io;
 
 /// Address that the client connected to, before it was redirected to `local`; none if it was not redirected.
@@ -80,6 +82,29 @@ pub fn is_local(address: SocketAddr) -> bool {
         socket.local_addr()
     };
     address.ip().is_loopback() || source().is_ok_and(|source| source.ip() == address.ip())
+}
+
+/// True if the pod with the address `own` has capture rules with this inbound port. Reading them needs a privilege, so this calls
+/// the pod as its proxy would: only the rules can lead that call to loopback. It blocks, and must run as the proxy's user.
+///
+/// # Errors
+/// The port is in use.
+pub fn is_redirected_to(own: IpAddr, port: u16) -> io::Result<bool> {
+    let loopback: IpAddr = match own {
+        IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+    };
+    let listener = TcpListener::bind((loopback, port))?;
+    listener.set_nonblocking(true)?;
+    let called = SocketAddr::new(own, port);
+    let caller = Socket::new(Domain::for_address(called), Type::STREAM, None)?;
+    caller.set_priority(TO_SIDECAR)?;
+    // Leaves nothing on the port that the proxy is about to bind.
+    caller.set_linger(Some(Duration::ZERO))?;
+    Ok(caller
+        .connect_timeout(&called.into(), Duration::from_secs(1))
+        .is_ok()
+        && listener.accept().is_ok_and(|(_, from)| !from.ip().is_loopback()))
 }
 
 fn padded(address: IpAddr) -> [u8; 16] {

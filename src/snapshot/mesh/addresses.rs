@@ -59,7 +59,7 @@ impl From<KnownPod> for PodAnswer {
     }
 }
 
-type Found = Result<Option<Pod>, String>;
+pub(super) type Found = Result<Option<Pod>, String>;
 
 /// The question to the API server.
 pub(super) async fn search(api: KubernetesApi, address: IpAddr) -> Found {
@@ -102,10 +102,22 @@ impl PodAddresses {
 
     /// Name of the pod that last had this address. Asks in the background if there has been no answer.
     pub fn name(&self, api: &KubernetesApi, address: IpAddr) -> Option<Arc<str>> {
+        self.name_by(address, search(api.clone(), address))
+    }
+
+    pub(super) fn last_name(&self, address: IpAddr) -> Option<Arc<str>> {
+        self.entry(address).borrow().answer.as_ref()?.0.name.clone()
+    }
+
+    pub(super) fn name_by(
+        &self,
+        address: IpAddr,
+        question: impl Future<Output = Found> + Send + 'static,
+    ) -> Option<Arc<str>> {
         let entry = self.entry(address);
         let known = entry.borrow().answer.as_ref().map(|(pod, _)| pod.name.clone());
         if known.is_none() {
-            self.ask_if_due(&entry, address, search(api.clone(), address));
+            self.ask_if_due(&entry, address, question);
         }
         known.flatten()
     }

@@ -187,13 +187,54 @@ impl Mesh {
         if !directory.borrow().is_listed() {
             return None;
         }
-        let found = addresses
-            .find(address, addresses::search(self.api.clone(), address))
-            .await;
+        let found = addresses.find(address, self.search(address)).await;
         found.or_else(|| {
             let own = own_pod.borrow().pod.as_ref()?.addresses();
             (!neighbours::may_be_pod(address, &own, &self.networks)).then(outside)
         })
+    }
+
+    /// The question to the API server. It selects pods only by their first address, which has the family of the node's first.
+    fn search(&self, address: IpAddr) -> impl Future<Output = addresses::Found> + Send + use<> {
+        let address = address.to_canonical();
+        let own = self
+            .state
+            .own_pod
+            .borrow()
+            .pod
+            .as_ref()
+            .map(Pod::addresses)
+            .unwrap_or_default();
+        let first = own
+            .first()
+            .copied()
+            .or_else(|| self.state.probes.load().sources.first().copied());
+        let may_be_second = first.is_some_and(|first| first.is_ipv4() != address.is_ipv4())
+            && self.has_in_networks(address)
+            && neighbours::may_be_pod(address, &own, &self.networks);
+        let api = self.api.clone();
+        let state = Arc::clone(&self.state);
+        async move {
+            if !may_be_second {
+                return addresses::search(api, address).await;
+            }
+            let last = state.addresses.last_name(address);
+            Box::pin(Pod::at_any(&api, address, last.as_deref())).await
+        }
+    }
+
+    /// Lets probes come from an address that has sent the kubelet's key. Pods may be able to read that key, so theirs do not count.
+    pub async fn learn_probe_source(&self, address: IpAddr) {
+        let address = address.to_canonical();
+        let is_known = self.state.probes.load().is_source(address);
+        if !is_known
+            && Box::pin(self.pod_at(address))
+                .await
+                .is_some_and(|found| found.name.is_none())
+        {
+            tracing::info!(%address, "the kubelet's probes come from another address of the node");
+            self.state.probes.rcu(|probes| probes.with_learned(address));
+        }
     }
 
     /// `NAME.NAMESPACE` of the pod that has this address, if that is known by now.
@@ -205,7 +246,7 @@ impl Mesh {
             .told()
             .map(|told| told.pod_at(address.to_canonical()));
         told.map_or_else(
-            || self.state.addresses.name(&self.api, address),
+            || self.state.addresses.name_by(address, self.search(address)),
             |pod| Some(pod?.name.into()),
         )
     }

@@ -11,10 +11,12 @@ use http::{Method, Uri};
 pub struct KubeletProbes {
     /// Addresses of the node.
     pub sources: Vec<IpAddr>,
+    /// One more, from which the kubelet has last been seen.
+    learned: Option<IpAddr>,
     probes: Vec<(u16, Probe)>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum Probe {
     /// With path and query.
     Http(String),
@@ -45,7 +47,28 @@ impl KubeletProbes {
                 None => wrong.push(word),
             }
         }
-        (Self { sources, probes }, wrong)
+        (
+            Self {
+                sources,
+                learned: None,
+                probes,
+            },
+            wrong,
+        )
+    }
+
+    /// True if probes may come from this address.
+    pub(super) fn is_source(&self, client: IpAddr) -> bool {
+        let client = client.to_canonical();
+        self.sources.contains(&client) || self.learned == Some(client)
+    }
+
+    pub(super) fn with_learned(&self, source: IpAddr) -> Self {
+        Self {
+            sources: self.sources.clone(),
+            learned: Some(source),
+            probes: self.probes.clone(),
+        }
     }
 
     fn on(&self, port: u16) -> impl Iterator<Item = &Probe> {
@@ -56,10 +79,7 @@ impl KubeletProbes {
     /// The probes that a connection from `client` to `port` may be.
     pub fn of_connection(&self, client: IpAddr, port: u16) -> ProbedPort {
         let mut kinds = ProbedPort::default();
-        for probe in self
-            .on(port)
-            .filter(|_| self.sources.contains(&client.to_canonical()))
-        {
+        for probe in self.on(port).filter(|_| self.is_source(client)) {
             match probe {
                 Probe::Http(_) | Probe::Grpc => kinds.by_request = true,
                 Probe::Https => kinds.by_tls = true,

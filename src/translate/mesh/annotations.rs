@@ -14,6 +14,8 @@ pub(super) const MODE: &str = "bellwether/mode";
 pub(super) const PLAIN_TEXT: &str = "bellwether/plain-text";
 /// On an injected pod, with the version of the controller.
 pub const INJECTED: &str = "bellwether/injected";
+/// On a pod that its node captures, with the options of `capture install`. The CNI plugin sees nothing of a pod but its annotations.
+pub(super) const CAPTURE_RULES: &str = "bellwether/capture-rules";
 pub(super) const EXCEPT_PORTS: &str = "bellwether/except-ports";
 pub(super) const EXCEPT_OUTBOUND_PORTS: &str = "bellwether/except-outbound-ports";
 pub(super) const EXCEPT_NETWORKS: &str = "bellwether/except-networks";
@@ -27,7 +29,13 @@ const INHERITED: [&str; 6] = [
     "bellwether/memory-request",
     "bellwether/memory-limit",
 ];
-pub(super) const OF_PODS: [&str; 4] = [EXCEPT_PORTS, EXCEPT_OUTBOUND_PORTS, EXCEPT_NETWORKS, INJECTED];
+pub(super) const OF_PODS: [&str; 5] = [
+    EXCEPT_PORTS,
+    EXCEPT_OUTBOUND_PORTS,
+    EXCEPT_NETWORKS,
+    INJECTED,
+    CAPTURE_RULES,
+];
 
 /// The label of an object; none if it has none.
 pub(super) fn label(object: &Value) -> Result<Option<bool>, String> {
@@ -78,7 +86,7 @@ pub(super) fn check_of_namespace(key: &str, value: &str) -> Result<(), String> {
 pub(super) fn check(key: &str, value: &str) -> Result<(), String> {
     let is_port = |text: &str| !text.starts_with(['0', '+']) && text.parse::<u16>().is_ok();
     let (is_valid, expected) = match key {
-        INJECTED => return Ok(()),
+        INJECTED | CAPTURE_RULES => return Ok(()),
         LABEL => return Err(format!("{LABEL} is a label, not an annotation")),
         MODE => (matches!(value, "permissive" | "strict"), "permissive or strict"),
         PLAIN_TEXT => (
@@ -106,7 +114,7 @@ fn unknown(key: &str) -> String {
     let known = INHERITED
         .into_iter()
         .chain(OF_PODS)
-        .filter(|known| *known != INJECTED);
+        .filter(|known| ![INJECTED, CAPTURE_RULES].contains(known));
     let known: Vec<&str> = known.map(|known| known.trim_start_matches(PREFIX)).collect();
     match nearest(key.trim_start_matches(PREFIX), known.iter().copied()) {
         Some(meant) => format!("the annotation {key} is unknown; did you mean {PREFIX}{meant}?"),

@@ -1,6 +1,6 @@
 //! The patch for a pod, and what the webhooks refuse.
 
-use bellwether_translate::mesh::{Identity, Injector, check_namespace, check_pod, check_workload};
+use bellwether_translate::mesh::{Identity, Injector, PodFacts, check_namespace, check_pod, check_workload};
 use bellwether_translate::workload::PodSettings;
 use serde_json::{Value, json};
 
@@ -24,12 +24,17 @@ fn inject_with(pod: &Value, of_namespace: &str, limits: &str, identity: Identity
     let resources = yaml("{ requests: { cpu: 50m, memory: 32Mi }, limits: { memory: 256Mi } }");
     let (files, _) = sidecar_files::round(&mut sidecar_files::translator(), of_namespace, None);
     let limits = [yaml(&format!("{{ {limits} }}"))];
+    let operations = Injector::new(settings, &resources, identity)?.patch(pod, "shop", &files, &limits)?;
+    Ok(apply(pod, &operations))
+}
+
+fn apply(pod: &Value, operations: &[Value]) -> Value {
     let mut patched = pod.clone();
-    for operation in Injector::new(settings, &resources, identity)?.patch(pod, "shop", &files, &limits)? {
+    for operation in operations {
         let path = operation["path"].as_str().expect("a path").split('/').skip(1);
         *path.fold(&mut patched, |place, key| &mut place[key]) = operation["value"].clone();
     }
-    Ok(patched)
+    patched
 }
 
 fn inject(pod: &Value) -> Result<Value, String> {
@@ -91,6 +96,38 @@ fn a_pod_that_comes_again_keeps_the_changes_of_others() {
     assert_eq!(copy["metadata"]["labels"]["bellwether/mesh"], "true");
     assert!(copy["metadata"]["annotations"]["bellwether/injected"].is_string());
     assert_eq!(variable(&copy, "BELLWETHER_PROBES"), "grpc:9000");
+}
+
+#[test]
+fn with_cni_the_plugin_and_an_unprivileged_container_get_the_same_rules() {
+    let mut injector =
+        Injector::new(PodSettings::default(), &json!({}), Identity::default()).expect("an injector");
+    injector.enable_cni();
+    let (files, _) = sidecar_files::round(&mut sidecar_files::translator(), "", None);
+    let inject = |pod: &Value, key: &str| {
+        let mut facts = PodFacts::default();
+        facts.probe_key = Some(key.to_owned());
+        apply(
+            pod,
+            &injector
+                .patch_with(pod, "shop", &files, &[], &facts)
+                .expect("a patch"),
+        )
+    };
+    let annotations =
+        "annotations: { bellwether/except-networks: '10.0.0.1, fd00::/8', bellwether/capture-rules: stale }";
+    let meshed = inject(&pod(annotations, "", ""), "first");
+    let rules = "--inbound 15006 --outbound 15001 --except-user 64102 --except-port 9901 \
+        --except-network 10.0.0.1 --except-network fd00::/8";
+    let capture = &meshed["spec"]["initContainers"][0];
+    assert_eq!(
+        meshed["metadata"]["annotations"]["bellwether/capture-rules"],
+        rules
+    );
+    assert_eq!(capture["env"][1]["value"], rules);
+    assert_eq!(capture["securityContext"]["capabilities"], yaml("drop: [ALL]"));
+    assert_eq!(variable(&meshed, "BELLWETHER_PROBE_KEY"), "first");
+    assert_eq!(inject(&meshed, "second"), meshed);
 }
 
 #[test]

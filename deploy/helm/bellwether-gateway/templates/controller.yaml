@@ -79,6 +79,9 @@ spec:
             {{- end }}
             {{- if $mesh.enabled }}
             - --mesh
+            {{- if ($mesh.cni).enabled }}
+            - --cni
+            {{- end }}
             {{- range $flag, $value := dict "sidecar-image" $mesh.image "trust-domain" $mesh.trustDomain "mesh-issuer" $mesh.issuer }}
             {{- if $value }}
             - {{ print "--" $flag "=" $value | quote }}

@@ -5,16 +5,17 @@
 mod policy;
 mod trust;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_translate::mesh::{self, Additions, Identity, Injector, SidecarFiles};
+use bellwether_translate::mesh::{self, Additions, Identity, Injector, PodFacts, SidecarFiles};
 use bellwether_translate::workload::PodSettings;
 use bellwether_translate::{Kind, Name, Object};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Body as _, Incoming};
-use k8s_openapi::api::core::v1::{LimitRange, ServiceAccount};
+use k8s_openapi::api::core::v1::{LimitRange, Service, ServiceAccount};
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
 use kube::core::{ApiResource, DynamicObject};
 use kube::runtime::watcher::Config;
@@ -49,6 +50,9 @@ pub(super) struct Options {
     #[arg(long, value_name = "JSON", value_parser = parse_json, requires = "mesh")]
     #[arg(default_value = r#"{"requests":{"cpu":"50m","memory":"32Mi"},"limits":{"memory":"256Mi"}}"#)]
     sidecar_resources: Value,
+    /// Leave the capture rules to `bellwether capture agent` on the nodes, so that pods need no privilege
+    #[arg(long, requires = "mesh")]
+    cni: bool,
     /// Take identities from the SPIFFE agent in this volume, written as in a pod but without `name`
     #[arg(long, value_name = "JSON", value_parser = parse_json, requires = "mesh")]
     spiffe_volume: Option<Value>,
@@ -80,8 +84,12 @@ impl Options {
             secret: None,
             ..pods.clone()
         };
-        Injector::new(settings, &self.sidecar_resources, self.identity()?)
-            .map_err(|error| format!("--sidecar-resources: {error}"))
+        let mut injector = Injector::new(settings, &self.sidecar_resources, self.identity()?)
+            .map_err(|error| format!("--sidecar-resources: {error}"))?;
+        if self.cni {
+            injector.enable_cni();
+        }
+        Ok(injector)
     }
 }
 
@@ -89,6 +97,8 @@ pub(super) struct Admission {
     client: kube::Client,
     rounds: mpsc::Sender<Change>,
     injector: Injector,
+    /// That of the controller, and its port.
+    service: (Name, u16),
     /// The entries of each LimitRange.
     limits: latest::Receiver<Mirror<Vec<Value>>>,
     /// These two bound the memory and the time that callers can take.
@@ -121,6 +131,7 @@ impl Admission {
             client: client.clone(),
             rounds: rounds.clone(),
             injector: options.admission.injector(pods)?,
+            service: (Name::new(client.default_namespace(), &options.name), options.port),
             limits,
             large_reviews: Semaphore::new(PARALLEL_LARGE_REVIEWS),
             compilations: Semaphore::new(1),
@@ -143,7 +154,7 @@ impl Admission {
         };
         let request = read(body).await.map_err(|text| (StatusCode::BAD_REQUEST, text))?;
         let decision = match head.uri.path().trim_start_matches(PATH) {
-            "inject" => self.inject(&request, files),
+            "inject" => self.inject(&request, files).await,
             "check" => self.check(&request, false, files).await,
             "check-in-labelled-namespace" => self.check(&request, true, files).await,
             _ => return Err((StatusCode::NOT_FOUND, "there is no such webhook".to_owned())),
@@ -153,7 +164,7 @@ impl Admission {
             .map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
     }
 
-    fn inject(
+    async fn inject(
         &self,
         request: &AdmissionRequest<DynamicObject>,
         files: &SidecarFiles,
@@ -163,12 +174,34 @@ impl Admission {
             .filter(|(name, _)| *name.namespace == *namespace)
             .flat_map(|(_, entries)| entries.clone())
             .collect();
+        let pod = json!(request.object);
+        let mut facts = PodFacts::default();
+        // The API server draws it at random for each review.
+        facts.probe_key = Some(request.uid.clone());
+        if matches!(pod["spec"]["dnsPolicy"].as_str(), Some("Default" | "None")) {
+            let address = self.service_address().await;
+            facts.controller = Some(address.ok_or("with this dnsPolicy a pod needs the cluster IP of the controller's Service, which cannot be read now")?);
+        }
         let operations = self
             .injector
-            .patch(&json!(request.object), namespace, files, &limits)?;
+            .patch_with(&pod, namespace, files, &limits, &facts)?;
         let what = "cannot write the patch";
         let patch = serde_json::from_value(operations.into()).context(what)?;
         AdmissionResponse::from(request).with_patch(patch).context(what)
+    }
+
+    /// For a pod whose name servers may not know the Service.
+    async fn service_address(&self) -> Option<SocketAddr> {
+        let (name, port) = &self.service;
+        let path = api::path(&ApiResource::erase::<Service>(&()), name);
+        let service = timeout(PATIENCE, api::get(&self.client, &path))
+            .await
+            .ok()?
+            .ok()??;
+        Some(SocketAddr::new(
+            service["spec"]["clusterIP"].as_str()?.parse().ok()?,
+            *port,
+        ))
     }
 
     async fn check(
@@ -181,7 +214,9 @@ impl Admission {
         let object = json!(request.object);
         let old = json!(request.old_object);
         let warnings = match request.kind.kind.as_str() {
-            "Namespace" => mesh::check_namespace(&object, &old, self.client.default_namespace())?,
+            "Namespace" => self
+                .injector
+                .check_namespace(&object, &old, self.client.default_namespace())?,
             "Pod" => mesh::check_pod(&object, &old, is_labelled)?,
             "ConfigMap" if is_labelled || files.is_meshed(namespace) => {
                 let _place = self.compilations.acquire().await;

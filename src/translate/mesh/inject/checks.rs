@@ -5,8 +5,8 @@
 use serde_json::Value;
 
 use super::{
-    ADMIN_PORT, CAPTURE, INBOUND_PORT, OUTBOUND_PORT, SIDECAR, TOKEN_VOLUME, USER, VOLUME, containers,
-    has_sidecar, is_injected, items, named,
+    ADMIN_PORT, CAPTURE, Capture, INBOUND_PORT, OUTBOUND_PORT, SIDECAR, TOKEN_VOLUME, USER, VOLUME,
+    containers, has_sidecar, is_injected, items, named,
 };
 use crate::mesh::annotations::{self, LABEL, MODE, PLAIN_TEXT};
 use crate::mesh::file::CONFIG_MAP;
@@ -201,6 +201,15 @@ fn warnings(pod: &Value, membership: &Membership) -> Vec<String> {
 /// # Errors
 /// Why it is refused.
 pub fn check_namespace(namespace: &Value, old: &Value, controller: &str) -> Result<Vec<String>, String> {
+    check_namespace_for(Capture::InPod, namespace, old, controller)
+}
+
+pub(super) fn check_namespace_for(
+    capture: Capture,
+    namespace: &Value,
+    old: &Value,
+    controller: &str,
+) -> Result<Vec<String>, String> {
     new_annotations(namespace, old)
         .try_for_each(|(key, value)| annotations::check_of_namespace(key, value))?;
     if annotations::check_labels(old).is_ok() {
@@ -222,9 +231,10 @@ pub fn check_namespace(namespace: &Value, old: &Value, controller: &str) -> Resu
             );
         }
         let level = metadata["labels"]["pod-security.kubernetes.io/enforce"].as_str();
-        if let Some(level) = level.filter(|level| *level != "privileged") {
+        if let Some(level) = level.filter(|level| *level != "privileged" && capture == Capture::InPod) {
             warnings.push(format!(
-                "the Pod Security level {level} will refuse meshed pods, whose capture needs NET_ADMIN; they need privileged"
+                "the Pod Security level {level} will refuse meshed pods, whose capture needs NET_ADMIN; they need privileged, \
+                 or mesh.cni.enabled in the chart"
             ));
         }
     }

@@ -6,12 +6,16 @@
 pub(super) mod checks;
 mod resources;
 
+use std::net::SocketAddr;
+
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use self::checks::Membership;
 use self::resources::Resources;
-use super::annotations::{EXCEPT_NETWORKS, EXCEPT_OUTBOUND_PORTS, EXCEPT_PORTS, INJECTED, LABEL};
+use super::annotations::{
+    self, CAPTURE_RULES, EXCEPT_NETWORKS, EXCEPT_OUTBOUND_PORTS, EXCEPT_PORTS, INJECTED, LABEL,
+};
 use super::{Identity, Pod, SidecarFiles};
 use crate::patch::merge;
 use crate::translation::ROOT_FILE;
@@ -29,7 +33,25 @@ const VOLUME: &str = "bellwether-mesh";
 const FOLDER: &str = "/var/run/bellwether-mesh";
 const TOKEN_VOLUME: &str = "bellwether-mesh-token";
 
+const WAIT: [&str; 2] = ["capture", "wait"];
 const PROBES: [&str; 3] = ["startupProbe", "readinessProbe", "livenessProbe"];
+
+/// Who installs the capture rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Capture {
+    InPod,
+    ByNode,
+}
+
+/// What the controller has found out for one new pod.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct PodFacts {
+    /// A random word. The kubelet sends it with its probes of the sidecar, which thus learns the kubelet's address.
+    pub probe_key: Option<String>,
+    /// Replaces the name of the controller's Service.
+    pub controller: Option<SocketAddr>,
+}
 
 /// What all sidecars have in common.
 #[derive(Debug)]
@@ -37,6 +59,7 @@ pub struct Injector {
     settings: PodSettings,
     resources: Resources,
     identity: Identity,
+    capture: Capture,
 }
 
 impl Injector {
@@ -49,7 +72,26 @@ impl Injector {
             settings,
             resources: Resources::read(resources)?,
             identity,
+            capture: Capture::InPod,
         })
+    }
+
+    /// Leaves the capture rules of new pods to their nodes.
+    pub const fn enable_cni(&mut self) {
+        self.capture = Capture::ByNode;
+    }
+
+    /// As [`checks::check_namespace`], for the pods of this injector.
+    ///
+    /// # Errors
+    /// Why it is refused.
+    pub fn check_namespace(
+        &self,
+        namespace: &Value,
+        old: &Value,
+        controller: &str,
+    ) -> Result<Vec<String>, String> {
+        checks::check_namespace_for(self.capture, namespace, old, controller)
     }
 
     /// The operations of a JSON patch for a new pod that has the label, or whose namespace has it. `limits` are the entries of
@@ -64,6 +106,21 @@ impl Injector {
         files: &SidecarFiles,
         limits: &[Value],
     ) -> Result<Vec<Value>, String> {
+        self.patch_with(pod, namespace, files, limits, &PodFacts::default())
+    }
+
+    /// As [`Self::patch`].
+    ///
+    /// # Errors
+    /// Why the pod is refused.
+    pub fn patch_with(
+        &self,
+        pod: &Value,
+        namespace: &str,
+        files: &SidecarFiles,
+        limits: &[Value],
+        facts: &PodFacts,
+    ) -> Result<Vec<Value>, String> {
         if checks::membership(pod, true)? != Membership::Member {
             return Ok(Vec::new());
         }
@@ -75,7 +132,7 @@ impl Injector {
                 own.or_else(|| files.annotation(namespace, key))
             };
             let resources = self.resources.of(pod, annotation, limits)?;
-            self.add_containers(&mut meshed["spec"], &resources);
+            self.add_containers(&mut meshed["spec"], &resources, facts);
         }
         if pod["metadata"]["annotations"].get(INJECTED).is_none() || !is_injected(pod) {
             merge(
@@ -85,7 +142,8 @@ impl Injector {
         }
         merge(&mut meshed["metadata"], &json!({ "labels": { LABEL: "true" } }));
         containers_mut(&mut meshed).for_each(ask_sidecar_for_ports);
-        let env = self.environment(&meshed, namespace)?;
+        describe_rules(&mut meshed);
+        let env = self.environment(&meshed, namespace, facts)?;
         merge(
             &mut meshed["spec"],
             &json!({ "initContainers": [{ "name": SIDECAR, "env": env }] }),
@@ -103,8 +161,12 @@ impl Injector {
     }
 
     /// They come before the pod's own init containers, which may already use the network.
-    fn add_containers(&self, spec: &mut Value, resources: &Value) {
-        let mut containers = vec![capture(), sidecar()];
+    fn add_containers(&self, spec: &mut Value, resources: &Value, facts: &PodFacts) {
+        let capture = match self.capture {
+            Capture::InPod => capture(),
+            Capture::ByNode => wait_for_capture(),
+        };
+        let mut containers = vec![capture, sidecar(facts.probe_key.as_deref())];
         // Capture ends before the sidecar starts, so the same resources count only once.
         let common = json!({
             "image": self.settings.image,
@@ -130,16 +192,20 @@ impl Injector {
         self.identity.mount(spec, "initContainers");
     }
 
-    fn environment(&self, pod: &Value, namespace: &str) -> Result<Value, String> {
+    fn environment(&self, pod: &Value, namespace: &str, facts: &PodFacts) -> Result<Value, String> {
         let mut pod = pod.clone();
         containers_mut(&mut pod).for_each(forget_probes_of_other_hosts);
         let pod = Pod::deserialize(pod).map_err(|error| format!("the pod cannot be read: {error}"))?;
         // The kubelet would fill in `$(NAME)`. The API server stores an empty value as none.
         let probes = Some(pod.probes().replace('$', "$$")).filter(|probes| !probes.is_empty());
+        let controller = facts.controller.map_or_else(
+            || self.settings.controller_address.clone(),
+            |address| address.to_string(),
+        );
         Ok(json!([
             { "name": "BELLWETHER_WORKLOAD", "value": format!("{namespace}/{}", pod.account()) },
             { "name": "BELLWETHER_PROBES", "value": probes },
-            { "name": "BELLWETHER_MESH_CONTROLLER", "value": self.settings.controller_address },
+            { "name": "BELLWETHER_MESH_CONTROLLER", "value": controller },
             { "name": "BELLWETHER_MESH_AUTHORITY", "value": self.settings.controller_authority },
         ]))
     }
@@ -166,10 +232,47 @@ fn capture() -> Value {
     })
 }
 
-fn sidecar() -> Value {
+fn wait_for_capture() -> Value {
+    json!({
+        "name": CAPTURE,
+        "args": WAIT,
+        "env": [field("BELLWETHER_POD_IP", "status.podIPs")],
+        "securityContext": as_proxy(),
+    })
+}
+
+/// Gives the same rules to the plugin and to the container that waits for them.
+fn describe_rules(pod: &mut Value) {
+    if named(&pod["spec"]["initContainers"], CAPTURE).is_none_or(|capture| capture["args"] != json!(WAIT)) {
+        return;
+    }
+    let mut rules = format!(
+        "--inbound {INBOUND_PORT} --outbound {OUTBOUND_PORT} --except-user {USER} --except-port {METRICS_PORT}"
+    );
+    for (option, key) in [
+        ("--except-port", EXCEPT_PORTS),
+        ("--except-outbound-port", EXCEPT_OUTBOUND_PORTS),
+        ("--except-network", EXCEPT_NETWORKS),
+    ] {
+        let listed = pod["metadata"]["annotations"][key].as_str().unwrap_or_default();
+        rules.extend(annotations::list(listed).flat_map(|item| [" ", option, " ", item]));
+    }
+    let container =
+        json!({ "name": CAPTURE, "env": [{ "name": "BELLWETHER_CAPTURE_RULES", "value": rules }] });
+    merge(
+        pod,
+        &json!({ "metadata": { "annotations": { CAPTURE_RULES: rules } }, "spec": { "initContainers": [container] } }),
+    );
+}
+
+fn as_proxy() -> Value {
+    json!({ "runAsNonRoot": true, "runAsUser": USER, "runAsGroup": USER, "seccompProfile": { "type": "RuntimeDefault" } })
+}
+
+fn sidecar(probe_key: Option<&str>) -> Value {
     let get = |path: &str| json!({ "path": path, "port": METRICS_PORT });
     let file = format!("{FOLDER}/{ROOT_FILE}");
-    json!({
+    let mut sidecar = json!({
         "name": SIDECAR,
         "restartPolicy": "Always",
         "args": ["run", "--config", file],
@@ -186,14 +289,19 @@ fn sidecar() -> Value {
         "readinessProbe": { "httpGet": get("/readyz"), "periodSeconds": 2, "timeoutSeconds": 5 },
         "livenessProbe": { "httpGet": get("/livez"), "timeoutSeconds": 5 },
         "lifecycle": { "preStop": { "exec": { "command": ["/bellwether", "drain"] } } },
-        "securityContext": {
-            "runAsNonRoot": true,
-            "runAsUser": USER,
-            "runAsGroup": USER,
-            "seccompProfile": { "type": "RuntimeDefault" },
-        },
+        "securityContext": as_proxy(),
         "volumeMounts": [{ "name": VOLUME, "mountPath": FOLDER }, workload::token_mount(TOKEN_VOLUME)],
-    })
+    });
+    if let Some(key) = probe_key {
+        let probe =
+            json!({ "httpGet": { "httpHeaders": [{ "name": "x-bellwether-probe-key", "value": key }] } });
+        let env = json!([{ "name": "BELLWETHER_PROBE_KEY", "value": key }]);
+        merge(
+            &mut sidecar,
+            &json!({ "env": env, "startupProbe": probe, "readinessProbe": probe }),
+        );
+    }
+    sidecar
 }
 
 fn field(name: &str, path: &str) -> Value {

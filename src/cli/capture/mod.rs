@@ -1,12 +1,22 @@
 //! `bellwether capture`: nftables rules that redirect the TCP connections of a network namespace to the proxy.
 
+mod agent;
+mod chain;
+mod executable;
+pub(crate) mod plugin;
+mod wait;
+
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsFd as _;
+use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgGroup, Args, FromArgMatches as _, Subcommand};
 use ipnet::IpNet;
 use rustix::io::Errno;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::check::{complain, print};
 use bellwether_net::capture::{self, CaptureRules, InstalledRule};
@@ -32,6 +42,10 @@ enum CaptureAction {
     Remove,
     /// List the capture rules with their packet counts; exit code 1 if there are none
     Show,
+    /// In a pod, without privileges: wait until its node has installed the capture rules
+    Wait(wait::WaitArgs),
+    /// On a node: install the CNI plugin, and the capture rules of pods that wait for them
+    Agent(agent::AgentArgs),
 }
 
 #[derive(Debug, Args)]
@@ -70,22 +84,85 @@ pub fn run(args: &CaptureArgs) -> ExitCode {
     let (verb, done) = match &args.action {
         CaptureAction::Install(args) => match args.rules().and_then(refuse_host) {
             Ok(rules) => ("install", capture::install(&rules).and_then(|()| show())),
-            Err(problem) => {
-                complain(&format!("error: {problem}\n"));
-                return ExitCode::from(2);
-            }
+            Err(problem) => return exit_code(Err(problem)),
         },
         CaptureAction::Remove => ("remove", capture::remove().map(|()| print(NO_RULES))),
         CaptureAction::Show => ("read", show()),
+        CaptureAction::Wait(args) => return exit_code(wait::run(args)),
+        CaptureAction::Agent(args) => return exit_code(agent::run(args)),
     };
     done.unwrap_or_else(|error| {
-        let help = match Errno::from_io_error(&error) {
-            Some(Errno::PERM | Errno::ACCESS) => "run this as root with the capability NET_ADMIN",
-            _ => "this needs Linux 5.2 or later with the modules nf_tables, nft_chain_nat, nft_redir, nft_ct, nft_fib_inet and nft_reject_inet",
-        };
-        complain(&format!("error: cannot {verb} the capture rules: {error}\nhelp: {help}\n"));
+        complain(&format!("error: {}\n", kernel_error(verb, &error)));
         ExitCode::from(4)
     })
+}
+
+fn exit_code(done: Result<(), String>) -> ExitCode {
+    let Err(problem) = done else {
+        return ExitCode::SUCCESS;
+    };
+    complain(&format!("error: {problem}\n"));
+    ExitCode::from(2)
+}
+
+fn kernel_error(verb: &str, error: &io::Error) -> String {
+    let help = match Errno::from_io_error(error) {
+        Some(Errno::PERM | Errno::ACCESS) => "run this as root with the capability NET_ADMIN",
+        _ => {
+            "this needs Linux 5.2 or later with the modules nf_tables, nft_chain_nat, nft_redir, nft_ct, nft_fib_inet and nft_reject_inet"
+        }
+    };
+    format!("cannot {verb} the capture rules: {error}\nhelp: {help}")
+}
+
+/// Reads the options of `install` from the text with which a pod asks its node for rules.
+fn pod_rules(words: &str) -> Result<CaptureRules, String> {
+    let command = InstallArgs::augment_args(clap::Command::new("install").no_binary_name(true));
+    let args = command
+        .try_get_matches_from(words.split_whitespace())
+        .and_then(|matches| InstallArgs::from_arg_matches(&matches))
+        .map_err(|error| format!("the rules {words:?} are invalid\n{error}"))?;
+    match args.host_network {
+        true => Err("the rules of a pod cannot have --host-network".to_owned()),
+        false => args.rules(),
+    }
+}
+
+/// Moves this thread into a network namespace.
+fn enter(namespace: &Path) -> io::Result<()> {
+    let namespace = std::fs::File::open(namespace)?;
+    Ok(move_into_link_name_space(
+        namespace.as_fd(),
+        Some(LinkNameSpaceType::Network),
+    )?)
+}
+
+/// None if the process is told to stop first. As process 1 of a container it would ignore the signal otherwise.
+fn until_stopped<T>(work: impl Future<Output = T>) -> Result<Option<T>, String> {
+    let runtime = bellwether_app::runtime().map_err(|error| format!("cannot start threads: {error}"))?;
+    runtime.block_on(async {
+        let mut terminate =
+            signal(SignalKind::terminate()).map_err(|error| format!("cannot receive signals: {error}"))?;
+        Ok(tokio::select! {
+            done = work => Some(done),
+            _ = terminate.recv() => None,
+            _ = tokio::signal::ctrl_c() => None,
+        })
+    })
+}
+
+/// Prints a problem when it begins, changes or ends, and not at every attempt.
+#[derive(Default)]
+struct ProblemLog(Option<String>);
+
+impl ProblemLog {
+    fn note(&mut self, outcome: Result<(), String>) {
+        let problem = outcome.err();
+        if problem != self.0 {
+            complain(&format!("{}\n", problem.as_deref().unwrap_or("that is solved")));
+            self.0 = problem;
+        }
+    }
 }
 
 impl InstallArgs {
