@@ -19,6 +19,7 @@ from typing import Any, Self
 import yaml
 
 from lab import NOTICE, Proxy, free_ports, send_signal
+from pool_use import PoolUse, pool_use
 from stack import PATIENCE, DirectWay, Foreign, Stack, User, Way
 
 WORKERS = (1, 16)
@@ -42,6 +43,7 @@ class GuideProxy(Proxy):
         self.leader_settings: dict[str, str] = {}
         #: What `status` has said, and when.
         self.overviews: list[tuple[float, dict[str, Any]]] = []
+        self.pool_uses: list[PoolUse] = []
 
     def write(self) -> None:
         *ports, self.admin = free_ports(len(self.listeners) + 1)
@@ -118,6 +120,11 @@ class GuideProxy(Proxy):
                 if not is_calm():
                     break
 
+    async def watch_pool(self) -> None:
+        while True:
+            self.pool_uses.append(await pool_use(self))
+            await asyncio.sleep(0.5)
+
 
 class ProxyWay(Way):
     is_direct = False
@@ -164,7 +171,8 @@ class Cell:
             for workers in WORKERS:
                 await self.add_proxy(workers)
             for number in range(len(WORKERS)):
-                self.users.append(await self.new_user(ProxyWay(self.proxies, number)))
+                for _ in range(self.stack.users_per_proxy):
+                    self.users.append(await self.new_user(ProxyWay(self.proxies, number)))
                 self.users.append(await self.new_user(DirectWay(self.stack)))
         except BaseException:
             await self.resources.aclose()
@@ -196,6 +204,8 @@ class Cell:
     async def add_proxy(self, workers: int) -> None:
         proxy = await self.start_proxy(f"proxy-{len(self.proxies) + 1}", workers)
         self.resources.callback(asyncio.create_task(proxy.watch(self.is_calm)).cancel)
+        if self.stack.pool:
+            self.resources.callback(asyncio.create_task(proxy.watch_pool()).cancel)
         self.proxies.append(proxy)
 
     async def new_user(self, way: Way) -> User:

@@ -106,6 +106,7 @@ async def run_event(lab: Lab, table: Table, database: Database, event: Event, ch
             await asyncio.sleep(1)
             await asyncio.gather(*(cell.finish_work() for cell in day.cells))
             await rules.measure_pay(day)
+            await asyncio.gather(*(rules.measure_pool(cell) for cell in day.cells if cell.stack.pool))
             await rules.measure_level(day)
         await database.caught_up()
         for cell in day.cells:
@@ -122,11 +123,13 @@ def groups(chosen: list[Stack], most: int) -> list[list[Stack]]:
 
 
 async def run_database(
-    table: Table, kind: type[Database], kinds: list[type[Stack]], events: list[Event], together: int | None, lab: Lab
+    table: Table, kind: type[Database], kinds: list[type[Stack]], events: list[Event], together: int | None, has_pool: bool, lab: Lab
 ) -> None:
     database = kind(lab)
     chosen = [stack(lab, database) for stack in kinds]
     for stack in chosen:
+        if has_pool:
+            stack.use_pool()
         table.marks[database.name, stack.name] = {event.name: "?" if event.applies(stack) else "-" for event in events}
     chosen = [stack for stack in chosen if any(event.applies(stack) for event in events)]
     if not chosen:
@@ -154,6 +157,7 @@ def main() -> int:
     for option, names in (("--databases", DATABASES), ("--stacks", STACKS), ("--events", EVENTS)):
         parser.add_argument(option, nargs="+", choices=names, default=list(names), metavar="NAME", help=f"of {', '.join(names)}")
     parser.add_argument("--quick", action="store_true", help="only the slice for continuous integration")
+    parser.add_argument("--pool", action="store_true", help="only the SQL stacks, with a pool of a quarter of their connections")
     parser.add_argument("--together", type=int, metavar="N", help="the most stacks that go through an event at once (all; 4 with SQL)")
     parser.add_argument("--keep", action="store_true", help="keep configurations, logs, and the record of each cell")
     options = parser.parse_args()
@@ -164,9 +168,10 @@ def main() -> int:
     for name in options.databases:
         kinds = [STACKS[stack] for stack in options.stacks if name in STACKS[stack].databases]
         kinds = [kind for kind in kinds if not (options.quick and kind.has_sessions) or kind.name in QUICK_SQL]
+        kinds = [kind for kind in kinds if kind.has_sessions or not options.pool]
         events = [EVENTS[event] for event in options.events if not options.quick or event in QUICK.get(name, [])]
         if kinds and events:
-            parts[name] = functools.partial(run_database, table, DATABASES[name], kinds, events, options.together)
+            parts[name] = functools.partial(run_database, table, DATABASES[name], kinds, events, options.together, options.pool)
     if not parts:
         parser.error("that leaves no cell")
     began = time.monotonic()

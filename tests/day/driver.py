@@ -13,6 +13,7 @@ A program with a pool answers in any order. `- TEXT` reports an error that belon
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 import signal
 import subprocess
@@ -154,6 +155,12 @@ class SqlStack(Stack):
     keeps_connections = True
     #: How many requests one program serves at a time.
     clients = 1
+    #: How many connections one program has while it serves one request at a time.
+    connections = 1
+    #: A smaller pool could be filled by requests that each wait for a second connection.
+    least_pool = 1
+    #: False if nearly all its sessions must be able to share their connections.
+    may_be_bound = True
     #: So that events meet open transactions.
     linger_ms = 200
     #: False if the application has tables of its own.
@@ -169,6 +176,18 @@ class SqlStack(Stack):
         self.uses_replicas = self.keeps_connections
         if self.keeps_connections:
             self.limits = {("replacement", "brief harm"): "A session stays with the old process, and ends shortly before `drain.max`."}
+
+    def use_pool(self) -> None:
+        # A single session would have nobody to share with. Brief sessions share with those that follow.
+        if self.keeps_connections:
+            self.users_per_proxy = 2
+        self.pool = max(self.least_pool, math.ceil(self.users_per_proxy * self.connections / 4))
+
+    def config(self) -> dict[str, Any]:
+        config = super().config()
+        if self.pool:
+            config["listeners"][self.listener]["postgres"]["pool"] = self.pool
+        return config
 
     async def install(self) -> None:
         """Sets `command`, and `environment`."""

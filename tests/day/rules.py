@@ -11,6 +11,7 @@ from typing import Any
 from cell import Cell, Operation, ProxyWay
 from events import Day
 from lab import EXTRA, NOTICE
+from pool_use import pool_use
 
 # Brief harm has a name of its own, so that a stack's reason for an ended session covers no outage.
 RULES = {"harm": "H", "brief harm": "H", "level": "L", "pay": "P", "status": "S"}
@@ -22,6 +23,7 @@ RETURN = 45
 MOST_CONNECTIONS = 4
 MOST_STATEMENTS_PER_OPERATION = 3
 MOST_STATEMENTS_PER_SECOND = 10
+MOST_BOUND = 0.05
 # From this duration on, an operation has waited.
 SLOW = 2.0
 # Five seconds, and the time that `status` takes to notice and to be asked.
@@ -202,6 +204,26 @@ async def measure_pay(day: Day) -> None:
                 cell.fault("pay", f"a proxy with {proxy.workers} workers keeps {connections} connections of its own to the primary")
         if statements > most:
             cell.fault("pay", f"the proxies sent the primary {statements} statements of their own for {count} operations")
+
+
+async def measure_pool(cell: Cell) -> None:
+    """An application's own pool takes the same connection again and again, so its users now make several requests at once."""
+    stack = cell.stack
+    if stack.keeps_connections and (requests := min(stack.clients, stack.connections)) > 1:
+        await cell.rounds(cell.users * requests, 2)
+    for proxy in cell.proxies:
+        proxy.pool_uses.append(await pool_use(proxy))
+    # A replacement begins to count anew.
+    shared = sum(max(use.loans["shared"] for use in proxy.pool_uses) for proxy in cell.proxies)
+    uses = [use for proxy in cell.proxies for use in proxy.pool_uses]
+    bound = sum((use.bound for use in uses), collections.Counter())
+    sessions = sum(use.sessions for use in uses)
+    bonds = f"bound {bound.total()} of {sessions} sampled sessions" + (f" ({', '.join(bound)})" if bound else "")
+    cell.figures.append(f"pool of {stack.pool} for up to {max(use.sessions for use in uses)}, changed hands {shared} times, {bonds}")
+    if not shared:
+        cell.fault("pay", "no connection has changed hands")
+    if not stack.may_be_bound and bound.total() >= MOST_BOUND * sessions:
+        cell.fault("pay", bonds)
 
 
 def judge_spread(day: Day, cell: Cell) -> None:

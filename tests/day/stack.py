@@ -209,6 +209,9 @@ class Stack:
         self.lab = lab
         self.database = database
         self.site: Site | None = None
+        #: The setting `pool` of a `postgres` listener.
+        self.pool: int | None = None
+        self.users_per_proxy = 1
 
     async def prepare(self) -> None:
         await self.database.rows(self.database.primary, f"CREATE TABLE {self.table} (key text)")

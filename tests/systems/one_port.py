@@ -87,15 +87,17 @@ class SqlProxy(Proxy):
     """`levels` has the consistency of each listener, or `tcp` for one that only forwards bytes."""
 
     def __init__(
-        self, servers: Servers, name: str, levels: dict[str, str], endpoints: list[str] | None = None, threads: int | None = None
+        self, servers: Servers, name: str, levels: dict[str, str], endpoints: list[str] | None = None, threads: int | None = None,
+        pool: int | None = None,
     ) -> None:
         leader: dict[str, object] = {"preset": "postgres", "user": "bellwether", "password": PASSWORD}
         if isinstance(servers, Patroni):
             leader |= {"preset": "patroni", "http": {"port": servers.agent}}
         cluster = {"endpoints": endpoints or [f"{host}:{servers.sql}" for host in servers.hosts], "leader": leader}
         config = f"clusters: {{ db: {json.dumps(cluster)} }}\nlisteners:\n"
+        pooling = f", pool: {pool}" if pool else ""
         for listener, level in levels.items():
-            kind = "tcp: { cluster: db }" if level == "tcp" else f"postgres: {{ cluster: db, consistency: {level} }}"
+            kind = "tcp: { cluster: db }" if level == "tcp" else f"postgres: {{ cluster: db, consistency: {level}{pooling} }}"
             config += f'  {listener}: {{ address: "127.0.0.1:{{{listener}}}", {kind} }}\n'
         super().__init__(servers.lab, name, config, levels, threads)
 

@@ -1,5 +1,6 @@
 """Finds the programs of the systems, and installs those that are missing. Debian's packages need root, the others do not."""
 
+import os
 import shutil
 import sys
 from pathlib import Path
@@ -32,7 +33,11 @@ def debian_file(pattern: str, package: str) -> Path:
 
 
 def postgres() -> Path:
-    """The folder of the server's programs."""
+    """The folder of the server's programs: `POSTGRES_BIN`, or Debian's."""
+    if chosen := os.environ.get("POSTGRES_BIN"):
+        if not (Path(chosen) / "postgres").is_file():
+            raise Missing(f"POSTGRES_BIN is {chosen}, which has no `postgres`: name the folder of the server's programs")
+        return Path(chosen).resolve()
     return debian_file("lib/postgresql/*/bin/postgres", "postgresql").parent
 
 

@@ -8,6 +8,7 @@ class ActiveRecord(SqlStack):
     name = "activerecord"
     table = "rails_notes"
     clients = 4
+    may_be_bound = False
 
     async def install(self) -> None:
         programs.debian_file("share/rubygems-integration/all/gems/activerecord-*", "ruby-activerecord")

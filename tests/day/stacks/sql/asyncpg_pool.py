@@ -9,6 +9,8 @@ class Asyncpg(SqlStack):
     name = "asyncpg"
     table = "asyncpg_notes"
     clients = 8
+    connections = 10
+    may_be_bound = False
 
     async def install(self) -> None:
         self.command = [sys.executable, PROGRAMS / "asyncpg_notes.py"]

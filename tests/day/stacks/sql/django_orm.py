@@ -9,6 +9,7 @@ class DjangoSql(SqlStack):
     name = "django-sql"
     table = "django_notes"
     keeps_connections = False
+    may_be_bound = False
 
     async def install(self) -> None:
         self.command = [sys.executable, PROGRAMS / "django_notes.py"]

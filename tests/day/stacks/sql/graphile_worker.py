@@ -8,6 +8,7 @@ class GraphileWorker(SqlStack):
     name = "graphile"
     table = "graphile_notes"
     clients = 8
+    connections = 4
 
     async def install(self) -> None:
         await self.use_node("graphile.cjs", "graphile-worker@0.17.3")

@@ -40,6 +40,9 @@ class MediaWiki(SqlStack):
     keeps_connections = False
     has_plain_table = False
     clients = 16
+    connections = 2
+    # Both visitors can be at one proxy.
+    least_pool = 3
     reads_per_write = 3
     # An edit takes a core for a third of a second.
     pause = 2.0

@@ -22,6 +22,8 @@ class Spring(SqlStack):
     name = "spring"
     table = "spring_notes"
     clients = 8
+    connections = 10
+    may_be_bound = False
 
     async def install(self) -> None:
         javac = programs.debian("javac", "default-jdk-headless")
