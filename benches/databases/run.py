@@ -13,6 +13,9 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/day"))
 import costs
 import five_drivers
 import freshness
+import pool.clients
+import pool.cpu
+import pool.tenants
 import primary
 import sentinel
 import sessions
@@ -29,6 +32,9 @@ PARTS = {
     "primary": primary.measure,
     "memory": lambda lab, options: costs.measure(lab, costs.memory, options.quick),
     "barrier": lambda lab, options: costs.measure(lab, costs.barrier, options.quick),
+    "pool-clients": lambda lab, options: pool.clients.measure(lab, options.quick),
+    "pool-cpu": lambda lab, options: pool.cpu.measure(lab, options.quick),
+    "pool-tenants": lambda lab, options: pool.tenants.measure(lab, options.quick),
 }
 
 

@@ -81,19 +81,22 @@ async def pooler(lab: Lab, port: int, binary: Path, *options: object) -> AsyncIt
         await program.end(signal.SIGINT)
 
 
-def pgbouncer(servers: Streaming) -> contextlib.AbstractAsyncContextManager[tuple[Program, int]]:
+def pgbouncer(
+    servers: Streaming, users: Path | None = None, **settings: object
+) -> contextlib.AbstractAsyncContextManager[tuple[Program, int]]:
+    """Without a file of `users`, everybody gets in as `postgres`."""
+    settings |= {"auth_type": "scram-sha-256", "auth_file": users} if users else {"auth_type": "any"}
     (port,) = free_ports(1)
     config = servers.home / "pgbouncer.ini"
     config.write_text(f"""
 [databases]
-postgres = host={servers.hosts[0]} port={servers.sql} user=postgres
+postgres = host={servers.hosts[0]} port={servers.sql} {"" if users else "user=postgres"}
 [pgbouncer]
 listen_addr = 127.0.0.1
 listen_port = {port}
 unix_socket_dir =
-auth_type = any
 pool_mode = transaction
-""")
+""" + "".join(f"{key} = {value}\n" for key, value in settings.items()))
     return pooler(servers.lab, port, programs.debian("pgbouncer", "pgbouncer"), config)
 
 
