@@ -207,9 +207,12 @@ async def measure_pay(day: Day) -> None:
 
 
 async def measure_pool(cell: Cell) -> None:
-    """An application's own pool takes the same connection again and again, so its users now make several requests at once."""
     stack = cell.stack
-    if stack.keeps_connections and (requests := min(stack.clients, stack.connections)) > 1:
+    if not stack.keeps_connections:
+        # A connection outlives its last session only by a second, so these must follow each other closely.
+        await cell.rounds(cell.users, 1, 6)
+    elif (requests := min(stack.clients, stack.connections)) > 1:
+        # Without several requests at once, an application's own pool takes the same connection again and again.
         await cell.rounds(cell.users * requests, 2)
     for proxy in cell.proxies:
         proxy.pool_uses.append(await pool_use(proxy))
