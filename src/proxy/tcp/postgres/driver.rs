@@ -224,6 +224,8 @@ impl Driver {
                 Turn::Queued | Turn::Open => step = Step::Wait,
             }
             if step == Step::Primary && self.try_primary() {
+                // A connection from a pool does not wake this task yet.
+                readable[0] |= self.pooling.is_some();
                 continue;
             }
             self.registration.set_busy(self.session.is_busy());
