@@ -245,7 +245,8 @@ impl Session {
             lending.has_prepared = false;
             lending.drawn = match traits.kind {
                 _ if traits.has(WRITES) => Drawn::ByLastStatement,
-                // Drivers send `COMMIT` and `DEALLOCATE` by themselves.
+                // Drivers look for the sequence in the catalog, and send `COMMIT` and `DEALLOCATE` by themselves.
+                Kind::Read if traits.has(DIFFERS) && !traits.has(RECALLS) => lending.drawn,
                 kind if kind == Kind::Control || !traits.deallocated.is_empty() => lending.drawn,
                 _ => lending.drawn.min(Drawn::Earlier),
             };

@@ -7,8 +7,10 @@ use std::time::Duration;
 use super::backend::Backend;
 use super::greeting::Greeting;
 use super::link::Link;
-use super::{Role, Session, Unit};
+use super::statements::Statement;
+use super::{Conditions, PIECE, Role, Session, Unit};
 use crate::effects::{BEGINS, RECALLS, WRITES};
+use crate::frame::{self, Message};
 
 /// Time in which a client uses what it has just prepared.
 const PROMPT: Duration = Duration::from_millis(20);
@@ -16,6 +18,8 @@ const PROMPT: Duration = Duration::from_millis(20);
 const RELOAD: Duration = Duration::from_secs(1);
 /// Time after which a client will hardly ask for the ID of its last row.
 const FORGOTTEN: Duration = Duration::from_secs(5);
+/// Longest wait of a Parse that stands alone.
+const PREPARING: Duration = Duration::from_millis(100);
 
 /// What keeps a session at its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,6 +203,49 @@ impl Session {
         backend.buffers = std::mem::take(&mut link.peer);
         self.lending.as_mut()?.parked[role as usize] = Some(link);
         Some(backend)
+    }
+
+    /// Confirms a Parse with its Sync that has waited for a connection; the server then gets it at its first use. libpq blocks for
+    /// that answer, so the same thread could not end the transactions that fill the pool.
+    ///
+    /// Returns the time that it still has to wait, which is zero if it is confirmed; none for any other unit.
+    pub fn defer_parse(&mut self, waited: Duration, conditions: &Conditions<'_>) -> Option<Duration> {
+        const SYNC: &[u8] = b"S\0\0\0\x04";
+        let input = &self.client.input;
+        let parse = Message::first(input, PIECE).ok()??;
+        if parse.kind() != b'P' || parse.missing() > 0 || input[parse.bytes().len()..] != *SYNC {
+            return None;
+        }
+        let traits = self.traits_of(parse, conditions);
+        // `BEGIN` names nothing that could be missing.
+        let left = if traits.effects == BEGINS {
+            Duration::ZERO
+        } else {
+            PREPARING.saturating_sub(waited)
+        };
+        let statement = Statement::new(
+            parse,
+            traits,
+            self.state.told.can_lex(parse.content()),
+            conditions.catalog,
+        );
+        if statement.name.is_empty()
+            || self.statements.get(&statement.name).is_some()
+            || !self.statements.has_room(&statement)
+        {
+            return None;
+        }
+        if left.is_zero() {
+            self.statements.insert(statement);
+            self.client.input.clear();
+            if let Some(parked) = &mut self.lending.as_mut()?.parked[Role::Primary as usize] {
+                parked.has_all = false;
+            }
+            frame::write(&mut self.client.output, b'1', &[]);
+            self.skip_unit();
+            self.end_unit();
+        }
+        Some(left)
     }
 
     /// Takes note that one server has replaced the unnamed statement, which the others then lack.

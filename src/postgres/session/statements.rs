@@ -187,14 +187,17 @@ impl Statements {
         self.named.values()
     }
 
+    pub(super) fn has_room(&self, statement: &Statement) -> bool {
+        statement.parse.is_some()
+            && self.named.len() < MAX_STATEMENTS
+            && self.bytes + statement.size() <= MAX_BYTES
+    }
+
     pub(super) fn insert(&mut self, statement: Rc<Statement>) {
         self.remove(&statement.name);
         if statement.name.is_empty() {
             self.unnamed = Some(statement);
-        } else if statement.parse.is_some()
-            && self.named.len() < MAX_STATEMENTS
-            && self.bytes + statement.size() <= MAX_BYTES
-        {
+        } else if self.has_room(&statement) {
             self.bytes += statement.size();
             self.named.insert(statement.name.clone(), statement);
         } else {

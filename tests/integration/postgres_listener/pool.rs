@@ -107,6 +107,7 @@ async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
     assert_eq!(one.transcript().await.0, "CSZI");
 
     one.query("insert into jobs default values").await;
+    one.query("select pg_get_serial_sequence('jobs', 'id')").await;
     assert_eq!(
         other
             .query("insert into jobs default values; select lastval()")
@@ -155,6 +156,11 @@ async fn prepared_statements_mean_what_they_do_on_direct_connections() {
     both(0, &[parse("", "select 'mine'"), sync()]).await;
     assert_eq!(both(1, &[execute(""), sync()]).await, "ERROR 26000");
     assert_eq!(both(0, &[execute(""), sync()]).await, "mine");
+    // One thread of pgbench prepares for one client while another has the pool's connection.
+    both(0, &[query("begin")]).await;
+    both(1, &[parse("later", "select 7"), sync()]).await;
+    both(0, &[query("commit")]).await;
+    assert_eq!(both(1, &[execute("later"), sync()]).await, "7");
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use bellwether_core::group::Set;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Moment, Reason};
 use bellwether_postgres::startup::Startup;
-use bellwether_postgres::{Bond, Demand, Offer, Role, Step};
+use bellwether_postgres::{Bond, Conditions, Demand, Offer, Role, Step};
 use tokio::time::timeout;
 
 use super::{BACK_OFF, FULL, Place, Pools, Unopened};
@@ -196,9 +196,15 @@ impl Driver {
                 Turn::Usual
             }
             Poll::Pending if now.since(since) < pooling.wait => {
-                // Until then the tick looks again.
-                if now.since(since) + 2 * LONG >= pooling.wait {
-                    pooling.wake_at(since.plus(pooling.wait), task);
+                let (waited, (loaded, _)) = (now.since(since), self.catalog.get(now));
+                let deferred = self
+                    .session
+                    .defer_parse(waited, &Conditions::new(&loaded.catalog));
+                match deferred.unwrap_or(Duration::MAX).min(pooling.wait - waited) {
+                    Duration::ZERO => return Turn::Again,
+                    left if left <= 2 * LONG => pooling.wake_at(now.plus(left), task),
+                    // The tick looks again before.
+                    _ => {}
                 }
                 Turn::Queued
             }
