@@ -53,7 +53,7 @@ object! {
 
 object! {
     /// A call must pass each set of these rules, and is then routed as without them. Within a set the first rule that matches
-    /// decides. A connection that is not read as HTTP must pass all rules for its port.
+    /// decides. A connection that is not read as HTTP must pass all rules for its port, up to one with only `match.port`.
     CallerRule = "caller_rule" {
         /// name of the set
         set: Sp<String> = req;

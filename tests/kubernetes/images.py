@@ -86,6 +86,10 @@ def load_postgres(programs: Path) -> None:
         (root / "etc/passwd").write_text("postgres:x:70:70::/tmp:/bin/sh\n")
         (root / "tmp").mkdir()
         (root / "tmp").chmod(0o1777)
+        # The programs look for their files where they were installed.
+        prefix = root / Path(run(f"{conda}/bin/pg_config --sharedir").strip()).parent.relative_to("/")
+        prefix.parent.mkdir(parents=True, exist_ok=True)
+        prefix.symlink_to("/usr/local")
         load(POSTGRES, root, {"Cmd": ["postgres"]})
 
 
