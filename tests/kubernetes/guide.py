@@ -14,10 +14,12 @@ from pathlib import Path
 
 import images
 from control_plane import ROOT, ControlPlane, attempt, until
+from node import CNI_BIN, CNI_CONF
 
 SECTIONS = {"sidecar": ["A mesh in Kubernetes", "Without capture"], "mesh-without-controller": ["Setting it up"]}
 #: This script runs inside that command.
 LEFT_OUT = "tests/kubernetes/node.py "
+CNI = "mesh.cni.enabled=true"
 
 
 def follow(line: str, variables: list[str]) -> None:
@@ -63,7 +65,7 @@ def main() -> int:
     for name in SECTIONS[page]:
         for line in re.findall(r"^    (\S.*)", sections[name], re.MULTILINE):
             if not line.startswith(LEFT_OUT):
-                follow(line, variables)
+                follow(line.replace(CNI, f"{CNI},mesh.cni.confDir={CNI_CONF},mesh.cni.binDir={CNI_BIN}"), variables)
     return 0
 
 
