@@ -26,7 +26,7 @@ tar -C "$work" --strip-components=1 -xf "$work"/1/*.tar.gz
 "$work/bin/bellwether" --version
 
 echo "--- install"
-mkdir -p "$root"/{var/lib/{dpkg,bellwether},run/systemd/system,etc/systemd/system/multi-user.target.wants}
+mkdir -p "$root"/{dev,var/lib/{dpkg,bellwether},run/systemd/system,etc/systemd/system/multi-user.target.wants}
 { printf '%s\n' /bin/sh /bin/rm; ldd /bin/sh /bin/rm | grep -o '/[^ ]*\.so[^ ]*'; } | xargs -I{} install -D {} "$root{}"
 install /dev/stdin "$root/bin/systemctl" <<'SCRIPT'
 #!/bin/sh
