@@ -15,6 +15,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: deploy/release/check-tag.sh "$GITHUB_REF_NAME"
+      - if: vars.REGISTRY_HOST == ''
+        run: echo "set the variable REGISTRY_HOST of this repository" && exit 1
       - run: ci/site.sh target/site
       - uses: actions/upload-artifact@v4
         with: { name: site, path: target/site, if-no-files-found: error }
@@ -54,7 +56,7 @@ jobs:
       packages: write
     env:
       GH_TOKEN: ${{ github.token }}
-      REGISTRY_HOST: ghcr.io
+      REGISTRY_HOST: ${{ vars.REGISTRY_HOST }}
     steps:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
