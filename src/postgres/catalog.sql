@@ -55,6 +55,9 @@ union all select 'word', parent.relname::text, 'plain', string_agg(quote_ident(c
 from pg_inherits join relations parent on parent.oid = inhparent join relations child on child.oid = inhrelid group by 2
 union all select distinct 'written', relname::text, 'plain', format('%I()', proname)
 from pg_trigger join relations r on r.oid = tgrelid join functions f on f.oid = tgfoid
+union all select distinct 'written', parent.relname::text, 'plain', format('delete from %I', child.relname)
+from pg_constraint join relations parent on parent.oid = confrelid join relations child on child.oid = conrelid
+where confdeltype in ('c', 'n', 'd') or confupdtype in ('c', 'n', 'd')
 union all select 'function', f.proname::text, 'plain', format('%I()', part.proname)
 from pg_aggregate join functions f on f.oid = aggfnoid
     join pg_proc part on part.oid in (aggtransfn, aggfinalfn, aggmtransfn, aggminvtransfn, aggmfinalfn)

@@ -80,6 +80,22 @@ impl Session {
                 {
                     break;
                 }
+                // A client knows its own notifications by the ID that it has got at its login.
+                b'A' if role == Role::Primary
+                    && self.lending.is_some()
+                    && message.missing() == 0
+                    && let Some(rest) = message
+                        .content()
+                        .strip_prefix(&link.backend.greeting.process().to_be_bytes()) =>
+                {
+                    frame::write(
+                        &mut self.client.output,
+                        b'A',
+                        &[&self.state.told.process().to_be_bytes(), rest],
+                    );
+                    self.unanswered.give_up();
+                    false
+                }
                 b'A' => role == Role::Primary,
                 _ if !link.own.is_empty() => self.own_answer(link, role, message),
                 _ if self.is_untracked && role == Role::Primary => true,

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use super::backend::Backend;
 use super::greeting::Greeting;
-use super::link::Link;
+use super::link::{Link, Owed};
 use super::statements::Statement;
 use super::{Conditions, PIECE, Role, Session, Unit};
-use crate::effects::{BEGINS, RECALLS, WRITES};
+use crate::Catalog;
+use crate::effects::{BEGINS, LOCKS, PARTS, RECALLS, WRITES};
 use crate::frame::{self, Message};
 
 /// Time in which a client uses what it has just prepared.
@@ -193,6 +194,26 @@ impl Session {
         }
         lending.asks = Some(carries_value);
         Offer::AfterInspection
+    }
+
+    /// True if its statement takes an advisory lock. A standby worker waits for that as long as the active one lives.
+    #[must_use]
+    pub fn is_locking(&self, catalog: &Catalog) -> bool {
+        let effects = |owed: &Owed| match owed {
+            Owed::Query(traits) => Some(traits.as_ref()?.effects),
+            Owed::Bind(name, _) => Some(
+                self.upcoming(self.primary.as_deref(), name)?
+                    .traits(catalog)
+                    .effects,
+            ),
+            _ => None,
+        };
+        let mut all = self
+            .primary
+            .iter()
+            .flat_map(|primary| &primary.owed)
+            .filter_map(effects);
+        all.any(|effects| effects & PARTS == LOCKS)
     }
 
     /// Gives a connection, after [`Offer::Now`].

@@ -28,7 +28,8 @@ async fn pooled(keys: &str, schema: &str) -> (Postgres, Postgres, Proxy) {
 }
 
 fn with_workers(primary: &Postgres, replica: &Postgres, keys: &str) -> String {
-    config([primary, replica], keys) + "runtime: { worker_threads: 4, overload: off, drain: { min: 0s, max: 2m } }\n"
+    config([primary, replica], keys)
+        + "runtime: { worker_threads: 4, overload: off, drain: { min: 0s, max: 2m } }\n"
 }
 
 fn connections(server: &Postgres) -> usize {
@@ -225,7 +226,11 @@ async fn transactions_wait_in_order_and_neither_a_cancel_nor_a_stranger_harms_an
 
 #[tokio::test]
 async fn bound_sessions_starve_nobody_and_share_again() {
-    let (primary, _replica, proxy) = pooled("pool: 1", "").await;
+    let cascade = "create table parents (id int primary key); create table children (id int references parents on delete cascade);
+        create function lock_up() returns trigger language plpgsql as 'begin perform pg_advisory_lock(3); return old; end';
+        create trigger locks after delete on children for each row execute function lock_up();
+        insert into parents values (1); insert into children values (1)";
+    let (primary, _replica, proxy) = pooled("pool: 1", cascade).await;
     let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
     for (reason, bind, release) in [
         (
@@ -233,6 +238,7 @@ async fn bound_sessions_starve_nobody_and_share_again() {
             "begin; select pg_advisory_lock(1); rollback",
             "select pg_advisory_unlock(1)",
         ),
+        ("lock", "delete from parents", "select pg_advisory_unlock(3)"),
         ("listen", "listen jobs", "unlisten jobs"),
         ("cursor", "declare rows cursor with hold for select", "close rows"),
         ("prepared", "prepare rows as select", "deallocate rows"),
@@ -255,6 +261,18 @@ async fn bound_sessions_starve_nobody_and_share_again() {
         eventually(reason, || connections(&primary) == 1).await;
     }
     assert_eq!(other.query("set temp_buffers = '1MB'").await, "");
+
+    let active = Client::new(primary.address()).await;
+    active.query("select pg_advisory_lock(2)").await;
+    one.send(&query("select pg_advisory_lock(2); select pg_advisory_unlock(2)"))
+        .await;
+    eventually("it waits", || {
+        primary.sql("select count(*) from pg_locks where not granted") == "1"
+    })
+    .await;
+    assert_eq!(other.query("select 1").await, "1");
+    drop(active);
+    assert_eq!(one.answer().await, ", t");
 
     primary.sql("alter role plain set work_mem = '77MB'");
     let new = session(&proxy, &[]).await;

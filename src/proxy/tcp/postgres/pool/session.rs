@@ -380,6 +380,10 @@ impl Driver {
     pub(in super::super) fn review_pool(&mut self, now: Moment) -> Option<()> {
         let (pooling, place) = (self.pooling.as_mut()?, self.primary.as_mut()?.place()?);
         pooling.is_overdue = place.keeps_others_waiting();
+        if pooling.is_overdue && self.session.is_locking(&self.catalog.get(now).0.catalog) {
+            place.step_outside();
+            pooling.set_bond(Some(PostgresBond::Lock));
+        }
         let trouble = match pooling.waits_since {
             Some(since) if now.since(since) >= LONG => PostgresTrouble::PoolWait,
             _ if pooling.bond.is_some() && place.outside() > self.cx.pool_size().max(FEW) => {
