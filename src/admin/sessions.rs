@@ -146,7 +146,7 @@ async fn execute(context: &AdminContext, cluster: &Cluster, order: &Order, reply
         (Order::Cancel(key), _) => {
             reply.has_cancelled |= timeout(SETTLING, cluster.cancel_session(key))
                 .await
-                .unwrap_or(true)
+                .unwrap_or(true);
         }
         (_, None) => {}
         (Order::HoldAll(most), Some(leadership)) => {

@@ -59,7 +59,7 @@ impl Chain {
     pub(super) fn leave(&self) -> Result<(), String> {
         self.files()?.iter().try_for_each(|file| {
             edit(file, "removed the plugin from", |plugins| {
-                plugins.retain(|entry| !is_ours(entry))
+                plugins.retain(|entry| !is_ours(entry));
             })
         })
     }

@@ -168,7 +168,7 @@ impl<C> Pool<C> {
         };
         match wish.kinds {
             Some(_) if self.waiting.back().is_none_or(|last| last.since <= now) => {
-                self.waiting.push_back(waiter)
+                self.waiting.push_back(waiter);
             }
             // It has waited before, and the server was full.
             Some(_) => {

@@ -181,7 +181,7 @@ impl Session {
                 let (statement, is_unnamed) = (self.statements.get(name).cloned(), *is_unnamed);
                 match &statement {
                     Some(statement) => {
-                        self.run(link, role, &statement.traits(conditions.catalog), conditions)
+                        self.run(link, role, &statement.traits(conditions.catalog), conditions);
                     }
                     None => self.run(link, role, &Traits::write(HIDDEN), conditions),
                 }
@@ -266,8 +266,10 @@ impl Session {
                 kind if kind == Kind::Control || !traits.deallocated.is_empty() => lending.drawn,
                 _ => lending.drawn.min(Drawn::Earlier),
             };
-            self.news.has_recalled |=
-                traits.has(RECALLS) && !traits.has(DERIVED) && self.transaction.effects & WRITES == 0;
+            self.news.has_recalled |= traits.has(RECALLS)
+                && traits.word.as_deref() != Some(b"lastval")
+                && !traits.has(DERIVED)
+                && self.transaction.effects & WRITES == 0;
             let backend = &mut link.backend;
             backend.has_written |= traits.has(WRITES | DERIVED);
             // A temporary table fixes `temp_buffers` for good.

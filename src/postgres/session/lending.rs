@@ -18,7 +18,7 @@ const PROMPT: Duration = Duration::from_millis(20);
 /// Time for which a session waits for a catalog that knows its last statement.
 const RELOAD: Duration = Duration::from_secs(1);
 /// Time after which a client will hardly ask for the ID of its last row.
-const FORGOTTEN: Duration = Duration::from_secs(5);
+const FORGOTTEN: Duration = Duration::from_secs(2);
 /// Longest wait of a Parse that stands alone.
 const PREPARING: Duration = Duration::from_millis(100);
 
@@ -36,7 +36,7 @@ pub enum Bond {
     Prepared,
     /// A `LISTEN`.
     Listen,
-    /// It is expected to ask for `lastval` or `currval`.
+    /// It is expected to ask for `currval`.
     Sequence,
     /// Something for which the server cannot be asked.
     Unknown,
@@ -68,7 +68,7 @@ pub struct Demand {
     pub idle: Duration,
     /// Time in which a client may ask for the ID that it has drawn.
     pub patience: Duration,
-    /// True if sessions of its role do that outside a transaction.
+    /// True if sessions of its role do that by `currval`, outside a transaction.
     pub recalls: bool,
     /// True unless the last load of the catalog has failed.
     pub expects_catalog: bool,

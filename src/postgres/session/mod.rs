@@ -132,7 +132,7 @@ pub struct News {
     pub wants_asynchronous: bool,
     /// The catalog may have changed.
     pub has_defined: bool,
-    /// It has asked for an ID that an earlier transaction has drawn.
+    /// It has asked for the `currval` of an earlier transaction, which no other connection can be given.
     pub has_recalled: bool,
     /// What has kept one of the reads on the primary, if an operator can remove that.
     pub hindrance: Option<Hindrance>,
