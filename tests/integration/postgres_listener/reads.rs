@@ -376,6 +376,7 @@ async fn any_conversation_is_answered_so_in_a_pool_whose_connections_change_hand
     converse(true).await;
 }
 
+#[expect(clippy::print_stdout, reason = "shows the conversation of a test that fails")]
 async fn converse(is_pooled: bool) {
     let (primary, replica) = pair(None, "").await;
     primary.sql("create database twin template postgres");

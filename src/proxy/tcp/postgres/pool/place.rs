@@ -137,14 +137,9 @@ impl Place {
         self.state == State::Outside || self.pool.state.lock().wants(self.id, task.waker())
     }
 
-    /// Time for which a session may expect a question for its last ID. It shrinks while none of the pool has asked one.
-    pub(super) fn patience(&self, recalls: bool) -> Duration {
-        let demands = if recalls {
-            0
-        } else {
-            self.pool.demands.load(Relaxed)
-        };
-        Duration::from_millis(250) / demands.clamp(1, 50)
+    /// Time for which others wait for a session's question for its last ID. A pool that is often short cannot afford much.
+    pub(super) fn patience(&self) -> Duration {
+        Duration::from_millis(250) / self.pool.demands.load(Relaxed).clamp(1, 50)
     }
 
     pub(super) fn count_demand(&self) {

@@ -238,7 +238,7 @@ impl Driver {
                 demand.idle = now.since(self.used);
             }
             demand.recalls = self.role.recalls();
-            demand.patience = place.patience(demand.recalls);
+            demand.patience = place.patience();
             demand.expects_catalog = !self.catalog.get(now).0.has_failed();
             offer = self.session.offer(role, Some(demand));
             if offer == Offer::Now {
