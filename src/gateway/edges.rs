@@ -209,7 +209,9 @@ fn failure(controller: &Name, error: &api::Error) -> String {
         Some(404) => {
             format!("controller {controller}: {error}; it must have a mesh, and be as new as this command")
         }
-        _ => format!("controller {controller}: {error}"),
+        _ => format!(
+            "controller {controller}: {error}; `kubectl -n {namespace} get pods` shows whether it runs"
+        ),
     }
 }
 

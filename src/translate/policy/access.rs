@@ -71,6 +71,17 @@ pub(super) fn rules(written: &Value, scope: &mut Scope<'_, '_>) -> Result<Vec<(M
     let written = written.as_array().filter(|rules| !rules.is_empty());
     let written =
         written.ok_or("`route.rules` must be a list of at least one rule, with `match` and `allow`")?;
+    let takes_all =
+        |rule: &Value| [Value::Null, json!({}), json!({ "path_prefix": "/" })].contains(&rule["match"]);
+    if let Some(index) = written
+        .iter()
+        .position(takes_all)
+        .filter(|index| index + 1 < written.len())
+    {
+        return Err(format!(
+            "`route.rules[{index}]` matches every request, so no later rule is reached; put it last"
+        ));
+    }
     let numbered = written.iter().enumerate();
     numbered
         .map(|(index, one)| rule(one, scope).map_err(|problem| format!("`route.rules[{index}]`: {problem}")))

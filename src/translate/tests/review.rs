@@ -45,6 +45,11 @@ fn a_mistake_is_refused_with_its_remedy_whatever_else_exists() {
             "route: { rules: [{ match: { path: /a/* }, allow: off }] }",
             "no pattern",
         ),
+        (
+            "Service/a",
+            "route: { rules: [{ match: { path_prefix: / }, allow: off }, { allow: off }] }",
+            "no later rule is reached",
+        ),
         ("Service/a", "{}", "needs `cluster`"),
         (
             "Service/a",
