@@ -884,12 +884,16 @@ _bellwether() {
             return 0
             ;;
         bellwether__subcmd__sessions)
-            opts="-o -c -h --output --admin --admin-token-file --admin-ca --config --help"
+            opts="-o -c -h --end --output --admin --admin-token-file --admin-ca --config --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
+                --end)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 --output)
                     COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0

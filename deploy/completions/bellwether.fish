@@ -147,6 +147,7 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l admin-t
 complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -l admin-ca -d 'PEM file with the authority to trust for `https`' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -s c -l config -d 'Configuration file with the address of the admin listener' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand leader" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand sessions" -l end -d 'End the sessions of this role, and list those' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand sessions" -s o -l output -d 'Format of the output' -r -f -a "text\t''
 json\t''"
 complete -c bellwether -n "__fish_bellwether_using_subcommand sessions" -l admin -d 'The running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r

@@ -323,7 +323,12 @@ impl Session {
     fn follow_primary(&mut self, link: &mut Link, message: Message<'_>) {
         match (message.kind(), message.content()) {
             (b'S', _) => self.state.tell(message),
-            (b'E', _) => self.state.failed(),
+            (b'E', _) => {
+                self.state.failed();
+                if let Some(lending) = &mut self.lending {
+                    lending.drawn = lending.drawn.min(Drawn::Earlier);
+                }
+            }
             (b'C', b"ROLLBACK\0") => self.state.rolled_back(),
             (b'C', b"DEALLOCATE\0") => {
                 if let Some(name) = self.statements.deallocated() {

@@ -23,7 +23,14 @@ const SCHEMA: &str = "create role clerk; create table jobs (id serial);
 
 async fn pooled(keys: &str, schema: &str) -> (Postgres, Postgres, Proxy) {
     let (primary, replica) = pair(None, schema).await;
-    let proxy = proxy(&with_workers(&primary, &replica, keys)).await;
+    let proxy = proxy(&with_workers(&primary, &replica, FRESH)).await;
+    // That shows that the catalog is loaded.
+    reach_replica(&proxy, &Client::new(proxy.web()).await).await;
+    eventually("it has left", || {
+        connections(&primary) + connections(&replica) == 0
+    })
+    .await;
+    proxy.reload(&with_workers(&primary, &replica, keys)).await;
     (primary, replica, proxy)
 }
 
@@ -48,6 +55,13 @@ async fn queued(proxy: &Proxy, count: usize) {
             .count()
     };
     eventually_async("statements are queued", || async { all().await == count }).await;
+}
+
+async fn bound(proxy: &Proxy, reason: &str) -> f64 {
+    proxy
+        .metrics()
+        .await
+        .sum("bellwether_postgres_pool_bound_sessions", &[("reason", reason)])
 }
 
 async fn sleeps(server: &Postgres, client: &Client) {
@@ -109,13 +123,15 @@ async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
 
     one.query("insert into jobs default values").await;
     one.query("select pg_get_serial_sequence('jobs', 'id')").await;
-    assert_eq!(
-        other
-            .query("insert into jobs default values; select lastval()")
-            .await,
-        "4"
-    );
+    other
+        .send(&query("insert into jobs default values; select lastval()"))
+        .await;
+    eventually_async("it keeps its connection", || async {
+        bound(&proxy, "sequence").await > 0.0
+    })
+    .await;
     assert_eq!(one.query("select currval('jobs_id_seq')").await, "3");
+    assert_eq!(other.answer().await, "4");
     one.query("select 1").await;
     other.query("select 1").await;
     assert_eq!(one.query("select lastval()").await, "3");
@@ -250,13 +266,7 @@ async fn bound_sessions_starve_nobody_and_share_again() {
     ] {
         one.query(bind).await;
         assert_ne!(other.query(PROCESS).await, one.query(PROCESS).await, "{reason}");
-        assert_eq!(
-            proxy
-                .metrics()
-                .await
-                .sum("bellwether_postgres_pool_bound_sessions", &[("reason", reason)]),
-            1.0
-        );
+        assert_eq!(bound(&proxy, reason).await, 1.0);
         assert!(matches!(&*one.query(release).await, "" | "t"), "{reason}");
         eventually(reason, || connections(&primary) == 1).await;
     }
