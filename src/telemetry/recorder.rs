@@ -564,7 +564,7 @@ mod tests {
         let recorder = recorder();
         let (_l, route) = (recorder.listener("web"), recorder.route("api"));
         let tcp = recorder.tcp("db");
-        tcp.show_postgres();
+        tcp.show_postgres_pool();
         let _quic = recorder.quic("web");
         let _b = recorder.breaker("route", "api", "");
         let _limit = recorder.rate_limit("api", "client_ip");
