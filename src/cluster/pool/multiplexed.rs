@@ -188,7 +188,7 @@ impl Pool {
         entry
     }
 
-    /// True while a request gets a connection for itself.
+    /// True while a request opens a connection for itself, without waiting for others.
     pub(super) fn keeps_apart(&self) -> bool {
         self.spreads && self.multiplexed.len() + (Arc::strong_count(&self.opening.under_way) - 1) < MOST_APART
     }
@@ -200,7 +200,12 @@ impl Pool {
 
     /// Returns an HTTP/2 connection that has room for another exchange. If uploads block all, it is the one that has moved last.
     pub(super) fn take_stream(&self) -> Option<PooledConnection> {
-        let most = if self.keeps_apart() { 1 } else { MOST_CANCELS };
+        // Handshakes do not count here, or a burst would crowd onto the first connections that are ready.
+        let most = if self.spreads && self.multiplexed.len() < MOST_APART {
+            1
+        } else {
+            MOST_CANCELS
+        };
         self.take_stream_below(most).or_else(|| {
             // A written limit wins: no request waits for the sake of cancels.
             let limit = self.retention.get().max_connections?;
