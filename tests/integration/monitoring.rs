@@ -54,7 +54,9 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
     );
     let (primary, replica) = crate::postgres_listener::pair(None, "").await;
     let routes = format!(
-        "  sql: {{ address: '127.0.0.1:0', postgres: {{ cluster: db, consistency: eventual }} }}\n{routes}"
+        "  sql: {{ address: '127.0.0.1:0', postgres: {{ cluster: db, consistency: eventual }} }}\n  \
+         pooled: {{ address: '127.0.0.1:0', postgres: {{ cluster: db, pool: {{ size: 1, wait: 1h }} }} }}\n  \
+         roomy: {{ address: '127.0.0.1:0', postgres: {{ cluster: db, pool: 2 }} }}\n{routes}"
     );
     let clusters = format!(
         "{clusters}  db: {{ endpoints: [{}, {}], leader: {{ preset: postgres, user: bellwether, password: secret, timeout: 2s, max_age: 10s }} }}\n",
@@ -63,6 +65,16 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
     );
     let proxy = proxy(&(group::config(&members, "", "").replace("routes:\n", &routes) + &clusters)).await;
     let sql = crate::postgres_listener::Client::new(proxy.listener("sql")).await;
+    let pooled = async |listener| crate::postgres_listener::Client::new(proxy.listener(listener)).await;
+    let [bound, working, waiting, served] = [
+        pooled("pooled").await,
+        pooled("pooled").await,
+        pooled("pooled").await,
+        pooled("roomy").await,
+    ];
+    bound.query("listen jobs").await;
+    working.query("begin").await;
+    waiting.send(b"Q\0\0\0\x05\0").await;
     let port = ReservedPort::new();
     let _prometheus = prometheus(&proxy, &port).await;
     // Rates need a sample from before the fault.
@@ -82,6 +94,7 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
             }
             for read in ["select 1", "select random()"] {
                 sql.query(read).await;
+                served.query(read).await;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
             let series = query(port.address(), &expression).await;

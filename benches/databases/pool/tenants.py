@@ -79,6 +79,8 @@ class Client:
 
     async def cancel(self, seconds: float = 0.1) -> None:
         """Meets its statement in the queue, at the server, or at its end."""
+        # asyncpg closes a connection whose last cancel is not over within the timeout of the next statement.
+        await self.session.execute("SELECT 1")
         try:
             await self.session.execute(f"SELECT pg_sleep({seconds})", timeout=self.random.uniform(0.001, 0.2))
         except TimeoutError:
@@ -86,7 +88,6 @@ class Client:
 
     async def cancel_at_server(self) -> None:
         async with self.session.transaction():
-            await self.session.execute("SELECT 1")
             await self.cancel(5)
 
     async def work(self, transactions: int) -> None:
@@ -98,6 +99,8 @@ class Client:
                 await act()
             except FAILURES as error:
                 self.tally.unexpected[f"{act.__name__}: {error!r}"] += 1
+                if self.session.is_closed():
+                    raise
             self.tally.transactions += 1
 
 

@@ -77,7 +77,7 @@ impl Client {
         }
     }
 
-    pub(super) async fn send(&self, bytes: &[u8]) {
+    pub(crate) async fn send(&self, bytes: &[u8]) {
         _ = self.writer.lock().await.write_all(bytes).await;
     }
 
