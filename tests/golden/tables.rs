@@ -235,7 +235,10 @@ fn the_example_of_every_block_compiles() {
     let bench = Bench::new();
     let mut open: BTreeSet<&str> = tables().iter().map(|table| table.name).collect();
     let mut messages = Vec::new();
-    for base in BASES {
+    // A pool needs a login at the servers.
+    let with_login = "{ listeners: { app: { address: 127.0.0.1:8081, postgres: { cluster: app } } },
+       clusters: { app: { endpoints: [127.0.0.1:9001], leader: { preset: postgres, user: a } } } }";
+    for base in BASES.iter().chain([&with_login]) {
         let (sites, refused) = bench.sites(base);
         open.retain(|name| sites.iter().all(|site| site.table.name != *name));
         open.retain(|name| {
