@@ -273,7 +273,8 @@ impl Session {
             let backend = &mut link.backend;
             backend.has_written |= traits.has(WRITES | DERIVED);
             // A temporary table fixes `temp_buffers` for good.
-            backend.is_in_doubt |= traits.has(HIDES) || traits.effects & (PARTS | DEFINES) == TEMPORARY;
+            backend.is_in_doubt |= traits.has(HIDES)
+                || (traits.effects & (PARTS | DEFINES) == TEMPORARY && !traits.has_temporary_code);
             if traits.has(SETS | SETS_ANY | SETS_LOCALLY | UNKNOWN)
                 || (traits.has(releases(SETS)) && self.state.is_altered)
             {

@@ -71,6 +71,8 @@ pub(crate) struct Traits {
     /// Settings that it may set, or that it reads although the catalog does not name them.
     pub(crate) settings: Vec<Name>,
     pub(crate) deallocated: Vec<Name>,
+    /// It makes a temporary function, as Sequelize does for each `findOrCreate`.
+    pub(crate) has_temporary_code: bool,
     /// Version of the catalog by which it was judged.
     pub(crate) catalog: Option<u64>,
 }
@@ -172,6 +174,7 @@ impl Traits {
             b"explain" if has(&["analyze", "analyse"]) => (Kind::Write, PARTS),
             b"create" if is_temporary(rest) => {
                 if is_routine {
+                    self.has_temporary_code = true;
                     self.add_body(rest, catalog, depth);
                 }
                 (Kind::Write, TEMPORARY)
