@@ -94,6 +94,7 @@ const SAMPLES: &[&str] = &[
     "route: { listeners: side }\nlistener: { tcp: { weighted_clusters: { app: 1, other: 2 } } }",
     "route: { listeners: side }\nlistener: { postgres: { cluster: app, consistency: { policy: bounded_staleness, max_staleness: 2s } } }\ncluster: { leader: { preset: postgres, user: a } }",
     "route: { listeners: side }\nlistener: { postgres: { cluster: app } }\ncluster: { leader: { preset: postgres, user: a } }",
+    "route: { listeners: side }\nlistener: { postgres: { cluster: app, pool: { size: 2 } } }\ncluster: { leader: { preset: postgres, user: a } }",
     "listener: { tls: { certificates: [{ cert: web.crt, key: web.key }], client_auth: { ca: ca.pem } } }",
     "listener: { tls: { certificates: [{ cert: web.crt, key: web.key }] }, sni: [{ names: a.test, terminate: true, tcp: { cluster: app } }] }",
     "listener: { tls: { spiffe: 'spiffe://a/b' } }\nidentity: { cert: web.crt, key: web.key, ca: ca.pem }",
