@@ -4,9 +4,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use crate::code_check::{CodeCheck, hash_of};
 use crate::effects::{
     DEFINES, DERIVED, DIFFERS, Effects, HIDDEN, HIDES, SETS, SETS_ANY, SETS_LOCALLY, TIMED, UNKNOWN, VOLATILE,
 };
@@ -51,18 +53,28 @@ pub struct Catalog {
     /// Settings for which a role or the database has a default. Logins at different times may differ in them.
     pub(crate) defaults: BTreeSet<Name>,
     logins: u64,
-    /// Hash of the names that may leave something which no reset removes.
+    /// Hash of the names that may leave something which no reset removes, and of what `check` compares.
     hidden: u64,
+    pub(crate) check: Option<Arc<CodeCheck>>,
     /// Equal for equal content.
     pub(crate) version: u64,
 }
 
 impl Catalog {
     /// The query for [`Self::of`]. It needs no privilege.
-    pub const DEFINITIONS: &str = include_str!("catalog.sql");
+    pub const DEFINITIONS: &str = concat!(
+        include_str!("catalog.sql"),
+        "union all select 'check', '', '', ",
+        hash_of!(needed)
+    );
 
     /// A much cheaper query, whose one value changes when the result of [`Self::DEFINITIONS`] may have.
-    pub const FINGERPRINT: &str = include_str!("fingerprint.sql");
+    pub const FINGERPRINT: &str = concat!(
+        "select (",
+        include_str!("fingerprint.sql"),
+        ") || ",
+        hash_of!(needed)
+    );
 
     /// The query whose rows are to be [added](Self::add). It marks more names than [`Self::DEFINITIONS`].
     pub const QUERY: &str = include_str!("released.sql");
@@ -86,6 +98,7 @@ impl Catalog {
                     (code.split_terminator(' ').take(MAX_SETTINGS)).map(|name| name.as_bytes().into()),
                 ),
                 "logins" => catalog.logins = hash,
+                "check" => (catalog.hidden, catalog.check) = (hash, CodeCheck::new(code).map(Arc::new)),
                 "fixed" | "version" => {}
                 _ => {
                     for name in sql::names(code) {
@@ -116,7 +129,7 @@ impl Catalog {
                 (true, _) => due.extend(users.get(name.as_bytes()).into_iter().flatten()),
             }
         }
-        catalog.hidden = (catalog.names.iter())
+        catalog.hidden ^= (catalog.names.iter())
             .filter(|(_, marks)| (marks.anywhere | marks.called | marks.written) & HIDES != 0)
             .fold(0, |all, (name, _)| all ^ xxh3_64(name));
         catalog

@@ -3,6 +3,7 @@
 //! Nothing here reads a socket or a clock. [`Session`] takes the bytes of a client and its servers, and says what it needs next.
 
 mod catalog;
+mod code_check;
 mod effects;
 pub mod frame;
 pub mod password;

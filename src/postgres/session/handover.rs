@@ -11,12 +11,15 @@ use super::inspection::{self, Assignments};
 use super::link::{Link, Owed};
 use super::statements::Statements;
 use super::{PIECE, Session, Unit};
+use crate::code_check::{self, CodeCheck};
 use crate::frame::{self, Message};
 
 /// Whatever default the last session had.
 const BEGIN: &str = "begin isolation level read committed";
-/// `DISCARD ALL` without its loss of statements and plans. The last two follow it.
-const RESETS: [&str; 11] = [
+/// The place of the [`CodeCheck`].
+const CHECK: &str = "";
+/// `DISCARD ALL` without its loss of statements and plans. The last three follow it.
+const RESETS: [&str; 12] = [
     BEGIN,
     "set session authorization default",
     "reset role",
@@ -26,6 +29,7 @@ const RESETS: [&str; 11] = [
     "select pg_catalog.pg_advisory_unlock_all()",
     "discard temp",
     "discard sequences",
+    CHECK,
     inspection::SET,
     "commit",
 ];
@@ -44,26 +48,35 @@ pub(super) struct Handover {
     pub(super) sent: Vec<u8>,
     pub(super) is_cancelled: bool,
     pub(super) has_failed: bool,
+    has_found_new_code: bool,
 }
 
 impl Link {
     /// Statements and plans are kept only if they mean the same to the new session, which `is_alike` says.
-    pub(super) fn hand_over(&mut self, settings: &Assignments, statements: &Statements, is_alike: bool) {
+    pub(super) fn hand_over(
+        &mut self,
+        settings: &Assignments,
+        statements: &Statements,
+        check: Option<&CodeCheck>,
+        is_alike: bool,
+    ) {
         let (backend, out) = (&mut self.backend, &mut self.peer.output);
         let others: Vec<_> = (backend.prepared)
             .extract_if(.., |name, known| {
                 !(is_alike && statements.get(name).is_some_and(|own| known.adopt(own)))
             })
             .collect();
+        let checks = check.is_some_and(|check| check.is_always_due || backend.has_written);
         let keeps = is_alike
-            && (backend.has_resets
+            && (checks
+                || backend.has_resets
                 || backend.has_written
                 || !backend.prepared.is_empty()
                 || !settings.is_empty());
         let texts: &[&str] = match keeps {
             true => &RESETS,
-            false if settings.is_empty() && backend.greeting.commits_discard() => &["discard all"],
-            false => &["discard all", BEGIN, inspection::SET, "commit"],
+            false if !checks && settings.is_empty() && backend.greeting.commits_discard() => &["discard all"],
+            false => &["discard all", BEGIN, CHECK, inspection::SET, "commit"],
         };
         for (name, _) in others.iter().filter(|_| keeps) {
             frame::write(out, b'C', &[b"S", name, &[0]]);
@@ -71,11 +84,19 @@ impl Link {
         let mut commands = 0;
         for (index, text) in texts.iter().enumerate() {
             let name: &[u8] = if keeps { &name_of_reset(index) } else { &[0] };
-            if !(keeps && backend.has_resets) {
-                inspection::parse(out, name, text.as_bytes());
+            let (statement, is_due) = match *text {
+                CHECK => match check {
+                    Some(check) => (&*check.statement, checks),
+                    None => continue,
+                },
+                inspection::SET => (*text, !settings.is_empty()),
+                _ => (*text, true),
+            };
+            if (keeps && !backend.has_resets) || (!keeps && is_due) {
+                inspection::parse(out, name, statement.as_bytes());
             }
             match *text {
-                inspection::SET if settings.is_empty() => continue,
+                _ if !is_due => continue,
                 inspection::SET => inspection::execute(out, name, &settings.parameters()),
                 _ => inspection::execute(out, name, &[]),
             }
@@ -124,6 +145,7 @@ impl Link {
                 }
                 Ok(Some(message)) if message.kind() == b'E' => {
                     (handover.has_failed, self.last_words) = (true, Some(Vec::new()));
+                    handover.has_found_new_code = frame::field(message.content(), b'C') == code_check::CHANGED;
                 }
                 Ok(Some(message)) if message.missing() == 0 => {
                     handover.commands -= usize::from(message.kind() == b'C');
@@ -153,6 +175,7 @@ impl Session {
             return;
         };
         self.is_cancelled |= handover.is_cancelled;
+        self.news.has_defined |= handover.has_found_new_code;
         self.unanswered.give_up();
         if !self.is_at_replica() && !self.is_refused() {
             self.client.put_back(&handover.sent);

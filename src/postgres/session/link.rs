@@ -296,6 +296,7 @@ impl Link {
             self.hand_over(
                 &all,
                 statements,
+                state.code_check.as_deref(),
                 last.is_some_and(|(catalog, last)| Some(catalog) == state.catalog() && last == all),
             );
         } else {

@@ -4,12 +4,14 @@
 //! otherwise as far as a small budget goes. A crash ends a session of which something is not known.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::Bond;
 use super::backend::Backend;
 use super::greeting::{APPLICATION, FORMATS, Greeting};
 use super::inspection::{Assignments, Findings, Question, ROLES, Settings};
 use crate::Catalog;
+use crate::code_check::CodeCheck;
 use crate::effects::{
     CURSORS, Effects, HIDES, LISTENS, LOCKS, PARTS, PREPARES, READS_ANY, READS_SETTINGS, SETS, SETS_ANY,
     SETS_LOCALLY, TEMPORARY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, released,
@@ -92,6 +94,7 @@ pub(super) struct SessionState {
     catalog: u64,
     is_catalog_current: bool,
     logins: u64,
+    pub(super) code_check: Option<Arc<CodeCheck>>,
 }
 
 impl SessionState {
@@ -174,6 +177,7 @@ impl SessionState {
         self.is_ahead_of_catalog &= !is_current;
         self.is_catalog_current = is_current;
         if std::mem::replace(&mut self.catalog, catalog.version) != catalog.version {
+            self.code_check.clone_from(&catalog.check);
             let logins = std::mem::replace(&mut self.logins, catalog.logins());
             self.has_set |= logins != 0 && logins != self.logins;
             (self.is_proven, self.is_stale, self.in_transaction) = (false, true, None);
