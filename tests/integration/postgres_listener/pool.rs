@@ -312,6 +312,44 @@ async fn what_is_left_inside_an_extension_reaches_nobody() {
 }
 
 #[tokio::test]
+async fn code_that_was_changed_past_the_proxy_leaves_nothing_for_the_next_client() {
+    let schema = "create function later() returns text language sql as 'select null::text';
+        create view shown as select null::text as word; create table noted (word text); create table audited ()";
+    let (primary, replica, proxy) = pooled("pool: 1", schema).await;
+    let port = replica.address().port();
+    let open = format!(
+        "dblink_connect('kept', 'host=127.0.0.1 port={port} user=plain password=clear dbname=postgres')"
+    );
+    let replace =
+        format!("create or replace function later() returns text language sql as $$ select {open} $$");
+    for (change, call) in [
+        (format!("create extension dblink; {replace}"), "select later()"),
+        (format!("create or replace view shown as select {open} as word"), "table shown"),
+        (format!("create view fresh as select {open}"), "table fresh"),
+        (format!("alter table noted alter word set default {open}"), "insert into noted default values"),
+        (
+            format!(
+                "create function audit() returns trigger language plpgsql as $$ begin perform {open}; return new; end $$;
+                create trigger audit before insert on audited execute function audit()"
+            ),
+            "insert into audited default values",
+        ),
+    ] {
+        let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
+        eventually_async("unchanged code is no obstacle to sharing", || async {
+            one.query(PROCESS).await == other.query(PROCESS).await
+        })
+        .await;
+        primary.sql(&change);
+        let direct = Client::new(primary.address()).await;
+        assert_eq!(one.query(call).await, direct.query(call).await);
+        let kept = "select count(dblink_get_connections())";
+        assert_eq!(direct.query(kept).await, "1", "{change}");
+        assert_eq!(other.query(kept).await, "0", "{change}");
+    }
+}
+
+#[tokio::test]
 async fn nothing_is_shared_while_the_proxy_gets_no_catalog() {
     let (primary, _replica, proxy) = pooled("pool: 1", "").await;
     for (name, closing) in [
