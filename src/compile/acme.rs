@@ -2,7 +2,7 @@
 //!
 //! Challenges are a route like any other, first in the table of each plain listener, so other requests pay nothing for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -42,7 +42,11 @@ pub(super) fn all(routes: &mut Vec<Option<CompiledRoute>>, cx: &mut CompileConte
         let Some(tls) = &listener.tls.value else { continue };
         let Some(acme) = &tls.acme else { continue };
         let hosts = match &acme.names {
-            Some(names) => names.iter().collect(),
+            Some(names) => {
+                let names: Vec<_> = names.iter().collect();
+                note_unnamed(&hosts_without_file(&name.value, listener, tls, cx), &names, cx);
+                names
+            }
             None => hosts_without_file(&name.value, listener, tls, cx),
         };
         if hosts.is_empty() {
@@ -72,6 +76,30 @@ pub(super) fn all(routes: &mut Vec<Option<CompiledRoute>>, cx: &mut CompileConte
         routes.push(challenge_route(&all, at, cx));
     }
     all
+}
+
+/// Written `names` replace the hosts of the routes, which is easily forgotten when a site is added.
+fn note_unnamed(hosts: &[&Sp<HostPatternText>], names: &[&Sp<HostPatternText>], cx: &mut CompileContext<'_>) {
+    let mut known: BTreeSet<_> = (names.iter())
+        .map(|name| name.0.trim_end_matches('.').to_ascii_lowercase())
+        .collect();
+    let wildcards: Vec<_> = known
+        .iter()
+        .filter(|name| name.starts_with('*'))
+        .cloned()
+        .collect();
+    for host in hosts {
+        if let Ok(HostPattern::Exact(name)) = HostPattern::parse(&host.0)
+            && !wildcards.iter().any(|wildcard| covers(wildcard, &name))
+            && known.insert(name)
+        {
+            cx.out.push(
+                Diagnostic::notice("H0718", format!("`{}` gets no certificate", host.0))
+                    .at(host.span, "browsers will refuse this site")
+                    .help("list it in `acme.names` too"),
+            );
+        }
+    }
 }
 
 fn settings(acme: &Acme, hosts: &[&Sp<HostPatternText>], cx: &mut CompileContext<'_>) -> AcmeSettings {

@@ -257,6 +257,7 @@ pub const CODES: &[(&str, &str)] = &[
         "H0717",
         "a regex that seems to be written for a search, and must match the whole text",
     ),
+    ("H0718", "a host of a route that is missing from `acme.names`"),
     ("H0770", "a folder of `files` that is not on this machine"),
 ];
 

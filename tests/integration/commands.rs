@@ -40,6 +40,25 @@ async fn check_says_what_is_wrong_and_starts_nothing() {
 }
 
 #[tokio::test]
+async fn check_names_a_site_that_gets_no_certificate() {
+    for (names, hints) in [("shop.test", 1), ("shop.test, Blog.test", 0)] {
+        let start = Start::new(&format!(
+            "listeners:
+  plain: ':80'
+  web: {{ address: ':443', tls: {{ acme: {{ email: ops@shop.test, storage: ., names: [{names}] }} }} }}
+routes:
+  - {{ match: {{ host: blog.test, path: /a }}, direct_response: {{}} }}
+  - {{ match: {{ host: [blog.test, shop.test] }}, direct_response: {{}} }}
+  - {{ match: {{ host: plain.test }}, listeners: plain, direct_response: {{}} }}\n"
+        ));
+        let output = run(start.folder(), &["check", "--strict"]);
+        let said = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(0), "{said}");
+        assert_eq!(said.matches("gets no certificate").count(), hints, "{said}");
+    }
+}
+
+#[tokio::test]
 async fn http3_without_tls_is_refused_at_its_line() {
     let config = GOOD.replace(
         "127.0.0.1:0",
