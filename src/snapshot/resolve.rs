@@ -38,7 +38,7 @@ impl Listener {
         let conditions = index.and_then(|index| self.table.settings(index));
         let has_readings = has_lower_case(view.method)
             || conditions.is_some_and(MatchSettings::has_readings)
-            || !self.case_readings(view.path).is_empty();
+            || !self.closed_readings(view.path).is_empty();
         let has_rules =
             !self.loose_guards.is_empty() || index.is_some_and(|index| !self.rules_below(index).is_empty());
         (!has_readings && !has_rules).then_some(ResolvedPath {
@@ -95,7 +95,7 @@ impl Listener {
                 }
             }
             for path in others.iter().map(String::as_str).chain([view.path]) {
-                for reading in self.case_readings(path) {
+                for reading in self.closed_readings(path) {
                     let (taken, (other, denies)) = (find(path).0, find(&reading));
                     let routes = self.route_at(snapshot, taken).zip(self.route_at(snapshot, other));
                     // A route that names the request's spelling tells the two apart on purpose.
@@ -146,7 +146,7 @@ impl Listener {
                 let more = readings::of(&doubled);
                 let takes_route = |path: &String| {
                     let is_own = |path: &String| [(matched, false), (index, false)].contains(&find(path));
-                    others.contains(path) || (is_own(path) && self.case_readings(path).iter().all(is_own))
+                    others.contains(path) || (is_own(path) && self.closed_readings(path).iter().all(is_own))
                 };
                 let is_same = takes_route(&doubled) && more.iter().all(takes_route);
                 if is_same {
@@ -166,7 +166,7 @@ impl Listener {
     }
 
     #[inline]
-    fn case_readings(&self, path: &str) -> Vec<String> {
+    fn closed_readings(&self, path: &str) -> Vec<String> {
         (self.options().closed_paths.as_ref()).map_or_else(Vec::new, |closed| closed.readings(path))
     }
 

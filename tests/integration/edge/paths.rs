@@ -194,6 +194,8 @@ async fn a_closed_path_is_closed_in_any_case() {
   - {{ match: {{ path_prefix: /near }}, allow: 127.0.0.1/32, cluster: app }}
   - {{ match: {{ path_prefix: /apart }}, allow: 10.0.0.0/8, cluster: other }}
   - {{ match: {{ path_prefix: /Twin }}, cluster: app }}
+  - {{ match: {{ path: [/metrics, /report/, /pair] }}, allow: 10.0.0.0/8, cluster: app }}
+  - {{ match: {{ path: /pair/ }}, cluster: app }}
   - cluster: app\nclusters:\n  app: {{ endpoints: [{}] }}\n  other: {{ endpoints: [{}] }}\n",
         app.address(),
         other.address()
@@ -204,7 +206,9 @@ async fn a_closed_path_is_closed_in_any_case() {
             403,
             "/Admin /ADMIN/1 /%41dmin /Admin%2F1 /Admin;x/1 //Admin /manage/1 /TWIN /Cut/1",
         ),
-        (410, "/Gone"),
+        (403, "/metrics/ /Metrics/ /metrics// /metrics%2F /report /REPORT/"),
+        (200, "/metrics/1 /metrics2 /pair/"),
+        (410, "/Gone /gone/"),
         (
             200,
             "/Administrator /Admin/help /Gone/1 /Near /Apart /Twin/1 /x/Admin",
