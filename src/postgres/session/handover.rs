@@ -145,7 +145,8 @@ impl Link {
                 }
                 Ok(Some(message)) if message.kind() == b'E' => {
                     (handover.has_failed, self.last_words) = (true, Some(Vec::new()));
-                    handover.has_found_new_code = frame::field(message.content(), b'C') == code_check::CHANGED;
+                    handover.has_found_new_code =
+                        frame::field(message.content(), b'C') == code_check::CHANGED;
                 }
                 Ok(Some(message)) if message.missing() == 0 => {
                     handover.commands -= usize::from(message.kind() == b'C');
