@@ -45,7 +45,7 @@ async fn check_names_a_site_that_gets_no_certificate() {
         let start = Start::new(&format!(
             "listeners:
   plain: ':80'
-  web: {{ address: ':443', tls: {{ acme: {{ email: ops@shop.test, storage: ., names: [{names}] }} }} }}
+  web: {{ address: ':443', tls: {{ acme: {{ email: ops@shop.test, directory: https://127.0.0.1:1, storage: ., names: [{names}] }} }} }}
 routes:
   - {{ match: {{ host: blog.test, path: /a }}, direct_response: {{}} }}
   - {{ match: {{ host: [blog.test, shop.test] }}, direct_response: {{}} }}
