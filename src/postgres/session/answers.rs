@@ -16,13 +16,18 @@ use crate::sql::{Kind, Traits};
 use crate::{Obstacle, Report};
 
 impl Session {
+    #[inline]
     pub(super) fn take_answers(&mut self, role: Role, conditions: &Conditions<'_>) {
-        let Some(mut link) = self
+        if let Some(link) = self
             .link(role)
             .take_if(|link| !link.peer.input.is_empty() || link.peer.is_closed)
-        else {
-            return;
-        };
+        {
+            self.take_input(link, role, conditions);
+        }
+    }
+
+    #[inline(never)]
+    fn take_input(&mut self, mut link: Box<Link>, role: Role, conditions: &Conditions<'_>) {
         if link.handover.is_some() && !link.take_handover() {
             *self.link(role) = Some(link);
             return;

@@ -200,6 +200,7 @@ impl Link {
     }
 
     /// Takes note of a message that is sent.
+    #[inline]
     pub(super) fn expect(&mut self, owed: Owed) {
         self.is_flushed = false;
         let is_bind = |owed: &Owed| matches!(owed, Owed::Bind(..));
@@ -237,6 +238,7 @@ impl Link {
     }
 
     /// Takes the first message as answered.
+    #[inline]
     pub(super) fn answered(&mut self) -> Option<Owed> {
         let first = self.owed.pop_front();
         while self

@@ -81,19 +81,23 @@ impl Peer {
     }
 
     /// Passes on what there is of the rest of a long message. True at its end.
+    #[inline]
     pub(super) fn pass_rest(&mut self, to: Option<&mut Self>) -> bool {
+        self.rest.0 == 0 || self.pass_piece(to)
+    }
+
+    #[inline(never)]
+    fn pass_piece(&mut self, to: Option<&mut Self>) -> bool {
         let (left, is_passed) = &mut self.rest;
-        if *left > 0 {
-            let count = self.input.len().min(*left);
-            match to.filter(|_| *is_passed) {
-                Some(to) if to.is_full() => return false,
-                Some(to) => to.output.extend_from_slice(&self.input[..count]),
-                None => {}
-            }
-            self.input.advance(count);
-            *left -= count;
-            self.is_starved = *left > 0;
+        let count = self.input.len().min(*left);
+        match to.filter(|_| *is_passed) {
+            Some(to) if to.is_full() => return false,
+            Some(to) => to.output.extend_from_slice(&self.input[..count]),
+            None => {}
         }
+        self.input.advance(count);
+        *left -= count;
+        self.is_starved = *left > 0;
         *left == 0
     }
 

@@ -67,7 +67,7 @@ pub(crate) struct Traits {
     pub(crate) if_written: Effects,
     pub(crate) statements: u32,
     /// The first word that needs the primary.
-    pub(crate) word: Option<Name>,
+    pub(crate) word: Option<Box<[u8]>>,
     /// Settings that it may set, or that it reads although the catalog does not name them.
     pub(crate) settings: Vec<Name>,
     pub(crate) deallocated: Vec<Name>,
@@ -78,6 +78,9 @@ pub(crate) struct Traits {
     /// Version of the catalog by which it was judged.
     pub(crate) catalog: Option<u64>,
 }
+
+// Each message is queued in a place of this size, and a larger one is moved by calls of `memcpy`.
+const _: () = assert!(size_of::<Traits>() <= 128);
 
 impl Traits {
     pub(crate) fn of(text: &[u8], catalog: &Catalog) -> Self {
@@ -232,7 +235,7 @@ impl Traits {
                 _ => catalog.of_signs(token.from),
             };
             if effects & NEEDS_PRIMARY != 0 && self.word.is_none() {
-                self.word = Some(token.name());
+                self.word = Some(token.name()[..].into());
             }
             self.effects |= effects;
         }
