@@ -1,4 +1,4 @@
-//! The check in a handover that a database still has the code that its catalog describes.
+//! The check in every handover that a database still has the code that its catalog describes.
 //!
 //! No reset removes what an extension keeps for a session, such as a connection of dblink. A function that was replaced past the
 //! proxy may have left that unseen. So a database with such an extension has all its code compared, and any other its extensions.
@@ -6,11 +6,8 @@
 /// The statement fails with this code if something has changed.
 pub(crate) const CHANGED: &[u8] = b"22P02";
 
-/// SQL for a hash of the `extensions`, of all `code`, or of what is `needed` here. The last begins with the name of the choice.
+/// SQL for a hash of all `code`, or for what is `needed` here: the name of the choice, then that hash or the extensions' row versions.
 macro_rules! hash_of {
-    (extensions) => {
-        "(select coalesce(pg_catalog.sum(xmin::text::int8), 0) from pg_catalog.pg_extension)"
-    };
     // The dependants of functions are triggers, defaults, checks, operators and casts.
     (code) => {
         "(select coalesce(pg_catalog.sum(pg_catalog.hashtext(xmin::text)), 0) from (
@@ -27,9 +24,7 @@ and prorettype <> 'trigger'::regtype and 'internal'::regtype <> all (proargtypes
 and probin !~ '(^|/)(plpgsql|uuid-ossp|pgcrypto|pg_trgm|pg_stat_statements|pg_buffercache|pgstattuple|postgis-[0-9.]+)$')
 then 'code ' || ",
             hash_of!(code),
-            " else 'extensions ' || ",
-            hash_of!(extensions),
-            " end"
+            " else 'extensions ' || array_to_string(array(select xmin from pg_extension order by oid), ',') end"
         )
     };
 }
@@ -38,27 +33,28 @@ pub(crate) use hash_of;
 #[derive(Debug)]
 pub(crate) struct CodeCheck {
     pub(crate) statement: String,
-    /// Otherwise only after a write, or after a function, view or policy of the catalog.
-    pub(crate) is_always_due: bool,
 }
 
 impl CodeCheck {
     /// From the value of `hash_of!(needed)`.
     pub(crate) fn new(value: &str) -> Option<Self> {
-        let (choice, known) = value.split_once(' ')?;
-        let (is_always_due, known) = (choice == "code", known.parse::<i64>().ok()?);
-        let present = if is_always_due {
-            hash_of!(code)
-        } else {
-            hash_of!(extensions)
-        };
         // A cast is the cheapest way to an error, and puts its text into the server's log.
-        let statement = format!(
-            "select (case {present} when {known} then '0' else 'bellwether replaces this connection, because code has changed' end)::int"
-        );
-        Some(Self {
-            statement,
-            is_always_due,
-        })
+        const LOGGED: &str = "bellwether replaces this connection, because code has changed";
+        let is_numeric = |known: &str| {
+            known
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b',' | b'-'))
+        };
+        let statement = match value.split_once(' ').filter(|(_, known)| is_numeric(known))? {
+            ("code", known) => format!(
+                "select (case {} when {known} then '0' else '{LOGGED}' end)::int",
+                hash_of!(code)
+            ),
+            // A filter costs the server half as much as an aggregate.
+            (_, known) => format!(
+                "select pg_catalog.textcat('{LOGGED}: ', extname)::int from pg_catalog.pg_extension where xmin <> all ('{{{known}}}')"
+            ),
+        };
+        Some(Self { statement })
     }
 }

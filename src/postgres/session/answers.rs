@@ -283,7 +283,6 @@ impl Session {
                 lending.recall = Recall::Usual;
             }
             let backend = &mut link.backend;
-            backend.has_written |= traits.has(WRITES | DERIVED);
             // A name that the catalog lacks may be a function that has just been made.
             let is_behind = conditions.is_behind(traits);
             backend.is_in_doubt |= match traits.has(DEFINES) {

@@ -25,8 +25,6 @@ pub struct Backend {
     /// It has logged in without the `application_name` of any client.
     pub(super) is_anonymous: bool,
     pub(super) is_used: bool,
-    /// Triggers and foreign keys may have made plans.
-    pub(super) has_written: bool,
     /// It has the prepared statements of a handover.
     pub(super) has_resets: bool,
     /// It may have something that no reset removes, or a cancel on its way.

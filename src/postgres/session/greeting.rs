@@ -24,7 +24,6 @@ pub struct Greeting {
     is_standby: bool,
     /// Contents of its `ParameterStatus` messages, each name once.
     reported: Vec<u8>,
-    commits_discard: bool,
 }
 
 impl Greeting {
@@ -37,10 +36,6 @@ impl Greeting {
                 self.report(content);
                 let (name, value) = (frame::text(&mut content), frame::text(&mut content));
                 self.is_standby |= (name, value) == (b"in_hot_standby", b"on");
-                if name == b"server_version" {
-                    let major = value.iter().take_while(|byte| byte.is_ascii_digit()).count();
-                    self.commits_discard = (major, &value[..major]) >= (2, b"15");
-                }
                 if let Some(index) = FORMATS.iter().position(|known| *known == name) {
                     self.formats[index] = value.into();
                 }
@@ -87,11 +82,6 @@ impl Greeting {
             }
         }
         news
-    }
-
-    /// True if the server commits `DISCARD ALL` without a Sync. Before version 15, not every release does.
-    pub(super) const fn commits_discard(&self) -> bool {
-        self.commits_discard
     }
 
     /// Process ID and secret, for a cancel.

@@ -66,33 +66,25 @@ impl Link {
                 !(is_alike && statements.get(name).is_some_and(|own| known.adopt(own)))
             })
             .collect();
-        let checks = check.is_some_and(|check| check.is_always_due || backend.has_written);
-        let keeps = is_alike
-            && (checks
-                || backend.has_resets
-                || backend.has_written
-                || !backend.prepared.is_empty()
-                || !settings.is_empty());
-        let texts: &[&str] = match keeps {
+        let texts: &[&str] = match is_alike {
             true => &RESETS,
-            false if !checks && settings.is_empty() && backend.greeting.commits_discard() => &["discard all"],
             false => &["discard all", BEGIN, CHECK, inspection::SET, "commit"],
         };
-        for (name, _) in others.iter().filter(|_| keeps) {
+        for (name, _) in others.iter().filter(|_| is_alike) {
             frame::write(out, b'C', &[b"S", name, &[0]]);
         }
         let mut commands = 0;
         for (index, text) in texts.iter().enumerate() {
-            let name: &[u8] = if keeps { &name_of_reset(index) } else { &[0] };
+            let name: &[u8] = if is_alike { &name_of_reset(index) } else { &[0] };
             let (statement, is_due) = match *text {
                 CHECK => match check {
-                    Some(check) => (&*check.statement, checks),
+                    Some(check) => (&*check.statement, true),
                     None => continue,
                 },
                 inspection::SET => (*text, !settings.is_empty()),
                 _ => (*text, true),
             };
-            if (keeps && !backend.has_resets) || (!keeps && is_due) {
+            if (is_alike && !backend.has_resets) || (!is_alike && is_due) {
                 inspection::parse(out, name, statement.as_bytes());
             }
             match *text {
@@ -102,7 +94,7 @@ impl Link {
             }
             commands += 1;
         }
-        (backend.has_resets, backend.has_written) = (keeps, false);
+        backend.has_resets = is_alike;
         self.handover = Some(Handover {
             commands,
             ..Handover::default()

@@ -314,18 +314,24 @@ async fn what_is_left_inside_an_extension_reaches_nobody() {
 #[tokio::test]
 async fn code_that_was_changed_past_the_proxy_leaves_nothing_for_the_next_client() {
     let schema = "create function later() returns text language sql as 'select null::text';
-        create view shown as select null::text as word; create table noted (word text); create table audited ()";
-    let (primary, replica, proxy) = pooled("pool: 1", schema).await;
+        create view shown as select null::text as word; create table noted (word text); create table audited ();
+        create table guarded as select 1; alter table guarded enable row level security; grant select on guarded to clerk";
+    let (primary, replica, proxy) = pooled("pool: 1", "create role clerk").await;
     let port = replica.address().port();
     let open = format!(
         "dblink_connect('kept', 'host=127.0.0.1 port={port} user=plain password=clear dbname=postgres')"
     );
-    let replace =
-        format!("create or replace function later() returns text language sql as $$ select {open} $$");
-    for (change, call) in [
-        (format!("create extension dblink; {replace}"), "select later()"),
+    let ways = [
+        (
+            format!("create or replace function later() returns text language sql as $$ select {open} $$"),
+            "select later()",
+        ),
         (format!("create or replace view shown as select {open} as word"), "table shown"),
         (format!("create view fresh as select {open}"), "table fresh"),
+        (
+            format!("create policy guard on guarded using ({open} = 'OK')"),
+            "set local role clerk; table guarded",
+        ),
         (format!("alter table noted alter word set default {open}"), "insert into noted default values"),
         (
             format!(
@@ -334,18 +340,26 @@ async fn code_that_was_changed_past_the_proxy_leaves_nothing_for_the_next_client
             ),
             "insert into audited default values",
         ),
-    ] {
-        let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
-        eventually_async("unchanged code is no obstacle to sharing", || async {
-            one.query(PROCESS).await == other.query(PROCESS).await
-        })
-        .await;
-        primary.sql(&change);
-        let direct = Client::new(primary.address()).await;
-        assert_eq!(one.query(call).await, direct.query(call).await);
-        let kept = "select count(dblink_get_connections())";
-        assert_eq!(direct.query(kept).await, "1", "{change}");
-        assert_eq!(other.query(kept).await, "0", "{change}");
+    ];
+    let install = "create extension dblink";
+    for (name, before, with_change) in [("had", install, ""), ("gets", "", install)] {
+        for (index, (change, call)) in ways.iter().enumerate() {
+            let database = format!("{name}_{index}");
+            primary.sql(&format!("create database {database}"));
+            let direct = Client::to(primary.address(), &database).await;
+            assert_eq!(direct.query(&format!("{before}; {schema}")).await, "");
+            let connect = || Client::to(proxy.web(), &database);
+            let (one, other) = (connect().await, connect().await);
+            eventually_async("unchanged code is no obstacle to sharing", || async {
+                one.query(PROCESS).await == other.query(PROCESS).await
+            })
+            .await;
+            assert_eq!(direct.query(&format!("{with_change}; {change}")).await, "");
+            assert_eq!(one.query(call).await, direct.query(call).await);
+            let kept = "select count(dblink_get_connections())";
+            assert_eq!(direct.query(kept).await, "1", "{name}: {change}");
+            assert_eq!(other.query(kept).await, "0", "{name}: {change}");
+        }
     }
 }
 
