@@ -10,6 +10,7 @@ use super::backend::Backend;
 use super::greeting::Greeting;
 use super::link::{Link, Owed};
 use super::statements::Statement;
+use super::unserved::Unserved;
 use super::{Conditions, PIECE, Role, Session, Unit};
 use crate::Catalog;
 use crate::effects::{BEGINS, LOCKS, PARTS, RECALLS, WRITES};
@@ -107,6 +108,7 @@ pub(super) struct Lending {
     pub(super) has_prepared: bool,
     /// An inspection is due, and whether that is to include `lastval`.
     pub(super) asks: Option<bool>,
+    pub(super) unserved: Option<Unserved>,
 }
 
 impl Session {
@@ -312,11 +314,8 @@ impl Session {
             return false;
         }
         self.forget(name);
-        self.forget(b"");
         self.client.input.advance(length);
-        frame::write(&mut self.client.output, b'C', &[b"DEALLOCATE\0"]);
-        self.skip_unit();
-        self.end_unit();
+        self.confirm(b"DEALLOCATE\0");
         true
     }
 

@@ -24,6 +24,7 @@ mod simulation;
 mod state;
 mod statements;
 mod supply;
+mod unserved;
 
 pub use self::backend::Backend;
 pub use self::greeting::Greeting;

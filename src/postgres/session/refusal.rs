@@ -7,6 +7,7 @@ use super::{Conditions, PIECE, Session, Unit};
 use crate::Report;
 use crate::effects::BEGINS;
 use crate::frame::Message;
+use crate::sql::Control;
 
 pub(super) struct Refusal {
     report: Report,
@@ -14,10 +15,13 @@ pub(super) struct Refusal {
 }
 
 impl Session {
-    /// Answers the next unit with an error. The session goes on.
+    /// Answers the next unit with an error, or in a pool the one after its `BEGIN`. The session goes on.
     pub fn refuse(&mut self, report: &Report) {
+        if self.begin_unserved(report) {
+            return;
+        }
         report.write(&mut self.client.output, b'E', b"ERROR");
-        self.refusal = (!self.has_transaction()).then(|| {
+        self.refusal = (self.told_status() == b'I').then(|| {
             Box::new(Refusal {
                 report: report.clone(),
                 has_begin: false,
@@ -40,6 +44,12 @@ impl Session {
     pub(super) fn skip(&mut self, message: Message<'_>, rest: &[u8], conditions: &Conditions<'_>) {
         if matches!(message.kind(), b'P' | b'B' | b'D' | b'E' | b'C') {
             self.unit = Unit::Refused(true);
+        }
+        if self.unserved().is_some() {
+            if self.with_traits(message, conditions, |traits| traits.control) == Some(Some(Control::Ends)) {
+                self.replace_unserved(None);
+            }
+            self.lexed = None;
         }
         let is_last = matches!(
             (message.kind(), &self.unit),
