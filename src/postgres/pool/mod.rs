@@ -184,9 +184,9 @@ impl<C> Pool<C> {
         None
     }
 
-    /// The grant of a session that waits, once it has one.
-    pub fn fetch(&mut self, session: u64) -> Option<Grant<C>> {
-        self.take_granted(session).map(|(wish, free)| grant(wish, free))
+    /// The grant of a session that waits, once it has one. Its present wish counts, because a new catalog changes the kinds.
+    pub fn fetch(&mut self, wish: Wish) -> Option<Grant<C>> {
+        self.take_granted(wish.session).map(|(_, free)| grant(wish, free))
     }
 
     fn take_granted(&mut self, session: u64) -> Option<(Wish, Option<Free<C>>)> {

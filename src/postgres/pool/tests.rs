@@ -15,6 +15,22 @@ fn full(size: u64) -> Pool<u64> {
     pool
 }
 
+fn fetch(pool: &mut Pool<u64>, session: u64, kind: u64) -> Option<Grant<u64>> {
+    pool.fetch(Wish::transaction(session, [kind; 2]))
+}
+
+#[test]
+fn sessions_whose_kind_changes_while_they_wait_need_one_new_connection() {
+    let mut pool = full(1);
+    for session in [1, 2] {
+        assert_eq!(ask(&mut pool, session, 0, NOW), None);
+    }
+    _ = pool.give(0, 0, Some(0), NOW);
+    assert_eq!(fetch(&mut pool, 1, 9), Some(Grant::Room(Some(0))));
+    _ = pool.give(1, 1, Some(9), NOW);
+    assert_eq!(fetch(&mut pool, 2, 9), Some(Grant::Shared(1)));
+}
+
 #[test]
 fn a_session_gets_its_own_connection_back_and_others_take_the_one_unused_longest() {
     let mut pool = full(3);
@@ -34,9 +50,12 @@ fn another_kind_is_overtaken_only_for_a_moment() {
         assert_eq!(ask(&mut pool, session, kind, NOW + OVERTAKING * later), None);
     }
     _ = pool.give(0, 0, Some(0), NOW);
-    assert_eq!(pool.fetch(2), Some(Grant::Shared(0)));
+    assert_eq!(fetch(&mut pool, 2, 0), Some(Grant::Shared(0)));
     _ = pool.give(2, 0, Some(0), NOW);
-    assert_eq!((pool.fetch(3), pool.fetch(1)), (None, Some(Grant::Room(Some(0)))));
+    assert_eq!(
+        (fetch(&mut pool, 3, 0), fetch(&mut pool, 1, 9)),
+        (None, Some(Grant::Room(Some(0))))
+    );
 }
 
 #[test]
@@ -65,9 +84,12 @@ fn a_full_server_means_waiting_and_one_try_later() {
     _ = pool.sweep(NOW, 1, |_| true);
     assert_eq!(pool.waiting(), 2);
     _ = pool.sweep(NOW + LINGER, 1, |_| true);
-    assert_eq!((pool.fetch(1), pool.fetch(2)), (Some(Grant::Room(None)), None));
+    assert_eq!(
+        (fetch(&mut pool, 1, 0), fetch(&mut pool, 2, 0)),
+        (Some(Grant::Room(None)), None)
+    );
     pool.grow(NOW + LINGER);
-    assert_eq!(pool.fetch(2), Some(Grant::Room(None)));
+    assert_eq!(fetch(&mut pool, 2, 0), Some(Grant::Room(None)));
 }
 
 #[test]
@@ -102,7 +124,7 @@ fn any_events_keep_the_size_the_kinds_and_the_order() {
             }
             (waiting @ State::Waiting(_), _) => {
                 *state = waiting;
-                pool.fetch(session)
+                pool.fetch(Wish::transaction(session, [kind; 2]))
             }
             (State::Working, _) => {
                 let kind = (choice > 3).then_some(kind);

@@ -11,12 +11,12 @@ use super::inspection::{self, Assignments};
 use super::link::{Link, Owed};
 use super::statements::Statements;
 use super::{PIECE, Session, Unit};
-use crate::code_check::{self, CodeCheck};
+use crate::code_check;
 use crate::frame::{self, Message};
 
 /// Whatever default the last session had.
 const BEGIN: &str = "begin isolation level read committed";
-/// The place of the [`CodeCheck`].
+/// The place of the [`code_check`].
 const CHECK: &str = "";
 /// `DISCARD ALL` without its loss of statements and plans. The last three follow it.
 const RESETS: [&str; 12] = [
@@ -53,13 +53,7 @@ pub(super) struct Handover {
 
 impl Link {
     /// Statements and plans are kept only if they mean the same to the new session, which `is_alike` says.
-    pub(super) fn hand_over(
-        &mut self,
-        settings: &Assignments,
-        statements: &Statements,
-        check: Option<&CodeCheck>,
-        is_alike: bool,
-    ) {
+    pub(super) fn hand_over(&mut self, settings: &Assignments, statements: &Statements, is_alike: bool) {
         let (backend, out) = (&mut self.backend, &mut self.peer.output);
         let others: Vec<_> = (backend.prepared)
             .extract_if(.., |name, known| {
@@ -77,7 +71,7 @@ impl Link {
         for (index, text) in texts.iter().enumerate() {
             let name: &[u8] = if is_alike { &name_of_reset(index) } else { &[0] };
             let (statement, is_due) = match *text {
-                CHECK => match check {
+                CHECK => match &self.code_check {
                     Some(check) => (&*check.statement, true),
                     None => continue,
                 },

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::backend::Backend;
 use super::handover::Handover;
@@ -9,6 +10,7 @@ use super::inspection::{self, Question, Settings};
 use super::peer::Peer;
 use super::state::SessionState;
 use super::statements::{Prepared, Statement, Statements};
+use crate::code_check::CodeCheck;
 use crate::frame;
 use crate::sql::{Name, Traits};
 
@@ -94,6 +96,8 @@ pub(super) struct Link {
     pub(super) peer: Peer,
     pub(super) backend: Backend,
     pub(super) handover: Option<Handover>,
+    /// Of the catalog under which it was borrowed. A later one would accept code that the last session has run unseen.
+    pub(super) code_check: Option<Arc<CodeCheck>>,
     /// Its server reports only changes, and the client may have been told other values than the last session.
     pub(super) is_untold: bool,
     /// Nothing has followed the proxy's Flush.
@@ -298,7 +302,6 @@ impl Link {
             self.hand_over(
                 &all,
                 statements,
-                state.code_check.as_deref(),
                 last.is_some_and(|(catalog, last)| Some(catalog) == state.catalog() && last == all),
             );
         } else {

@@ -506,6 +506,7 @@ impl Session {
         let (is_new, is_pooled) = (!backend.is_used, self.lending.is_some());
         let mut link = Link::new(backend);
         link.is_later = true;
+        link.code_check.clone_from(&self.state.code_check);
         if role == Role::Primary {
             link.is_untold = is_pooled;
             self.statements.forget_unkept();

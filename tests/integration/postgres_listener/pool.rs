@@ -414,6 +414,25 @@ async fn code_that_was_changed_past_the_proxy_leaves_nothing_for_the_next_client
 }
 
 #[tokio::test]
+async fn a_catalog_that_comes_during_a_wait_does_not_vouch_for_older_connections() {
+    let (primary, replica, proxy) = pooled(&format!("pool: 1, {FRESH}"), "create extension dblink").await;
+    let outside = session(&proxy, &["listen news"]).await;
+    let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
+    one.query("begin").await;
+    other.send(&query("select count(dblink_get_connections())")).await;
+    queued(&proxy, 1).await;
+    let port = replica.address().port();
+    primary.sql(&format!(
+        "create view fresh as select dblink_connect('kept', 'host=127.0.0.1 port={port} user=plain password=clear dbname=postgres')"
+    ));
+    assert_eq!(one.query("table fresh /* bellwether: primary */").await, "OK");
+    outside.query("create table causes_a_load ()").await;
+    reach_replica(&proxy, &outside).await;
+    one.query("commit").await;
+    assert_eq!(other.answer().await, "0");
+}
+
+#[tokio::test]
 async fn nothing_is_shared_while_the_proxy_gets_no_catalog() {
     let (primary, _replica, proxy) = pooled("pool: 1", "").await;
     for (name, closing) in [
