@@ -10,7 +10,6 @@ use super::backend::Backend;
 use super::greeting::Greeting;
 use super::link::{Link, Owed};
 use super::statements::Statement;
-use super::unserved::Unserved;
 use super::{Conditions, PIECE, Role, Session, Unit};
 use crate::Catalog;
 use crate::effects::{BEGINS, LOCKS, PARTS, RECALLS, WRITES};
@@ -108,7 +107,6 @@ pub(super) struct Lending {
     pub(super) has_prepared: bool,
     /// An inspection is due, and whether that is to include `lastval`.
     pub(super) asks: Option<bool>,
-    pub(super) unserved: Option<Unserved>,
 }
 
 impl Session {
@@ -314,8 +312,11 @@ impl Session {
             return false;
         }
         self.forget(name);
+        self.forget(b"");
         self.client.input.advance(length);
-        self.confirm(b"DEALLOCATE\0");
+        frame::write(&mut self.client.output, b'C', &[b"DEALLOCATE\0"]);
+        self.skip_unit();
+        self.end_unit();
         true
     }
 

@@ -24,7 +24,6 @@ mod simulation;
 mod state;
 mod statements;
 mod supply;
-mod unserved;
 
 pub use self::backend::Backend;
 pub use self::greeting::Greeting;
@@ -224,6 +223,8 @@ pub struct Session {
     transaction: Transaction,
     unit: Unit,
     refusal: Option<Box<Refusal>>,
+    /// The client is in a failed transaction that no server has.
+    is_aborted: bool,
     /// Of the unit's text, if that has been read already.
     lexed: Option<Traits>,
     /// Effects of the statement that waits, while transactions are held.
@@ -264,6 +265,7 @@ impl Session {
             transaction: Transaction::default(),
             unit: Unit::New,
             refusal: None,
+            is_aborted: false,
             lexed: None,
             next: 0,
             unanswered: Unanswered::default(),

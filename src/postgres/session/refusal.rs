@@ -2,12 +2,20 @@
 //!
 //! Invariant: nothing runs that was sent together with a refused `BEGIN`. A server never refuses that, so drivers do not wait for
 //! its answer, and their next statement would be committed on its own.
+//!
+//! psql goes on even after the error, so its transaction counts as aborted. That of a driver must not: many send no `ROLLBACK` after
+//! a failed `BEGIN`, and their pools would keep a connection on which everything fails.
 
 use super::{Conditions, PIECE, Session, Unit};
-use crate::Report;
 use crate::effects::BEGINS;
-use crate::frame::Message;
-use crate::sql::Control;
+use crate::frame::{self, Message};
+use crate::{Report, sql};
+
+const ABORTED: Report = Report::fixed(
+    "25P02",
+    "current transaction is aborted, commands ignored until end of transaction block",
+    "Its BEGIN has been refused. Send ROLLBACK, and repeat the transaction.",
+);
 
 pub(super) struct Refusal {
     report: Report,
@@ -15,13 +23,10 @@ pub(super) struct Refusal {
 }
 
 impl Session {
-    /// Answers the next unit with an error, or in a pool the one after its `BEGIN`. The session goes on.
+    /// Answers the next unit with an error. The session goes on.
     pub fn refuse(&mut self, report: &Report) {
-        if self.begin_unserved(report) {
-            return;
-        }
         report.write(&mut self.client.output, b'E', b"ERROR");
-        self.refusal = (self.told_status() == b'I').then(|| {
+        self.refusal = (!self.has_transaction()).then(|| {
             Box::new(Refusal {
                 report: report.clone(),
                 has_begin: false,
@@ -29,6 +34,18 @@ impl Session {
         });
         self.fail_transaction();
         self.skip_unit();
+    }
+
+    /// Answers a unit of the transaction whose `BEGIN` was refused.
+    pub(super) fn answer_aborted(&mut self, message: Message<'_>) {
+        self.is_aborted =
+            message.kind() != b'Q' || !sql::only_ends_transaction(frame::text(&mut message.content()));
+        if self.is_aborted {
+            self.refuse(&ABORTED);
+        } else {
+            frame::write(&mut self.client.output, b'C', &[b"ROLLBACK\0"]);
+            self.skip_unit();
+        }
     }
 
     pub(super) const fn is_refused(&self) -> bool {
@@ -45,24 +62,22 @@ impl Session {
         if matches!(message.kind(), b'P' | b'B' | b'D' | b'E' | b'C') {
             self.unit = Unit::Refused(true);
         }
-        if self.unserved().is_some() {
-            if self.with_traits(message, conditions, |traits| traits.control) == Some(Some(Control::Ends)) {
-                self.replace_unserved(None);
-            }
-            self.lexed = None;
-        }
         let is_last = matches!(
             (message.kind(), &self.unit),
             (b'S', _) | (b'Q' | b'F', Unit::Refused(false))
         );
+        let mut refusal = self.refusal.take();
+        if let Some(refusal) = &mut refusal {
+            refusal.has_begin |= self.effects_of(message, conditions) & BEGINS != 0;
+            self.is_aborted |= refusal.has_begin && *self.state.application == *b"psql";
+            self.lexed = None;
+        }
         if is_last {
             self.end_unit();
         }
-        let Some(mut refusal) = self.refusal.take() else {
+        let Some(refusal) = refusal else {
             return;
         };
-        refusal.has_begin |= self.effects_of(message, conditions) & BEGINS != 0;
-        self.lexed = None;
         if refusal.has_begin && message.bytes().len() + rest.len() >= PIECE {
             // The input is full, so nothing tells where the pipeline ends.
             self.end(&refusal.report);

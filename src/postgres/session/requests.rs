@@ -137,16 +137,11 @@ impl Session {
             }
             return Err(Step::Wait);
         }
-        if self.unserved().is_some() && !self.is_refused() {
-            if self.client.is_full() {
-                return Err(Step::Wait);
-            }
-            if self.answer_unserved(message, conditions) {
-                return Ok(message.bytes().len());
-            }
-        }
         if self.is_cancelled && !self.is_refused() {
             self.refuse(&Report::CANCELLED);
+        }
+        if self.is_aborted && !self.is_refused() {
+            self.answer_aborted(message);
         }
         if self.is_refused() {
             if self.client.is_full() {
@@ -250,29 +245,18 @@ impl Session {
 
     /// Effects of the statement in a message, if it has one.
     pub(super) fn effects_of(&mut self, message: Message<'_>, conditions: &Conditions<'_>) -> Effects {
-        self.with_traits(message, conditions, |traits| traits.effects)
-            .unwrap_or(if message.kind() == b'B' { WRITES } else { 0 })
-    }
-
-    /// Looks at the statement in a message, if it has one that is known.
-    pub(super) fn with_traits<T>(
-        &mut self,
-        message: Message<'_>,
-        conditions: &Conditions<'_>,
-        look: impl FnOnce(&Traits) -> T,
-    ) -> Option<T> {
         match message.kind() {
             b'Q' | b'P' => {
                 let traits = self.lex(message, conditions);
-                Some(look(self.lexed.insert(traits)))
+                self.lexed.insert(traits).effects
             }
             b'B' => {
                 let mut content = message.content();
                 frame::text(&mut content);
                 let statement = self.upcoming(self.primary.as_deref(), &statements::name(&mut content));
-                Some(look(&statement?.traits(conditions.catalog)))
+                statement.map_or(WRITES, |statement| statement.traits(conditions.catalog).effects)
             }
-            _ => None,
+            _ => 0,
         }
     }
 
@@ -302,7 +286,7 @@ impl Session {
 
     /// Tells the client that a unit has ended which the primary has not seen.
     pub(super) fn end_unit(&mut self) {
-        let status = self.told_status();
+        let status = if self.is_aborted { b'E' } else { self.status };
         frame::write(&mut self.client.output, b'Z', &[&[status]]);
         (self.unit, self.is_cancelled) = (Unit::New, false);
     }

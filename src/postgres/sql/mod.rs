@@ -58,15 +58,6 @@ pub(crate) enum Kind {
     Write,
 }
 
-/// What a statement does to the open transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Control {
-    /// `SET TRANSACTION`.
-    Sets,
-    /// `COMMIT` or `ROLLBACK`, with no transaction after it.
-    Ends,
-}
-
 /// What is known of a text.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Traits {
@@ -75,8 +66,6 @@ pub(crate) struct Traits {
     /// What triggers and defaults of its names do.
     pub(crate) if_written: Effects,
     pub(crate) statements: u32,
-    /// Of its first statement.
-    pub(crate) control: Option<Control>,
     /// The first word that needs the primary.
     pub(crate) word: Option<Box<[u8]>>,
     /// Settings that it may set, or that it reads although the catalog does not name them.
@@ -208,16 +197,6 @@ impl Traits {
             b"load" => (Kind::Write, HIDDEN),
             _ => (Kind::Write, 0),
         };
-        if self.statements == 0 && matches!(kind, Kind::Neutral | Kind::Control) {
-            self.control = match &*first {
-                b"set" if has(&["transaction"]) && effects & SETS == 0 => Some(Control::Sets),
-                b"commit" | b"end" | b"rollback" | b"abort" => {
-                    let goes_on = has(&["to", "prepared"]) || (has(&["chain"]) && !has(&["no"]));
-                    (!goes_on).then_some(Control::Ends)
-                }
-                _ => None,
-            };
-        }
         self.statements += 1;
         self.kind = self.kind.max(kind);
         self.effects |= effects | if kind == Kind::Write { WRITES } else { 0 };
@@ -335,6 +314,19 @@ fn is_temporary(tokens: &[Token<'_>]) -> bool {
     words
         .find(|token| !token.is(&kinds))
         .is_some_and(|name| &*name.name() == b"pg_temp")
+}
+
+/// True for a `COMMIT` or `ROLLBACK` with nothing after it, not even a chained transaction.
+pub(crate) fn only_ends_transaction(text: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(text);
+    let is_noise = |token: &Token<'_>| token.is_comment() || token.is(&[";", "work", "transaction"]);
+    let words: Vec<_> = tokens(&text).filter(|token| !is_noise(token)).take(5).collect();
+    let ends = |first: &Token<'_>| first.is(&["commit", "end", "rollback", "abort"]);
+    match &words[..] {
+        [first] => ends(first),
+        [first, _, no, chain] => ends(first) && no.is(&["no"]) && chain.is(&["chain"]),
+        _ => false,
+    }
 }
 
 /// The server that a comment asks for.

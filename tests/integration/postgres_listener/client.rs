@@ -63,9 +63,13 @@ impl Client {
     }
 
     pub(super) async fn to(address: SocketAddr, database: &str) -> Self {
+        Self::with(address, &format!("database\0{database}")).await
+    }
+
+    pub(super) async fn with(address: SocketAddr, parameters: &str) -> Self {
         let mut client = Self::connect(address).await;
         client
-            .send(&message(0, format!("\0\x03\0\0user\0plain\0database\0{database}\0\0"))[1..])
+            .send(&message(0, format!("\0\x03\0\0user\0plain\0{parameters}\0\0"))[1..])
             .await;
         loop {
             match client.next().await.unwrap() {

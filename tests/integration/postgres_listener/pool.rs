@@ -285,53 +285,36 @@ async fn nothing_runs_that_was_sent_together_with_a_refused_begin() {
 }
 
 #[tokio::test]
-async fn a_transaction_without_a_connection_fails_as_on_a_server() {
-    let (primary, _replica, proxy) = pooled("pool: { size: 1, wait: 300ms }", SCHEMA).await;
-    let (busy, script) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
-    let direct = Client::new(primary.address()).await;
-    let served = async |client: &Client, unit: &[Vec<u8>], answer: &str| {
-        eventually_async("the pool has room", || async { client.ask(unit).await == answer }).await;
-    };
-    let same = async |unit: &[u8]| {
-        script.send(unit).await;
-        direct.send(unit).await;
-        let text = String::from_utf8_lossy(unit);
-        assert_eq!(script.transcript().await, direct.transcript().await, "{text}");
-    };
-    let insert = "insert into jobs default values";
-    served(&script, &[parse("undo", "rollback"), sync()], "").await;
-    for (beginning, end) in [
-        (&["begin"][..], query("commit")),
-        (
-            &["start transaction isolation level serializable;"],
-            query("rollback"),
-        ),
-        (
-            &["BEGIN", "SET TRANSACTION READ WRITE"],
-            query("END WORK AND NO CHAIN"),
-        ),
-        (&["begin"], [parse("", "commit"), execute(""), sync()].concat()),
-        (&["begin"], [execute("undo"), sync()].concat()),
+async fn a_script_of_psql_commits_nothing_of_a_transaction_whose_begin_was_refused() {
+    let (primary, _replica, proxy) = pooled("pool: 1", "").await;
+    let busy = session(&proxy, &[]).await;
+    let parameters = "database\0postgres\0application_name\0psql";
+    let script = Client::with(proxy.web(), parameters).await;
+    let direct = Client::with(primary.address(), parameters).await;
+    let insert = "insert into t values (1);";
+    for end in [
+        "commit;",
+        "/* dry run */ ROLLBACK",
+        "end work and no chain;",
+        "abort transaction",
     ] {
-        served(&busy, &[query("begin; select 1")], "1").await;
-        for text in beginning {
-            same(&query(text)).await;
-        }
+        busy.query("begin").await;
+        script.send(&query("begin;")).await;
+        queued(&proxy, 1).await;
+        script.cancel(proxy.web()).await;
+        assert_eq!(script.transcript().await.0, "EZE");
+        assert_eq!(direct.query("begin; select 1 / 0").await, "ERROR 22012");
         busy.query("commit").await;
-        same(&query("do $$ begin raise too_many_connections; end $$")).await;
-        same(&query(insert)).await;
-        assert_eq!(script.query("rollback to a").await, "ERROR 25P02");
-        same(&query("begin")).await;
-        same(&[parse("", insert), execute(""), sync()].concat()).await;
-        if end[0] == b'Q' {
-            same(&end).await;
-        } else {
-            script.send(&end).await;
-            assert_eq!(script.transcript().await.0, "EZI");
-            direct.query("rollback").await;
+        for goes_on in ["rollback to a", "commit and chain", "commit; begin"] {
+            assert_eq!(script.query(goes_on).await, "ERROR 25P02");
         }
-        served(&script, &[query("select count(*) from jobs")], "0").await;
+        for text in [insert, "begin", insert, end, "select count(*) from t"] {
+            script.send(&query(text)).await;
+            direct.send(&query(text)).await;
+            assert_eq!(script.transcript().await, direct.transcript().await, "{text}");
+        }
     }
+    assert_eq!(primary.sql("select count(*) from t"), "0");
 }
 
 #[tokio::test]
