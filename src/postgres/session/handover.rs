@@ -18,8 +18,11 @@ use crate::frame::{self, Message};
 const BEGIN: &str = "begin isolation level read committed";
 /// The place of the [`code_check`].
 const CHECK: &str = "";
+/// `DEALLOCATE ALL` would take the proxy's statements too. So this fails, like the [`code_check`], if unseen code has run a `PREPARE`.
+const NO_PREPARE: &str = "select pg_catalog.textcat('bellwether replaces this connection, because of a PREPARE at ', prepare_time::text)::int \
+from pg_catalog.pg_prepared_statement() where from_sql";
 /// `DISCARD ALL` without its loss of statements and plans. The last three follow it.
-const RESETS: [&str; 12] = [
+const RESETS: [&str; 13] = [
     BEGIN,
     "set session authorization default",
     "reset role",
@@ -29,6 +32,7 @@ const RESETS: [&str; 12] = [
     "select pg_catalog.pg_advisory_unlock_all()",
     "discard temp",
     "discard sequences",
+    NO_PREPARE,
     CHECK,
     inspection::SET,
     "commit",

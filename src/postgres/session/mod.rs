@@ -509,6 +509,8 @@ impl Session {
         let mut link = Link::new(backend);
         link.is_later = true;
         link.code_check.clone_from(&self.state.code_check);
+        // A replica that lags has older code than the catalog, so even its first session needs the check of a handover.
+        link.backend.is_used |= is_pooled && role == Role::Replica;
         if role == Role::Primary {
             link.is_untold = is_pooled;
             self.statements.forget_unkept();

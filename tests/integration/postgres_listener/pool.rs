@@ -5,7 +5,9 @@ use futures_util::future::join_all;
 use super::client::{Client, execute, message, parse, query, sync};
 use super::logins::{ROLES, psql_at, refuses_wrong_passwords};
 use super::switchover::sessions;
-use super::{FOR_REPLICA, FRESH, PAUSE, RESUME, config, pair, reach_replica, session, status_has, waiting};
+use super::{
+    FOR_REPLICA, FRESH, PAUSE, RESUME, config, pair, reach_replica, reads, session, status_has, waiting,
+};
 use crate::support::postgres::Postgres;
 use crate::support::proxy::{Proxy, proxy};
 use crate::support::{eventually, eventually_async};
@@ -413,6 +415,43 @@ async fn a_catalog_that_comes_during_a_wait_does_not_vouch_for_older_connections
     reach_replica(&proxy, &outside).await;
     one.query("commit").await;
     assert_eq!(other.answer().await, "0");
+}
+
+#[tokio::test]
+async fn a_prepare_by_unseen_code_reaches_nobody() {
+    let schema = "create function keep() returns int language plpgsql as $$ begin prepare kept as select 'secret'; return 1; end $$";
+    let (primary, _replica, proxy) = pooled("pool: 1", schema).await;
+    let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
+    assert_eq!(one.query(PROCESS).await, other.query(PROCESS).await);
+    primary.sql("create view fresh as select keep()");
+    assert_eq!(one.query("table fresh").await, "1");
+    assert_eq!(other.query("execute kept").await, "ERROR 26000");
+}
+
+#[tokio::test]
+async fn a_replica_with_older_code_than_the_catalog_gets_no_read() {
+    let schema = "create extension dblink; create view shown as select concat('old', dblink_get_connections()) as word";
+    let (primary, replica) = pair(None, schema).await;
+    replica.sql("select pg_wal_replay_pause()");
+    eventually("it has paused", || {
+        replica.sql("select pg_get_wal_replay_pause_state()") == "paused"
+    })
+    .await;
+    primary.sql("create or replace view shown as select 'new' as word");
+    let proxy = proxy(&with_workers(
+        &primary,
+        &replica,
+        "pool: 1, consistency: eventual",
+    ))
+    .await;
+    let client = session(&proxy, &[]).await;
+    eventually_async("the replica has been tried", || async {
+        assert_eq!(client.query("table shown /* bellwether: replica */").await, "new");
+        reads(&proxy, "replica_error").await > 0.0
+    })
+    .await;
+    replica.sql("select pg_wal_replay_resume()");
+    reach_replica(&proxy, &client).await;
 }
 
 #[tokio::test]
