@@ -101,11 +101,10 @@ impl Link {
 
     /// Removes the statements of handovers, before the client looks at its own.
     pub(super) fn close_resets(&mut self) {
-        if std::mem::take(&mut self.backend.has_resets) {
-            for index in 0..RESETS.len() {
-                frame::write(&mut self.peer.output, b'C', &[b"S", &name_of_reset(index)]);
-            }
-            self.sync();
+        self.backend.has_resets = false;
+        for name in (0..RESETS.len()).map(name_of_reset) {
+            frame::write(&mut self.peer.output, b'C', &[b"S", &name]);
+            self.expect(Owed::Supply(frame::text(&mut &name[..]).into()));
         }
     }
 

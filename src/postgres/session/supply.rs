@@ -18,6 +18,8 @@ enum Lack {
     /// Any statement of this name, which is only removed or found taken. The real one might no longer be valid.
     Name(Name),
     All,
+    /// A list of statements without those of handovers.
+    CleanList,
 }
 
 impl Session {
@@ -28,14 +30,14 @@ impl Session {
         message: Message<'_>,
         conditions: &Conditions<'_>,
     ) -> bool {
-        if self.is_untracked
-            || link.mode != Mode::Usual
-            || (self.statements.is_empty() && !link.backend.has_resets)
-        {
+        if self.is_untracked || link.mode != Mode::Usual {
             return true;
         }
         if link.is_being_supplied() {
             return false;
+        }
+        if self.statements.is_empty() && !link.backend.has_resets {
+            return true;
         }
         let outdated = link.outdated.take();
         let Some(lack) = self.lack(link, message, conditions) else {
@@ -48,6 +50,12 @@ impl Session {
             }
             return false;
         }
+        // After a failure the server would skip a Query, and no Sync follows that.
+        let finish = if link.unsynced == Unsynced::Nothing {
+            Link::split
+        } else {
+            Link::flush
+        };
         match lack {
             Lack::Statement(name) if outdated.as_ref() == Some(&name) => {
                 link.fail_as_outdated();
@@ -68,11 +76,13 @@ impl Session {
                 link.flush();
             }
             Lack::Name(name) => {
-                let is_synced = link.unsynced == Unsynced::Nothing;
                 inspection::parse(&mut link.peer.output, &[&*name, &[0]].concat(), b"");
                 link.expect(Owed::Supply(name));
-                // After a failure the server would skip a Query, and no Sync follows that.
-                if is_synced { link.split() } else { link.flush() }
+                finish(link);
+            }
+            Lack::CleanList => {
+                link.close_resets();
+                finish(link);
             }
             Lack::All => {
                 self.supply_all(link);
@@ -101,6 +111,9 @@ impl Session {
         let own = |name: &Name| self.statements.get(name).filter(|_| !name.is_empty());
         let is_missing = |name: &Name| own(name).is_some() && !link.backend.prepared.contains_key(name);
         let of_text = |traits: &Traits| {
+            if traits.has(LISTS) && link.backend.has_resets {
+                return Some(Lack::CleanList);
+            }
             if traits.has(LISTS) && !link.has_all && link.unsynced == Unsynced::Nothing && self.status != b'E'
             {
                 return Some(Lack::All);
@@ -127,7 +140,6 @@ impl Session {
 
     fn supply_all(&self, link: &mut Link) {
         link.has_all = true;
-        link.close_resets();
         let lacking: Vec<_> = self
             .statements
             .named()

@@ -167,6 +167,13 @@ async fn prepared_statements_mean_what_they_do_on_direct_connections() {
         [parse("rows", "table t"), execute("rows"), sync()],
         [execute("rows"), sync()],
     );
+    let list = parse("", "select count(*) from pg_prepared_statements");
+    both(1, &[query("select 1")]).await;
+    both(
+        0,
+        &[parse("", "select 1"), execute(""), list, execute(""), sync()],
+    )
+    .await;
     both(0, &prepare).await;
     assert_eq!(both(1, &run).await, "ERROR 26000");
     assert_eq!(both(0, &prepare).await, "ERROR 42P05");
