@@ -226,6 +226,7 @@ impl Session {
                 self.unanswered.give_up();
                 return false;
             }
+            (b'E', _) if self.ends_as_mistaken(message) => return false,
             (b'E', first) => {
                 if matches!(first, Some(Owed::Parse(failed)) if failed.name.is_empty()) {
                     self.forget(b"");
@@ -389,6 +390,7 @@ impl Session {
                     self.tell_differences(link);
                 }
                 (self.status, self.declined) = (status, None);
+                self.is_begin_refused &= status == b'I';
                 self.state.ready(status != b'I');
                 self.statements.leaving.clear();
                 if status == b'I' {

@@ -223,8 +223,8 @@ pub struct Session {
     transaction: Transaction,
     unit: Unit,
     refusal: Option<Box<Refusal>>,
-    /// The client is in a failed transaction that no server has.
-    is_aborted: bool,
+    /// Its last `BEGIN` has reached no server.
+    is_begin_refused: bool,
     /// Of the unit's text, if that has been read already.
     lexed: Option<Traits>,
     /// Effects of the statement that waits, while transactions are held.
@@ -265,7 +265,7 @@ impl Session {
             transaction: Transaction::default(),
             unit: Unit::New,
             refusal: None,
-            is_aborted: false,
+            is_begin_refused: false,
             lexed: None,
             next: 0,
             unanswered: Unanswered::default(),

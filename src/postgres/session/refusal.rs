@@ -17,6 +17,14 @@ const ABORTED: Report = Report::fixed(
     "Its BEGIN has been refused. Send ROLLBACK, and repeat the transaction.",
 );
 
+const MISTAKEN: Report = Report::fixed(
+    "08006",
+    "the client has continued a transaction whose BEGIN was refused",
+    "Connect again.",
+);
+
+const NO_TRANSACTION: &[u8] = b"25P01";
+
 pub(super) struct Refusal {
     report: Report,
     has_begin: bool,
@@ -36,11 +44,26 @@ impl Session {
         self.skip_unit();
     }
 
+    /// True if the client is in a failed transaction that no server has.
+    pub(super) fn is_aborted(&self) -> bool {
+        self.is_begin_refused && *self.state.application == *b"psql"
+    }
+
+    /// Ends the session if this error shows that the client takes its refused transaction for open. asyncpg does so for good, and
+    /// sends `SAVEPOINT` in place of each later `BEGIN`.
+    pub(super) fn ends_as_mistaken(&mut self, error: Message<'_>) -> bool {
+        let is_mistaken = self.is_begin_refused && frame::field(error.content(), b'C') == NO_TRANSACTION;
+        if is_mistaken {
+            self.end(&MISTAKEN);
+        }
+        is_mistaken
+    }
+
     /// Answers a unit of the transaction whose `BEGIN` was refused.
     pub(super) fn answer_aborted(&mut self, message: Message<'_>) {
-        self.is_aborted =
+        self.is_begin_refused =
             message.kind() != b'Q' || !sql::only_ends_transaction(frame::text(&mut message.content()));
-        if self.is_aborted {
+        if self.is_begin_refused {
             self.refuse(&ABORTED);
         } else {
             frame::write(&mut self.client.output, b'C', &[b"ROLLBACK\0"]);
@@ -69,7 +92,7 @@ impl Session {
         let mut refusal = self.refusal.take();
         if let Some(refusal) = &mut refusal {
             refusal.has_begin |= self.effects_of(message, conditions) & BEGINS != 0;
-            self.is_aborted |= refusal.has_begin && *self.state.application == *b"psql";
+            self.is_begin_refused |= refusal.has_begin;
             self.lexed = None;
         }
         if is_last {

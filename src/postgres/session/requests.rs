@@ -140,7 +140,7 @@ impl Session {
         if self.is_cancelled && !self.is_refused() {
             self.refuse(&Report::CANCELLED);
         }
-        if self.is_aborted && !self.is_refused() {
+        if self.is_aborted() && !self.is_refused() {
             self.answer_aborted(message);
         }
         if self.is_refused() {
@@ -286,7 +286,7 @@ impl Session {
 
     /// Tells the client that a unit has ended which the primary has not seen.
     pub(super) fn end_unit(&mut self) {
-        let status = if self.is_aborted { b'E' } else { self.status };
+        let status = if self.is_aborted() { b'E' } else { self.status };
         frame::write(&mut self.client.output, b'Z', &[&[status]]);
         (self.unit, self.is_cancelled) = (Unit::New, false);
     }

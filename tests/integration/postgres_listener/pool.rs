@@ -294,6 +294,27 @@ async fn nothing_runs_that_was_sent_together_with_a_refused_begin() {
 }
 
 #[tokio::test]
+async fn a_driver_that_takes_its_refused_transaction_for_open_has_to_connect_again() {
+    let (_primary, _replica, proxy) = pooled("pool: 1", "").await;
+    let (busy, driver) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
+    for (between, answer) in [
+        (["begin", "commit"], "ERROR 25P01"),
+        (["rollback", "select 1"], "FATAL 08006"),
+    ] {
+        busy.query("begin").await;
+        driver.send(&query("begin")).await;
+        queued(&proxy, 1).await;
+        driver.cancel(proxy.web()).await;
+        assert_eq!(driver.transcript().await.0, "EZI");
+        busy.query("commit").await;
+        for text in between {
+            driver.query(text).await;
+        }
+        assert_eq!(driver.query("savepoint nested").await, answer);
+    }
+}
+
+#[tokio::test]
 async fn a_script_of_psql_commits_nothing_of_a_transaction_whose_begin_was_refused() {
     let (primary, _replica, proxy) = pooled("pool: 1", "").await;
     let busy = session(&proxy, &[]).await;
