@@ -184,8 +184,13 @@ impl<C> Pool<C> {
         None
     }
 
-    /// The grant of a session that waits, once it has one. Its present wish counts, because a new catalog changes the kinds.
-    pub fn fetch(&mut self, wish: Wish) -> Option<Grant<C>> {
+    /// The grant of a session that waits, once it has one.
+    pub fn fetch(&mut self, session: u64) -> Option<Grant<C>> {
+        self.take_granted(session).map(|(wish, free)| grant(wish, free))
+    }
+
+    /// The same by its present wish, because a new catalog changes the kinds during a wait.
+    pub fn fetch_for(&mut self, wish: Wish) -> Option<Grant<C>> {
         self.take_granted(wish.session).map(|(_, free)| grant(wish, free))
     }
 

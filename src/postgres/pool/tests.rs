@@ -16,7 +16,7 @@ fn full(size: u64) -> Pool<u64> {
 }
 
 fn fetch(pool: &mut Pool<u64>, session: u64, kind: u64) -> Option<Grant<u64>> {
-    pool.fetch(Wish::transaction(session, [kind; 2]))
+    pool.fetch_for(Wish::transaction(session, [kind; 2]))
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn any_events_keep_the_size_the_kinds_and_the_order() {
             }
             (waiting @ State::Waiting(_), _) => {
                 *state = waiting;
-                pool.fetch(Wish::transaction(session, [kind; 2]))
+                pool.fetch_for(Wish::transaction(session, [kind; 2]))
             }
             (State::Working, _) => {
                 let kind = (choice > 3).then_some(kind);

@@ -62,7 +62,7 @@ impl Place {
         let wish = kinds.map_or(Wish::login(self.id), |kinds| Wish::transaction(self.id, kinds));
         let grant = match self.state {
             State::Away => self.pool.state.lock().ask(wish, time(since), task.waker()),
-            State::Waiting => self.pool.state.lock().fetch(wish),
+            State::Waiting => self.pool.state.lock().fetch_for(wish),
             State::Counted | State::Outside => return Poll::Ready(PostgresLoan::Opened),
         };
         self.state = if grant.is_some() {
