@@ -647,6 +647,18 @@ async fn a_full_server_means_waiting_and_unused_connections_close() {
 }
 
 #[tokio::test]
+async fn status_shows_a_login_that_waits_for_a_full_server() {
+    let (primary, _replica, proxy) = pooled("pool: 1", "").await;
+    primary.sql("alter role plain nosuperuser connection limit 0");
+    let make_room = async {
+        status_has(&proxy, "postgres_pool_wait").await;
+        primary.sql("alter role plain connection limit 1");
+    };
+    let (client, ()) = tokio::join!(Client::new(proxy.web()), make_room);
+    assert_eq!(client.query("select 1").await, "1");
+}
+
+#[tokio::test]
 async fn replicas_a_switchover_and_a_replacement_work_with_a_pool() {
     let (mut primary, replica, mut proxy) = pooled(&format!("pool: 1, {FRESH}"), "").await;
     let listener = session(&proxy, &["listen jobs"]).await;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Moment, Reason};
 use bellwether_postgres::Greeting;
 use bellwether_postgres::frame::{self, Message};
@@ -17,6 +18,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
+use super::session::LONG;
 use super::{FULL, Pools, SWEEP, Unopened};
 use crate::leader::tie::while_tied;
 use crate::tcp::ConnectionCx;
@@ -287,6 +289,10 @@ impl ConnectionCx {
                 Err(Unopened::Full(error)) if is_known && wheel.now().since(since) < wait => {
                     if !place.make_room(&error, wheel.now()).await && !place.has_others() {
                         wheel.sleep_until(wheel.now().plus(SWEEP)).await;
+                    }
+                    if wheel.now().since(since) >= LONG {
+                        let (subject, why) = place.describe();
+                        (found.0).set_postgres_trouble(PostgresTrouble::PoolWait, &subject, Some(&why));
                     }
                 }
                 Err(Unopened::Full(error)) if error.is_empty() => {

@@ -27,7 +27,7 @@ use bellwether_telemetry::{PostgresBond, PostgresLoan, WorkerId};
 /// Longest wait of a read for a connection to its replica. Then the primary answers.
 const REPLICA_WAIT: Duration = Duration::from_millis(100);
 /// A wait that `status` reports.
-const LONG: Duration = Duration::from_secs(1);
+pub(super) const LONG: Duration = Duration::from_secs(1);
 /// Bound sessions that are no problem even for a small pool, such as those that listen.
 const FEW: usize = 10;
 
